@@ -14,6 +14,7 @@
 //! |---|---|
 //! | 1 | 0.1.0, which knows no levels |
 //! | 2 | 0.2.0 |
+//! | 3 | 0.3.0 |
 
 use std::collections::BTreeMap;
 
@@ -24,6 +25,10 @@ use crate::api::{ApiError, ApiErrorKind};
 
 /// The lowest feature level. A new cluster has it, and so do members that announce no level.
 pub const FIRST: u32 = 1;
+
+/// The level of release 0.3.0, which all of its features share.
+#[doc(hidden)]
+pub const THIRD: u32 = 3;
 
 /// Lowest level at which tasks can name a command to run after their failure
 /// ([`Rules::on_failure`](crate::task::Rules::on_failure)).
