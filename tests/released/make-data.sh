@@ -33,7 +33,12 @@ taskd schedule pause second
 taskd quota set exec --running 20 --per-node 4 --queued 1000 --bytes 64MiB
 taskd cluster priority n1 5
 taskd node drain n7 --absent --reason 'gone for good'
-taskd config apply "$folder/vips.toml"
+submit --name with-hook --delay 80000h --on-failure 'echo failed' --secret PASSWORD=db --task-memory-max 1G -- true
+{
+  cat "$folder/vips.toml"
+  printf '[schedule.from-file]\ncron = "0 4 1 1 *"\ncommand = ["true"]\nretries = 2\n[quota.sleep]\nrunning = 3\n'
+} >"$work/cluster.toml"
+taskd config apply "$work/cluster.toml"
 
 rm -f "$folder/snapshot"
 taskd snapshot save "$folder/snapshot" --coordination $TASKD_COORDINATION__EMBEDDED_LISTEN/taskd
@@ -43,3 +48,4 @@ tar -czf "$folder/data.tar.gz" -C "$work" data
 xz --format=lzma -9e <"$program" >"$folder/taskd.lzma"
 cp etc/taskd.toml "$folder/taskd.toml"
 cp etc/taskd-node.service "$folder/taskd.service"
+cp docs/openapi.json "$folder/openapi.json"

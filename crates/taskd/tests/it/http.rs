@@ -11,10 +11,10 @@ use crate::support::{Cluster, SOON, free_addresses};
 
 /// What the node has answered.
 #[derive(Debug)]
-struct Answer {
+pub(crate) struct Answer {
     status: u16,
     head: String,
-    body: String,
+    pub(crate) body: String,
 }
 
 impl Answer {
@@ -41,7 +41,7 @@ async fn open(address: &str, request: &str, headers: &[&str], body: &str) -> Tcp
     stream
 }
 
-async fn ask_with(address: &str, request: &str, headers: &[&str], body: &str) -> Answer {
+pub(crate) async fn ask_with(address: &str, request: &str, headers: &[&str], body: &str) -> Answer {
     let mut stream = open(address, request, headers, body).await;
     let mut answer = String::new();
     tokio::time::timeout(SOON, stream.read_to_string(&mut answer)).await.expect("an end").unwrap();

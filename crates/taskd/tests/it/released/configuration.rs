@@ -49,8 +49,9 @@ fn refused(config: &Table, from: &str, command: &mut std::process::Command) -> V
 #[test]
 fn no_configuration_key_is_gone() {
     for release in Release::all() {
-        let file = release.path("every-key.toml");
-        let config: Table = release.read("every-key.toml").parse().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let file = release.every_key(dir.path());
+        let config: Table = std::fs::read_to_string(&file).unwrap().parse().unwrap();
         let mut from_file = taskd(&["serve", "--print-config", "--config", file.to_str().unwrap()]);
         let mut missed = refused(&config, "a file", &mut from_file);
         let mut from_environment = taskd(&["serve", "--print-config"]);

@@ -1,4 +1,4 @@
-//! Three nodes of the first release are upgraded one by one, and can go back until the upgrade is finished.
+//! Three nodes of a release are upgraded one by one, and can go back until the upgrade is finished.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,12 +23,17 @@ async fn notes(cluster: &Cluster) -> String {
 #[tokio::test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "the released program is for x86-64")]
 async fn nodes_are_upgraded_one_by_one_and_go_back_until_it_is_finished() {
+    futures::future::join_all(Release::all().iter().map(upgrade_and_finish)).await;
+}
+
+async fn upgrade_and_finish(release: &Release) {
+    let (was, now) = (release.version(), env!("CARGO_PKG_VERSION"));
     let mut cluster = Cluster::prepare(3, |config| {
         super::named(config);
         config.set("tasks.on_stop", "\"leave\"");
     })
     .await;
-    let (old, new) = (Release::all()[0].program(), Path::new(TASKD));
+    let (old, new) = (release.program(), Path::new(TASKD));
     for node in &mut cluster.nodes {
         node.program = old.clone();
     }
@@ -44,11 +49,13 @@ async fn nodes_are_upgraded_one_by_one_and_go_back_until_it_is_finished() {
     };
     replace(&mut cluster, "n1", new).await;
     replace(&mut cluster, "n2", new).await;
-    let next = "n1 and n2 run 0.2.0, n3 runs 0.1.0: upgrade n3, then `taskd cluster finish-upgrade`";
-    assert!(notes(&cluster).await.contains(next), "{}", notes(&cluster).await);
-    finish(&cluster, "n1", &[]).await.refused(1, &["nothing was changed: n3 runs 0.1.0: upgrade n3"]);
+    let next = format!("n1 and n2 run {now}, n3 runs {was}: upgrade n3, then `taskd cluster finish-upgrade`");
+    assert!(notes(&cluster).await.contains(&next), "{}", notes(&cluster).await);
+    finish(&cluster, "n1", &[])
+        .await
+        .refused(1, &[&format!("nothing was changed: n3 runs {was}: upgrade n3")]);
     let asked = finish(&cluster, "n3", &[]).await;
-    asked.refused(1, &["runs taskd 0.1.0", "known since 0.2.0: upgrade that node first"]);
+    asked.refused(1, &[&was, "upgrade"]);
     assert!(asked.took < Duration::from_secs(5), "{asked:?}");
 
     // One goes back, and comes again. While the last one is away, it is not forgotten.
@@ -58,19 +65,20 @@ async fn nodes_are_upgraded_one_by_one_and_go_back_until_it_is_finished() {
     assert_eq!((&view["state"], &view["attempt_count"]), (&"running".into(), &1.into()), "{view:#}");
     assert!(cluster.node_mut("n3").stop().await.0.success());
     cluster.healthy(2).await;
-    finish(&cluster, "n1", &[]).await.refused(1, &["n3 is away and ran 0.1.0", "--without n3"]);
+    finish(&cluster, "n1", &[]).await.refused(1, &[&format!("n3 is away and ran {was}"), "--without n3"]);
     cluster.node_mut("n3").program = new.to_owned();
     cluster.node_mut("n3").spawn();
     cluster.healthy(3).await;
     let still = notes(&cluster).await;
-    assert!(still.contains("every node runs 0.2.0: `taskd cluster finish-upgrade`"), "{still}");
+    assert!(still.contains(&format!("every node runs {now}: `taskd cluster finish-upgrade`")), "{still}");
 
     let finished = finish(&cluster, "n2", &["-o", "json"]).await.json();
     let away = "n9 is away: start it with this release, an older one cannot join any more";
-    assert_eq!(finished, serde_json::json!({ "was": 1, "level": 2, "notes": [away] }));
+    let level: u32 = release.name().parse().unwrap();
+    assert_eq!(finished, serde_json::json!({ "was": level, "level": 3, "notes": [away] }));
     let again = finish(&cluster, "n3", &[]).await;
-    assert!(again.code == 0 && again.stdout.contains("at level 2 already"), "{again:?}");
-    assert!(!notes(&cluster).await.contains("0.2.0"), "nothing is left to do");
+    assert!(again.code == 0 && again.stdout.contains("at level 3 already"), "{again:?}");
+    assert!(!notes(&cluster).await.contains(now), "nothing is left to do");
 
     // The way back is closed, with words; and what was there is there.
     let node = cluster.node_mut("n3");
@@ -79,7 +87,8 @@ async fn nodes_are_upgraded_one_by_one_and_go_back_until_it_is_finished() {
     node.spawn();
     let (ended, _) = node.ended(SOON).await;
     assert_eq!(ended.code(), Some(78), "the configuration does not fit the cluster");
-    assert!(node.log().contains("run the release that the other nodes run"));
+    let hint = if level == 1 { "run the release that the other nodes run" } else { "upgrade this node" };
+    assert!(node.log().contains(hint));
     node.program = new.to_owned();
     node.spawn();
     cluster.healthy(3).await;

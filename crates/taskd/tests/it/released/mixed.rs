@@ -52,11 +52,15 @@ async fn one_cluster(release: &Release, programs: [PathBuf; 3]) {
         }
         cluster.healthy(3).await;
         assert_eq!(cluster.leader(next).await.0, next.id);
-        // What the released leader does not know is refused in words, and at once.
+        // A call that the released leader does not know is rejected immediately, with the reason.
         if next.program != Path::new(TASKD) {
             let new = cluster.nodes.iter().find(|node| node.program == Path::new(TASKD)).unwrap();
-            let ran = run_release(Path::new(TASKD), &["events", "--addr", &new.address]).await;
-            ran.refused(1, &[&next.id, "which cannot report changes: upgrade it first"]);
+            if release.name() == "1" {
+                let ran = run_release(Path::new(TASKD), &["events", "--addr", &new.address]).await;
+                ran.refused(1, &[&next.id, "which cannot report changes: upgrade it first"]);
+            }
+            let retry = ["task", "retry", "--ignore-dependencies", "ffffffff", "--addr", &new.address];
+            run_release(Path::new(TASKD), &retry).await.refused(1, &[&next.id, "upgrade it first"]);
         }
         let errands = (0..3).flat_map(|via| (0..3).map(move |on| (via, on)));
         let errands = errands.map(|(via, on)| errand(&cluster, &programs[on], via, on));

@@ -6,6 +6,8 @@
 //! | `stored` | a data directory and a snapshot open, and everything in them is as it was |
 //! | `flags` | every command and flag is there, and means the same |
 //! | `configuration` | every key is accepted, from a file and from the environment |
+//! | `http` | every route, parameter, status and JSON field of the HTTP API is there, and no request needs more |
+//! | `metrics` | every metric is exported, with its type and labels |
 //! | `session` | a long script gets the same exit codes and JSON fields, also across releases |
 //! | `mixed` | nodes of both releases are one cluster, whoever leads |
 //! | `upgrade` | a cluster goes to this state and back under load, and loses, doubles and skips nothing |
@@ -23,6 +25,8 @@ mod answers;
 mod configuration;
 mod finish;
 mod flags;
+mod http;
+mod metrics;
 mod mixed;
 mod record;
 pub(crate) mod release;

@@ -5,7 +5,7 @@ use std::fs;
 use super::release::Release;
 use super::session::play;
 use super::stored::{Seen, Stored, outputs};
-use super::{answers, flags};
+use super::{answers, flags, metrics};
 
 /// The release whose folder is written.
 const RECORD: &str = "TASKD_RECORD";
@@ -22,6 +22,8 @@ async fn record() {
     let write = |file: &str, text: String| fs::write(release.path(file), text).unwrap();
 
     write("flags.txt", flags::render(&flags::walk(&program).await));
+
+    write("metrics.txt", metrics::render(&metrics::exported(&release, &program).await));
 
     let mut stored = Stored::unpack(&release, &program);
     stored.start(&release, true).await;

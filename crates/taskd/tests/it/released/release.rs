@@ -2,10 +2,12 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use lzma_rust2::LzmaReader;
+
+use crate::support::node::taskd;
 
 /// One release.
 #[derive(Debug)]
@@ -31,6 +33,16 @@ impl Release {
         &self.name
     }
 
+    /// The release's version, such as `0.2.0`.
+    pub(crate) fn version(&self) -> String {
+        format!("0.{}.0", self.name)
+    }
+
+    /// Every release that has the HTTP API, metrics, access rules and feature levels: all but the first.
+    pub(crate) fn since_second() -> Vec<Self> {
+        Self::all().split_off(1)
+    }
+
     pub(crate) fn path(&self, file: &str) -> PathBuf {
         self.dir.join(file)
     }
@@ -38,6 +50,20 @@ impl Release {
     pub(crate) fn read(&self, file: &str) -> String {
         let path = self.path(file);
         fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+    }
+
+    /// Writes the release's `every-key.toml` into `dir`, along with the files that it names, and returns its path.
+    pub(crate) fn every_key(&self, dir: &Path) -> PathBuf {
+        let etc = dir.join("etc");
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(etc.join("secrets")).unwrap();
+        fs::write(etc.join("access.toml"), "operator = [\"user:root\"]\n").unwrap();
+        for args in [&["cert", "ca"][..], &["cert", "node", "n1", "--out", "."]] {
+            let made = taskd(args).args(["--dir", "ca"]).current_dir(&etc).output().unwrap();
+            assert!(made.status.success(), "{made:?}");
+        }
+        let file = dir.join("every-key.toml");
+        fs::write(&file, self.read("every-key.toml").replace("/etc/taskd", etc.to_str().unwrap())).unwrap();
+        file
     }
 
     /// The released program, for x86-64 Linux. Unpacked once, into cargo's folder for tests.

@@ -28,7 +28,8 @@ pub(crate) async fn play(release: &Release, program: &Path, daemon: &Path) -> Ve
     let dir = cluster.dir.path().join("session");
     fs::create_dir_all(dir.join("bin")).unwrap();
     std::os::unix::fs::symlink(program, dir.join("bin/taskd")).unwrap();
-    for file in ["session.sh", "batch.jsonl", "every-key.toml", "services.toml", "taskd.toml", "vips.toml"] {
+    release.every_key(&dir);
+    for file in ["session.sh", "batch.jsonl", "services.toml", "taskd.toml", "vips.toml"] {
         fs::copy(release.path(file), dir.join(file)).unwrap();
     }
     let session = release.read("session.sh");

@@ -47,7 +47,7 @@ const VIEWS: [View; 7] = [
         list: "/schedules",
         id: "name",
         entry: "schedule",
-        live: &["next_ms", "last", "last_state", "counts", "revision"],
+        live: &["next_ms", "last", "last_state", "counts", "revision", "recent", "zone_data"],
     },
     View {
         command: &["quota", "list"],
@@ -83,10 +83,13 @@ const VIEWS: [View; 7] = [
         id: "node",
         entry: "priority of",
         live: &[
+            "access",
             "address",
             "condition",
             "heard_ms",
             "index",
+            "level",
+            "machine",
             "note",
             "phase",
             "role",
