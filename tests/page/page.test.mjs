@@ -70,6 +70,35 @@ test("all that match are retried, with their number first and what became of eac
   assert.deepEqual(page.wrong, []);
 });
 
+test("a retry respects dependencies and offers the cancelled dependents", { skip: !real }, async () => {
+  const url = browser.at("night");
+  const page = await browser.page(url);
+  const api = (path) => new URL(`v1/tasks${path}`, url).href;
+  const add = async (data) => (await (await page.context().request.post(api(""), { data })).json()).id;
+  const first = await add({ name: name("verify"), argv: ["false"] });
+  const second = await add({ name: name("delete"), argv: ["true"], rules: { after: [{ task: first, on: "success" }] } });
+  const click = (label, within = "article") => page.locator(within).getByRole("button", { name: label, exact: true }).click();
+  const show = async (id, state) => {
+    await page.goto(`${url}#task?id=${id}`);
+    await page.locator(`article[data-id="${id}"] header`, { hasText: state }).waitFor();
+  };
+
+  await show(first, "failed");
+  await click("Retry");
+  await page.locator(".notice", { hasText: "Still cancelled: 1 dependent task" }).waitFor();
+  await click("Retry dependents", ".notice");
+  await page.locator(".notice", { hasText: "The dependent tasks are queued again" }).waitFor();
+
+  await show(second, "cancelled");
+  await click("Retry");
+  await page.locator(".notice", { hasText: "but that task's state is failed" }).waitFor();
+  assert.deepEqual(await unfit(page), []);
+  await click("Retry anyway", ".notice");
+  await click("Retry anyway", "#ask");
+  await page.locator("article header", { hasText: "succeeded" }).waitFor();
+  assert.deepEqual(page.wrong, []);
+});
+
 test("a long list scrolls and is searched without a stall", async () => {
   const page = await browser.page(browser.at("huge"));
   await page.locator('a[href="#tasks"]').click();

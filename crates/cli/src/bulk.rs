@@ -25,6 +25,7 @@ pub(super) async fn run(
     output: Output,
     action: BulkAction,
     args: &ManyArgs,
+    ignore_dependencies: bool,
 ) -> Result<Exit, Failure> {
     let filter = args.filter.filter();
     let mut order = BulkOrder { action, filter, expect: None, owner: None, as_of_ms: None };
@@ -56,18 +57,27 @@ pub(super) async fn run(
         }
     }
     (order.expect, order.as_of_ms) = (Some(counted.matched), Some(counted.as_of_ms));
-    let done = carry_out(client, order).await?;
+    let done = carry_out(client, order, ignore_dependencies).await?;
     output.either(|| json(&done), || summary(action, &done))?;
     let refused = done.refused.len() as u64 + done.refused_more;
     Ok(if refused == 0 { Exit::Ok } else { Exit::Failure })
 }
 
 /// Gives the order, and gives it again if the leader was lost before it answered. No task is changed twice.
-async fn carry_out(client: &Client, order: BulkOrder) -> Result<BulkDone, Failure> {
+async fn carry_out(
+    client: &Client,
+    order: BulkOrder,
+    ignore_dependencies: bool,
+) -> Result<BulkDone, Failure> {
     let begun = Instant::now();
     let mut lost = false;
     loop {
-        let error = match client.bulk(order.clone()).await {
+        let response = if ignore_dependencies {
+            client.bulk_ignoring_dependencies(order.clone()).await
+        } else {
+            client.bulk(order.clone()).await
+        };
+        let error = match response {
             Ok(done) => return Ok(done),
             Err(error) => error,
         };
@@ -108,6 +118,11 @@ fn summary(action: BulkAction, done: &BulkDone) -> String {
     }
     if done.refused_more > 0 {
         text.push_str(&format!("\nand {} more were refused", count(done.refused_more)));
+    }
+    for id in &done.with_cancelled_dependents {
+        text.push_str(&format!(
+            "\n{id}  its dependent tasks remain cancelled; to requeue: taskd task retry --with-dependents {id}"
+        ));
     }
     text
 }

@@ -208,7 +208,7 @@ pub(super) async fn why(client: &Client, output: Output, args: &TaskId) -> Resul
 
 pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -> Result<Exit, Failure> {
     let Some(id) = &args.tasks.id else {
-        return bulk::run(client, output, BulkAction::Cancel, &args.tasks.many).await;
+        return bulk::run(client, output, BulkAction::Cancel, &args.tasks.many, false).await;
     };
     let task = client.cancel(id).await?;
     changed(output, &task)?;
@@ -220,22 +220,41 @@ pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -
 
 pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> Result<Exit, Failure> {
     let Some(id) = &args.tasks.id else {
-        return bulk::run(client, output, BulkAction::Retry, &args.tasks.many).await;
+        return bulk::run(client, output, BulkAction::Retry, &args.tasks.many, args.ignore_dependencies)
+            .await;
     };
     if args.with_dependents {
-        let ids = client.retry_with_dependents(id).await?;
+        let ids = if args.ignore_dependencies {
+            client.retry_ignoring_dependencies(id, true).await?
+        } else {
+            client.retry_with_dependents(id).await?
+        };
         let (id, dependents) = ids.split_first().ok_or_else(|| Failure::new(Exit::Unknown, "no answer"))?;
         let text = || match dependents.len() {
-            0 => format!("{id}  no task was cancelled because of it"),
-            1 => format!("{id}  and one that waits for it again"),
-            count => format!("{id}  and {count} that wait for it again"),
+            0 => format!("{id}  no dependent task to requeue"),
+            1 => format!("{id}  requeued with 1 dependent task"),
+            count => format!("{id}  requeued with {count} dependent tasks"),
         };
         let dependents: Vec<_> = dependents.iter().map(ToString::to_string).collect();
         output.either(|| serde_json::json!({ "id": id.to_string(), "dependents": dependents }), text)?;
         return Ok(Exit::Ok);
     }
-    let task = client.retry(id).await?;
+    let task = if args.ignore_dependencies {
+        client.retry_ignoring_dependencies(id, false).await?;
+        client.show(id).await?
+    } else {
+        client.retry(id).await?
+    };
     changed(output, &task)?;
+    // The retry has succeeded, so an error here only costs the hint.
+    if let Some(count) = client.why(&task.id.to_string()).await.ok().and_then(|why| why.cancelled_dependents)
+    {
+        let tasks = if count == 1 { "task remains" } else { "tasks remain" };
+        output::say(&format!(
+            "{count} dependent {tasks} cancelled; to requeue: taskd task retry --with-dependents {}",
+            task.id
+        ));
+    }
     Ok(Exit::Ok)
 }
 

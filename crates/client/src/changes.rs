@@ -35,12 +35,28 @@ impl Client {
     /// More tasks match than expected, and none was changed; or the release of the leader or of the asked node is older than
     /// 0.2.0; see [`CallError`].
     pub async fn bulk(&self, order: BulkOrder) -> Result<BulkDone, CallError> {
-        let safe = order.expect.is_none() || order.action == BulkAction::Cancel || order.as_of_ms.is_some();
-        let repeat = if safe { Repeat::Yes } else { Repeat::No };
-        self.call_since("0.2.0", TimeLimits::poll(BULK_WITHIN), repeat, move |api, context| {
+        self.call_since("0.2.0", TimeLimits::poll(BULK_WITHIN), repeatable(&order), move |api, context| {
             let order = order.clone();
             async move { api.bulk(context, Via::Client, order).await }
         })
         .await
     }
+
+    /// Like [`bulk`](Self::bulk), but retries as [`retry_ignoring_dependencies`](Self::retry_ignoring_dependencies) does.
+    ///
+    /// # Errors
+    /// As for `bulk`, or the leader or the contacted node runs a release before 0.3.0.
+    pub async fn bulk_ignoring_dependencies(&self, order: BulkOrder) -> Result<BulkDone, CallError> {
+        self.call_since("0.3.0", TimeLimits::poll(BULK_WITHIN), repeatable(&order), move |api, context| {
+            let order = order.clone();
+            async move { api.bulk_ignoring_dependencies(context, Via::Client, order).await }
+        })
+        .await
+    }
+}
+
+/// Returns whether the request may be sent again after its response was lost.
+fn repeatable(order: &BulkOrder) -> Repeat {
+    let safe = order.expect.is_none() || order.action == BulkAction::Cancel || order.as_of_ms.is_some();
+    if safe { Repeat::Yes } else { Repeat::No }
 }

@@ -276,6 +276,22 @@ impl Client {
         .await
     }
 
+    /// Runs a task again even if its dependencies have finished with results that do not allow it to run. Returns the task's id,
+    /// followed by those of the restored dependents if `with_dependents` is set.
+    ///
+    /// # Errors
+    /// The leader or the contacted node runs a release before 0.3.0; see [`CallError`].
+    pub async fn retry_ignoring_dependencies(
+        &self,
+        id: &str,
+        with_dependents: bool,
+    ) -> Result<Vec<TaskId>, CallError> {
+        self.call_since("0.3.0", TimeLimits::short(), Repeat::No, |api, context| async move {
+            api.retry_ignoring_dependencies(context, Via::Client, id.to_owned(), with_dependents).await
+        })
+        .await
+    }
+
     /// Waits until at least one of several tasks has ended, or has changed since the revision that is given with its id. Returns
     /// the present state of all these tasks then, or after `patience`.
     ///

@@ -3,7 +3,7 @@
 //! An order first collects the tasks that match, and then changes them one slice after the other. Both may take many turns. A task
 //! that changes in between is looked at again when its turn comes.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, ListFilter};
@@ -15,6 +15,7 @@ use crate::core::Core;
 use crate::database::Cursor;
 use crate::effect::Now;
 use crate::record::Task;
+use crate::requeue::Unmet;
 
 /// Number of tasks that one slice changes. This takes a few milliseconds, in which the leader does nothing else.
 const SLICE: usize = 1_000;
@@ -23,10 +24,15 @@ const SLICE: usize = 1_000;
 #[derive(Debug)]
 pub(crate) struct Bulk {
     order: BulkOrder,
+    unmet: Unmet,
     states: BTreeSet<TaskState>,
     stage: Stage,
-    /// Tasks that matched and have yet to be changed, newest first.
-    found: VecDeque<TaskId>,
+    /// Tasks that matched and have yet to be changed, by their position in the order of submission.
+    found: BTreeMap<u64, TaskId>,
+    /// Tasks that were retried so far.
+    retried: BTreeSet<TaskId>,
+    /// Position of the oldest task that was processed so far.
+    oldest: u64,
     done: BulkDone,
 }
 
@@ -42,15 +48,17 @@ impl Bulk {
     ///
     /// # Errors
     /// The filter has a condition that no task can match.
-    pub(crate) fn new(core: &Core, now: Now, order: BulkOrder) -> Result<Self, ApiError> {
+    pub(crate) fn new(core: &Core, now: Now, order: BulkOrder, unmet: Unmet) -> Result<Self, ApiError> {
         let states = states(order.action, &order.filter)?;
         let as_of_ms = order.as_of_ms.unwrap_or_else(|| now.wall_ms.max(core.db.newest_ms()));
         let done = BulkDone { as_of_ms, ..BulkDone::default() };
-        Ok(Self { order, states, stage: Stage::Search(None), found: VecDeque::new(), done })
+        let (found, retried) = (BTreeMap::new(), BTreeSet::new());
+        Ok(Self { order, unmet, states, stage: Stage::Search(None), found, retried, oldest: u64::MAX, done })
     }
 
-    pub(crate) const fn order(&self) -> &BulkOrder {
-        &self.order
+    /// Returns what was requested. A repeated request is recognized by it.
+    pub(crate) const fn request(&self) -> (&BulkOrder, Unmet) {
+        (&self.order, self.unmet)
     }
 
     /// Returns true if the order has changed tasks, or is about to.
@@ -87,15 +95,24 @@ impl Core {
                     // A task is accepted after those that it depends on. Newest first, none starts because another is cancelled;
                     // oldest first, those that are retried wait for each other.
                     let next = match bulk.order.action {
-                        BulkAction::Cancel => bulk.found.pop_front(),
-                        BulkAction::Retry => bulk.found.pop_back(),
+                        BulkAction::Cancel => bulk.found.pop_last(),
+                        BulkAction::Retry => bulk.found.pop_first(),
                     };
-                    let Some(id) = next else { return Some(Ok(std::mem::take(&mut bulk.done))) };
+                    let Some((order, id)) = next else { return Some(Ok(self.conclude(bulk))) };
+                    bulk.oldest = bulk.oldest.min(order);
                     self.apply(now, bulk, id);
                 }
                 None
             }
         }
+    }
+
+    fn conclude(&self, bulk: &mut Bulk) -> BulkDone {
+        if !bulk.retried.is_empty() {
+            let tasks = self.with_cancelled_dependents(&bulk.retried, bulk.oldest);
+            bulk.done.with_cancelled_dependents = tasks.into_iter().take(REFUSED_MAX).collect();
+        }
+        std::mem::take(&mut bulk.done)
     }
 
     fn search(&self, bulk: &mut Bulk, after: Option<Cursor>) -> Option<Result<BulkDone, ApiError>> {
@@ -105,7 +122,7 @@ impl Core {
             if bulk.matches(task) {
                 matched += 1;
                 if keeps {
-                    found.push_back(task.id);
+                    found.insert(task.order, task.id);
                 }
             }
         });
@@ -133,7 +150,7 @@ impl Core {
                 Ok(())
             }
             BulkAction::Cancel => self.cancel_task(now, id),
-            BulkAction::Retry => self.retry_task(now, id),
+            BulkAction::Retry => self.retry_task(now, id, bulk.unmet).map(|()| _ = bulk.retried.insert(id)),
         };
         match result {
             Ok(()) => bulk.done.done += 1,

@@ -22,6 +22,7 @@ use proto::task::TaskState;
 use proto::{AttemptId, Epoch, NodeId, TaskId};
 
 use self::finished::Finished;
+use self::schedules::UnfinishedRuns;
 use self::usage::Usage;
 use crate::changes::Moved;
 use crate::metrics::{Counted, Metrics, Tally};
@@ -80,6 +81,7 @@ pub(crate) struct Database {
     /// Schedules by the key of their record in the log.
     schedules: BTreeMap<u128, Schedule>,
     schedule_names: BTreeMap<ScheduleName, u128>,
+    unfinished_runs: UnfinishedRuns,
     schedules_dirty: BTreeSet<u128>,
     schedules_buried: Vec<(u128, u64)>,
     /// What operators have set: drained nodes, a pause, and quotas.
@@ -231,6 +233,7 @@ impl Database {
             }
         }
         self.finished.insert(&task);
+        self.unfinished_runs.update(&task);
         self.usage.reweigh(&task, Used::default());
         self.tasks.insert(task.id.as_u128(), task);
     }
@@ -253,6 +256,7 @@ impl Database {
             let wall_ms = self.wall_ms.load(Ordering::Relaxed);
             self.moved.push((task.finished_ms.unwrap_or(wall_ms), Moved::of(task, Some(state))));
             task.step(state, finished, wall_ms);
+            self.unfinished_runs.update(task);
             if let Some(ids) = self.by_state.get_mut(&state) {
                 ids.remove(&task.order);
             }

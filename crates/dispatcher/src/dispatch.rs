@@ -107,6 +107,9 @@ impl Core {
         if let Some(limit) = rules.and_then(|rules| self.exhausted(&rules.limits)) {
             return self.queue.set_aside(place, limit.clone());
         }
+        if let Some(lock) = self.db.get(task).and_then(|task| self.overlap_lock(task)) {
+            return self.queue.set_aside(place, lock);
+        }
         if let Some(node) = gathers {
             self.fleet.reserve(&node, place, class);
             return self.queue.gather(class);

@@ -17,6 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::configure::{Configuration, Examined, Step};
 use crate::gauges::Gauges;
+use crate::requeue::Unmet;
 
 pub(crate) type Reply<T> = oneshot::Sender<T>;
 
@@ -30,9 +31,14 @@ pub(crate) enum Event {
     Why(String, Reply<Result<Why, ApiError>>),
     Cancel(String, Reply<Result<TaskView, ApiError>>),
     Retry(String, Reply<Result<TaskView, ApiError>>),
-    RetryWithDependents(String, Reply<Result<Vec<TaskId>, ApiError>>),
+    Requeue {
+        id: String,
+        with_dependents: bool,
+        unmet: Unmet,
+        reply: Reply<Result<Vec<TaskId>, ApiError>>,
+    },
     /// Cancels or retries all tasks that match a filter, or only counts them.
-    Bulk(Box<BulkOrder>, Reply<Result<BulkDone, ApiError>>),
+    Bulk(Box<BulkOrder>, Unmet, Reply<Result<BulkDone, ApiError>>),
     Watch(Vec<(TaskId, u64)>, Duration, Reply<Result<Vec<TaskView>, ApiError>>),
     /// Returns the changes after the given one, or waits for the next.
     Changes(Option<String>, Duration, Reply<Result<Changes, ApiError>>),

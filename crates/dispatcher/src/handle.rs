@@ -21,6 +21,7 @@ use crate::clients::Clients;
 use crate::configure::{Configuration, Examined, Step};
 use crate::event::{Event, Located, RunnerSeen, not_leading};
 use crate::gauges::Gauges;
+use crate::requeue::Unmet;
 
 /// Time limit for the dispatcher's answer to a request.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
@@ -152,8 +153,8 @@ impl Handle {
     /// Queues a task again that has finished without success.
     ///
     /// # Errors
-    /// The task has not finished or has succeeded, the queue is full, or there is one of the errors of [`show`](Self::show). With
-    /// [`ApiErrorKind::Unknown`], the task may have been queued.
+    /// The task has not finished or has succeeded, the condition of a dependency is not met, the queue is full, or there is one of
+    /// the errors of [`show`](Self::show). With [`ApiErrorKind::Unknown`], the task may have been queued.
     pub async fn retry(&self, id: String) -> Result<TaskView, ApiError> {
         self.ask(CALL_DEADLINE, |reply| Event::Retry(id, reply)).await
     }
@@ -164,7 +165,22 @@ impl Handle {
     /// # Errors
     /// There is nothing to queue, there are too many tasks, or there is one of the errors of [`retry`](Self::retry).
     pub async fn retry_with_dependents(&self, id: String) -> Result<Vec<TaskId>, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::RetryWithDependents(id, reply)).await
+        let unmet = Unmet::Reject;
+        self.ask(CALL_DEADLINE, |reply| Event::Requeue { id, with_dependents: true, unmet, reply }).await
+    }
+
+    /// Retries a task even if the conditions of its finished dependencies are not met. Returns the task's id, followed by those of
+    /// the restored dependents if `with_dependents` is set.
+    ///
+    /// # Errors
+    /// See [`retry_with_dependents`](Self::retry_with_dependents).
+    pub async fn retry_ignoring_dependencies(
+        &self,
+        id: String,
+        with_dependents: bool,
+    ) -> Result<Vec<TaskId>, ApiError> {
+        let unmet = Unmet::Ignore;
+        self.ask(CALL_DEADLINE, |reply| Event::Requeue { id, with_dependents, unmet, reply }).await
     }
 
     /// Waits until one of the tasks has changed since the given revision, or has finished. The wait ends after `patience`, and
@@ -203,7 +219,15 @@ impl Handle {
     /// The filter can match no task, more tasks match than expected, or this node is not the leader. With
     /// [`ApiErrorKind::Unknown`], the order may have been carried out, in part or as a whole.
     pub async fn bulk(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
-        self.ask(BULK_DEADLINE, |reply| Event::Bulk(Box::new(order), reply)).await
+        self.ask(BULK_DEADLINE, |reply| Event::Bulk(Box::new(order), Unmet::Reject, reply)).await
+    }
+
+    /// Like [`bulk`](Self::bulk), but retries tasks even if the conditions of their finished dependencies are not met.
+    ///
+    /// # Errors
+    /// See [`bulk`](Self::bulk).
+    pub async fn bulk_ignoring_dependencies(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
+        self.ask(BULK_DEADLINE, |reply| Event::Bulk(Box::new(order), Unmet::Ignore, reply)).await
     }
 
     /// Adds, changes, triggers or removes a schedule. Returns once the change is stored durably.

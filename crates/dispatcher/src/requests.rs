@@ -1,11 +1,11 @@
-//! Requests of clients: submit, cancel, retry, and find output.
+//! Requests of clients: submit, cancel, and find output.
 
 use std::collections::BTreeMap;
 
 use coord::log::BodyRef;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
-use proto::task::{Dependency, TaskSpec, TaskState, TaskView};
+use proto::task::{TaskSpec, TaskState, TaskView};
 
 use crate::core::Core;
 use crate::database::attempt_id;
@@ -262,51 +262,11 @@ impl Core {
         Ok(())
     }
 
-    /// Queues a task again that has finished without success, with all of its retries. If tasks on which it depends run again as
-    /// well, it waits for these first.
-    pub(crate) fn retry(&mut self, now: Now, prefix: &str) -> Result<TaskView, ApiError> {
-        let id = self.db.find(prefix)?.id;
-        self.retry_task(now, id)?;
-        self.view(id)
-    }
-
-    /// Queues the task with this id again; see [`retry`](Self::retry).
-    pub(crate) fn retry_task(&mut self, now: Now, id: TaskId) -> Result<(), ApiError> {
-        let task = self.task(id)?;
-        let state = task.state;
-        if !state.is_final() || state == TaskState::Succeeded {
-            return Err(ApiError::new(
-                ApiErrorKind::Conflict,
-                format!("task {id} is {state}: only a task that ended without success can be retried"),
-            ));
-        }
-        let max = self.settings.queue_tasks_max;
-        if self.db.open_len() >= max {
-            return Err(ApiError::new(
-                ApiErrorKind::Full,
-                format!("{max} tasks wait or run, the limit is {max}: retry it later"),
-            ));
-        }
-        let payload_bytes = task.body.as_ref().map_or(task.spec.payload.len() as u64, BodyRef::bytes);
-        self.check_quota(&task.spec.kind, payload_bytes)?;
-        let open = |it: &&Dependency| self.db.get(it.task).is_some_and(|task| !task.state.is_final());
-        let waits_for: Vec<_> = task.spec.rules().after.iter().filter(open).copied().collect();
-        self.db.change(id, |task| {
-            task.state = if waits_for.is_empty() { TaskState::Queued } else { TaskState::Blocked };
-            task.waits_for = waits_for;
-            // A retried task does not wait for its start time again.
-            (task.finished_ms, task.not_before_ms, task.note) = (None, Some(now.wall_ms), None);
-            (task.failed, task.lost, task.spared) = (0, 0, Spared::default());
-        });
-        self.await_start(now, id);
-        Ok(())
-    }
-
     pub(crate) fn view(&self, id: TaskId) -> Result<TaskView, ApiError> {
         self.task(id).map(|task| task.view(true))
     }
 
-    fn task(&self, id: TaskId) -> Result<&Task, ApiError> {
+    pub(crate) fn task(&self, id: TaskId) -> Result<&Task, ApiError> {
         let missing = || ApiError::new(ApiErrorKind::NotFound, format!("there is no task {id}"));
         self.db.get(id).ok_or_else(missing)
     }

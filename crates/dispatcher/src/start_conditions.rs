@@ -185,8 +185,9 @@ impl Core {
 
     /// Makes an attempt hold the locks and limits of its task. Returns their keys.
     pub(crate) fn hold_keys(&mut self, attempt: AttemptId) -> Vec<String> {
-        let limits = self.db.get(attempt.task).map(|task| task.spec.rules().limits.as_slice());
-        let keys: Vec<String> = limits.unwrap_or_default().iter().map(|limit| limit.key.clone()).collect();
+        let Some(task) = self.db.get(attempt.task) else { return Vec::new() };
+        let limits = task.spec.rules().limits.iter().map(|limit| limit.key.clone());
+        let keys: Vec<String> = limits.chain(task.schedule_lock_key()).collect();
         for key in &keys {
             self.waiting.hold(key, attempt);
         }

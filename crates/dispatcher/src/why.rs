@@ -33,7 +33,7 @@ impl Core {
     /// Explains why a task is in its present state. `suspended` is true if this node cannot be sure at the moment that it is the
     /// leader.
     pub(crate) fn why(&self, now: Now, task: &Task, suspended: bool) -> Why {
-        let (mut reason, remedy) = match task.state {
+        let (mut reason, mut remedy) = match task.state {
             TaskState::Scheduled => self.why_scheduled(now, task),
             TaskState::Blocked => self.why_blocked(task),
             TaskState::Queued | TaskState::Retrying => match self.waiting.delayed_until(task.id) {
@@ -51,7 +51,19 @@ impl Core {
         reason.push_str(&self.origin_words(task));
         reason.push_str(&self.hook_words(task));
         let cause = self.failed_first(task).filter(|_| task.state.is_final()).map(|cause| cause.id);
-        Why { id: task.id, state: task.state, reason, remedy, cause }
+        let dependents = self.cancelled_dependents(task) as u64;
+        if dependents > 0 && cause.is_none() {
+            let tasks = if dependents == 1 { "task" } else { "tasks" };
+            reason.push_str(&format!("; its failure cancelled {dependents} dependent {tasks}"));
+            if task.state.is_final() || remedy.is_none() {
+                remedy = Some(format!("taskd task retry --with-dependents {}", task.id));
+            }
+        }
+        if task.can_be_retried() && cause.is_none() && self.unmet_dependency(task).is_some() {
+            remedy = remedy.map(|retry| retry.replacen("retry ", "retry --ignore-dependencies ", 1));
+        }
+        let cancelled_dependents = (dependents > 0).then_some(dependents);
+        Why { id: task.id, state: task.state, reason, remedy, cause, cancelled_dependents }
     }
 
     fn why_delayed(&self, now: Now, task: &Task, until: Instant) -> Reason {
@@ -166,6 +178,12 @@ impl Core {
         if let Some(limit) = self.exhausted(&task.spec.rules().limits) {
             return self.why_limited(&limit.key, limit.max);
         }
+        if let Some(other) = self.overlap_lock(task).and_then(|lock| self.waiting.holders(&lock.key).next()) {
+            return (
+                format!("its schedule forbids overlapping runs, and task {} is running", other.task),
+                Some(format!("taskd task why {}", other.task)),
+            );
+        }
         let ahead = self.queue.ahead(self.place(task), AHEAD_MAX);
         let many = if ahead >= AHEAD_MAX { "more than " } else { "" };
         let taking =
@@ -240,7 +258,7 @@ impl Core {
 
     /// Returns the task that failed first and thereby kept `task` from starting, possibly through other tasks. None if there is
     /// no such task.
-    fn failed_first<'a>(&'a self, task: &'a Task) -> Option<&'a Task> {
+    pub(crate) fn failed_first<'a>(&'a self, task: &'a Task) -> Option<&'a Task> {
         let mut cause = None;
         let mut next = Some(task);
         for _ in 0..CAUSES_MAX {

@@ -95,12 +95,17 @@ impl ApiServer {
     /// Returns an error if the leader's release does not know a call that came with 0.2.0. Such a leader would close the connection
     /// without an answer. `cannot` says what the leader cannot do, for example "forget nodes".
     fn leader_knows(&self, cannot: &str) -> Result<(), ApiError> {
+        self.leader_supports(level::FIRST + 1, cannot)
+    }
+
+    /// Like [`leader_knows`](Self::leader_knows), for a call that came with the release of `level`.
+    fn leader_supports(&self, level: u32, cannot: &str) -> Result<(), ApiError> {
         let Some(view) = self.node_state.view() else { return Ok(()) };
         let leader = view
             .leader
             .as_ref()
             .and_then(|leader| view.members.iter().find(|member| member.incarnation == leader.incarnation));
-        match leader.filter(|leader| leader.level == proto::level::FIRST) {
+        match leader.filter(|leader| leader.level < level) {
             Some(leader) => Err(ApiError::new(
                 ApiErrorKind::Conflict,
                 format!(
@@ -112,6 +117,9 @@ impl ApiServer {
         }
     }
 }
+
+/// What a leader of a release before 0.3.0 cannot do, for messages.
+const IGNORE_DEPENDENCIES: &str = "take --ignore-dependencies (its retries do not check them)";
 
 impl Api for ApiServer {
     async fn submit(
@@ -151,6 +159,17 @@ impl Api for ApiServer {
         id: String,
     ) -> Result<Vec<TaskId>, ApiError> {
         at_leader!(self, context, via, Write, retry_with_dependents(id))
+    }
+
+    async fn retry_ignoring_dependencies(
+        self,
+        context: Context,
+        via: Via,
+        id: String,
+        with_dependents: bool,
+    ) -> Result<Vec<TaskId>, ApiError> {
+        self.leader_supports(level::THIRD, IGNORE_DEPENDENCIES)?;
+        at_leader!(self, context, via, Write, retry_ignoring_dependencies(id, with_dependents))
     }
 
     async fn watch(
@@ -349,5 +368,15 @@ impl Api for ApiServer {
     async fn bulk(self, context: Context, via: Via, order: BulkOrder) -> Result<BulkDone, ApiError> {
         self.leader_knows("change tasks by a filter")?;
         at_leader!(self, context, via, Write, bulk(order))
+    }
+
+    async fn bulk_ignoring_dependencies(
+        self,
+        context: Context,
+        via: Via,
+        order: BulkOrder,
+    ) -> Result<BulkDone, ApiError> {
+        self.leader_supports(level::THIRD, IGNORE_DEPENDENCIES)?;
+        at_leader!(self, context, via, Write, bulk_ignoring_dependencies(order))
     }
 }

@@ -40,12 +40,22 @@ pub trait Api {
     /// are gone.
     async fn cancel(via: Via, id: String) -> Result<TaskView, ApiError>;
 
-    /// Queues a task again that ended without success, with a fresh budget of attempts.
+    /// Queues a task again that ended without success, with a fresh budget of attempts. Fails with
+    /// [`ApiErrorCode::UnmetDependency`] if one of its dependencies has finished with a result that does not allow it to run.
     async fn retry(via: Via, id: String) -> Result<TaskView, ApiError>;
 
     /// Queues a task again that ended without success, and restores the tasks that were cancelled because they depended on it,
     /// directly or indirectly. Returns the ids of all these tasks, beginning with the given one.
     async fn retry_with_dependents(via: Via, id: String) -> Result<Vec<TaskId>, ApiError>;
+
+    /// Retries a task even if its dependencies have finished with results that do not allow it to run. The task still waits for
+    /// unfinished dependencies. Returns the task's id, followed by those of the restored dependents if `with_dependents` is set.
+    /// Releases before 0.3.0 do not know this call and close the connection.
+    async fn retry_ignoring_dependencies(
+        via: Via,
+        id: String,
+        with_dependents: bool,
+    ) -> Result<Vec<TaskId>, ApiError>;
 
     /// Waits until one of the tasks has ended or has a higher revision than the given one, but at most for `patience_ms`. Returns
     /// all of the tasks, without payloads. If they do not all fit into one frame, changed tasks come first; call again with the
@@ -132,6 +142,10 @@ pub trait Api {
     /// Cancels or retries all tasks that match a filter, or only counts them. Fails with [`ApiErrorKind::Conflict`] and changes
     /// nothing if more tasks match than the order expects. Releases before 0.2.0 do not know this call and close the connection.
     async fn bulk(via: Via, order: BulkOrder) -> Result<BulkDone, ApiError>;
+
+    /// Like [`bulk`](Self::bulk), but retries as [`retry_ignoring_dependencies`](Self::retry_ignoring_dependencies) does. Releases
+    /// before 0.3.0 do not know this call and close the connection.
+    async fn bulk_ignoring_dependencies(via: Via, order: BulkOrder) -> Result<BulkDone, ApiError>;
 
     /// Replaces the cluster's configuration like [`config_apply`](Self::config_apply), or tells what that would change. Schedules
     /// and quotas are compared with those that exist, which may have been changed by hand. Releases before 0.2.0 do not know this
@@ -257,6 +271,10 @@ pub struct Why {
     /// The task whose failure kept this one from starting, if the reason quotes how it ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<TaskId>,
+    /// Number of tasks that were cancelled because of this one and that a retry with dependents would restore. Absent if there
+    /// are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cancelled_dependents: Option<u64>,
 }
 
 /// An error as it is shown to the user.
@@ -298,6 +316,8 @@ impl ApiError {
 pub enum ApiErrorCode {
     /// The caller's role does not permit the call.
     Forbidden,
+    /// A task was not retried, because one of its dependencies has finished with a result that does not allow it to run.
+    UnmetDependency,
     /// The category was added after this release.
     #[serde(other)]
     Other,

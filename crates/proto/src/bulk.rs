@@ -74,6 +74,9 @@ pub struct BulkDone {
     /// Time of the count by the leader's clock: Unix time in milliseconds. See [`BulkOrder::as_of_ms`].
     #[serde(default)]
     pub as_of_ms: u64,
+    /// Retried tasks whose dependents remain cancelled, at most [`REFUSED_MAX`]. A retry with dependents restores these.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub with_cancelled_dependents: Vec<TaskId>,
 }
 
 /// A task that a [`BulkOrder`] matched and could not change.

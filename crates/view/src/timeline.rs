@@ -167,7 +167,9 @@ impl Timeline {
         for entry in entries.iter().rev().filter(had_effect) {
             let event = match entry.call.as_str() {
                 "submit" | "schedule_order" => self.nearest(entry, |event| event.what == What::Submitted),
-                "retry" | "retry_with_dependents" => self.nearest(entry, |event| event.what == What::Queued),
+                "retry" | "retry_with_dependents" | "retry_ignoring_dependencies" => {
+                    self.nearest(entry, |event| event.what == What::Queued)
+                }
                 "cancel" => self
                     .nearest(entry, |event| event.what == What::CancelAsked)
                     .or_else(|| self.nearest(entry, Event::is_cancellation)),

@@ -10,10 +10,11 @@ export const now = () => Date.now() + ahead;
 
 /** An error in words for people: what failed, and what to do. */
 export class Problem extends Error {
-  constructor(status, { detail, kind } = {}) {
+  constructor(status, { detail, kind, code } = {}) {
     super(detail ?? `the node answered with status ${status}`);
     this.status = status;
     this.kind = kind;
+    this.code = code;
   }
 }
 

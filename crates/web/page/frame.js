@@ -48,12 +48,13 @@ const noAnswer = () => ({
 /** What became of an order, until it is closed or the next one is given. */
 export function notice() {
   if (!s.notice) return nothing;
-  const { words, bad, refused = [], others = 0 } = s.notice;
+  const { words, bad, refused = [], others = 0, offer } = s.notice;
   const stayed = refused.length + others;
   return html`<div class="notice ${bad ? "bad" : ""}">
     <p>${bad ? state("failed", "") : nothing}${named(words)}</p>
     ${refused.length > 0 ? html`<details><summary>${plural(stayed, "task")} stayed as ${stayed > 1 ? "they are" : "it is"}</summary>
       <ul>${refused.slice(0, 200).map(({ id, message }) => html`<li><a href=${toTask(id)}><code>${id.slice(0, 12)}</code></a> ${named(message)}</li>`)}${others > 0 ? html`<li>and ${plural(others, "other")}</li>` : nothing}</ul></details>` : nothing}
+    ${offer ? html`<button data-do=${offer.action} value=${offer.id}>${offer.label}</button>` : nothing}
     <button class="quiet" data-do="close">Close</button>
   </div>`;
 }

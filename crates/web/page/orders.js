@@ -1,5 +1,5 @@
 // What buttons do. An order for many says its number first, and afterwards what became of each.
-import { part, post } from "./api.js";
+import { get, part, post } from "./api.js";
 import { OVERVIEW, seek } from "./cluster.js";
 import { count, plural, title } from "./format.js";
 import { toTask } from "./parts.js";
@@ -17,7 +17,7 @@ const $ = (id) => document.getElementById(id);
 /** Says what became of an order. Good news go by themselves. */
 export function tell(words, more = {}) {
   const notice = (s.notice = words ? { words, ...more } : null);
-  if (words && !more.bad && !more.refused?.length) setTimeout(() => s.notice === notice && tell(null), NEWS_MS);
+  if (words && !more.bad && !more.offer && !more.refused?.length) setTimeout(() => s.notice === notice && tell(null), NEWS_MS);
   draw();
 }
 
@@ -63,7 +63,9 @@ async function change(what, id) {
   const chosen = able(what);
   if (chosen.length === 0 || (what === "cancel" && !(await sure(what, plural(chosen.length, "task"))))) return;
   const refused = [];
-  const left = [...chosen];
+  // Dependencies are retried before their dependents, which would be rejected otherwise.
+  const ordered = what === "retry" && chosen.some(({ spec }) => spec.rules?.after?.length);
+  const left = ordered ? dependenciesLast(chosen) : [...chosen];
   const worker = async () => {
     for (let task = left.pop(); task; task = left.pop()) {
       const answer = post(`tasks/${task.id}/${what}`).then(({ state }) => (task.state = state));
@@ -71,17 +73,42 @@ async function change(what, id) {
       tell(`${count(chosen.length - left.length)} of ${plural(chosen.length, "task")}…`);
     }
   };
-  await Promise.all(Array.from({ length: AT_ONCE }, worker));
+  await Promise.all(Array.from({ length: ordered ? 1 : AT_ONCE }, worker));
   became(what, chosen.length - refused.length, refused);
 }
 
-async function one(what, id) {
+/** Sorts tasks so that each comes before the tasks on which it depends. */
+function dependenciesLast(tasks) {
+  const unvisited = new Map(tasks.map((task) => [task.id, task]));
+  const sorted = [];
+  const visit = (id) => {
+    const task = unvisited.get(id);
+    if (!unvisited.delete(id)) return;
+    for (const dependency of task.spec.rules?.after ?? []) visit(dependency.task);
+    sorted.push(task);
+  };
+  for (const { id } of tasks.toReversed()) visit(id);
+  return sorted.reverse();
+}
+
+async function one(what, id, options = {}) {
   const known = [s.task?.view, found.ids.get(id), ...(s.failed ?? [])].filter((task) => task?.id === id);
   if (known[0] && !CAN[what].includes(known[0].state)) return tell(`This task is ${known[0].state.replace("_", " ")}: there is nothing to ${what}`);
   if (what === "cancel" && !(await sure(what, "this task"))) return;
-  const { spec, state } = await post(`tasks/${id}/${what}`);
-  for (const task of known) task.state = state;
-  tell(`${title(spec, id)} is ${state === "cancelling" ? "being cancelled" : DONE[what]}`);
+  let changed;
+  try {
+    changed = await post(`tasks/${id}/${what}`, options);
+  } catch (error) {
+    if (error.code !== "unmet_dependency") throw error;
+    return tell(error.message, { bad: true, offer: { action: "retryAnyway", id, label: "Retry anyway" } });
+  }
+  for (const task of known) task.state = changed.state;
+  const words = `${title(changed.spec, id)} is ${changed.state === "cancelling" ? "being cancelled" : DONE[what]}`;
+  tell(words);
+  const { cancelled_dependents: dependents } = what === "retry" ? await get(`tasks/${id}/why`).catch(() => ({})) : {};
+  if (!dependents) return;
+  const offer = { action: "retryDependents", id, label: "Retry dependents" };
+  tell(`${words}. Still cancelled: ${plural(dependents, "dependent task")}`, { offer });
 }
 
 async function all(what) {
@@ -90,13 +117,14 @@ async function all(what) {
   if (matched === 0) return tell(`None of them can be ${what === "retry" ? "retried" : "cancelled"}`);
   if (!(await sure(what, plural(matched, "task")))) return;
   tell(`${plural(matched, "task")}…`);
-  const { done, refused, refused_more } = await post("tasks/bulk", { ...order, expect: matched, as_of_ms });
-  became(what, done, refused, refused_more);
+  const { done, refused, refused_more, with_cancelled_dependents = [] } = await post("tasks/bulk", { ...order, expect: matched, as_of_ms });
+  became(what, done, refused, refused_more, with_cancelled_dependents.length > 0);
 }
 
-function became(what, done, refused, others = 0) {
+function became(what, done, refused, others = 0, dependents = false) {
   unmark();
-  tell(`${plural(done, "task")} ${DONE[what]}`, { refused, others, bad: done === 0 });
+  const hint = dependents ? ". Their dependent tasks remain cancelled: retry those too if they should run" : "";
+  tell(`${plural(done, "task")} ${DONE[what]}${hint}`, { refused, others, bad: done === 0 });
 }
 
 /** Asks for a token, and says why. */
@@ -162,6 +190,14 @@ export const orders = {
   copy,
   login: () => login(),
   retry: (id) => attempt(() => change("retry", id)),
+  retryAnyway: (id) => attempt(async () => {
+    const words = "The task will run although the condition of one of its dependencies is not met.";
+    if (await agreed("Ignore dependencies?", words, "Retry anyway", true)) await one("retry", id, { ignore_dependencies: true });
+  }),
+  retryDependents: (id) => attempt(async () => {
+    await post(`tasks/${id}/retry`, { with_dependents: true });
+    tell("The dependent tasks are queued again");
+  }),
   cancel: (id) => attempt(() => change("cancel", id)),
   resume: () => attempt(async () => {
     await post("cluster/resume");

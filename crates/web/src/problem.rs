@@ -4,7 +4,7 @@ use access::BadToken;
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use proto::api::{ApiError, ApiErrorKind};
+use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
 use serde::Serialize;
 use tarpc::client::RpcError;
 
@@ -25,6 +25,9 @@ pub(crate) struct Problem {
     pub(crate) detail: String,
     /// Category, for scripts.
     pub(crate) kind: &'static str,
+    /// More precise category, if there is one: `unmet_dependency`. Later releases may add others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    code: Option<&'static str>,
     /// Whether the request was executed.
     done: Done,
 }
@@ -47,7 +50,15 @@ impl Problem {
     pub(crate) fn new(status: StatusCode, kind: &'static str, detail: impl Into<String>) -> Self {
         let title = status.canonical_reason().unwrap_or("Error");
         let done = if status == StatusCode::GATEWAY_TIMEOUT { Done::Unknown } else { Done::No };
-        Self { type_: "about:blank", title, status: status.as_u16(), detail: detail.into(), kind, done }
+        Self {
+            type_: "about:blank",
+            title,
+            status: status.as_u16(),
+            detail: detail.into(),
+            kind,
+            code: None,
+            done,
+        }
     }
 
     #[cfg(test)]
@@ -69,6 +80,11 @@ impl Problem {
     pub(crate) fn within(mut self, place: &str) -> Self {
         self.detail = format!("{place}: {}", self.detail);
         self
+    }
+
+    /// Marks an error that occurred after the request had already changed something.
+    pub(crate) fn after_change(self) -> Self {
+        Self { done: Done::Unknown, ..self }
     }
 
     /// All places are taken at the moment.
@@ -95,7 +111,8 @@ impl From<ApiError> for Problem {
             ApiErrorKind::Unknown => (StatusCode::GATEWAY_TIMEOUT, "unknown"),
             ApiErrorKind::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
         };
-        Self::new(status, kind, error.message)
+        let code = (error.code == Some(ApiErrorCode::UnmetDependency)).then_some("unmet_dependency");
+        Self { code, ..Self::new(status, kind, error.message) }
     }
 }
 

@@ -144,6 +144,7 @@ Examples:
   taskd task retry --state failed,lost --ended-since 8h
   taskd task retry --node n3 --dry-run
 
+A retry is rejected while the condition of a dependency (--after) is not met.
 A filter works as for `taskd task cancel`.")]
     Retry(RetryArgs),
 }
@@ -168,6 +169,10 @@ pub(crate) struct RetryArgs {
     /// Also queue the tasks that were cancelled because of this one
     #[arg(long, conflicts_with = "filter")]
     pub(crate) with_dependents: bool,
+    /// Retry even if a dependency has finished with a result that does not allow the task to run; unfinished dependencies are
+    /// still waited for
+    #[arg(long)]
+    pub(crate) ignore_dependencies: bool,
 }
 
 /// Names one task, or all tasks that match a filter.

@@ -87,6 +87,7 @@ impl Database {
     fn take_out(&mut self, id: TaskId) -> bool {
         let Some(task) = self.tasks.remove(id.as_u128()) else { return false };
         self.all.remove(&task.order);
+        self.unfinished_runs.remove(&task);
         if let Some(ids) = self.by_state.get_mut(&task.state) {
             ids.remove(&task.order);
         }

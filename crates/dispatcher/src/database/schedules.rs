@@ -1,9 +1,33 @@
 //! Schedules in the database.
 
+use std::collections::BTreeMap;
+
+use proto::TaskId;
 use proto::schedule::{RecentRun, Run, ScheduleName};
 
 use super::Database;
 use crate::record::{self, Schedule, Task, schedule_key};
+
+/// Unfinished tasks of each schedule, whether a tick, a trigger or a retry queued them, in the order of submission.
+#[derive(Debug, Default)]
+pub(super) struct UnfinishedRuns(BTreeMap<(ScheduleName, u64), TaskId>);
+
+impl UnfinishedRuns {
+    /// Adds or removes a task, according to its state.
+    pub(super) fn update(&mut self, task: &Task) {
+        if task.state.is_final() {
+            self.remove(task);
+        } else if let Some(origin) = &task.spec.origin {
+            self.0.insert((origin.schedule.clone(), task.order), task.id);
+        }
+    }
+
+    pub(super) fn remove(&mut self, task: &Task) {
+        if let Some(origin) = &task.spec.origin {
+            self.0.remove(&(origin.schedule.clone(), task.order));
+        }
+    }
+}
 
 impl Task {
     /// Returns a summary for the history of the schedule that created the task. None if no schedule did, or if the task has not
@@ -50,6 +74,12 @@ impl Database {
 
     pub(crate) fn schedules_len(&self) -> usize {
         self.schedules.len()
+    }
+
+    /// Returns the oldest unfinished task of a schedule.
+    pub(crate) fn unfinished_run(&self, schedule: &ScheduleName) -> Option<TaskId> {
+        let mut runs = self.unfinished_runs.0.range((schedule.clone(), 0)..=(schedule.clone(), u64::MAX));
+        runs.next().map(|(_, id)| *id)
     }
 
     /// Returns the finished tasks of a schedule that are kept, newest first.

@@ -9,6 +9,7 @@ use super::Driver;
 use crate::bulk::Bulk;
 use crate::effect::Now;
 use crate::event::Reply;
+use crate::requeue::Unmet;
 
 /// Number of orders that may wait at the same time.
 const ORDERS_MAX: usize = 16;
@@ -25,24 +26,28 @@ type Answer = Result<BulkDone, ApiError>;
 #[derive(Debug, Default)]
 pub(super) struct Bulks {
     orders: VecDeque<(Bulk, Vec<Reply<Answer>>)>,
-    answered: VecDeque<(BulkOrder, BulkDone)>,
+    answered: VecDeque<(BulkOrder, Unmet, BulkDone)>,
 }
 
 impl Driver {
     /// Takes an order for many tasks. An order that is the same as another one, and based on the same count, gets its answer.
-    pub(super) fn take_bulk(&mut self, now: Now, order: BulkOrder, reply: Reply<Answer>) {
+    pub(super) fn take_bulk(&mut self, now: Now, order: BulkOrder, unmet: Unmet, reply: Reply<Answer>) {
         if order.expect.is_some() && order.as_of_ms.is_some() {
-            if let Some((_, done)) = self.bulks.answered.iter().find(|(known, _)| *known == order) {
+            let request = (&order, unmet);
+            if let Some((.., done)) =
+                self.bulks.answered.iter().find(|(order, unmet, _)| (order, *unmet) == request)
+            {
                 let done = done.clone();
                 return self.acknowledge(reply, Ok(done));
             }
-            if let Some((_, replies)) = self.bulks.orders.iter_mut().find(|(bulk, _)| *bulk.order() == order)
+            if let Some((_, replies)) =
+                self.bulks.orders.iter_mut().find(|(bulk, _)| bulk.request() == request)
             {
                 return replies.push(reply);
             }
         }
         let bulk = if self.bulks.orders.len() < ORDERS_MAX {
-            Bulk::new(&self.core, now, order)
+            Bulk::new(&self.core, now, order, unmet)
         } else {
             Err(ApiError::new(
                 ApiErrorKind::Full,
@@ -71,7 +76,8 @@ impl Driver {
                 && bulk.changes()
             {
                 self.bulks.answered.truncate(ANSWERS_MAX - 1);
-                self.bulks.answered.push_front((bulk.order().clone(), done.clone()));
+                let (order, unmet) = bulk.request();
+                self.bulks.answered.push_front((order.clone(), unmet, done.clone()));
             }
             for reply in replies {
                 self.acknowledge(reply, answer.clone());

@@ -78,7 +78,7 @@ impl Driver {
             Event::Submit(..)
             | Event::Cancel(..)
             | Event::Retry(..)
-            | Event::RetryWithDependents(..)
+            | Event::Requeue { .. }
             | Event::ScheduleOrder(..)
             | Event::Operate(..)
             | Event::Configure(..)
@@ -113,11 +113,11 @@ impl Driver {
                 let view = self.core.retry(now, &id);
                 self.reply(reply, view);
             }
-            Event::RetryWithDependents(id, reply) => {
-                let ids = self.core.retry_with_dependents(now, &id);
+            Event::Requeue { id, with_dependents, unmet, reply } => {
+                let ids = self.core.requeue(now, &id, with_dependents, unmet);
                 self.reply(reply, ids);
             }
-            Event::Bulk(order, reply) => self.take_bulk(now, *order, reply),
+            Event::Bulk(order, unmet, reply) => self.take_bulk(now, *order, unmet, reply),
             Event::Watch(tasks, patience, reply) => self.watch(now, tasks, patience, reply),
             Event::VipMoved(at_ms, node, words) => {
                 self.journal.add([Entry { at_ms, news: News::Vip(node, words) }]);
@@ -347,11 +347,11 @@ fn refuse_change(limit: LogLimit, event: Event, metrics: &Metrics) -> Option<Eve
             let _ = reply.send(Err(error()));
         }
         Event::Cancel(_, reply) | Event::Retry(_, reply) => drop(reply.send(Err(error()))),
-        Event::RetryWithDependents(_, reply) => drop(reply.send(Err(error()))),
+        Event::Requeue { reply, .. } => drop(reply.send(Err(error()))),
         Event::ScheduleOrder(_, _, reply) => drop(reply.send(Err(error()))),
         Event::Operate(_, reply) => drop(reply.send(Err(error()))),
         Event::Configure(_, reply) => drop(reply.send(Err(error()))),
-        Event::Bulk(_, reply) => drop(reply.send(Err(error()))),
+        Event::Bulk(.., reply) => drop(reply.send(Err(error()))),
         other => return Some(other),
     }
     None
@@ -366,10 +366,10 @@ pub(super) fn refuse(node: &NodeId, event: Event) {
         Event::Show(_, reply) | Event::Cancel(_, reply) | Event::Retry(_, reply) => {
             drop(reply.send(Err(error)))
         }
-        Event::RetryWithDependents(_, reply) => drop(reply.send(Err(error))),
+        Event::Requeue { reply, .. } => drop(reply.send(Err(error))),
         Event::List(_, reply) => drop(reply.send(Err(error))),
         Event::Why(_, reply) => drop(reply.send(Err(error))),
-        Event::Bulk(_, reply) => drop(reply.send(Err(error))),
+        Event::Bulk(.., reply) => drop(reply.send(Err(error))),
         Event::Watch(_, _, reply) => drop(reply.send(Err(error))),
         Event::Changes(_, _, reply) => drop(reply.send(Err(error))),
         Event::ScheduleOrder(_, _, reply) => drop(reply.send(Err(error))),

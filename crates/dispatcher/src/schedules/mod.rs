@@ -5,8 +5,8 @@
 //! 1. A schedule is a record in the task log, under a key that follows from its name. The record says until when every tick is
 //!    decided (`until`). A release that knows of tasks alone refuses such a record.
 //! 2. The leader has a timer for each schedule, set anew when the wall clock was. When a tick has come, and inside the lease only,
-//!    it becomes a task, or is skipped for a counted reason: it is older than the grace and `--misfire` skips it, or the task of
-//!    the last tick is not final and `--overlap` skips it.
+//!    it becomes a task, or is skipped for a counted reason: it is older than the grace and `--misfire` skips it, or another run of
+//!    the schedule is not final and `--overlap` skips it.
 //! 3. The task's id is a hash of the schedule's id and the tick. Task and schedule are written in one group of changes, tasks in
 //!    front. A leader that finds the tasks and not the schedule's progress decides again, and comes to the same ids.
 //! 4. From then on it is a task like any other; its `origin` names schedule and tick.
@@ -18,13 +18,14 @@
 //! schedule takes it back where a leader's clock was ahead; the tasks of that time keep their ids, and none of their ticks runs again.
 
 pub(crate) mod loaded;
+mod overlap;
 mod ticks;
 
 use cron::Ticks;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::schedule::{
-    Origin, Overlap, RECENT_MAX, RecentRun, SCHEDULES_MAX, ScheduleDone, ScheduleName, ScheduleOrder,
-    SchedulePage, ScheduleSpec, ScheduleView, SchedulesAhead, TickEnd,
+    Origin, RECENT_MAX, RecentRun, SCHEDULES_MAX, ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage,
+    ScheduleSpec, ScheduleView, SchedulesAhead, TickEnd,
 };
 use proto::task::TaskSpec;
 use proto::{FRAME_BYTES_MAX, ScheduleId, TaskId};
@@ -390,11 +391,6 @@ impl Schedule {
         spec.name.get_or_insert_with(|| format!("{}@{}", self.name, cron::rfc3339(tick_ms)));
         spec.origin = Some(Box::new(Origin { schedule: self.name.clone(), tick_ms, triggered }));
         spec
-    }
-
-    /// Returns true if it matters whether the schedule's previous task has finished when the next one is due.
-    fn checks_overlaps(&self) -> bool {
-        self.spec.overlap != Overlap::Allow
     }
 }
 

@@ -270,8 +270,8 @@ impl Core {
         Turn::More
     }
 
-    /// Creates the task for a due time of the schedule. No task is created if it already exists, or if the previous one still
-    /// runs and the schedule forbids overlaps. Returns what was done, or none if there was no room.
+    /// Creates the task for a due time of the schedule. No task is created if it already exists, or if another run is
+    /// unfinished and the schedule forbids overlaps. Returns what was done, or none if there was no room.
     fn make(
         &mut self,
         now: Now,
@@ -284,13 +284,16 @@ impl Core {
         let schedule = self.db.schedule_at(key)?;
         let id = tick_task(schedule.id, tick_ms);
         let known = self.db.get(id).is_some();
-        let before = progress.last_task.filter(|task| schedule.checks_overlaps() && *task != id);
+        let overlap = schedule.spec.overlap;
+        if overlap == Overlap::Forbid
+            && !known
+            && let Some(run) = self.db.unfinished_run(&schedule.name)
+        {
+            return Some(TickEnd::Overlapped(run));
+        }
+        let before = progress.last_task.filter(|task| overlap == Overlap::Replace && *task != id);
         let busy = before.map(|task| self.not_over(task)).unwrap_or_default();
         let running = busy.last().copied();
-        let overlap = schedule.spec.overlap;
-        if let (Some(running), Overlap::Forbid, false) = (running, overlap, known) {
-            return Some(TickEnd::Overlapped(running));
-        }
         if !known {
             let mut spec = schedule.tick_spec(tick_ms, false);
             if !busy.is_empty() {
@@ -303,7 +306,7 @@ impl Core {
             self.create(now, id, spec, None);
         }
         // Repeated if an earlier leader has created the task, since its order to cancel the other may be lost.
-        if let Some(running) = running.filter(|_| overlap == Overlap::Replace)
+        if let Some(running) = running
             && let Err(error) = self.cancel(now, &running.to_string())
         {
             tracing::warn!(task = %running, %error, "the task of the tick before cannot be cancelled");
@@ -346,9 +349,9 @@ impl Progress {
         self.last = Some(Tick { at_ms, end });
         match end {
             TickEnd::Task(_) => self.counts.tasks += 1,
-            TickEnd::Overlapped(_) => {
+            TickEnd::Overlapped(run) => {
                 self.counts.overlapped += 1;
-                self.skipped_for_it += 1;
+                self.skipped_for_it += u64::from(self.last_task == Some(run));
             }
             TickEnd::Missed => self.counts.missed += 1,
         }

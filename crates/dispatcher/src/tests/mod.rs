@@ -13,6 +13,7 @@ mod memory;
 mod operations;
 pub(crate) mod placing;
 mod released;
+mod requeue;
 mod schedules;
 mod simulation;
 mod sweep;

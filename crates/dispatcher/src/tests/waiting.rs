@@ -4,13 +4,13 @@ use proto::task::{Condition, Dependency, Limit, Rules};
 
 use super::*;
 
-fn with(id: u64, kind: &str, rules: Rules) -> Submission {
+pub(super) fn with(id: u64, kind: &str, rules: Rules) -> Submission {
     let mut submission = task(id, kind);
     submission.spec.rules = Some(Box::new(rules));
     submission
 }
 
-fn after(task: TaskId, on: Condition) -> Rules {
+pub(super) fn after(task: TaskId, on: Condition) -> Rules {
     Rules { after: vec![Dependency { task, on }], ..Rules::default() }
 }
 
@@ -19,7 +19,7 @@ fn under(key: &str, max: u32) -> Rules {
 }
 
 /// Ends what runs of a task.
-fn end(runners: &[FakeRunner], id: TaskId, end: &AttemptEnd) {
+pub(super) fn end(runners: &[FakeRunner], id: TaskId, end: &AttemptEnd) {
     for runner in runners {
         let running: Vec<_> = runner.state().running.keys().copied().filter(|it| it.task == id).collect();
         for attempt in running {
@@ -234,7 +234,4 @@ async fn what_waits_can_be_cancelled_and_those_behind_it_are_told() {
     assert_eq!(term.handle.cancel(later.to_string()).await.map(|view| view.state), Ok(TaskState::Cancelled));
     until(&term.handle, &runners, then, is(TaskState::Cancelled)).await;
     until(&term.handle, &runners, undo, is(TaskState::Succeeded)).await;
-    // Whoever retries it wants it now, whatever it was to wait for.
-    assert_eq!(term.handle.retry(then.to_string()).await.map(|view| view.note), Ok(None));
-    until(&term.handle, &runners, then, is(TaskState::Succeeded)).await;
 }

@@ -52,7 +52,8 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
         }
         ApiRequest::Cancel { id, .. }
         | ApiRequest::Retry { id, .. }
-        | ApiRequest::RetryWithDependents { id, .. } => {
+        | ApiRequest::RetryWithDependents { id, .. }
+        | ApiRequest::RetryIgnoringDependencies { id, .. } => {
             on.push(id.clone());
             None
         }
@@ -92,7 +93,7 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
             on.push(node.to_string());
             None
         }
-        ApiRequest::Bulk { order, .. } => {
+        ApiRequest::Bulk { order, .. } | ApiRequest::BulkIgnoringDependencies { order, .. } => {
             order.expect?;
             Some(bulk_order(order, &mut on))
         }
@@ -144,6 +145,8 @@ pub(crate) fn via(request: &ApiRequest) -> Via {
         | ApiRequest::Cancel { via, .. }
         | ApiRequest::Retry { via, .. }
         | ApiRequest::RetryWithDependents { via, .. }
+        | ApiRequest::RetryIgnoringDependencies { via, .. }
+        | ApiRequest::BulkIgnoringDependencies { via, .. }
         | ApiRequest::Watch { via, .. }
         | ApiRequest::ScheduleOrder { via, .. }
         | ApiRequest::Schedule { via, .. }
@@ -177,11 +180,13 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::Cancel(answer) | ApiResponse::Retry(answer) => {
             of(answer, |task| (task_names(task), None))
         }
-        ApiResponse::RetryWithDependents(answer) => of(answer, |tasks| {
-            let dependents = tasks.len().saturating_sub(1);
-            let on = tasks.iter().take(TASKS_MAX).map(ToString::to_string).collect();
-            (on, (dependents > 0).then(|| format!("{dependents} of them depend on the first")))
-        }),
+        ApiResponse::RetryWithDependents(answer) | ApiResponse::RetryIgnoringDependencies(answer) => {
+            of(answer, |tasks| {
+                let dependents = tasks.len().saturating_sub(1);
+                let on = tasks.iter().take(TASKS_MAX).map(ToString::to_string).collect();
+                (on, (dependents > 0).then(|| format!("{dependents} of them depend on the first")))
+            })
+        }
         ApiResponse::ScheduleOrder(answer) => of(answer, |_| (Vec::new(), None)),
         ApiResponse::Handover(answer) => of(answer, |leader| (vec![leader.to_string()], None)),
         ApiResponse::ConfigApply(answer) | ApiResponse::ConfigChange(answer) => {
@@ -218,7 +223,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::Incarnation(answer) => read(answer),
         ApiResponse::Audit(answer) => read(answer),
         ApiResponse::Changes(answer) => read(answer),
-        ApiResponse::Bulk(answer) => of(answer, |done| {
+        ApiResponse::Bulk(answer) | ApiResponse::BulkIgnoringDependencies(answer) => of(answer, |done| {
             let refused = done.refused.len() as u64 + done.refused_more;
             let refused = (refused > 0).then(|| format!(", {refused} refused"));
             (Vec::new(), Some(format!("{} tasks{}", done.done, refused.unwrap_or_default())))

@@ -54,6 +54,7 @@ table! {
     Cancel: OwnTask,
     Retry: OwnTask,
     RetryWithDependents: OwnTask,
+    RetryIgnoringDependencies: OwnTask,
     Watch: Look,
     ScheduleOrder: OwnSchedule,
     Schedule: Look,
@@ -78,4 +79,5 @@ table! {
     Audit: Operate,
     Changes: Look,
     Bulk: OwnTask,
+    BulkIgnoringDependencies: OwnTask,
 }

@@ -164,6 +164,7 @@ where
             ApiRequest::Cancel { id, .. }
             | ApiRequest::Retry { id, .. }
             | ApiRequest::RetryWithDependents { id, .. }
+            | ApiRequest::RetryIgnoringDependencies { id, .. }
             | ApiRequest::Output { id, .. }
                 if role < Role::Operator =>
             {
@@ -173,7 +174,9 @@ where
                 }
                 *id = task.id.to_string();
             }
-            ApiRequest::Bulk { order, .. } if role < Role::Operator => {
+            ApiRequest::Bulk { order, .. } | ApiRequest::BulkIgnoringDependencies { order, .. }
+                if role < Role::Operator =>
+            {
                 order.owner = Some(self.who().to_owned());
             }
             _ => {}

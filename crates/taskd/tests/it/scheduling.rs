@@ -175,6 +175,9 @@ async fn a_graph_that_broke_comes_back_as_a_whole() {
     assert!(reason.contains(&ids[0]) && reason.contains("copy") && reason.contains("exit"), "{reason}");
     assert_eq!(remedy, format!("taskd task retry --with-dependents {}", ids[0]));
 
+    let early = cluster.cli(&["task", "retry", &ids[1]]).await;
+    early.refused(1, &[&ids[0], "(copy) succeeds", "--ignore-dependencies"]);
+
     std::fs::write(&gate, "").unwrap();
     let args: Vec<&str> = remedy.split(' ').skip(1).chain(["-o", "json"]).collect();
     let back = cluster.cli(&args).await.json();
@@ -185,6 +188,26 @@ async fn a_graph_that_broke_comes_back_as_a_whole() {
     assert_eq!(lines(&trace), ["copy", "clean", "copy", "check", "report"]);
     let again = cluster.cli(&["task", "retry", "--with-dependents", &ids[0]]).await;
     again.refused(1, &["no task was cancelled because of it"]);
+}
+
+#[tokio::test]
+async fn a_retry_points_out_dependents_and_ignores_dependencies_on_request() {
+    let cluster = Cluster::start(1).await;
+    let first = cluster.submit(&["--", "false"]).await;
+    let second = cluster.submit(&["--after", &first, "--", "true"]).await;
+    let third = cluster.submit(&["--after", &second, "--", "true"]).await;
+    cluster.reaches(&third, &["cancelled"]).await;
+    let retried = cluster.cli(&["task", "retry", &first]).await;
+    let hint =
+        format!("2 dependent tasks remain cancelled; to requeue: taskd task retry --with-dependents {first}");
+    assert!(retried.code == 0 && retried.stderr.contains(&hint), "{retried:?}");
+    cluster.reaches(&first, &["failed"]).await;
+
+    let all = ["task", "retry", "--state", "cancelled", "--yes"];
+    let rejected = cluster.cli(&all).await;
+    assert!(rejected.code == 1 && rejected.stdout.contains("--ignore-dependencies"), "{rejected:?}");
+    assert_eq!(cluster.cli(&[&all[..], &["--ignore-dependencies"]].concat()).await.code, 0);
+    cluster.reaches(&third, &["succeeded"]).await;
 }
 
 /// People who ask for what failed mean what is out of attempts as well.

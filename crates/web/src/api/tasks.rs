@@ -13,7 +13,7 @@ use serde::Deserialize;
 use view::Timeline;
 
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, submit};
-use crate::problem::Answer;
+use crate::problem::{Answer, Problem};
 use crate::read::{Asked, Body, Labels, Named, States};
 use crate::server::Site;
 use crate::visitor::Visitor;
@@ -175,19 +175,47 @@ async fn cancel(
     Ok(Shown::new(&task))
 }
 
-/// Queues a task again that ended without success.
+/// Options of a retry.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct Retry {
+    /// Also requeue the tasks that were cancelled because they depend on this one.
+    #[serde(default)]
+    with_dependents: bool,
+    /// Retry even if a dependency has finished with a result that does not allow the task to run.
+    #[serde(default)]
+    ignore_dependencies: bool,
+}
+
+/// Queues a task again that ended without success. Rejected with status 409 and the code `unmet_dependency` if a dependency has
+/// finished with a result that does not allow the task to run.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/tasks/{id}/retry",
     params(("id" = String, Path, description = "Id of the task, or its beginning: at least 4 digits")),
-    request_body(content = Nothing, example = json!({})),
+    request_body(content = Retry, example = json!({})),
     responses((status = 200, description = "The task after the order", body = TaskView)),
 ))]
-async fn retry(visitor: Visitor, Named(id): Named<String>, Body(Nothing {}): Body<Nothing>) -> Answer<Shown> {
-    let task = visitor
-        .ask(WRITE_WITHIN, |api, context| async move { api.retry(context, Via::Client, id).await })
+async fn retry(visitor: Visitor, Named(id): Named<String>, Body(retry): Body<Retry>) -> Answer<Shown> {
+    let Retry { with_dependents, ignore_dependencies } = retry;
+    if !with_dependents && !ignore_dependencies {
+        let task = visitor
+            .ask(WRITE_WITHIN, |api, context| async move { api.retry(context, Via::Client, id).await })
+            .await?;
+        return Ok(Shown::new(&task));
+    }
+    let root = id.clone();
+    visitor
+        .ask(WRITE_WITHIN, |api, context| async move {
+            if ignore_dependencies {
+                api.retry_ignoring_dependencies(context, Via::Client, root, with_dependents).await
+            } else {
+                api.retry_with_dependents(context, Via::Client, root).await
+            }
+        })
         .await?;
-    Ok(Shown::new(&task))
+    Ok(Shown::new(&task(&visitor, id).await.map_err(Problem::after_change)?))
 }
 
 /// An order for all tasks that match.
@@ -204,6 +232,9 @@ struct Bulk {
     expect: Option<u64>,
     /// `as_of_ms` of the count that the order is based on. Tasks that came later do not match, and the request may be repeated.
     as_of_ms: Option<u64>,
+    /// Retry tasks even if a dependency has finished with a result that does not allow them to run.
+    #[serde(default)]
+    ignore_dependencies: bool,
 }
 
 /// Cancels or retries all tasks that match a filter, or counts them.
@@ -217,10 +248,16 @@ struct Bulk {
     responses((status = 200, description = "What was done", body = proto::bulk::BulkDone)),
 ))]
 async fn bulk(visitor: Visitor, Body(bulk): Body<Bulk>) -> Answer<Shown> {
-    let Bulk { action, filter, expect, as_of_ms } = bulk;
+    let Bulk { action, filter, expect, as_of_ms, ignore_dependencies } = bulk;
     let order = BulkOrder { action, filter: filter.into(), expect, owner: None, as_of_ms };
     let done = visitor
-        .ask(BULK_WITHIN, |api, context| async move { api.bulk(context, Via::Client, order).await })
+        .ask(BULK_WITHIN, |api, context| async move {
+            if ignore_dependencies {
+                api.bulk_ignoring_dependencies(context, Via::Client, order).await
+            } else {
+                api.bulk(context, Via::Client, order).await
+            }
+        })
         .await?;
     Ok(Shown::new(&done))
 }

@@ -42,7 +42,9 @@ impl SimulatedCluster {
             owner: Some(OWNER.to_owned()),
             as_of_ms: None,
         };
-        self.bulk = Some(Bulk::new(&self.core, self.now(), order).expect("it can match"));
+        self.bulk = Some(
+            Bulk::new(&self.core, self.now(), order, crate::requeue::Unmet::Reject).expect("it can match"),
+        );
     }
 
     /// Carries out the next slice of that order.

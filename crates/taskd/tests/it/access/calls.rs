@@ -52,6 +52,7 @@ fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::Cancel { via, id: id.clone() }, Operator),
         (ApiRequest::Retry { via, id: id.clone() }, Operator),
         (ApiRequest::RetryWithDependents { via, id: id.clone() }, Operator),
+        (ApiRequest::RetryIgnoringDependencies { via, id: id.clone(), with_dependents: false }, Operator),
         (ApiRequest::Watch { via, tasks: vec![(task, 0)], patience_ms: 0 }, Reader),
         (
             ApiRequest::ScheduleOrder { via, order: ScheduleOrder::Pause("of-root".parse().unwrap()) },
@@ -84,6 +85,7 @@ fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::Audit { via, filter: AuditFilter::default() }, Operator),
         (ApiRequest::Changes { via, after: None, patience_ms: 0 }, Reader),
         // For those who do not operate, it is about their own tasks.
+        (ApiRequest::BulkIgnoringDependencies { via, order: count.clone() }, Reader),
         (ApiRequest::Bulk { via, order: count }, Reader),
     ]
 }

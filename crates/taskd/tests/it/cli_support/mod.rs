@@ -196,7 +196,14 @@ impl Api for Fake {
     async fn why(self, _: Context, _: Via, id: String) -> Result<Why, ApiError> {
         let task = self.find(&id)?;
         let remedy = Some(format!("taskd task cancel {}", task.id));
-        Ok(Why { id: task.id, state: task.state, reason: "n1 runs it".to_owned(), remedy, cause: None })
+        Ok(Why {
+            id: task.id,
+            state: task.state,
+            reason: "n1 runs it".to_owned(),
+            remedy,
+            cause: None,
+            cancelled_dependents: None,
+        })
     }
 
     async fn cancel(self, _: Context, _: Via, id: String) -> Result<TaskView, ApiError> {
@@ -208,6 +215,25 @@ impl Api for Fake {
     async fn retry(self, _: Context, _: Via, id: String) -> Result<TaskView, ApiError> {
         let task = self.find(&id)?;
         Err(ApiError::new(ApiErrorKind::Conflict, format!("task {} is {}", task.id, task.state)))
+    }
+
+    async fn retry_ignoring_dependencies(
+        self,
+        context: Context,
+        via: Via,
+        id: String,
+        _: bool,
+    ) -> Result<Vec<TaskId>, ApiError> {
+        self.retry_with_dependents(context, via, id).await
+    }
+
+    async fn bulk_ignoring_dependencies(
+        self,
+        context: Context,
+        via: Via,
+        order: BulkOrder,
+    ) -> Result<BulkDone, ApiError> {
+        self.bulk(context, via, order).await
     }
 
     async fn retry_with_dependents(self, _: Context, _: Via, id: String) -> Result<Vec<TaskId>, ApiError> {
