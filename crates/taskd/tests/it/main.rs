@@ -36,6 +36,7 @@ mod operations;
 mod planted;
 mod planted_tasks;
 mod private_keeper;
+mod purge;
 mod quota;
 mod reattach;
 mod released;
