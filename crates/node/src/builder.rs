@@ -239,6 +239,8 @@ impl Builder {
             action: "take the data directory over",
             source: std::io::Error::other(copied),
         })?;
+        // Before the first write that needs space. The embedded keeper starts concurrently with the runner.
+        runner::make_room(data_dir.path().to_owned()).await;
         data_dir.settle_access(&mut config.access).map_err(StartError::DataDir)?;
         let rules = guard::Mode::of(&config.access).map_err(|error| {
             StartError::Config(vec![Problem::at("access.file", text::with_causes(&error))])

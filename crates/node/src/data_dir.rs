@@ -102,9 +102,10 @@ impl DataDir {
         let mut lock = Flock::lock(file, FlockArg::LockExclusiveNonblock)
             .map_err(|_| DataDirError::InUse { path: lock_path.clone() })?;
         let note = format!("{}\n", std::process::id());
-        lock.set_len(0)
-            .and_then(|()| lock.write_all(note.as_bytes()))
-            .map_err(failed("write to", &lock_path))?;
+        // Overwritten in place, which needs no free space on most file systems. The lock works without the note.
+        if let Err(error) = lock.write_all(note.as_bytes()).and_then(|()| lock.set_len(note.len() as u64)) {
+            tracing::warn!(%error, path = %lock_path.display(), "cannot write the process id to the lock file");
+        }
         if let Err(error) = restrict(&path) {
             // Not every file system has such rights. Tasks can use relative paths then.
             tracing::debug!(%error, "the rights to the data directory stay as they are");

@@ -185,8 +185,11 @@ impl JoinError {
             | Self::Write { .. }
             | Self::Deadline(_)
             | Self::Cancelled => true,
-            Self::Identity(_)
-            | Self::Foreign { .. }
+            // A task can fill the disk, and the space returns when it ends.
+            Self::Identity(error) => {
+                matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+            }
+            Self::Foreign { .. }
             | Self::Wiped { .. }
             | Self::Format { .. }
             | Self::Level { .. }

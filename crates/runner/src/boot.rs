@@ -100,8 +100,10 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
     let concluded = {
         let (store, leftovers) = (store.clone(), std::mem::take(&mut leftovers));
         blocking(move || {
-            let _held = store;
-            leftovers.iter().map(|leftover| conclude(leftover, now_ms)).collect::<io::Result<Vec<_>>>()
+            leftovers
+                .iter()
+                .map(|leftover| conclude(&store, leftover, now_ms))
+                .collect::<io::Result<Vec<_>>>()
         })
         .await
         .map_err(disk("record the ends of a predecessor's attempts"))?
@@ -152,8 +154,10 @@ fn begin(store: &Store, machine_id: &str, incarnation: Incarnation) -> io::Resul
         tracing::warn!(
             "this directory was copied from another machine: its attempts are that one's, and are removed"
         );
-        fs::remove_dir_all(store.attempts())?;
-        store.restore()?;
+        for attempt in store.list()? {
+            // The scan must not find it, so a removal in place cannot be left to the background.
+            store.forget(attempt).or_else(|_| removal::remove(store.attempt(attempt)))?;
+        }
     }
     // Durable before anything runs: the next daemon must know whose leftovers it ends.
     store::write_durably(&store.incarnations(), &incarnations)?;
@@ -170,7 +174,16 @@ fn scan(store: &Store) -> io::Result<Scanned> {
     let mut found = Scanned { leftovers: Vec::new(), unacknowledged: Vec::new(), acknowledged: Vec::new() };
     for attempt in store.list()? {
         let dir = store.attempt(attempt);
-        match store.outcome(attempt)? {
+        if !store::is_intact(store.root(), attempt) {
+            tracing::warn!(%attempt, "the attempt's directory was replaced or mounted over: its records are ignored");
+            found.leftovers.push(Leftover::without_records(attempt, dir));
+            continue;
+        }
+        let outcome = store.outcome(attempt)?;
+        if outcome.is_some() {
+            store.trash().discard_scratch(attempt);
+        }
+        match outcome {
             None => found.leftovers.push(Leftover::take(attempt, dir)?),
             Some((outcome, false)) => found.unacknowledged.push(outcome),
             Some((outcome, true)) => {
@@ -264,13 +277,22 @@ async fn end(
 }
 
 /// Returns the outcome that the shim recorded. If there is none, records that the attempt was lost.
-fn conclude(leftover: &Leftover, now_ms: u64) -> io::Result<Outcome> {
-    let path = leftover.dir.join(store::EXIT);
+fn conclude(store: &Store, leftover: &Leftover, now_ms: u64) -> io::Result<Outcome> {
+    let (attempt, path) = (leftover.attempt, leftover.dir.join(store::EXIT));
+    let outcome = lost(attempt, now_ms);
+    if !leftover.is_intact {
+        // The removal reports what remains.
+        let _ = store.forget(attempt);
+        return Ok(outcome);
+    }
+    store.trash().discard_scratch(attempt);
     if let Some(outcome) = store::read_whole(&path)? {
         return Ok(outcome);
     }
-    let outcome = lost(leftover.attempt, now_ms);
-    store::write_durably(&path, &outcome)?;
+    // Without the record, the next boot reaches the same conclusion.
+    if let Err(error) = store::write_durably(&path, &outcome) {
+        tracing::warn!(%attempt, %error, "cannot record that the attempt was lost");
+    }
     Ok(outcome)
 }
 

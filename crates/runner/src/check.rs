@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::fs::statvfs;
+use rustix::fs::{StatVfs, statvfs};
+use rustix::io::Errno;
 use tokio::time;
 
 use crate::adopt::KnownExit;
@@ -23,17 +24,24 @@ use crate::users;
 const ROOM_BYTES: usize = 32 * 1024;
 /// Upper limit on the space that a check writes, in bytes, for nodes with many slots.
 const ROOM_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Number of free inodes that a check requires: those of one attempt.
+const ROOM_FILES: u64 = 8;
 /// Upper bound on the run time of the shim that a check starts. It gets no task, so it should end at once.
 const SHIM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns true if a start would certainly fail: the disk is full, or the directory or the shim's program is missing. Writes
 /// nothing, so that it can run often on an idle node. Blocking.
 pub(crate) fn looks_unfit(shims: &Shims, slots: u32, processes: bool) -> bool {
-    let lacks_room = statvfs(shims.store.attempts()).map_or(true, |disk| {
-        // Some file systems report a size of zero.
-        disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < room_bytes(slots) as u64
-    });
+    let lacks_room =
+        statvfs(shims.store.attempts()).map_or(true, |disk| is_short(&disk, disk.f_bavail, slots));
     lacks_room || (processes && (!shims.launcher.program().program.exists() || general_user(shims).is_err()))
+}
+
+/// Returns true if `free_blocks` or the disk's free inodes are too few for attempts in all `slots`.
+fn is_short(disk: &StatVfs, free_blocks: u64, slots: u32) -> bool {
+    // File systems without a fixed size or number of inodes report zero.
+    (disk.f_blocks > 0 && free_blocks.saturating_mul(disk.f_frsize) < room_bytes(slots) as u64)
+        || (disk.f_files > 0 && disk.f_ffree < ROOM_FILES)
 }
 
 /// Checks that this node can run commands as the user for those that name nobody. Blocking.
@@ -59,20 +67,23 @@ pub(crate) async fn check(shims: Arc<Shims>, slots: u32, processes: bool) -> Res
     let asked = Arc::clone(&shims);
     let user = try_blocking(move || Ok(if processes { general_user(&asked) } else { Ok(()) })).await;
     let started = started.and(user.unwrap_or_else(|error| Err(Fault::own("start a thread", &error))));
-    let removed = try_blocking(move || fs::remove_dir_all(dir)).await;
+    let removed = try_blocking(move || removal::remove(dir)).await;
     started.and(removed.map_err(unfit))
 }
 
 fn prepare(store: &Store, slots: u32) -> io::Result<(PathBuf, UnixListener)> {
     store.restore()?;
     let dir = store.checked();
-    store::ignore_absent(fs::remove_dir_all(&dir))?;
+    removal::remove(&dir)?;
+    // A write that is certain to fail would take the last free space from the rest of the node.
+    if statvfs(store.root()).is_ok_and(|disk| is_short(&disk, disk.f_bfree, slots)) {
+        return Err(Errno::NOSPC.into());
+    }
     DirBuilder::new().mode(0o700).create(&dir)?;
     let room = dir.join("room");
     let mut file = File::create(&room)?;
-    file.write_all(&vec![0; room_bytes(slots)])?;
-    file.sync_all()?;
-    fs::remove_file(room)?;
+    let written = file.write_all(&vec![0; room_bytes(slots)]).and_then(|()| file.sync_all());
+    written.and(fs::remove_file(room))?;
     let listener = leftovers::listen(&dir)?;
     Ok((dir, listener))
 }

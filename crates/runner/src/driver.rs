@@ -273,6 +273,8 @@ impl Driver {
     /// Runs until the runner is stopped.
     pub(crate) async fn run(mut self) -> Report {
         tracing::info!(node = %self.options.node, incarnation = %self.options.incarnation, "the runner runs");
+        let removals = Arc::clone(self.shims.store.trash()).run(self.options.metrics.clone());
+        self.spawn_job("the removal of files", async move { match removals.await {} });
         loop {
             self.options.drill.hold("runner.run").await;
             self.run_due();
@@ -397,6 +399,10 @@ impl Driver {
         }
         tracing::debug!(attempt = %ended.outcome.attempt, end = %ended.outcome.end, "an attempt has ended");
         self.learn_from(&ended);
+        // Not left to the acknowledgement: a leader may need the space to commit the outcome.
+        if ended.on_disk.is_some() {
+            self.shims.store.trash().discard_scratch(ended.outcome.attempt);
+        }
         self.ledger.ended(ended.outcome, ended.on_disk);
     }
 

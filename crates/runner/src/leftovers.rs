@@ -41,6 +41,8 @@ pub(crate) struct Leftover {
     shim: Option<ProcessId>,
     tree: Option<ProcessId>,
     group: Option<Group>,
+    /// False if the attempt's directory must not be accessed: see [`store::is_intact`].
+    pub(crate) is_intact: bool,
 }
 
 impl Leftover {
@@ -53,11 +55,16 @@ impl Leftover {
         // After a restart of the machine, the recorded ids and start times can belong to other processes.
         let state = state.filter(|state| state.boot == proc::boot_id());
         let (shim, tree) = state.map_or((None, None), |state| (Some(state.shim), state.tree));
-        let marker = [MARKER.as_bytes(), b"=", dir.as_os_str().as_bytes()].concat();
         // Control groups do not survive a restart of the machine.
         let order: Option<StartFile> = store::read_whole(&dir.join(store::START_CANCELLED))?;
         let group = order.and_then(|order| order.group);
-        Ok(Self { attempt, dir, marker, shim, tree, group })
+        Ok(Self { shim, tree, group, is_intact: true, ..Self::without_records(attempt, dir) })
+    }
+
+    /// Creates a leftover whose processes are known only by their environment.
+    pub(crate) fn without_records(attempt: AttemptId, dir: PathBuf) -> Self {
+        let marker = [MARKER.as_bytes(), b"=", dir.as_os_str().as_bytes()].concat();
+        Self { attempt, dir, marker, shim: None, tree: None, group: None, is_intact: false }
     }
 
     /// Asks the shim for the deadline of its process tree. Returns none if the shim does not answer within `within`, for example
@@ -95,6 +102,9 @@ impl Leftover {
 
     /// Sends the shim an order, if it listens. Blocks only briefly.
     pub(crate) fn tell(&self, order: &Order) {
+        if !self.is_intact {
+            return;
+        }
         let told = connect(&self.dir).and_then(|mut stream| {
             stream.set_nonblocking(true)?;
             stream.write_all(&line(order)?)
@@ -111,10 +121,15 @@ pub(crate) fn cancel_start(dir: &Path) -> io::Result<bool> {
     match fs::rename(dir.join(store::START), dir.join(store::START_CANCELLED)) {
         // On a read-only file system, a shim that has not read its order cannot write its state either, and exits.
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
+        // Only a task that has started can have done that.
+        Err(error) if store::is_tampering(&error) => return Ok(false),
         renamed => store::ignore_absent(renamed)?,
     }
     // A shim writes its state, and then looks whether its start was cancelled.
-    Ok(!dir.join(store::SHIM_STATE).try_exists()?)
+    match dir.join(store::SHIM_STATE).symlink_metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
+        found => found.map(|_| false),
+    }
 }
 
 /// Extends the deadline of an attempt's shim. Fails if the shim does not receive it. Blocks only briefly.

@@ -24,11 +24,13 @@
 //! - A node that has reported an attempt as unknown never runs it, even after a crash.
 //! - A fault of the node never counts as the task's: the module `fault` attributes each failure, and the node accepts no work
 //!   until a check has succeeded.
+//! - Files that a task leaves are removed in the background, never across a mount or a link, and never fail a boot.
 //! - Absent on purpose: any knowledge of the coordination service, of queues, retries and placement.
 //!
 //! Modules in reading order: [`Options`] and [`Services`]; `phase`, `boot`, `driver` (the loop), `fence` and `ledger` (its
 //! decisions without IO), `attempt`, `process` and `in_process` (one attempt), `launcher` and [`shim`] (the process that supervises a task),
-//! `fault`, `fitness` and `check` (problems of the node itself), `users`, `secrets`, `isolation`, `cgroup`, `limits`, `leftovers`, `store`.
+//! `fault`, `fitness` and `check` (problems of the node itself), `users`, `secrets`, `isolation`, `cgroup`, `limits`, `leftovers`, `store`,
+//! `trash` and `space` (removal of files, and a full disk).
 
 mod adopt;
 mod attempt;
@@ -59,7 +61,9 @@ mod secrets;
 mod server;
 mod service;
 pub mod shim;
+mod space;
 mod store;
+mod trash;
 mod users;
 
 pub use error::BootFailure;
@@ -74,6 +78,8 @@ pub use service::{
     Exec, ExecPolicy, Hold, Holds, LatestReports, Noop, Process, Reports, Right, Services, Sleep, Task,
     TaskService, Unfit, Work, WorkError,
 };
+#[doc(hidden)]
+pub use space::make_room;
 
 /// Alias of [`LatestReports`], from the first release.
 #[doc(no_inline)]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use instruments::{ByName, ByValue, Durations, Registry, Value};
+use prometheus_client::metrics::gauge::Gauge;
 use proto::runner::Outcome;
 use proto::task::AttemptEnd;
 
@@ -60,6 +61,7 @@ impl From<&AttemptEnd> for End {
 pub struct Metrics {
     ended: ByName<ByValue<End>>,
     took: ByName<Durations>,
+    unremovable: Gauge,
 }
 
 impl Default for Metrics {
@@ -75,6 +77,7 @@ impl Metrics {
         Self {
             ended: ByName::new("kind", kinds.iter().cloned(), KINDS_MAX, ByValue::default),
             took: ByName::new("kind", kinds, KINDS_MAX, || Durations::new(ATTEMPT)),
+            unremovable: Gauge::default(),
         }
     }
 
@@ -86,6 +89,15 @@ impl Metrics {
             "Duration of the attempts that ended on this node",
             self.took.clone(),
         );
+        registry.register(
+            "unremovable_files",
+            "Files, directories and mount points of ended attempts that this node could not remove",
+            self.unremovable.clone(),
+        );
+    }
+
+    pub(crate) fn set_unremovable(&self, entries: u64) {
+        self.unremovable.set(i64::try_from(entries).unwrap_or(i64::MAX));
     }
 
     pub(crate) fn ended(&self, kind: &str, outcome: &Outcome) {

@@ -6,27 +6,47 @@
 //!     incarnations.json             the machine's id, the daemon's incarnations, and those whose attempts have all ended
 //!     attempts/<task>.<n>/          start.json shim.json ctl out.* work/, and exit.json: the unacknowledged outcome,
 //!                                   which becomes done.json when a leader has acknowledged it
-//!     removed/                      attempts that are being removed
+//!     removed/                      temporary directories of the daemon, discarded at each boot
+//!     trash/                        trees that are being removed, or could not be removed
+//!     reserve/                      space that is released for a start on a full disk
 //!     refused/{current,previous}    attempts that this node must never run
 //! ```
 //!
 //! **Invariant** only the daemon's user can read anything of it. A task that runs as another user has its working directory and its
 //! input in `work/`, under a random name. That user can pass through the directories above, since a command names its files by
 //! their whole path, but cannot list them: other tasks of the same user do not find the name.
+//!
+//! **Invariant** a task that runs as the daemon's user can put anything in place of its attempt's files. Opening such a file never
+//! blocks and never follows a link, and anything but a regular file counts as garbled.
 
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use proto::runner::Outcome;
 use proto::{AttemptId, Incarnation};
+use rustix::fs::{AtFlags, OFlags, renameat, unlinkat};
+use rustix::io::Errno;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::shim::capture::Capture;
+use crate::shim::capture::{self, Capture};
+use crate::trash::{self, Trash};
 use crate::users;
+
+/// The runner's directory within the data directory.
+pub(crate) const RUNNER: &str = "runner";
+/// Directory with a directory for each attempt.
+pub(crate) const ATTEMPTS: &str = "attempts";
+/// Directory with the daemon's temporary directories. Earlier releases also renamed attempts into it.
+pub(crate) const REMOVED: &str = "removed";
+/// Directory with the trees that await removal.
+pub(crate) const TRASH: &str = "trash";
+/// Directory with the files that reserve space for a start.
+pub(crate) const RESERVE: &str = "reserve";
 
 /// File with the daemon's order to the shim.
 pub(crate) const START: &str = "start.json";
@@ -48,6 +68,12 @@ pub(crate) const UNFIT: &str = "unfit";
 /// task's standard input.
 pub(crate) const WORK: &str = "work";
 
+/// Files that taskd keeps in the directory of an ended attempt, besides its output. All other entries are [scratch](is_scratch).
+const RECORDS: [&str; 8] = [START, START_CANCELLED, SHIM_STATE, SOCKET, EXIT, "exit.tmp", DONE, UNFIT];
+
+/// Upper bound on the size of a record that is read, in bytes. The largest, the order to a shim, is far smaller.
+const READ_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
 /// Space reserved for a record, in bytes: enough for an outcome without a checkpoint.
 const RECORD_BYTES: usize = 4096;
 
@@ -66,7 +92,11 @@ fn aside(path: &Path) -> PathBuf {
 fn write_aside(path: &Path, value: &impl Serialize) -> io::Result<File> {
     let bytes = serde_json::to_vec(value)?;
     // Not truncated before the write, which would release the reserved space.
-    let mut file = File::options().write(true).create(true).truncate(false).mode(0o600).open(aside(path))?;
+    let open = || open_regular(&aside(path), File::options().write(true).create(true).truncate(false));
+    let mut file = match open() {
+        Err(error) if is_tampering(&error) => removal::remove(aside(path)).and_then(|()| open()),
+        opened => opened,
+    }?;
     file.write_all(&bytes)?;
     file.set_len(bytes.len() as u64)?;
     Ok(file)
@@ -89,7 +119,62 @@ pub(crate) fn reserve(path: &Path) -> io::Result<()> {
 
 /// Creates or empties a file that only this process's user can read.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
-    File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
+    open_regular(path, File::options().write(true).create(true).truncate(true))
+}
+
+/// Opens a file for reading. Fails if it is not a regular file.
+pub(crate) fn open(path: &Path) -> io::Result<File> {
+    open_regular(path, File::options().read(true))
+}
+
+fn open_regular(path: &Path, options: &mut fs::OpenOptions) -> io::Result<File> {
+    // Opening a FIFO would block otherwise. The flag has no effect on a regular file.
+    let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::NOCTTY;
+    let file = options.mode(0o600).custom_flags(flags.bits().cast_signed()).open(path)?;
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(io::Error::new(io::ErrorKind::InvalidData, "not a regular file"))
+    }
+}
+
+/// Returns true if the error means that one of taskd's files was replaced, locked or covered by a mount. Unlike a lack of
+/// resources, that does not pass with time.
+pub(crate) fn is_tampering(error: &io::Error) -> bool {
+    let replaced = [Errno::LOOP, Errno::NXIO, Errno::ISDIR, Errno::NOTDIR, Errno::NOTEMPTY, Errno::EXIST];
+    let locked = [Errno::ACCESS, Errno::PERM, Errno::BUSY, Errno::XDEV];
+    error.kind() == io::ErrorKind::InvalidData
+        || Errno::from_io_error(error)
+            .is_some_and(|errno| replaced.contains(&errno) || locked.contains(&errno))
+}
+
+/// Returns true if an entry of an attempt's directory is not needed after the attempt has ended: the working directory, the input,
+/// and whatever else the task has created there.
+pub(crate) fn is_scratch(name: &OsStr) -> bool {
+    !name.to_str().is_some_and(|name| RECORDS.contains(&name) || capture::start_of(name).is_some())
+}
+
+/// Returns false if an attempt's records must not be accessed, because a link, a file or a mount has taken the place of its
+/// directory, or a mount covers a record. `root` is the runner's directory. Restores the owner's permissions on the attempt's.
+pub(crate) fn is_intact(root: &Path, attempt: AttemptId) -> bool {
+    match trash::enter(root, &relative(attempt)) {
+        Ok(dir) => !RECORDS.iter().any(|name| dir.is_mount_point(name)),
+        Err(error) => !is_tampering(&error),
+    }
+}
+
+/// Returns the path of an attempt's directory, relative to the runner's.
+pub(crate) fn relative(attempt: AttemptId) -> PathBuf {
+    Path::new(ATTEMPTS).join(attempt.to_string())
+}
+
+/// Returns all attempts that have an entry in the directory `attempts`.
+pub(crate) fn list(attempts: &Path) -> io::Result<Vec<AttemptId>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(attempts)? {
+        found.extend(entry?.file_name().to_str().and_then(parse));
+    }
+    Ok(found)
 }
 
 /// Lets every user pass through a directory to what they can name and may read in it. They cannot list it.
@@ -101,9 +186,16 @@ pub(crate) fn let_through(dir: &Path) {
 }
 
 pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
-    let parsed = fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-    // Add the path, so that the user knows which file is damaged.
-    parsed.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
+    let parsed = open(path).and_then(|file| {
+        let mut bytes = Vec::new();
+        file.take(READ_BYTES_MAX).read_to_end(&mut bytes)?;
+        Ok(serde_json::from_slice(&bytes)?)
+    });
+    parsed.map_err(|error| {
+        let kind = if is_tampering(&error) { io::ErrorKind::InvalidData } else { error.kind() };
+        // Add the path, so that the user knows which file is damaged.
+        io::Error::new(kind, format!("{}: {error}", path.display()))
+    })
 }
 
 /// Reads a file. Returns none if it is missing or incomplete: after a power failure, a file that was not synced can be empty.
@@ -165,13 +257,14 @@ impl Incarnations {
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
     root: PathBuf,
+    trash: Arc<Trash>,
     _lock: Arc<File>,
 }
 
 impl Store {
     /// Creates missing directories, readable by the owner only, and takes the lock.
     pub(crate) fn open(data_dir: &Path) -> Result<Self, OpenError> {
-        let root = data_dir.join("runner");
+        let root = data_dir.join(RUNNER);
         DirBuilder::new().recursive(true).mode(0o700).create(&root)?;
         // A canonical path is the same for every incarnation. Processes carry it in their environment, and shims have another
         // working directory.
@@ -182,9 +275,9 @@ impl Store {
             Err(fs::TryLockError::WouldBlock) => return Err(OpenError::InUse),
             Err(fs::TryLockError::Error(error)) => return Err(error.into()),
         }
-        let store = Self { root, _lock: Arc::new(lock) };
-        ignore_absent(fs::remove_dir_all(store.removed()))?;
+        let store = Self { trash: Arc::new(Trash::new(root.clone())), root, _lock: Arc::new(lock) };
         store.restore()?;
+        store.trash.resume()?;
         // Earlier releases relied on the directory above, and left these readable.
         let close = |file| ignore_absent(fs::set_permissions(file, Permissions::from_mode(0o600))).is_ok();
         let closed = [store.root.join("lock"), store.incarnations()].into_iter().all(close);
@@ -199,10 +292,15 @@ impl Store {
         &self.root
     }
 
+    /// Returns the queue of removals.
+    pub(crate) fn trash(&self) -> &Arc<Trash> {
+        &self.trash
+    }
+
     /// Creates missing directories again below the root. Does not create the root itself: if it is missing, its disk may not be
     /// mounted.
     pub(crate) fn restore(&self) -> io::Result<()> {
-        for dir in [self.attempts(), self.refused(), self.removed()] {
+        for dir in [self.attempts(), self.refused(), self.removed(), self.root.join(TRASH)] {
             match DirBuilder::new().mode(0o700).create(dir) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 made => made?,
@@ -225,7 +323,7 @@ impl Store {
     }
 
     pub(crate) fn attempts(&self) -> PathBuf {
-        self.root.join("attempts")
+        self.root.join(ATTEMPTS)
     }
 
     pub(crate) fn refused(&self) -> PathBuf {
@@ -233,7 +331,7 @@ impl Store {
     }
 
     fn removed(&self) -> PathBuf {
-        self.root.join("removed")
+        self.root.join(REMOVED)
     }
 
     pub(crate) fn attempt(&self, attempt: AttemptId) -> PathBuf {
@@ -242,11 +340,7 @@ impl Store {
 
     /// Returns all attempts that have a directory.
     pub(crate) fn list(&self) -> io::Result<Vec<AttemptId>> {
-        let mut found = Vec::new();
-        for entry in fs::read_dir(self.attempts())? {
-            found.extend(entry?.file_name().to_str().and_then(parse));
-        }
-        Ok(found)
+        list(&self.attempts())
     }
 
     /// Returns the outcome of an attempt, and whether a leader has acknowledged it.
@@ -259,18 +353,22 @@ impl Store {
         Ok(None)
     }
 
-    /// Marks the outcome as acknowledged, and removes all other files but the output. After a crash the mark can be missing; the
-    /// outcome is then reported and acknowledged once more.
+    /// Marks the outcome as acknowledged, and removes the other records. After a crash the mark can be missing; the outcome is then
+    /// reported and acknowledged once more.
     pub(crate) fn acknowledge(&self, attempt: AttemptId) -> io::Result<()> {
-        let dir = self.attempt(attempt);
-        match fs::rename(dir.join(EXIT), dir.join(DONE)) {
-            // The outcome could not be written. Without it, the next incarnation would report the attempt as lost.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return self.forget(attempt),
-            renamed => renamed?,
-        }
-        let _ = fs::remove_dir_all(dir.join(WORK));
-        for name in [SOCKET, START, START_CANCELLED, SHIM_STATE, STDIN, UNFIT] {
-            let _ = fs::remove_file(dir.join(name));
+        let marked = trash::enter(&self.root, &relative(attempt)).and_then(|dir| {
+            renameat(&dir, EXIT, &dir, DONE)?;
+            Ok(dir)
+        });
+        let dir = match marked {
+            // The outcome is not on disk. Without it, the next incarnation would report the attempt as lost.
+            Err(error) if error.kind() == io::ErrorKind::NotFound || is_tampering(&error) => {
+                return self.forget(attempt);
+            }
+            marked => marked?,
+        };
+        for name in [SOCKET, START, START_CANCELLED, SHIM_STATE, UNFIT] {
+            let _ = unlinkat(&dir, name, AtFlags::empty());
         }
         Ok(())
     }
@@ -279,7 +377,7 @@ impl Store {
     /// atomically, because an attempt without an outcome would be reported as lost after a crash.
     pub(crate) fn keep(&self, outcome: &Outcome, output: &[u8], bytes_max: u64) -> io::Result<u64> {
         let staging = self.removed().join(format!("{}.kept", outcome.attempt));
-        ignore_absent(fs::remove_dir_all(&staging))?;
+        removal::remove(&staging)?;
         DirBuilder::new().mode(0o700).create(&staging)?;
         let mut capture = Capture::new(&staging, bytes_max);
         capture.write(output);
@@ -289,13 +387,10 @@ impl Store {
         Ok((output.len() as u64).min(bytes_max))
     }
 
-    /// Removes an attempt's directory. Renames it first: a crash could otherwise leave a partial directory without an outcome,
-    /// which would be reported as lost.
+    /// Schedules the removal of an attempt's directory. Renames it first: a crash could otherwise leave a partial directory without
+    /// an outcome, which would be reported as lost. If the rename fails, returns its error and removes the directory in place.
     pub(crate) fn forget(&self, attempt: AttemptId) -> io::Result<()> {
-        let removed = self.removed().join(attempt.to_string());
-        ignore_absent(fs::remove_dir_all(&removed))?;
-        ignore_absent(fs::rename(self.attempt(attempt), &removed))?;
-        ignore_absent(fs::remove_dir_all(removed))
+        ignore_absent(self.trash.discard_attempt(attempt))
     }
 }
 
@@ -358,6 +453,27 @@ mod tests {
         assert_eq!(read::<String>(&path).unwrap(), "short");
         let written = fs::metadata(&path).unwrap();
         assert_eq!((written.ino(), written.len()), (reserved.ino(), 7));
+    }
+
+    #[test]
+    fn a_record_that_is_no_regular_file_is_garbled_and_can_be_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, precious) = (dir.path().join(EXIT), dir.path().join("precious"));
+        fs::write(&precious, "7").unwrap();
+        let plants: [&dyn Fn(&Path); 3] = [
+            &|path| nix::unistd::mkfifo(path, nix::sys::stat::Mode::S_IRWXU).unwrap(),
+            &|path| std::os::unix::fs::symlink(&precious, path).unwrap(),
+            &|path| fs::create_dir_all(path.join("below")).unwrap(),
+        ];
+        for plant in plants {
+            plant(&path);
+            assert_eq!(read_whole::<u8>(&path).unwrap(), None);
+            assert!(is_tampering(&create(&path).unwrap_err()));
+            fs::rename(&path, aside(&path)).unwrap();
+            write_durably(&path, &8).unwrap();
+            assert_eq!((read::<u8>(&path).unwrap(), read::<u8>(&precious).unwrap()), (8, 7));
+            fs::remove_file(&path).unwrap();
+        }
     }
 
     #[test]

@@ -46,7 +46,7 @@ pub(crate) fn volume(volume: &Volume) -> Report {
         make(
             "data-full",
             what,
-            "the node takes no tasks once it cannot write, and does not start again",
+            "the node takes no tasks once it cannot write, and an embedded keeper stops",
             format!("free space there: df -h {path}; du -xsh {path}/* | sort -h"),
         )
     };

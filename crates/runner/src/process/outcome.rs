@@ -69,10 +69,11 @@ async fn recorded_outcome(store: &Store, attempt: AttemptId) -> Option<Outcome> 
         let (store, path) = (store.clone(), path.clone());
         let read = blocking(move || {
             let _held = store;
-            store::read_whole::<Outcome>(&path)
+            store::read::<Outcome>(&path)
         });
         match read.await {
-            Ok(outcome) => return outcome,
+            Ok(outcome) => return Some(outcome),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
             Err(error) => tracing::warn!(%attempt, %error, "cannot read how it ended: trying again"),
         }
         time::sleep(READ_INTERVAL).await;

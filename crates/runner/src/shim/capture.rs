@@ -104,13 +104,12 @@ fn read_listed(dir: &Path, offset: u64, bytes_max: usize) -> io::Result<(u64, Ve
     let mut starts = Vec::new();
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
-        let start = name.to_str().and_then(|name| name.strip_prefix(PREFIX));
-        starts.extend(start.and_then(|start| start.parse::<u64>().ok()));
+        starts.extend(name.to_str().and_then(start_of));
     }
     starts.sort_unstable();
     let covering = starts.iter().rposition(|start| *start <= offset);
     for start in &starts[covering.unwrap_or(0)..] {
-        let mut file = File::open(dir.join(name(*start)))?;
+        let mut file = store::open(&dir.join(name(*start)))?;
         let from = offset.max(*start);
         if from < start.saturating_add(file.metadata()?.len()) {
             file.seek(SeekFrom::Start(from - start))?;
@@ -120,6 +119,11 @@ fn read_listed(dir: &Path, offset: u64, bytes_max: usize) -> io::Result<(u64, Ve
         }
     }
     Ok((offset, Vec::new()))
+}
+
+/// Returns the position of the first byte in the file of this name; none if it is not a file of output.
+pub(crate) fn start_of(name: &str) -> Option<u64> {
+    name.strip_prefix(PREFIX)?.parse().ok()
 }
 
 fn name(start: u64) -> String {

@@ -24,6 +24,7 @@ mod explain;
 mod failures;
 mod farewell;
 mod faults;
+mod full_disk;
 mod history;
 mod http;
 mod incident;
