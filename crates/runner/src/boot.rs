@@ -17,13 +17,14 @@ use crate::adopt::Adopted;
 use crate::blocking::blocking;
 use crate::cgroup::Parent;
 use crate::error::BootFailure;
+use crate::incarnations::Incarnations;
 use crate::ledger::Ledger;
 use crate::leftovers::{self, Leftover};
 use crate::limits::Limits;
 use crate::options::Options;
 use crate::refusals::Refusals;
 use crate::shim::wire::Order;
-use crate::store::{self, Incarnations, OpenError, Store};
+use crate::store::{self, OpenError, Store};
 
 /// Time that the shims get to end their process trees themselves, before the daemon kills the processes.
 const SHIM_GRACE: Duration = Duration::from_millis(500);

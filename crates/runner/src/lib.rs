@@ -45,6 +45,7 @@ mod fence;
 mod fitness;
 mod handle;
 mod in_process;
+mod incarnations;
 mod isolation;
 mod launcher;
 mod ledger;

@@ -26,12 +26,12 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use proto::AttemptId;
 use proto::runner::Outcome;
-use proto::{AttemptId, Incarnation};
 use rustix::fs::{AtFlags, OFlags, renameat, unlinkat};
 use rustix::io::Errno;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 use crate::shim::capture::{self, Capture};
 use crate::trash::{self, Trash};
@@ -76,9 +76,6 @@ const READ_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Space reserved for a record, in bytes: enough for an outcome without a checkpoint.
 const RECORD_BYTES: usize = 4096;
-
-/// Upper bound on the incarnations that are remembered, because each heartbeat tells the leader which of them have ended.
-const HISTORY_MAX: usize = 64;
 
 /// Writes a new file that nobody reads while it is written.
 pub(crate) fn write_new(path: &Path, value: &impl Serialize) -> io::Result<()> {
@@ -208,47 +205,6 @@ pub(crate) fn read_whole<T: DeserializeOwned>(path: &Path) -> io::Result<Option<
             Ok(None)
         }
         Err(error) => Err(error),
-    }
-}
-
-/// Contents of `incarnations.json`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Incarnations {
-    pub(crate) machine_id: String,
-    /// The incarnations, oldest first, including the present one.
-    pub(crate) history: Vec<Incarnation>,
-    /// Earlier incarnations whose attempts have all ended or were adopted.
-    pub(crate) ended: Vec<Incarnation>,
-}
-
-impl Incarnations {
-    /// Adds a new incarnation to the record. The second value is false if the directory was copied from another machine, which
-    /// may still run its attempts.
-    pub(crate) fn begin(
-        old: Option<Incarnations>,
-        machine_id: &str,
-        incarnation: Incarnation,
-    ) -> (Incarnations, bool) {
-        let (mut incarnations, ours) = match old {
-            Some(old) if old.machine_id == machine_id => (old, true),
-            other => {
-                let machine_id = machine_id.to_owned();
-                (Incarnations { machine_id, history: Vec::new(), ended: Vec::new() }, other.is_none())
-            }
-        };
-        incarnations.history.retain(|earlier| *earlier != incarnation);
-        incarnations.history.push(incarnation);
-        let surplus = incarnations.history.len().saturating_sub(HISTORY_MAX);
-        incarnations.history.drain(..surplus);
-        incarnations
-            .ended
-            .retain(|earlier| incarnations.history.contains(earlier) && *earlier != incarnation);
-        (incarnations, ours)
-    }
-
-    /// Marks all earlier incarnations as ended.
-    pub(crate) fn end_predecessors(&mut self) {
-        self.ended = self.history.iter().rev().skip(1).rev().copied().collect();
     }
 }
 
@@ -424,23 +380,6 @@ pub(crate) fn parse(name: &str) -> Option<AttemptId> {
 mod tests {
     use super::*;
 
-    const fn incarnation(n: u128) -> Incarnation {
-        Incarnation::from_u128(n)
-    }
-
-    #[test]
-    fn incarnations_follow_each_other_on_one_machine() {
-        let (first, ours) = Incarnations::begin(None, "m", incarnation(1));
-        assert!(ours && first.ended.is_empty());
-        let (mut second, ours) = Incarnations::begin(Some(first), "m", incarnation(2));
-        assert!(ours && second.ended.is_empty(), "nothing is claimed before it is done");
-        second.end_predecessors();
-        assert_eq!(
-            (second.history.as_slice(), second.ended.as_slice()),
-            (&[incarnation(1), incarnation(2)][..], &[incarnation(1)][..])
-        );
-    }
-
     #[test]
     fn what_is_reserved_is_what_is_written() {
         use std::os::unix::fs::MetadataExt;
@@ -503,25 +442,5 @@ mod tests {
         drop(store);
         let _store = Store::open(dir.path()).unwrap();
         assert_eq!(fs::read_dir(removed).unwrap().count(), 0);
-    }
-
-    #[test]
-    fn a_copied_disk_claims_nothing() {
-        let (first, _) = Incarnations::begin(None, "m", incarnation(1));
-        let (mut twin, ours) = Incarnations::begin(Some(first), "other", incarnation(2));
-        twin.end_predecessors();
-        assert!(!ours && twin.ended.is_empty());
-    }
-
-    #[test]
-    fn the_history_is_bounded() {
-        let mut incarnations = None;
-        for n in 0..200 {
-            let (mut next, _) = Incarnations::begin(incarnations, "m", incarnation(n));
-            next.end_predecessors();
-            incarnations = Some(next);
-        }
-        let incarnations = incarnations.unwrap();
-        assert_eq!((incarnations.history.len(), incarnations.ended.len()), (HISTORY_MAX, HISTORY_MAX - 1));
     }
 }
