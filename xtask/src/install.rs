@@ -97,7 +97,7 @@ impl Tool {
         }
         shell::run(&format!("install {}", self.name), &mut command)?;
         // Its objects would only fill the target folder.
-        if let Err(error) = std::fs::remove_dir_all(root.join("build")) {
+        if let Err(error) = removal::remove(root.join("build")) {
             eprintln!("warning: failed to remove {}: {error}", root.join("build").display());
         }
         println!("built {} in {} s", self.name, start.elapsed().as_secs());

@@ -78,6 +78,7 @@ fn rotate(context: &Context, volume: &Path, keep: usize) -> Result<Rotated, Task
         // Out of sight first: nobody is to take half a snapshot for a whole one.
         let doomed = dir.join(format!("partial-{}", name(*number)));
         guard.publish(|| fs::rename(dir.join(name(*number)), &doomed))?;
+        #[expect(clippy::disallowed_methods, reason = "only this service writes below its snapshots")]
         fs::remove_dir_all(doomed)?;
         removed.push(name(*number));
     }
@@ -104,6 +105,7 @@ fn remove_partial(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with("partial-") {
+            #[expect(clippy::disallowed_methods, reason = "only this service writes below its snapshots")]
             fs::remove_dir_all(entry.path())?;
         }
     }

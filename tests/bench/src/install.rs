@@ -50,7 +50,7 @@ pub(crate) struct Tools {
 impl Tools {
     /// Removes the folder of this run.
     pub(crate) fn cleanup(&self) -> Result<()> {
-        fs::remove_dir_all(&self.run).with_context(|| format!("failed to remove {}", self.run.display()))
+        removal::remove(&self.run).with_context(|| format!("failed to remove {}", self.run.display()))
     }
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn fresh_run(base: &Path) -> Result<PathBuf> {
         let name = entry.file_name();
         if name.to_str().is_some_and(|pid| !Path::new("/proc").join(pid).exists()) {
             // It is in nobody's way, and the next run tries again.
-            let _ = fs::remove_dir_all(entry.path());
+            let _ = removal::remove(entry.path());
         }
     }
     let run = base.join(std::process::id().to_string());

@@ -59,7 +59,7 @@ pub(crate) fn all(options: &Options, tools: &Tools, interrupt: &Interrupt) -> Re
             let dir = tools.run.join(format!("{round}-{:?}-{:?}", setup.competitor, setup.fsync));
             measure(*setup, &dir, options, tools, interrupt, rows)
                 .with_context(|| format!("failed to measure {}", setup.competitor.name()))?;
-            fs::remove_dir_all(&dir).with_context(|| format!("failed to remove {}", dir.display()))?;
+            removal::remove(&dir).with_context(|| format!("failed to remove {}", dir.display()))?;
         }
     }
     tools.cleanup()?;

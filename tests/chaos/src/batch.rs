@@ -68,7 +68,7 @@ pub(crate) fn run(
         keep(&dir, &options.logs().join(number.to_string()))?;
     }
     // The whole scratch folder goes in the end; this one is large, and there may be many.
-    let _ = fs::remove_dir_all(&dir);
+    let _ = removal::remove(&dir);
     played.map(|()| results)
 }
 

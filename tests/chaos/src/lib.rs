@@ -156,7 +156,7 @@ pub fn run(options: &Options) -> Result<FaultResults> {
     let (failpoints, config) = (options.failpoints.clone(), String::new());
     let program = Program { taskd, failpoints, faketime, config, unprivileged: false };
     let done = batches(options, &program, &scratch, &interrupt);
-    if let Err(error) = fs::remove_dir_all(&scratch) {
+    if let Err(error) = removal::remove(&scratch) {
         eprintln!("warning: failed to remove {}: {error}", scratch.display());
     }
     done

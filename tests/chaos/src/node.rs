@@ -182,7 +182,7 @@ impl Node {
         self.wall.started(process.pid()?);
         let ended = interrupt.until(REFUSED, || process.ended());
         process.kill()?;
-        let _ = fs::remove_dir_all(&copy);
+        let _ = removal::remove(&copy);
         Ok(match ended? {
             Some(status) if status.code() == Some(UNAVAILABLE) => None,
             Some(status) => Some(format!("a copy of {}'s data directory ended with {status}", self.name)),

@@ -375,6 +375,7 @@ mod tests {
         command.args(&argv[1..]).env("TASKD_TASK_ID", "a").env("TASKD_ATTEMPT", "3");
         process::run(&mut command, "").unwrap();
         let runs = trace.read().unwrap();
+        #[expect(clippy::disallowed_methods, reason = "only this test writes there")]
         fs::remove_dir_all(dir).unwrap();
         assert_eq!((runs.len(), runs[0].task.as_str(), runs[0].attempt, runs[0].starts), (1, "a", 3, 1));
         assert_eq!(runs[0].finished.as_ref().map(String::len), Some(64), "a SHA-256 in hexadecimal");

@@ -65,7 +65,7 @@ impl Debian {
             return Ok(Self { root });
         }
         if dir.exists() {
-            fs::remove_dir_all(&dir).with_context(|| format!("failed to remove {}", dir.display()))?;
+            removal::remove(&dir).with_context(|| format!("failed to remove {}", dir.display()))?;
         }
         println!("making a Debian below {}", dir.display());
         fs::create_dir_all(&root)?;
@@ -242,7 +242,7 @@ impl Drop for Machine {
         if !process::succeeds(&mut remove) {
             eprintln!("warning: failed to remove the control groups of {}", name.display());
         }
-        if let Err(error) = fs::remove_dir_all(&self.files) {
+        if let Err(error) = removal::remove(&self.files) {
             eprintln!("warning: failed to remove {}: {error}", self.files.display());
         }
     }

@@ -52,7 +52,7 @@ struct Lab {
 impl Drop for Lab {
     fn drop(&mut self) {
         if !self.keep
-            && let Err(error) = fs::remove_dir_all(&self.dir)
+            && let Err(error) = removal::remove(&self.dir)
         {
             eprintln!("warning: failed to remove {}: {error}", self.dir.display());
         }
@@ -85,7 +85,7 @@ pub(super) fn run(workspace: &Workspace, profile: Profile, keep: bool) -> Result
 fn make(root: &Path) -> Result<()> {
     println!("making a Debian below {}", root.display());
     if root.exists() {
-        fs::remove_dir_all(root).with_context(|| format!("failed to remove {}", root.display()))?;
+        removal::remove(root).with_context(|| format!("failed to remove {}", root.display()))?;
     }
     fs::create_dir_all(root)?;
     let mut command = Command::new("mmdebstrap");

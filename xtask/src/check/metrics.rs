@@ -52,10 +52,10 @@ fn of_a_node(workspace: &Workspace) -> Result<String> {
     shell::run("cargo build --example metrics", workspace.cargo(&["build"]).args(example))?;
     let dir = workspace.target.join("metrics-of-a-node");
     // What an interrupted run has left would be another node's.
-    let _ = fs::remove_dir_all(&dir);
+    let _ = removal::remove(&dir);
     let mut node = workspace.cargo(&["run"]);
     let output = process::output(node.args(example).arg("--").arg(&dir), NODE_WITHIN)?;
-    let _ = fs::remove_dir_all(&dir);
+    let _ = removal::remove(&dir);
     if !output.status.success() {
         bail!("a node did not tell its metrics: {}", output.stderr.trim());
     }

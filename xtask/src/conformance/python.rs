@@ -64,8 +64,7 @@ impl Python {
 
     fn create(&self) -> Result<()> {
         if self.dir.exists() {
-            fs::remove_dir_all(&self.dir)
-                .with_context(|| format!("failed to remove {}", self.dir.display()))?;
+            removal::remove(&self.dir).with_context(|| format!("failed to remove {}", self.dir.display()))?;
         }
         if venv("python3", &self.dir).is_ok() {
             return Ok(());

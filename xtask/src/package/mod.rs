@@ -106,7 +106,7 @@ pub(crate) fn pack(workspace: &Workspace, release: &Release) -> Result<PathBuf> 
     let folder = workspace.target.join("package");
     let stage = folder.join("stage");
     if stage.exists() {
-        fs::remove_dir_all(&stage).with_context(|| format!("failed to remove {}", stage.display()))?;
+        removal::remove(&stage).with_context(|| format!("failed to remove {}", stage.display()))?;
     }
     let contents = Contents::lay_out(workspace, release, &stage)?;
     // A package of cargo's that has nothing but the description.

@@ -80,7 +80,7 @@ impl Drop for RunDir {
     fn drop(&mut self) {
         if self.keep {
             eprintln!("kept until the next run: {}", self.path.display());
-        } else if let Err(error) = fs::remove_dir_all(&self.path) {
+        } else if let Err(error) = removal::remove(&self.path) {
             eprintln!("warning: failed to remove {}: {error}", self.path.display());
         }
     }
@@ -489,7 +489,7 @@ pub(crate) fn sweep(runs: &Path) {
         if !pid.is_empty() && !Path::new("/proc").join(pid).exists() {
             process::kill_below(&entry.path());
             // It is in nobody's way, and the next run tries again.
-            let _ = fs::remove_dir_all(entry.path());
+            let _ = removal::remove(entry.path());
         }
     }
 }

@@ -126,7 +126,7 @@ fn a_lost_ca_is_not_replaced_in_silence() {
     fs::remove_file(dir.join("ca/ca.pem")).unwrap();
     assert!(cert(dir, "ca").unwrap_err().contains("from your backup"));
     assert!(cert(dir, "ca --renew").unwrap_err().contains("there is no CA"));
-    fs::remove_dir_all(dir.join("ca/issued")).unwrap();
+    removal::remove(dir.join("ca/issued")).unwrap();
     cert(dir, "ca").unwrap();
     assert!(cert(dir, "node n1 --out @").unwrap_err().contains("signed by another CA"));
     assert!(own(&dir.join("n1.pem")).has_name("n1"));

@@ -123,7 +123,7 @@ async fn a_cluster_comes_back_from_its_snapshot() {
     old.logged("this node belongs to cluster", 1, Duration::from_secs(1)).await;
     let begun_ms = now_ms();
     for node in &mut cluster.nodes {
-        std::fs::remove_dir_all(&node.data_dir).unwrap();
+        removal::remove(&node.data_dir).unwrap();
         node.spawn();
     }
     let now = cluster.healthy(2).await;

@@ -84,7 +84,7 @@ impl Files {
     }
 
     pub(crate) fn remove(self) -> Result<()> {
-        std::fs::remove_dir_all(&self.dir).with_context(|| format!("failed to remove {}", self.dir.display()))
+        removal::remove(&self.dir).with_context(|| format!("failed to remove {}", self.dir.display()))
     }
 }
 

@@ -91,7 +91,7 @@ pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<()> {
     install::packages(&run, &missing, interrupt)?;
     // A run that fails leaves its logs; the next one removes them.
     let text = measured(options, &run, interrupt)?;
-    std::fs::remove_dir_all(&run).with_context(|| format!("failed to remove {}", run.display()))?;
+    removal::remove(&run).with_context(|| format!("failed to remove {}", run.display()))?;
     println!("\n{text}");
     Ok(())
 }

@@ -140,7 +140,7 @@ pub fn run(options: &Options) -> Result<TaskResults> {
         let _ = fs::remove_file(dir.join("taskd"));
         crate::batch::keep(&dir, &options.keep_logs.clone().unwrap_or_else(ours))?;
     }
-    if let Err(error) = fs::remove_dir_all(&dir) {
+    if let Err(error) = removal::remove(&dir) {
         eprintln!("warning: failed to remove {}: {error}", dir.display());
     }
     played

@@ -165,7 +165,7 @@ pub fn run(options: &Options) -> Result<VipResults> {
         fs::copy(taskd, &bench.taskd).with_context(|| format!("failed to copy {}", taskd.display()))?;
     }
     let done = bench.stages();
-    if let Err(error) = fs::remove_dir_all(&bench.scratch) {
+    if let Err(error) = removal::remove(&bench.scratch) {
         eprintln!("warning: failed to remove {}: {error}", bench.scratch.display());
     }
     let results = done?;

@@ -292,7 +292,7 @@ impl<'a> Run<'a> {
     /// Opens a copy of what a kill has left.
     fn inspect(&mut self) -> anyhow::Result<()> {
         if self.scratch.exists() {
-            std::fs::remove_dir_all(&self.scratch)?;
+            removal::remove(&self.scratch)?;
         }
         std::fs::create_dir(&self.scratch)?;
         for entry in std::fs::read_dir(&self.data)? {
