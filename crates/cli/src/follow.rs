@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::args::LogsArgs;
 use super::failure::Failure;
 use super::output::{self, Output, raw};
+use super::task::warn_of_leftovers;
 use crate::exit::Exit;
 
 /// Upper bound on the output that one request returns, in bytes.
@@ -46,7 +47,7 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
     if args.follow {
         let task = client.show(id).await?;
         let from = args.attempt.map_or(From::NewestAttempt, From::Only);
-        follow(client, task.id, from).await?;
+        warn_of_leftovers(&follow(client, task.id, from).await?, args.attempt);
         return Ok(Exit::Ok);
     }
     let mut offset = 0;
@@ -56,6 +57,9 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
         offset = chunk.offset + chunk.bytes.len() as u64;
         raw(&chunk.bytes)?;
         if chunk.complete || chunk.bytes.is_empty() {
+            if let Ok(task) = client.show(id).await {
+                warn_of_leftovers(&task, args.attempt);
+            }
             return Ok(Exit::Ok);
         }
     }

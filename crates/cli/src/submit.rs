@@ -82,6 +82,7 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
         }
         ended = follow(client, id, From::FirstAttempt) => {
             let task = ended?;
+            super::task::warn_of_leftovers(&task, None);
             let exit = status(&task);
             if task.state != TaskState::Succeeded {
                 let end = task.note.clone().or_else(|| task.last_end().map(ToString::to_string));

@@ -168,15 +168,30 @@ fn attempt(attempt: &Attempt) -> (Tone, Vec<String>) {
         Some(end) if end.is_success() => Tone::Good,
         Some(_) => Tone::Bad,
     };
+    let mut end = attempt.end.as_ref().map_or_else(|| "running".to_owned(), ToString::to_string);
+    end.extend(attempt.leftovers.as_ref().map(|leftovers| format!("; {leftovers}")));
     let cells = vec![
         attempt.number.to_string(),
         attempt.node.to_string(),
         attempt.token.epoch.to_string(),
         date(attempt.assigned_ms),
         span(ended_ms.saturating_sub(attempt.assigned_ms)),
-        attempt.end.as_ref().map_or_else(|| "running".to_owned(), ToString::to_string),
+        end,
     ];
     (tone, cells)
+}
+
+/// Warns on standard error if leftover processes of an attempt were killed. `number` selects the attempt; none = the newest.
+pub(super) fn warn_of_leftovers(task: &TaskView, number: Option<u32>) {
+    let number = number.unwrap_or(task.attempt_count);
+    let attempt = task.attempts.iter().find(|attempt| attempt.number == number);
+    if let Some(leftovers) = attempt.and_then(|attempt| attempt.leftovers.as_ref()) {
+        output::say(&format!(
+            "taskd: task {}: {} after the main process had exited; make the command wait for its background processes",
+            task.id,
+            output::clean(&leftovers.to_string()),
+        ));
+    }
 }
 
 fn payload(payload: &[u8]) -> String {

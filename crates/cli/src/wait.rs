@@ -94,6 +94,7 @@ fn tell(
             let end = end.map(|end| format!("  {}", output::clean(&end.to_string()))).unwrap_or_default();
             let text = format!("{}  {}{end}", task.id, task.state);
             bar.suspend(|| line(&Tone::of(task.state).paint(&text)))?;
+            bar.suspend(|| super::task::warn_of_leftovers(task, None));
         }
     }
     let running = tasks.values().filter(|task| task.state == TaskState::Running).count();

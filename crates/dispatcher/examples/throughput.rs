@@ -323,6 +323,7 @@ impl Runner {
                 output_bytes: 0,
                 checkpoint: None,
                 node_failed: false,
+                leftovers: None,
             });
             let outcomes = outcomes.collect();
             let report = OutcomeReport { node: self.node.clone(), incarnation: self.life, outcomes };

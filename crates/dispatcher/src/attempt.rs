@@ -180,6 +180,7 @@ mod tests {
                 output_bytes: 0,
                 checkpoint: None,
                 node_failed,
+                leftovers: None,
             };
             assert_eq!(Budget::of(&outcome), budget, "{}", outcome.end);
             let told = budget.recorded_end(outcome.end, false).to_string();

@@ -207,6 +207,7 @@ impl Core {
                 started_ms: None,
                 ended_ms: None,
                 end: None,
+                leftovers: None,
             };
             task.state = TaskState::Running;
             if !task.has_not_run() {

@@ -279,6 +279,13 @@ impl Database {
         }
     }
 
+    /// Stores the leftover processes that were killed at the end of an attempt. They are committed with that end.
+    pub(crate) fn note_leftovers(&mut self, attempt: AttemptId, leftovers: &proto::task::Leftovers) {
+        if let Some(task) = self.tasks.get_mut(attempt.task.as_u128()) {
+            task.note_leftovers(attempt.number, leftovers);
+        }
+    }
+
     /// Sets the metrics in which all later changes count.
     pub(crate) fn count_with(&mut self, metrics: Metrics) {
         self.tally = Tally::new(metrics);

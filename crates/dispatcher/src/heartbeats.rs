@@ -133,6 +133,9 @@ impl Core {
         }
         self.close_checkpoint(attempt, outcome.checkpoint.clone());
         self.db.note_start(attempt, outcome.started_ms);
+        if let Some(leftovers) = &outcome.leftovers {
+            self.db.note_leftovers(attempt, leftovers);
+        }
         let budget = Budget::of(&outcome);
         if matches!(budget, Budget::NodeFailed { .. }) {
             self.hold_unfit(now, node);

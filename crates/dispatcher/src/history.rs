@@ -1,7 +1,7 @@
 //! The history of a task: steps that the rest of its record does not tell.
 
 use proto::history::Step;
-use proto::task::TaskState;
+use proto::task::{Leftovers, TaskState};
 
 use crate::record::Task;
 
@@ -35,6 +35,14 @@ impl Task {
         let attempt = self.attempts.iter_mut().find(|attempt| attempt.number == number);
         if let Some(attempt) = attempt {
             attempt.started_ms.get_or_insert(started_ms);
+        }
+    }
+
+    /// Stores the leftover processes of an attempt. Applies their limits again, so that a runner cannot make a record too large.
+    pub(crate) fn note_leftovers(&mut self, number: u32, leftovers: &Leftovers) {
+        if let Some(attempt) = self.attempts.iter_mut().find(|attempt| attempt.number == number) {
+            attempt.leftovers =
+                Some(Box::new(Leftovers::new(leftovers.count, leftovers.names.iter().cloned())));
         }
     }
 
@@ -81,6 +89,14 @@ pub(crate) fn why_ended(task: &Task) -> (String, Option<String>) {
         }
         _ => (format!("its attempt ended with {end}, and it asked for no retry"), retry),
     }
+}
+
+/// Returns a clause on the leftover processes of the task's newest attempt; empty if none were killed.
+pub(crate) fn leftovers_clause(task: &Task) -> String {
+    let leftovers = task.attempts.last().and_then(|attempt| attempt.leftovers.as_ref());
+    leftovers
+        .map(|leftovers| format!("; taskd {leftovers} after the main process had exited"))
+        .unwrap_or_default()
 }
 
 /// Describes the result of the newest attempt of the task that has ended.

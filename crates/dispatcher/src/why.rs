@@ -15,7 +15,7 @@ use crate::core::Core;
 use crate::database::attempt_id;
 use crate::effect::Now;
 use crate::fleet::Runner;
-use crate::history::{last_end, why_ended};
+use crate::history::{last_end, leftovers_clause, why_ended};
 use crate::operations::{names, words};
 use crate::queue::Need;
 use crate::record::Task;
@@ -48,6 +48,7 @@ impl Core {
             TaskState::Running | TaskState::Cancelling => self.why_open(now, task),
             _ => self.why_final(task),
         };
+        reason.push_str(&leftovers_clause(task));
         reason.push_str(&self.origin_words(task));
         reason.push_str(&self.hook_words(task));
         let cause = self.failed_first(task).filter(|_| task.state.is_final()).map(|cause| cause.id);

@@ -318,6 +318,7 @@ impl Resources {
             },
             machine_processes: self.config.exec.machine_processes,
             user: self.config.exec.user.clone(),
+            supplementary_groups: self.config.exec.supplementary_groups,
             // Supervisors of tasks have another working directory.
             secrets: self
                 .config

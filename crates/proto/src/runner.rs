@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::progress::Checkpoint;
-use crate::task::{AttemptEnd, TaskSpec};
+use crate::task::{AttemptEnd, Leftovers, TaskSpec};
 use crate::{AttemptId, Epoch, FencingToken, Grant, Incarnation, NodeId};
 
 /// RPC service of every node's runner. The leader proves its authority with a token, so that a runner can refuse the calls of a
@@ -151,6 +151,9 @@ pub struct Outcome {
     /// the task's retries. Leaders of older releases only read `end`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub node_failed: bool,
+    /// Processes that outlived the command's main process and were killed. Older releases ignore this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leftovers: Option<Box<Leftovers>>,
 }
 
 /// Beginning of the reason for an attempt that was [lost](AttemptEnd::Lost) because its node was stopped in an orderly way. Part

@@ -4,6 +4,7 @@ mod check;
 mod command;
 pub(crate) mod encoding;
 pub mod environment;
+mod leftovers;
 mod rules;
 pub mod secret;
 
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 pub use self::check::InvalidSpec;
 pub use self::command::{Ability, ExecPayload, PidNamespace, ResourceLimits, TaskLimits};
 pub use self::encoding::without_defaults;
+pub use self::leftovers::Leftovers;
 pub use self::rules::{Condition, Dependency, Limit, Rules};
 use crate::history::Steps;
 use crate::progress::{Checkpoint, Progress};
@@ -368,6 +370,9 @@ pub struct Attempt {
     /// How the attempt ended; none while it runs.
     #[serde(default)]
     pub end: Option<AttemptEnd>,
+    /// Processes that outlived the command's main process and were killed; omitted if there were none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leftovers: Option<Box<Leftovers>>,
 }
 
 /// A task with its present state and attempts. Its JSON form is stable.

@@ -22,6 +22,7 @@ use tokio::time;
 use crate::attempt::{Control, Ended};
 use crate::fault::Fault;
 use crate::launcher::Forked;
+use crate::pids::Position;
 use crate::proc;
 use crate::process::{self, Shims};
 use crate::service::Reports;
@@ -38,6 +39,7 @@ pub(crate) struct Adopted {
     pub(crate) link: UnixStream,
     /// Time at which the shim kills the process tree, unless the daemon extends it.
     pub(crate) until: Instant,
+    pub(crate) pid_position: Option<Position>,
 }
 
 /// The shim process, which supervises the processes of one attempt. This daemon or an earlier one has started it.
@@ -102,7 +104,8 @@ pub(crate) async fn run(
     reports: Reports,
     mut control: Control,
 ) -> Ended {
-    let Adopted { attempt, shim, link, .. } = adopted;
+    let Adopted { attempt, shim, link, pid_position, .. } = adopted;
+    let _pids = pid_position.map(|position| shims.pids.reserve(position));
     let clock = Arc::clone(&control.clock);
     shims.failpoints.record(clock.now(), || format!("open shim id={attempt}"));
     let shim_end =

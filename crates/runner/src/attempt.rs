@@ -108,6 +108,7 @@ impl Ended {
             output_bytes: 0,
             checkpoint: None,
             node_failed: false,
+            leftovers: None,
         };
         Self { outcome, on_disk: None, problem: None }
     }

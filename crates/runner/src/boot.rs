@@ -284,5 +284,6 @@ fn lost(attempt: AttemptId, now_ms: u64) -> Outcome {
         output_bytes: 0,
         checkpoint: None,
         node_failed: false,
+        leftovers: None,
     }
 }

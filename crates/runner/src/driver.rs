@@ -40,6 +40,7 @@ use crate::ledger::Ledger;
 use crate::link::LinkError;
 use crate::options::Options;
 use crate::phase::{PhaseId, Report};
+use crate::pids::Positions;
 use crate::process::Shims;
 use crate::refusals::Refusals;
 use crate::secrets::{Listed, Secrets};
@@ -203,6 +204,7 @@ impl Driver {
         if let Some(fallback) = fallback {
             tracing::info!("{fallback}");
         }
+        let mut names = StdRng::from_seed(options.seed.unwrap_or_else(|| rand::rng().random()));
         let shims = Arc::new(Shims {
             launcher: Launcher::new(options.shim.clone(), options.fork_shims, booted.store.root().to_owned()),
             node: options.node.clone(),
@@ -210,7 +212,9 @@ impl Driver {
             output_bytes_max: options.output_bytes_max,
             grace: options.kill_grace,
             pid_namespace,
+            pids: Positions::new(StdRng::from_rng(&mut names)),
             user: options.user.clone(),
+            supplementary_groups: options.supplementary_groups,
             groups,
             limits: booted.limits,
             starting: Semaphore::new(STARTING_MAX),
@@ -222,7 +226,6 @@ impl Driver {
         let secrets = Secrets::new(options.secrets.clone().filter(|_| runs_commands), now);
         // A user that the machine does not know is found before the first task comes.
         let processes = runs_commands && options.user.is_some();
-        let names = StdRng::from_seed(options.seed.unwrap_or_else(|| rand::rng().random()));
         let mut driver = Self {
             fence: Fence::new(options.incarnation, options.kill_grace, options.drill.clone()),
             options,

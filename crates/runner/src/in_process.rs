@@ -183,6 +183,7 @@ impl InProcessAttempt {
             output_bytes: output.len() as u64,
             checkpoint: None,
             node_failed: false,
+            leftovers: None,
         };
         if output.is_empty() {
             return Ended { outcome, on_disk: None, problem: None };

@@ -279,6 +279,7 @@ mod tests {
             output_bytes: 0,
             checkpoint: None,
             node_failed: false,
+            leftovers: None,
         }
     }
 

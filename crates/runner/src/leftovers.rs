@@ -19,6 +19,7 @@ use proto::AttemptId;
 
 use crate::adopt::Adopted;
 use crate::cgroup::Group;
+use crate::pids::Position;
 use crate::proc;
 use crate::shim::wire::{LINE_BYTES_MAX, Order, ProcessId, ShimState, ShimStatus, StartFile, line};
 use crate::store;
@@ -41,6 +42,7 @@ pub(crate) struct Leftover {
     shim: Option<ProcessId>,
     tree: Option<ProcessId>,
     group: Option<Group>,
+    pid_position: Option<Position>,
 }
 
 impl Leftover {
@@ -56,8 +58,8 @@ impl Leftover {
         let marker = [MARKER.as_bytes(), b"=", dir.as_os_str().as_bytes()].concat();
         // Control groups do not survive a restart of the machine.
         let order: Option<StartFile> = store::read_whole(&dir.join(store::START_CANCELLED))?;
-        let group = order.and_then(|order| order.group);
-        Ok(Self { attempt, dir, marker, shim, tree, group })
+        let (group, pid_position) = order.map_or((None, None), |order| (order.group, order.pid_position));
+        Ok(Self { attempt, dir, marker, shim, tree, group, pid_position })
     }
 
     /// Asks the shim for the deadline of its process tree. Returns none if the shim does not answer within `within`, for example
@@ -88,7 +90,13 @@ impl Leftover {
             if let Some(status) = status {
                 link.set_nonblocking(true)?;
                 let until = clock::Instant::from_nanos(status.deadline_ns);
-                return Ok(Some(Adopted { attempt: self.attempt, shim, link, until }));
+                return Ok(Some(Adopted {
+                    attempt: self.attempt,
+                    shim,
+                    link,
+                    until,
+                    pid_position: self.pid_position,
+                }));
             }
         }
     }

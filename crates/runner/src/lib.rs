@@ -28,7 +28,7 @@
 //!
 //! Modules in reading order: [`Options`] and [`Services`]; `phase`, `boot`, `driver` (the loop), `fence` and `ledger` (its
 //! decisions without IO), `attempt`, `process` and `in_process` (one attempt), `launcher` and [`shim`] (the process that supervises a task),
-//! `fault`, `fitness` and `check` (problems of the node itself), `users`, `secrets`, `isolation`, `cgroup`, `limits`, `leftovers`, `store`.
+//! `fault`, `fitness` and `check` (problems of the node itself), `users`, `secrets`, `isolation`, `pids`, `cgroup`, `limits`, `leftovers`, `store`.
 
 mod adopt;
 mod attempt;
@@ -52,6 +52,7 @@ mod link;
 mod metrics;
 mod options;
 mod phase;
+mod pids;
 mod proc;
 mod process;
 mod refusals;

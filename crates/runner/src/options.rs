@@ -58,6 +58,8 @@ pub struct Options {
     /// User as whom commands run that name nobody, by name or number; none = the daemon's user. While the machine does not know
     /// the user, or the daemon may not change users, the node takes no tasks.
     pub user: Option<String>,
+    /// Gives a command that runs as [`user`](Self::user), or as a user that its task names, that user's supplementary groups.
+    pub supplementary_groups: bool,
     /// Directory with a file for each secret that commands can get; none = commands get no secrets.
     pub secrets: Option<PathBuf>,
     /// Seed of the names of directories that only their task may know; none = drawn from the operating system.
@@ -111,6 +113,7 @@ impl Options {
             machine_processes: false,
             control_groups: true,
             user: None,
+            supplementary_groups: false,
             secrets: None,
             seed: None,
             clock,

@@ -131,15 +131,21 @@ fn unless_hidden<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
+/// Returns the name of a process; none if it is gone or hidden.
+pub(crate) fn name(pid: i32) -> Option<String> {
+    let name = fs::read(format!("/proc/{pid}/comm")).ok()?;
+    Some(String::from_utf8_lossy(&name).trim().to_owned())
+}
+
 /// Lists processes for a message: "process 7 (sleep, of user root)". A long list ends with the number of processes left out.
 pub(crate) fn names(processes: &[ProcessId]) -> String {
     let name = |id: &ProcessId| {
         let dir = Path::new("/proc").join(id.pid.to_string());
-        let command = fs::read_to_string(dir.join("comm")).unwrap_or_default();
+        let command = name(id.pid).unwrap_or_default();
         // Shows the user's id, not the name: a look-up in a remote directory service could block.
         let user = fs::metadata(&dir).map_or_else(|_| "?".to_owned(), |dir| dir.uid().to_string());
         let user = if user == "0" { "root" } else { &user };
-        format!("process {} ({}, of user {user})", id.pid, command.trim())
+        format!("process {} ({command}, of user {user})", id.pid)
     };
     let mut names: Vec<String> = processes.iter().take(NAMED_MAX).map(name).collect();
     if processes.len() > NAMED_MAX {

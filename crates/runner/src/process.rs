@@ -29,6 +29,7 @@ use crate::fault::Fault;
 use crate::launcher::Launcher;
 use crate::leftovers;
 use crate::limits::Limits;
+use crate::pids::Positions;
 use crate::secrets::Wanted;
 use crate::service::{Process, Reports, TaskOptions};
 use crate::shim::stage::Stage;
@@ -48,8 +49,12 @@ pub(crate) struct Shims {
     pub(crate) output_bytes_max: u64,
     pub(crate) grace: Duration,
     pub(crate) pid_namespace: bool,
+    /// Positions at which the process ids in the tasks' PID namespaces begin.
+    pub(crate) pids: Positions,
     /// User as whom commands run that name nobody; none = the daemon's user.
     pub(crate) user: Option<String>,
+    /// True if a command that changes its user gets that user's supplementary groups.
+    pub(crate) supplementary_groups: bool,
     /// Control group below which every task without a PID namespace gets a group.
     pub(crate) groups: Option<Parent>,
     /// Resource limits that the node can enforce for all processes of a task together.
@@ -109,6 +114,8 @@ pub(crate) async fn run(
     // A checkpoint from another service of this kind may not be valid UTF-8, and cannot be passed then.
     let checkpoint = checkpoint.and_then(|checkpoint| String::from_utf8(checkpoint.into_bytes()).ok());
     env.extend(checkpoint.map(|text| (CHECKPOINT.to_owned(), text)));
+    let pid_namespace = shims.pid_namespace && task_options.pid_namespace.is_auto();
+    let pids = pid_namespace.then(|| shims.pids.allocate());
     let mut order = StartFile {
         attempt,
         task: Task {
@@ -132,7 +139,8 @@ pub(crate) async fn run(
         progress_timeout_ms,
         grace_ms: shims.grace.as_millis() as u64,
         output_bytes_max: shims.output_bytes_max,
-        pid_namespace: shims.pid_namespace && task_options.pid_namespace.is_auto(),
+        pid_namespace,
+        pid_position: pids.as_ref().map(|pids| pids.position),
         group: None,
         limits: task_options.task_limits,
         reexec: shims.launcher.program().args.clone(),
@@ -144,12 +152,12 @@ pub(crate) async fn run(
             if let Some(user) = user {
                 // Only operators may name another user than the general one.
                 order.task.stage.trusts_cwd = shims.user.as_ref() != Some(&user);
-                if let Err(error) = order.task.become_user(&user) {
+                if let Err(error) = order.task.become_user(&user, shims.supplementary_groups) {
                     let fault = Fault::own(format!("run a command as user {user:?}"), &error);
                     return Ok(Err((fault, Some(NodeProblem::NoUser(user)))));
                 }
             } else if let Some(user) = &shims.user
-                && let Err(error) = order.task.become_user(user)
+                && let Err(error) = order.task.become_user(user, shims.supplementary_groups)
             {
                 return Ok(Err((users::no_general(user, &error), None)));
             }
@@ -169,7 +177,8 @@ pub(crate) async fn run(
             if !leftovers::cancel_start(&dir).unwrap_or(false) {
                 kill_all(&shims.store, attempt).await;
             }
-            let _ = try_blocking(move || shims.store.forget(attempt)).await;
+            let store = shims.store.clone();
+            let _ = try_blocking(move || store.forget(attempt)).await;
             let problem = problem.unwrap_or_else(|| NodeProblem::Fault(fault.clone()));
             return Ended { problem: Some(problem), ..Ended::never_started(attempt, fault.end(), &clock) };
         }
@@ -268,8 +277,11 @@ impl Task {
     }
 
     /// Sets the user that the task runs as, and its environment variables. Blocking: reads the system's user database.
-    fn become_user(&mut self, user: &str) -> io::Result<()> {
+    fn become_user(&mut self, user: &str, supplementary_groups: bool) -> io::Result<()> {
         let Some(found) = users::to_become(user)? else { return Ok(()) };
+        if supplementary_groups {
+            self.stage.supplementary_groups = users::groups(&found)?;
+        }
         // Without these, the task would inherit the daemon's values.
         let [home, shell] = [&found.dir, &found.shell].map(|path| path.to_string_lossy().into_owned());
         let name = found.name;

@@ -12,6 +12,9 @@
 //! A shim outlives the daemon. Its deadline is an absolute CLOCK_BOOTTIME instant, which a live daemon extends over a socket.
 //! When the deadline passes, the shim kills the process tree, whatever happened to the daemon.
 //!
+//! Processes that outlive the task's main process get a short grace period within that deadline. The outcome names those that
+//! had to be killed.
+//!
 //! Without a PID namespace, the orphans of a task are found as descendants of the shim. If the shim is killed, orphans that have
 //! also cleared their environment cannot be found any more.
 //!
@@ -24,11 +27,13 @@ mod fork;
 mod init;
 mod orders;
 mod progress;
+mod reset;
 pub(crate) mod server;
 pub(crate) mod stage;
 mod supervise;
 mod termination;
 mod tree;
+mod wait;
 pub(crate) mod wire;
 
 use std::ffi::OsString;

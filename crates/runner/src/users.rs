@@ -1,11 +1,12 @@
 //! Users as whom commands run on this node: those that its configuration names and the machine knows.
 
 use std::collections::BTreeSet;
+use std::ffi::CString;
 use std::io;
 use std::time::Duration;
 
 use clock::Instant;
-use nix::unistd::{User, geteuid};
+use nix::unistd::{Gid, User, geteuid, getgrouplist};
 use rustix::thread::{CapabilitySet, capabilities};
 
 use crate::fault::Fault;
@@ -79,6 +80,12 @@ pub(crate) fn find(user: &str) -> io::Result<User> {
     known
         .map_err(io::Error::from)?
         .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "this machine has none of that name"))
+}
+
+/// Returns the ids of all groups of a user, including the primary group, as a login or cron sets them. Blocking.
+pub(crate) fn groups(user: &User) -> io::Result<Vec<u32>> {
+    let groups = getgrouplist(&CString::new(user.name.as_str())?, user.gid)?;
+    Ok(groups.into_iter().map(Gid::as_raw).collect())
 }
 
 /// Returns true if this process is root with the capabilities to change its user.

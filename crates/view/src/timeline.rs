@@ -131,7 +131,8 @@ impl Timeline {
                 add((place, of + 4), Event { clock: "node", ..its(at_ms, What::Started) });
             }
             if let (Some(at_ms), Some(end)) = (attempt.ended_ms, &attempt.end) {
-                let detail = Some(end.to_string());
+                let leftovers = attempt.leftovers.as_ref().map(|leftovers| format!("; {leftovers}"));
+                let detail = Some(format!("{end}{}", leftovers.unwrap_or_default()));
                 add((at_ms, of + 6), Event { detail, ..its(at_ms, What::AttemptEnded) });
             }
         }
@@ -260,6 +261,7 @@ mod tests {
             started_ms,
             ended_ms: end.map(|(at, _)| at),
             end: end.map(|(_, code)| AttemptEnd::Exited { code }),
+            leftovers: None,
         }
     }
 

@@ -55,6 +55,13 @@ export function showOutput() {
 
 const chosen = (attempts) => attempts.find(({ number }) => number === s.try)?.number ?? last(attempts)?.number;
 
+/** Describes the leftover processes of an attempt that were killed, as `taskd task show` does. */
+function killed(leftovers) {
+  if (!leftovers) return "";
+  const { count, names } = leftovers;
+  return `; killed ${count} leftover process${count === 1 ? "" : "es"}${names.length ? ` (${names.join(", ")})` : ""}`;
+}
+
 /** Attempts on one scale of time: a line while it waited, a bar while it ran. */
 function tries({ submitted_ms, finished_ms, attempts }) {
   const till = finished_ms ?? now();
@@ -62,14 +69,14 @@ function tries({ submitted_ms, finished_ms, attempts }) {
   const at = (ms) => Math.min(100, Math.max(0, (100 * (ms - from)) / Math.max(1, till - from)));
   return html`<table class="bars">
     ${head(["Try"], ["Node"], ["End"], ["Took", "number"], [html`<span>${clock(from)}</span><span>${clock(till)}</span>`, "bar"])}
-    <tbody>${attempts.map(({ number, node, assigned_ms, started_ms, ended_ms, end: how }, index) => {
+    <tbody>${attempts.map(({ number, node, assigned_ms, started_ms, ended_ms, end: how, leftovers }, index) => {
       const began = started_ms ?? assigned_ms;
       const ended = ended_ms ?? till;
       const bad = how && !succeeded(how);
       return html`<tr>
         <td>${number}</td>
         <td>${node}</td>
-        <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${how ? named(end(how)) : "runs"}</td>
+        <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${how ? named(end(how)) : "runs"}${killed(leftovers)}</td>
         <td class="number">${span(ended - began)}</td>
         <td class="bar">${bar(at(began), at(ended), bad, at(attempts[index - 1]?.ended_ms ?? from))}</td>
       </tr>`;

@@ -475,7 +475,7 @@ fn certificate(taskd: &Path, dir: &Path, name: &str) -> Result<PathBuf> {
 fn node_config(plan: &Plan) -> String {
     let tasks = plan.log_bytes_budget.map(|bytes| format!("[tasks]\nlog_bytes_budget = {bytes}\n\n"));
     format!(
-        "[node]\nslots = {}\n\n[exec]\nallow = true\n\n{}[vip]\nbackend = \"dry-run\"\n",
+        "[node]\nslots = {}\n\n[exec]\nallow = true\nsupplementary_groups = true\n\n{}[vip]\nbackend = \"dry-run\"\n",
         plan.slots,
         tasks.unwrap_or_default()
     )

@@ -56,7 +56,8 @@ With -o json (stable: fields may be added, none is renamed or removed):
             those that are not set are left out
   ATTEMPT  {\"number\", \"node\", \"incarnation\", \"token\": {\"cluster\", \"epoch\"},
             \"grant\", \"assigned_ms\", \"started_ms\" (by its node's clock),
-            \"ended_ms\", \"end\"}
+            \"ended_ms\", \"end\"; and if leftover processes were killed:
+            \"leftovers\": {\"count\", \"names\"}}
   EVENT    {\"at_ms\", \"clock\": \"leader\"|\"node\", \"what\": \"submitted\"|
             \"scheduled\"|\"blocked\"|\"queued\"|\"assigned\"|\"started\"|
             \"attempt_ended\"|\"backing_off\"|\"cancel_asked\"|\"ended\",

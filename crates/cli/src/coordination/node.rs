@@ -241,6 +241,9 @@ fn edited(
     if present.is_none() && beside.access {
         table(&mut file, "access")?.insert("file", value(ACCESS));
     }
+    if present.is_none() {
+        table(&mut file, "exec")?.insert("supplementary_groups", value(true));
+    }
     Ok(file.to_string())
 }
 
@@ -270,6 +273,15 @@ mod tests {
         assert_eq!(edited(DELIVERED, false), None);
         let other = "[coordination]\nauth_file = \"/srv/auth\"\n";
         assert_eq!(edited(other, true).as_deref(), Some("/srv/auth"), "the operator's choice stays");
+    }
+
+    #[test]
+    fn only_a_new_file_enables_supplementary_groups() {
+        for (present, enabled) in [(None, true), (Some(DELIVERED), false)] {
+            let file = edited(present, "10.0.0.1", "10.0.0.1", false, ACCESS_ONLY).unwrap();
+            assert_eq!(file.contains("[exec]\nsupplementary_groups = true"), enabled, "{file}");
+            assert_eq!(file.contains("supplementary_groups"), enabled, "{file}");
+        }
     }
 
     #[test]

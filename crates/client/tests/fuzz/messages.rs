@@ -153,6 +153,7 @@ fn leader() -> Vec<LeaderRpcRequest> {
         output_bytes: 3,
         checkpoint: None,
         node_failed: false,
+        leftovers: None,
     };
     vec![
         LeaderRpcRequest::Heartbeat { beat },

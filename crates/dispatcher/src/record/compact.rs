@@ -1,7 +1,7 @@
 //! Compact encoding of wire types in the log: fields with default values are left out, and readers fill them in.
 
 use proto::history::Steps;
-use proto::task::{Attempt, AttemptEnd};
+use proto::task::{Attempt, AttemptEnd, Leftovers};
 use proto::{ClusterId, Epoch, FencingToken, Grant, Incarnation, NodeId};
 use serde::{Serialize, Serializer};
 
@@ -31,6 +31,8 @@ struct Try<'a> {
     ended_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     end: &'a Option<AttemptEnd>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leftovers: &'a Option<Box<Leftovers>>,
 }
 
 /// An attempt as a list, in the order of [`Attempt`]'s fields.
@@ -54,13 +56,23 @@ enum Tried<'a> {
 }
 
 /// Encodes each attempt as a list without field names, which would be a third of most records. Every release reads both forms.
-/// JSON keeps the names.
+/// JSON keeps the names. So does an attempt with leftovers: older releases skip an unknown field, but reject a longer list.
 pub(super) fn attempts<S: Serializer>(attempts: &[Attempt], to: S) -> Result<S::Ok, S::Error> {
     let names = to.is_human_readable();
     to.collect_seq(attempts.iter().map(|attempt| {
-        let Attempt { number, node, incarnation, token, grant, assigned_ms, started_ms, ended_ms, end } =
-            attempt;
-        if names {
+        let Attempt {
+            number,
+            node,
+            incarnation,
+            token,
+            grant,
+            assigned_ms,
+            started_ms,
+            ended_ms,
+            end,
+            leftovers,
+        } = attempt;
+        if names || leftovers.is_some() {
             Tried::Named(Try {
                 number: *number,
                 node,
@@ -71,6 +83,7 @@ pub(super) fn attempts<S: Serializer>(attempts: &[Attempt], to: S) -> Result<S::
                 started_ms: *started_ms,
                 ended_ms: *ended_ms,
                 end,
+                leftovers,
             })
         } else {
             let token = (token.cluster, token.epoch);

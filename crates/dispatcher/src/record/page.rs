@@ -35,6 +35,7 @@ impl Page {
             rules_bytes(spec) + task.waits_for.len() * DEPENDENCY + task.note.as_deref().map_or(0, str::len);
         for attempt in &task.attempts {
             bytes += ATTEMPT + attempt.node.as_str().len();
+            bytes += LEFTOVERS * usize::from(attempt.leftovers.is_some());
             if let Some(
                 AttemptEnd::Lost { reason: text }
                 | AttemptEnd::Failed { message: text }
@@ -58,6 +59,9 @@ const ORIGIN: usize = 60;
 
 /// Bytes that the progress of a task needs.
 const PROGRESS: usize = 300;
+
+/// Bytes that the description of an attempt's leftover processes needs.
+const LEFTOVERS: usize = 120;
 
 /// Bytes that one dependency on another task needs in a record.
 const DEPENDENCY: usize = 80;

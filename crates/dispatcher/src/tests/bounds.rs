@@ -140,11 +140,47 @@ fn attempts_that_have_ended_leave_no_timer() {
         output_bytes: 0,
         checkpoint: None,
         node_failed: false,
+        leftovers: None,
     };
     let report =
         OutcomeReport { node: lone.node.clone(), incarnation: lone.incarnation, outcomes: vec![outcome] };
     assert_eq!(lone.core.outcomes(NOW, report), [attempt]);
     assert_eq!((lone.state(id), lone.core.waiting.timers()), (TaskState::Succeeded, 0));
+}
+
+#[test]
+fn killed_leftovers_are_bounded_stored_and_explained() {
+    let mut lone = Lone::new(1);
+    let id = lone.submit(1, |_| ());
+    lone.core.dispatch(NOW);
+    let outcome = serde_json::json!({
+        "attempt": attempt_id(id, 1), "end": AttemptEnd::Exited { code: 0 }, "ended_ms": 1, "output_bytes": 0,
+        "leftovers": {"count": 2, "names": ["gzip", "x".repeat(100_000)]},
+    });
+    let outcomes = vec![serde_json::from_value(outcome).expect("an outcome")];
+    lone.core
+        .outcomes(NOW, OutcomeReport { node: lone.node.clone(), incarnation: lone.incarnation, outcomes });
+    let changes = lone.core.db.take_changes().into_iter();
+    let live = changes.filter_map(|c| Some(Live { key: c.key, revision: c.revision, body: c.body? }));
+    let next = Lone::over(Database::replay(live).expect("readable"), 1);
+    let task = next.core.db.get(id).expect("retained");
+    assert_eq!(
+        next.core.why(NOW, task, false).reason,
+        "attempt 1 succeeded; taskd killed 2 leftover processes (gzip, xxxxxxxxxxxxxxx) after the main process had exited"
+    );
+
+    /// An attempt as older releases read it.
+    #[derive(serde::Deserialize)]
+    struct OldAttempt {
+        end: Option<AttemptEnd>,
+    }
+    #[derive(serde::Deserialize)]
+    struct OldTask {
+        attempts: Vec<OldAttempt>,
+    }
+    let old: OldTask =
+        rmp_serde::from_slice(&rmp_serde::to_vec_named(task).expect("encodes")).expect("readable");
+    assert_eq!(old.attempts[0].end, Some(AttemptEnd::Exited { code: 0 }));
 }
 
 #[test]
@@ -296,6 +332,10 @@ fn stuffed(n: u64) -> Task {
             started_ms: Some(u64::MAX),
             ended_ms: None,
             end: None,
+            leftovers: Some(Box::new(proto::task::Leftovers::new(
+                u32::MAX,
+                (0..9).map(|n| n.to_string().repeat(99)),
+            ))),
         });
         task.end_attempt(number, AttemptEnd::Failed { message: "m".repeat(2_000) }, u64::MAX);
     }

@@ -121,6 +121,7 @@ impl Cluster {
             output_bytes: 0,
             checkpoint: None,
             node_failed: false,
+            leftovers: None,
         };
         self.core.outcomes(self.now(), OutcomeReport { node, incarnation: LIFE, outcomes: vec![outcome] });
     }

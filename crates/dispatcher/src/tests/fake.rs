@@ -102,6 +102,7 @@ impl FakeRunner {
                 output_bytes: 0,
                 checkpoint: None,
                 node_failed: false,
+                leftovers: None,
             };
             state.spool.insert(attempt, outcome);
         }
@@ -211,6 +212,7 @@ impl RunnerRpc for FakeRunner {
                         output_bytes: 0,
                         checkpoint: None,
                         node_failed: true,
+                        leftovers: None,
                     };
                     state.spool.insert(start.attempt, outcome);
                 } else if start.spec.kind == "noop" {
@@ -223,6 +225,7 @@ impl RunnerRpc for FakeRunner {
                         output_bytes: 0,
                         checkpoint: None,
                         node_failed: false,
+                        leftovers: None,
                     };
                     state.spool.insert(attempt, outcome);
                 } else {

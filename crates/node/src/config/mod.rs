@@ -129,6 +129,8 @@ pub struct Exec {
     pub user: Option<String>,
     /// Names of further users as whom tasks may ask to run. Requires a node that runs as root.
     pub users: Vec<String>,
+    /// Gives a command that runs as `user`, or as one of `users`, that user's supplementary groups.
+    pub supplementary_groups: bool,
     /// Directory with a file for each secret that commands can get. Default: commands get no secrets.
     pub secrets: Option<PathBuf>,
     /// Gives each task a PID namespace, so that all processes of the task end together with its supervisor.
@@ -303,6 +305,7 @@ impl Config {
                 allow: false,
                 user: None,
                 users: Vec::new(),
+                supplementary_groups: false,
                 secrets: None,
                 pid_namespace: PidNamespace::Auto,
                 machine_processes: false,

@@ -39,6 +39,9 @@ pub(crate) async fn conclude(
             record_replacement(store, attempt, shim_end.clone(), clock.wall().0).await
         }
     };
+    if let Some(leftovers) = &outcome.leftovers {
+        tracing::warn!(%attempt, "{leftovers} after the main process had exited");
+    }
     // Prefer the cause that the shim reported, if there is one.
     let fault = shim_end.words.and_then(|words| words.fault).filter(|fault| fault.owner == Owner::Node);
     let fault = fault.filter(|_| outcome.node_failed).or_else(|| Fault::recorded(&outcome));
@@ -108,6 +111,7 @@ async fn record_replacement(store: &Store, attempt: AttemptId, shim_end: ShimEnd
                 output_bytes: 0,
                 checkpoint: None,
                 node_failed: true,
+                leftovers: None,
             }
         }
     }
@@ -130,7 +134,16 @@ impl ShimEnd {
                 (end, started_ms, node_failed)
             }
         };
-        Outcome { attempt, end, started_ms, ended_ms: now_ms, output_bytes: 0, checkpoint: None, node_failed }
+        Outcome {
+            attempt,
+            end,
+            started_ms,
+            ended_ms: now_ms,
+            output_bytes: 0,
+            checkpoint: None,
+            node_failed,
+            leftovers: None,
+        }
     }
 }
 

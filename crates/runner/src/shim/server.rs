@@ -16,7 +16,6 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{dup2_stdin, setsid};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
@@ -25,6 +24,7 @@ use rustix::net::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::wait::{self, Exit, Reaped};
 use super::{fork, tree};
 
 /// Upper bound on the size of a message, in bytes: two long paths, each byte written as a number.
@@ -77,8 +77,12 @@ pub(super) fn run() -> io::Result<Option<Start>> {
     let mut bytes = vec![0; MESSAGE_BYTES_MAX];
     loop {
         while signals.read_signal()?.is_some() {}
-        while let Some((pid, how)) = ended()? {
+        while let Reaped::Child(pid, exit) = wait::reap()? {
             if let Some(id) = shims.remove(&pid) {
+                let how = match exit {
+                    Exit::Code(code) => How::Exited(code),
+                    Exit::Signal(signal) => How::Signaled(signal),
+                };
                 send(daemon.as_fd(), &Ended { id, how }, None)?;
             }
         }
@@ -104,19 +108,6 @@ pub(super) fn run() -> io::Result<Option<Start>> {
                 send(daemon.as_fd(), &Ended { id: start.id, how }, None)?;
             }
         }
-    }
-}
-
-/// Collects a process that has ended, if there is one.
-fn ended() -> io::Result<Option<(nix::unistd::Pid, How)>> {
-    loop {
-        return match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-            Ok(WaitStatus::Exited(pid, code)) => Ok(Some((pid, How::Exited(code)))),
-            Ok(WaitStatus::Signaled(pid, signal, _)) => Ok(Some((pid, How::Signaled(signal as i32)))),
-            Ok(WaitStatus::StillAlive) | Err(nix::Error::ECHILD) => Ok(None),
-            Ok(_) | Err(nix::Error::EINTR) => continue,
-            Err(error) => Err(error.into()),
-        };
     }
 }
 

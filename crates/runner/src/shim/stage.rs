@@ -1,5 +1,5 @@
-//! The last step before a task's program: reads secrets, and sets limits, user and file mode mask in the task's own process, which
-//! the program then replaces.
+//! The last step before a task's program: reads secrets, and sets limits, user, file mode mask and signals in the task's own
+//! process, which the program then replaces.
 //!
 //! The process is a copy of the one above the task. It has a socket to that one, and says [`READY`] there when taskd's part is
 //! done, followed by a [`Fault`] if the program could not be executed. The program does not inherit the socket.
@@ -19,17 +19,17 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use nix::sys::prctl;
-use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signal::Signal;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{
-    Gid, Pid, Uid, close, dup2_stderr, dup2_stdout, getpid, getppid, setgid, setgroups, setpgid, setuid,
+    Gid, Pid, Uid, close, dup2_stderr, dup2_stdout, getpid, getppid, setgid, setgroups, setsid, setuid,
 };
 use proto::task::ResourceLimits;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
 use super::wire::Task;
-use super::{fork, tree};
+use super::{fork, reset, tree};
 use crate::cgroup::Group;
 use crate::fault::{Fault, Step};
 use crate::secrets::Wanted;
@@ -41,8 +41,6 @@ const OPEN_FILES: &str = "/proc/self/fd";
 /// Upper bound on the answer, in bytes. Longer than any [`Fault`], and shorter than a socket's buffer, so that the writer never
 /// blocks.
 const SAID_BYTES_MAX: u64 = 4096;
-/// The process's own group, for [`setpgid`].
-const ITSELF: Pid = Pid::from_raw(0);
 
 /// Settings that a process applies to itself before it executes the task's program.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,9 +48,12 @@ pub(crate) struct Stage {
     /// Control group with the limits of the whole task.
     #[serde(default)]
     pub(crate) group: Option<Group>,
-    /// User and group ids. Supplementary groups are removed.
+    /// User and group ids.
     #[serde(default)]
     pub(crate) identity: Option<(u32, u32)>,
+    /// Supplementary groups that replace the daemon's if `identity` is set. Shims of older releases set none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) supplementary_groups: Vec<u32>,
     /// True if the daemon's user enters the working directory, because an operator has chosen the task's user.
     #[serde(default)]
     pub(crate) trusts_cwd: bool,
@@ -68,22 +69,16 @@ pub(crate) struct Stage {
     pub(crate) secrets: Wanted,
 }
 
-impl Stage {
-    /// Returns true if there is any setting to apply.
-    pub(crate) fn is_needed(&self) -> bool {
-        Self { unfit: PathBuf::new(), ..self.clone() } != Self::default()
-    }
-}
-
-/// Starts the process that applies the task's settings and then executes its program, in a process group of its own, with `output`
+/// Starts the process that applies the task's settings and then executes its program, in a session of its own, with `output`
 /// as its standard output and error, for which it waits until it may begin. Returns its id, and the socket on which it reports a
 /// [`fault`].
 pub(super) fn start(task: &Task, output: Option<[OwnedFd; 2]>) -> io::Result<(Pid, UnixStream)> {
     let (ours, theirs) = UnixStream::pair()?;
-    let (starters_end, starter) = (ours.as_raw_fd(), getpid());
+    // The processes of a PID namespace die with their init anyway.
+    let (starters_end, shim) = (ours.as_raw_fd(), output.is_some().then(getpid));
     let pid = fork::start(move || {
         close(starters_end)?;
-        setpgid(ITSELF, ITSELF)?;
+        setsid()?;
         if let Some([out, error]) = output {
             dup2_stdout(out)?;
             dup2_stderr(error)?;
@@ -92,19 +87,18 @@ pub(super) fn start(task: &Task, output: Option<[OwnedFd; 2]>) -> io::Result<(Pi
                 return Ok(());
             }
         }
-        run(task, starter, theirs)
+        run(task, shim, theirs)
     })?;
-    // Whichever of the two is first: both processes rely on it.
-    let _ = setpgid(pid, pid);
     Ok((pid, ours))
 }
 
-/// Applies the settings and executes the program. Returns only if that fails.
-fn run(task: &Task, starter: Pid, mut link: UnixStream) -> io::Result<()> {
+/// Applies the settings and executes the program. Returns only if that fails. `shim` is the parent process, unless that is an
+/// init.
+fn run(task: &Task, shim: Option<Pid>, mut link: UnixStream) -> io::Result<()> {
     // Open the file before the process gives up its access rights.
     let stdin = task.stdin.as_ref().map(File::open).transpose()?;
     link.write_all(READY.as_bytes())?;
-    let fault = match execute(task, starter, stdin) {
+    let fault = match execute(task, shim, stdin) {
         Ok(never) => match never {},
         Err(fault) => fault,
     };
@@ -125,11 +119,12 @@ pub(super) fn fault(said: UnixStream) -> io::Result<Option<Fault>> {
     }
 }
 
-fn execute(task: &Task, starter: Pid, stdin: Option<File>) -> Result<std::convert::Infallible, Fault> {
+fn execute(task: &Task, shim: Option<Pid>, stdin: Option<File>) -> Result<std::convert::Infallible, Fault> {
     let stage = &task.stage;
     let asked = &stage.resources;
     // Read while the process still has the daemon's access rights.
     let secrets = stage.secrets.read()?;
+    reset::priority();
     if let Some(group) = &stage.group {
         // All later children of this process start in the group too.
         group.enter().map_err(|error| Fault::own("put it under its limits", &error))?;
@@ -152,8 +147,9 @@ fn execute(task: &Task, starter: Pid, stdin: Option<File>) -> Result<std::conver
     }
     if let Some((user, group)) = stage.identity {
         hand_over(task, stdin.as_ref(), user, group);
+        let groups: Vec<Gid> = stage.supplementary_groups.iter().copied().map(Gid::from_raw).collect();
         // The order matters: only root may do the first two.
-        setgroups(&[])
+        setgroups(&groups)
             .and_then(|()| setgid(Gid::from_raw(group)))
             .and_then(|()| setuid(Uid::from_raw(user)))
             .map_err(|error| Fault::new(Step::User, format!("become user {user}"), &error.into(), asked))?;
@@ -164,12 +160,10 @@ fn execute(task: &Task, starter: Pid, stdin: Option<File>) -> Result<std::conver
     }
     // Until the program is there, this process does not look like the task's. So it ends with the one that has started it, which
     // is known. The program keeps this, as long as it changes no user. A change of user has cleared an earlier setting.
-    let ends_with_starter = prctl::set_pdeathsig(Signal::SIGKILL);
-    if ends_with_starter.is_err() || getppid() != starter {
+    if shim.is_some_and(|shim| prctl::set_pdeathsig(Signal::SIGKILL).is_err() || getppid() != shim) {
         return Err(Fault::own("start it below its supervisor", &io::ErrorKind::NotFound.into()));
     }
-    // The program inherits the signal mask, and the other process blocks the signals that it polls for.
-    SigSet::all().thread_unblock().map_err(io::Error::from)?;
+    reset::signals()?;
     let mut command = task.program();
     command.stdin(stdin.map_or_else(Stdio::null, Stdio::from));
     let error = command.envs(task.variables()).envs(secrets).exec();

@@ -17,7 +17,7 @@ use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
 use nix::unistd::setsid;
 use proto::runner::{NODE_STOPPED, Outcome};
-use proto::task::AttemptEnd;
+use proto::task::{AttemptEnd, Leftovers};
 
 use super::PROGRESS_FD;
 use super::capture::Capture;
@@ -72,9 +72,9 @@ pub(super) fn run(
     let started_ms = clock.wall().0;
     let mut capture = Capture::new(dir, start.output_bytes_max);
     let started = Supervisor::start(dir, &start, state, signals, &mut orders, &mut capture, &mut progress);
-    let mut left_alive = None;
+    let (mut left_alive, mut leftovers) = (None, None);
     let End { end, began, node_failed } = match started {
-        Ok(supervisor) => supervisor.finish().unwrap_or_else(|error| {
+        Ok(supervisor) => supervisor.finish(&mut leftovers).unwrap_or_else(|error| {
             let fault = Fault::own("supervise it to its end", &error);
             left_alive = Some(error);
             End { began: true, ..fault.into() }
@@ -94,6 +94,7 @@ pub(super) fn run(
         ended_ms: clock.wall().0,
         output_bytes: capture.total(),
         node_failed,
+        leftovers: leftovers.map(Box::new),
     };
     // A record asserts that the process tree is gone. If this process could not ensure that, the daemon does.
     if let Err(error) = left_alive.map_or_else(|| record(dir, &outcome), Err) {
@@ -208,17 +209,23 @@ impl<'c> Supervisor<'c> {
         Ok(Self { tree, termination, signals, alarm, orders, output, output_open, capture, progress })
     }
 
-    /// Supervises the process tree until all of it is gone.
-    fn finish(mut self) -> io::Result<End> {
+    /// Supervises the process tree until all of it is gone. Sets `leftovers` if processes outlived the main process and had to be
+    /// killed.
+    fn finish(mut self, leftovers: &mut Option<Leftovers>) -> io::Result<End> {
         let clock = BootClock;
         let mut end: Option<End> = None;
         let mut killed_since = None;
+        let mut in_grace = false;
         loop {
             self.tree.reap()?;
             // The task's own end counts unless it was ordered to end before.
             if end.is_none() {
-                let ended = self.termination.reason().map(|end| end.clone().into());
-                end = ended.or_else(|| self.tree.ended().cloned());
+                if let Some(reason) = self.termination.reason() {
+                    end = Some(reason.clone().into());
+                } else if let Some(own) = self.tree.ended() {
+                    self.termination.main_exited(clock.now(), own.end.clone());
+                    (end, in_grace) = (Some(own.clone()), true);
+                }
             }
             if self.tree.is_gone() {
                 // Reads at most what a pipe can hold: a process outside the tree may have inherited the pipe and write for ever.
@@ -232,7 +239,10 @@ impl<'c> Supervisor<'c> {
                 }));
             }
             let now = clock.now();
-            let step = if self.tree.ended().is_some() { Step::Kill } else { self.termination.step(now) };
+            let step = self.termination.step(now);
+            if step != Step::Wait && std::mem::take(&mut in_grace) {
+                *leftovers = self.tree.leftovers();
+            }
             let mut pause = KILL_INTERVAL;
             match step {
                 Step::Terminate => self.tree.terminate(),
@@ -245,8 +255,8 @@ impl<'c> Supervisor<'c> {
                 }
                 Step::Wait => {}
             }
-            let again = (step == Step::Kill && self.tree.kill_again()).then_some(now + pause);
-            let next = [again.or_else(|| self.termination.next()), self.progress.next()];
+            let again = (step == Step::Kill && self.tree.kill_again()) || self.tree.awaits_group();
+            let next = [again.then_some(now + pause), self.termination.next(), self.progress.next()];
             self.orders.answer(ShimStatus { deadline_ns: self.termination.fence().as_nanos() });
             self.alarm.set(next.into_iter().flatten().min())?;
             self.wait()?;
@@ -285,6 +295,7 @@ impl<'c> Supervisor<'c> {
         let mut fds: Vec<PollFd<'_>> = [self.signals.as_fd(), self.alarm.as_fd()]
             .into_iter()
             .chain(self.output_open.then(|| self.output.as_fd()))
+            .chain(self.tree.fd())
             .chain(self.progress.fd())
             .chain(self.orders.fds())
             .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
@@ -356,6 +367,7 @@ mod tests {
             grace_ms: 0,
             output_bytes_max: 1024,
             pid_namespace: false,
+            pid_position: None,
             group: None,
             limits: TaskLimits::default(),
             reexec: vec![],

@@ -7,6 +7,10 @@ use proto::task::AttemptEnd;
 
 use super::KILL_ALLOWANCE;
 
+/// Time that processes may continue to run after the task's main process has exited. Long enough for a compressor or a logger to
+/// drain its pipe, and short enough that a forgotten daemon does not hold the task's slot and locks for long.
+const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
+
 /// The signal that is due now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
@@ -23,6 +27,8 @@ pub(super) struct Termination {
     /// Progress timeout, and the time of the last report.
     progress_timeout: Option<(Duration, Instant)>,
     grace: Duration,
+    /// How the main process has exited, and the time until which the other processes may run.
+    exited: Option<(AttemptEnd, Instant)>,
     ending: Option<Ending>,
 }
 
@@ -36,7 +42,7 @@ struct Ending {
 
 impl Termination {
     pub(super) fn new(fence: Instant, timeout: Option<Instant>, grace: Duration) -> Self {
-        Self { fence, timeout, progress_timeout: None, grace, ending: None }
+        Self { fence, timeout, progress_timeout: None, grace, exited: None, ending: None }
     }
 
     /// Sets the progress timeout, which starts at `now`.
@@ -50,6 +56,13 @@ impl Termination {
         if let Some((_, since)) = &mut self.progress_timeout {
             *since = now;
         }
+    }
+
+    /// Records the exit of the main process, which starts the grace period of the remaining processes. The fence, the run timeout
+    /// and requests to end still apply, but no more progress is expected.
+    pub(super) fn main_exited(&mut self, now: Instant, end: AttemptEnd) {
+        self.exited = Some((end, now + LEFTOVER_GRACE));
+        self.progress_timeout = None;
     }
 
     fn silent_until(&self) -> Option<Instant> {
@@ -93,6 +106,8 @@ impl Termination {
             {
                 let after_ms = timeout.as_millis() as u64;
                 self.end(now, self.grace, AttemptEnd::NoProgress { after_ms });
+            } else if let Some((end, _)) = self.exited.take_if(|(_, until)| now >= *until) {
+                self.end(now, self.grace, end);
             }
         }
         let last_kill = self.last_kill();
@@ -114,7 +129,13 @@ impl Termination {
         match &self.ending {
             Some(ending) if ending.killed => None,
             Some(ending) => Some(ending.kill_at.min(self.last_kill())),
-            None => [Some(self.fence_term()), self.timeout, self.silent_until()].into_iter().flatten().min(),
+            None => {
+                let leftovers = self.exited.as_ref().map(|(_, until)| *until);
+                [Some(self.fence_term()), self.timeout, self.silent_until(), leftovers]
+                    .into_iter()
+                    .flatten()
+                    .min()
+            }
         }
     }
 
@@ -199,6 +220,29 @@ mod tests {
         termination.end(at(1_100), Duration::ZERO, AttemptEnd::Cancelled);
         assert_eq!(termination.step(at(1_100)), Step::Kill);
         assert_eq!(termination.reason(), Some(&AttemptEnd::TimedOut));
+    }
+
+    #[test]
+    fn the_grace_for_leftovers_yields_to_the_fence_a_timeout_and_a_request() {
+        // Exit of the main process, run timeout, request to end; times of SIGTERM and SIGKILL.
+        let rows = [
+            (1_000, None, None, 3_000, 5_000),
+            (27_000, None, None, 27_500, 29_500),
+            (1_000, Some(1_200), None, 1_200, 3_200),
+            (1_000, None, Some(1_100), 1_100, 1_400),
+        ];
+        for (exit, timeout, request, terminate, kill) in rows {
+            let mut termination =
+                termination(timeout).with_progress_timeout(Some(Duration::from_millis(1)), at(exit));
+            termination.main_exited(at(exit), AttemptEnd::Exited { code: 0 });
+            assert_eq!(termination.step(at(terminate - 1)), Step::Wait);
+            match request {
+                Some(ms) => termination.end(at(ms), Duration::from_millis(300), AttemptEnd::Cancelled),
+                None => assert_eq!(termination.next(), Some(at(terminate))),
+            }
+            let steps = [terminate, kill - 1, kill].map(|ms| termination.step(at(ms)));
+            assert_eq!(steps, [Step::Terminate, Step::Wait, Step::Kill], "{exit} {timeout:?} {request:?}");
+        }
     }
 
     #[test]

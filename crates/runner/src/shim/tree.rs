@@ -1,26 +1,25 @@
 //! The process tree of a task: starts it, signals it, and detects its end.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl;
-use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, killpg};
+use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, close, dup2_stderr, dup2_stdin, dup2_stdout};
-use proto::task::{AttemptEnd, ResourceLimits};
+use proto::task::{AttemptEnd, Leftovers};
 
 use super::stage::{self, Stage};
+use super::wait::{self, Exit, Reaped};
 use super::wire::{InitReport, ProcessId, StartFile, Task};
 use super::{STANDARD, fork, init};
 use crate::cgroup::Group;
 use crate::fault::{Fault, Owner};
+use crate::pids::Position;
 use crate::proc;
 
 /// Message that lets a prepared process begin. If the socket is closed instead, it ends.
@@ -66,16 +65,39 @@ pub(super) struct Tree {
     root: Pid,
     /// Connection to the init, if there is a PID namespace.
     link: Option<UnixStream>,
+    /// Part of the init's report that has been received.
+    report: Vec<u8>,
+    /// True once the init has closed the connection.
+    link_closed: bool,
     /// Control group of the tree: for tasks with limits, and for those without a PID namespace if groups are available.
     group: Option<Group>,
     /// The task's own process, if it is the root.
     program: Option<StartedProgram>,
     /// How the task's own process ended; none while it runs.
     ended: Option<End>,
+    /// True once the root has been reaped, after which another process may get its id.
+    root_reaped: bool,
+    /// True once this process has no children left.
+    childless: bool,
     gone: bool,
 }
 
 impl Tree {
+    fn new(root: Pid) -> Self {
+        Self {
+            root,
+            link: None,
+            report: Vec::new(),
+            link_closed: false,
+            group: None,
+            program: None,
+            ended: None,
+            root_reaped: false,
+            childless: false,
+            gone: false,
+        }
+    }
+
     /// Creates the root process, with `output` as its standard output and error. It waits for [`begin`](Self::begin).
     pub(super) fn prepare(
         task: &Task,
@@ -88,7 +110,8 @@ impl Tree {
         let stage = Stage { group: limited.clone(), ..task.stage.clone() };
         let task = Task { stage, ..task.clone() };
         let started = if start.pid_namespace && unshare(CloneFlags::CLONE_NEWPID).is_ok() {
-            Self::in_namespace(&task, output)
+            let position = start.pid_position.unwrap_or_else(|| Position::from_pid(std::process::id()));
+            Self::in_namespace(&task, position, output)
         } else {
             let group = start.group.clone().filter(|_| limited.is_none());
             Self::without_namespace(&task, group, output)
@@ -103,8 +126,13 @@ impl Tree {
         }
     }
 
-    fn in_namespace(task: &Task, output: impl Fn() -> io::Result<OwnedFd>) -> Result<Self, Fault> {
+    fn in_namespace(
+        task: &Task,
+        position: Position,
+        output: impl Fn() -> io::Result<OwnedFd>,
+    ) -> Result<Self, Fault> {
         let (ours, theirs) = UnixStream::pair()?;
+        ours.set_nonblocking(true)?;
         let [out, error] = [output()?, output()?];
         let (shims_end, reports) = (ours.as_raw_fd(), task.reports());
         let init = fork::start(move || {
@@ -115,10 +143,10 @@ impl Tree {
             dup2_stdin(&theirs)?;
             dup2_stdout(out)?;
             dup2_stderr(error)?;
-            init::run(task, theirs)
+            init::run(task, position, theirs)
         });
         let root = init.map_err(|error| Fault::own("start the process above the task", &error))?;
-        Ok(Self { root, link: Some(ours), group: None, program: None, ended: None, gone: false })
+        Ok(Self { link: Some(ours), ..Self::new(root) })
     }
 
     fn without_namespace(
@@ -147,14 +175,10 @@ impl Tree {
             return Err(error.into());
         }
         match program {
-            Ok(program) => Ok(Self {
-                root: program.pid,
-                link: None,
-                group,
-                program: Some(program),
-                ended: None,
-                gone: false,
-            }),
+            Ok(program) => {
+                let tree = Self::new(program.pid);
+                Ok(Self { group, program: Some(program), ..tree })
+            }
             Err(fault) => {
                 let _ = group.as_ref().map(Group::remove);
                 Err(fault)
@@ -171,17 +195,13 @@ impl Tree {
     /// Ends a tree that has not begun, and so has no other process than its root.
     pub(super) fn abandon(self) -> io::Result<()> {
         kill(self.root, Signal::SIGKILL)?;
-        while let Err(error) = waitpid(self.root, None) {
-            if error != nix::Error::EINTR {
-                return Err(error.into());
-            }
-        }
+        wait::join(self.root)?;
         let _ = self.group.as_ref().map(Group::remove);
         Ok(())
     }
 
     fn waiting(&self) -> Option<&UnixStream> {
-        self.link.as_ref().or_else(|| self.program.as_ref()?.stage.as_ref())
+        self.link.as_ref().or(self.program.as_ref().map(|program| &program.stage))
     }
 
     /// Returns the identity of the root process, to be recorded on disk.
@@ -204,11 +224,11 @@ impl Tree {
     /// group, the kernel kills them nevertheless, a moment later.
     pub(super) fn kill(&self) -> Vec<ProcessId> {
         match self.link {
-            Some(_) => {
+            Some(_) if !self.root_reaped => {
                 let _ = kill(self.root, Signal::SIGKILL);
                 Vec::new()
             }
-            None => {
+            _ => {
                 // Kills the group at once, including processes that are being forked; then those outside of it.
                 let _ = self.group.as_ref().map(Group::kill);
                 self.signal_all(Signal::SIGKILL)
@@ -219,6 +239,26 @@ impl Tree {
     /// Returns true if [`kill`](Self::kill) must be repeated, since processes may have forked meanwhile.
     pub(super) fn kill_again(&self) -> bool {
         self.link.is_none()
+    }
+
+    /// Returns true if only the control group is not empty yet. No signal announces that change, so [`reap`](Self::reap) must be
+    /// repeated.
+    pub(super) fn awaits_group(&self) -> bool {
+        self.childless && !self.gone
+    }
+
+    /// Describes the processes of the task that still run; none if there are none.
+    pub(super) fn leftovers(&self) -> Option<Leftovers> {
+        // The tree is not gone, so at least one process is left.
+        let Ok(table) = proc::table() else { return Some(Leftovers::new(1, [])) };
+        let descendants = proc::descendants(&[std::process::id().cast_signed()], &table);
+        let mut pids: BTreeSet<i32> = descendants.iter().map(|process| process.pid).collect();
+        pids.extend(self.group.iter().flat_map(|group| group.pids().unwrap_or_default()));
+        if self.link.is_some() {
+            pids.remove(&self.root.as_raw());
+        }
+        let count = u32::try_from(pids.len()).unwrap_or(u32::MAX);
+        (count > 0).then(|| Leftovers::new(count, pids.into_iter().filter_map(proc::name)))
     }
 
     fn signal_all(&self, signal: Signal) -> Vec<ProcessId> {
@@ -235,24 +275,27 @@ impl Tree {
                 }
             }
             // The process group's id is not reused while its leader has not been reaped.
-            Err(_) if self.ended.is_none() => drop(killpg(self.root, signal)),
+            Err(_) if !self.root_reaped => drop(killpg(self.root, signal)),
             Err(_) => {}
         }
         refused
     }
 
-    /// Collects the exit statuses of ended processes, so that no zombies are left.
+    /// Returns the descriptor to poll for the init's report, while that is outstanding.
+    pub(super) fn fd(&self) -> Option<BorrowedFd<'_>> {
+        self.link.as_ref().filter(|_| self.ended.is_none() && !self.link_closed).map(AsFd::as_fd)
+    }
+
+    /// Collects the init's report and the exit statuses of ended processes, so that no zombies are left.
     pub(super) fn reap(&mut self) -> io::Result<()> {
+        self.read_report();
         loop {
-            match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::Exited(pid, code)) if pid == self.root => {
-                    self.root_ended(AttemptEnd::Exited { code })
-                }
-                Ok(WaitStatus::Signaled(pid, signal, _)) if pid == self.root => {
-                    self.root_ended(AttemptEnd::Signaled { signal: signal as i32 });
-                }
-                Ok(WaitStatus::StillAlive) => return Ok(()),
-                Err(nix::Error::ECHILD) => {
+            match wait::reap()? {
+                Reaped::Child(pid, exit) if pid == self.root && !self.root_reaped => self.root_ended(exit),
+                Reaped::Child(..) => {}
+                Reaped::Running => return Ok(()),
+                Reaped::NoChildren => {
+                    self.childless = true;
                     // If the group's state cannot be read, it does not count as empty.
                     self.gone = self.group.as_ref().is_none_or(|group| group.is_empty().unwrap_or(false));
                     if self.gone {
@@ -260,44 +303,53 @@ impl Tree {
                     }
                     return Ok(());
                 }
-                Ok(_) | Err(nix::Error::EINTR) => {}
-                Err(error) => return Err(error.into()),
             }
         }
     }
 
-    fn root_ended(&mut self, end: AttemptEnd) {
-        self.take_end(end);
-        let killed = |end: &End| matches!(end.end, AttemptEnd::Signaled { signal } if signal == Signal::SIGKILL as i32);
-        if self.ended.as_ref().is_some_and(killed)
-            && self.group.as_ref().is_some_and(Group::ran_out_of_memory)
-        {
-            let message =
-                "it took more memory than its --task-memory-max, and the kernel ended it".to_owned();
-            self.ended = Some(AttemptEnd::Failed { message }.into());
-        }
+    /// Reads the init's report, if it has arrived. Does not block.
+    fn read_report(&mut self) {
+        let Some(link) = self.link.as_mut().filter(|_| self.ended.is_none()) else { return };
+        let read = link.read_to_end(&mut self.report);
+        self.link_closed = !read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        let Ok(report) = serde_json::from_slice(&self.report) else { return };
+        self.set_end(match report {
+            InitReport::Exited { code } => AttemptEnd::Exited { code }.into(),
+            InitReport::Signaled { signal } => AttemptEnd::Signaled { signal }.into(),
+            InitReport::Failed { fault } => fault.into(),
+        });
     }
 
-    fn take_end(&mut self, end: AttemptEnd) {
-        let Some(link) = &mut self.link else {
-            let fault = self.program.take().and_then(StartedProgram::fault);
-            self.ended = Some(fault.map_or_else(|| end.into(), End::from));
+    fn root_ended(&mut self, exit: Exit) {
+        self.root_reaped = true;
+        // An init has sent its report, if any, before it exited.
+        self.read_report();
+        if self.ended.is_some() {
             return;
-        };
-        // The init has ended, so its last message is in the socket and the socket is closed.
-        let last = BufReader::new(link).lines().map_while(Result::ok).last();
-        self.ended = Some(match (last.and_then(|text| serde_json::from_str(&text).ok()), end) {
-            (Some(InitReport::Exited { code }), _) => AttemptEnd::Exited { code }.into(),
-            (Some(InitReport::Signaled { signal }), _) => AttemptEnd::Signaled { signal }.into(),
-            (Some(InitReport::Failed { fault }), _) => fault.into(),
+        }
+        let end = match (self.program.take().and_then(StartedProgram::fault), exit) {
+            (Some(fault), _) => fault.into(),
             // The exit code of the init is not the task's.
-            (None, AttemptEnd::Exited { code }) => {
+            (None, Exit::Code(code)) if self.link.is_some() => {
                 let reason =
                     format!("its node lost the process above the task, which ended with exit {code}");
                 End { node_failed: true, ..AttemptEnd::Lost { reason }.into() }
             }
-            (None, end) => end.into(),
-        });
+            (None, Exit::Code(code)) => AttemptEnd::Exited { code }.into(),
+            (None, Exit::Signal(signal)) => AttemptEnd::Signaled { signal }.into(),
+        };
+        self.set_end(end);
+    }
+
+    fn set_end(&mut self, mut end: End) {
+        if end.end == (AttemptEnd::Signaled { signal: Signal::SIGKILL as i32 })
+            && self.group.as_ref().is_some_and(Group::ran_out_of_memory)
+        {
+            let message =
+                "it took more memory than its --task-memory-max, and the kernel ended it".to_owned();
+            end = AttemptEnd::Failed { message }.into();
+        }
+        self.ended = Some(end);
     }
 
     /// Returns how the task's own process ended; none while it runs. Other processes of the tree may still run.
@@ -327,52 +379,22 @@ fn limited(start: &StartFile) -> Result<Option<Group>, Fault> {
 pub(super) struct StartedProgram {
     pub(super) pid: Pid,
     /// Socket over which the process reports that it could not execute the program.
-    stage: Option<UnixStream>,
+    stage: UnixStream,
 }
 
 impl StartedProgram {
     /// Returns the fault that prevented the program from starting, if any. Its process must have ended.
     pub(super) fn fault(self) -> Option<Fault> {
-        let said = stage::fault(self.stage?);
+        let said = stage::fault(self.stage);
         said.unwrap_or_else(|error| Some(Fault::own(PREPARE, &error)))
     }
 }
 
-/// Starts the task's program in a process group of its own, with `output` as its standard output and error. Without `output`, this
+/// Starts the task's program in a session of its own, with `output` as its standard output and error. Without `output`, this
 /// process is an init, and the program inherits those of this process.
 pub(super) fn begin(task: &Task, output: Option<[OwnedFd; 2]>) -> Result<StartedProgram, Fault> {
-    // Only below an init does a program that is just being loaded end with this process for certain.
-    if task.stage.is_needed() || output.is_some() {
-        let (pid, link) = stage::start(task, output).map_err(|error| Fault::own(PREPARE, &error))?;
-        return Ok(StartedProgram { pid, stage: Some(link) });
-    }
-    let child = spawn(direct(task)?.process_group(0)).map_err(|error| {
-        if task.cwd.is_dir() {
-            task.not_executed(&error, &ResourceLimits::default())
-        } else {
-            task.not_entered(&error)
-        }
-    })?;
-    Ok(StartedProgram { pid: Pid::from_raw(child.id().cast_signed()), stage: None })
-}
-
-/// Returns the command for a task without settings, whose program runs with the rights of this process.
-fn direct(task: &Task) -> io::Result<Command> {
-    let mut command = task.program();
-    let stdin = task.stdin.as_ref().map(File::open).transpose()?;
-    command.stdin(stdin.map_or_else(Stdio::null, Stdio::from));
-    command.envs(task.variables()).current_dir(&task.cwd);
-    Ok(command)
-}
-
-/// Starts `command` with no signals blocked. A program inherits the signal mask, and this process blocks the signals that it
-/// polls for, so a task would never receive SIGTERM. The caller must reap once afterwards, because a SIGCHLD can be missed
-/// meanwhile.
-pub(super) fn spawn(command: &mut Command) -> io::Result<Child> {
-    let polled = SigSet::all().thread_swap_mask(SigmaskHow::SIG_UNBLOCK)?;
-    let spawned = command.spawn();
-    polled.thread_set_mask()?;
-    spawned
+    let (pid, link) = stage::start(task, output).map_err(|error| Fault::own(PREPARE, &error))?;
+    Ok(StartedProgram { pid, stage: link })
 }
 
 /// Blocks the signals `wanted` and returns a descriptor to poll for them.

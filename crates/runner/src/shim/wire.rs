@@ -16,6 +16,7 @@ use super::PROGRESS_FD;
 use super::stage::Stage;
 use crate::cgroup::Group;
 use crate::fault::{Fault, Step};
+use crate::pids::Position;
 
 /// Exit code of a shim that has recorded the outcome, but could not store all of the task's output.
 pub(crate) const OUTPUT_LOST: u8 = 74;
@@ -100,6 +101,9 @@ pub(crate) struct StartFile {
     pub(crate) grace_ms: u64,
     pub(crate) output_bytes_max: u64,
     pub(crate) pid_namespace: bool,
+    /// Position at which the process ids in the task's PID namespace begin. Daemons of older releases assign none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pid_position: Option<Position>,
     /// Control group of the task. Set if the task has limits, or if it may have to run without a PID namespace.
     #[serde(default)]
     pub(crate) group: Option<Group>,
@@ -184,7 +188,7 @@ impl LastWords {
     }
 }
 
-/// The last message of an init to its shim.
+/// The only message of an init to its shim: how the task's main process has exited.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum InitReport {

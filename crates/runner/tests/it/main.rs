@@ -10,6 +10,7 @@ mod host;
 mod lifecycle;
 mod process;
 mod refusals;
+mod scripts;
 mod sweep;
 mod tokens;
 mod typestate;

@@ -186,20 +186,6 @@ async fn a_task_whose_supervisor_is_killed_ends_however_it_hides() {
 }
 
 #[tokio::test]
-async fn what_a_task_leaves_behind_ends_with_it() {
-    for (salt, mode) in (11..).zip(MODES) {
-        let (dir, link, sleeper) = (tempfile::tempdir().unwrap(), Link::new(), Sleeper::new(salt));
-        let mut options = options(dir.path(), &link, 1);
-        mode.set(&mut options);
-        let node = Node::boot(options, &link).await;
-        node.start(attempt(1), sh(&format!("setsid {} & sleep 0.2; exit 7", sleeper.command()))).await;
-        assert_eq!(link.end_of(attempt(1)).await, AttemptEnd::Exited { code: 7 }, "{mode:?}");
-        assert!(sleeper.is_gone());
-        node.stop().await;
-    }
-}
-
-#[tokio::test]
 async fn sigterm_is_tried_first_and_sigkill_follows_the_grace() {
     for (salt, mode) in (21..).zip(MODES) {
         let (dir, link, sleeper) = (tempfile::tempdir().unwrap(), Link::new(), Sleeper::new(salt));

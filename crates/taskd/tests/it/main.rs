@@ -42,6 +42,7 @@ mod released;
 mod running;
 mod schedules;
 mod scheduling;
+mod scripts;
 mod services;
 mod snapshot;
 mod sockets;

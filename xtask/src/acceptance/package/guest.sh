@@ -38,6 +38,7 @@ result 'the first start makes a healthy node, and systemd shows it' \
   '^active$' '^shown: HEALTHY' '^access +by /etc/taskd/access.toml'
 result 'tasks have their own user, and nothing of the service manager' \
   "$(taskd task submit --wait -- sh -c 'id -un; env | grep -E "NOTIFY|WATCHDOG" || echo none' 2>&1)" '^taskd-task$' '^none$'
+result 'a new installation enables supplementary groups' "$(cat /etc/taskd/taskd.toml)" '^supplementary_groups = true$'
 result 'other users may only look' "$(setpriv --reuid nobody --clear-groups taskd task submit -- id 2>&1; echo "code: $?")" '^code: 77$'
 
 # A daemon that cannot even end itself.
@@ -76,6 +77,8 @@ said=$(install new)
 soon healthy
 result 'an upgrade under a task' "$said
 $(runs; state "$first")" '^taskd 0\.[2-9]' '^HEALTHY' '^daemon: root$' '^running$'
+result 'an upgrade does not enable supplementary groups' \
+  "$(taskd serve --config /etc/taskd/taskd.toml --print-config)" '^supplementary_groups = false'
 second=$(taskd task submit -- sh -c "$long")
 soon is "$second" running
 sleep 5

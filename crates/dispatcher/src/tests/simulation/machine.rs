@@ -156,6 +156,7 @@ impl Machine {
                 output_bytes: 0,
                 checkpoint: None,
                 node_failed: false,
+                leftovers: None,
             };
             self.spool.insert(attempt, outcome);
         }

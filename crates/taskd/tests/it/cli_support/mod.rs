@@ -150,6 +150,7 @@ impl Api for Fake {
                     started_ms: None,
                     ended_ms: end.as_ref().map(|_| 1_700_000_001_500),
                     end,
+                    leftovers: None,
                 };
                 let view = TaskView {
                     id,

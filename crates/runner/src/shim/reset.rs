@@ -1,0 +1,92 @@
+//! Resets the process state that a task must not inherit from the daemon.
+//!
+//! Restrictions that an operator has placed on the daemon, such as limits or a lower priority, also apply to its tasks, as they do
+//! under cron. Preferential treatment is meant for the daemon alone: a task that shared it could starve the daemon, or be exempt
+//! from the OOM killer.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::ptr;
+
+use nix::libc;
+use nix::sys::prctl;
+use nix::sys::signal::SigSet;
+use rustix::process::{getpriority_process, setpriority_process};
+
+/// The kernel's default timer slack, in nanoseconds.
+const TIMER_SLACK_NS: libc::c_ulong = 50_000;
+
+/// Restores the default action of every signal, and unblocks all signals. Both survive `exec`, and a shell cannot trap a signal
+/// that was ignored when it started.
+pub(super) fn signals() -> io::Result<()> {
+    (1..=libc::SIGRTMAX()).for_each(default_action);
+    Ok(SigSet::empty().thread_set_mask()?)
+}
+
+/// Restores the default action of a signal. Has no effect on SIGKILL and SIGSTOP.
+#[expect(
+    unsafe_code,
+    reason = "the C library rejects signals 32 and 33, which its own posix_spawn leaves ignored"
+)]
+fn default_action(signal: libc::c_int) {
+    // The kernel's `struct sigaction` differs between architectures. On each, zeroes mean SIG_DFL without flags or a mask.
+    let action = [0_u64; 8];
+    let mask_bytes = libc::c_long::from((libc::SIGRTMAX() + 1) / 8);
+    // SAFETY: `action` is larger than the structure that the kernel reads, nothing is written, and no handler is installed.
+    unsafe {
+        libc::syscall(
+            libc::SYS_rt_sigaction,
+            libc::c_long::from(signal),
+            action.as_ptr(),
+            ptr::null_mut::<u64>(),
+            mask_bytes,
+        )
+    };
+}
+
+/// Drops a real-time scheduling policy, a negative nice value and protection from the OOM killer. None of this needs privileges;
+/// where a sandbox prevents it, the task runs nevertheless.
+pub(super) fn priority() {
+    if drop_real_time() {
+        // A real-time process has no timer slack, and neither have its children.
+        let _ = prctl::set_timerslack(TIMER_SLACK_NS);
+    }
+    if getpriority_process(None).is_ok_and(|nice| nice < 0) {
+        let _ = setpriority_process(None, 0);
+    }
+    drop_oom_protection(Path::new("/proc/self/oom_score_adj"));
+}
+
+/// Replaces a real-time scheduling policy with the normal one. Returns true if it has changed the policy.
+#[expect(unsafe_code, reason = "neither nix nor rustix has these calls")]
+fn drop_real_time() -> bool {
+    // SAFETY: the first call takes no pointer. `sched_param` consists of integers, for which zeroes are valid, and outlives the
+    // second call.
+    unsafe {
+        matches!(libc::sched_getscheduler(0), libc::SCHED_FIFO | libc::SCHED_RR)
+            && libc::sched_setscheduler(0, libc::SCHED_OTHER, &std::mem::zeroed()) == 0
+    }
+}
+
+fn drop_oom_protection(adjustment: &Path) {
+    if fs::read(adjustment).is_ok_and(|value| value.starts_with(b"-")) {
+        let _ = fs::write(adjustment, "0");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Uses a file, because lowering the real value needs CAP_SYS_RESOURCE, which containers lack.
+    #[test]
+    fn only_a_negative_oom_adjustment_is_reset() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (before, after) in [("-1000\n", "0"), ("0\n", "0\n"), ("200\n", "200\n")] {
+            fs::write(&file, before).unwrap();
+            drop_oom_protection(file.path());
+            assert_eq!(fs::read_to_string(&file).unwrap(), after);
+        }
+    }
+}
