@@ -19,6 +19,7 @@ use proto::AttemptId;
 
 use crate::adopt::Adopted;
 use crate::cgroup::Group;
+use crate::pids::Position;
 use crate::proc;
 use crate::shim::wire::{LINE_BYTES_MAX, Order, ProcessId, ShimState, ShimStatus, StartFile, line};
 use crate::store;
@@ -43,6 +44,7 @@ pub(crate) struct Leftover {
     group: Option<Group>,
     /// False if the attempt's directory must not be accessed: see [`store::is_intact`].
     pub(crate) is_intact: bool,
+    pid_position: Option<Position>,
 }
 
 impl Leftover {
@@ -57,14 +59,23 @@ impl Leftover {
         let (shim, tree) = state.map_or((None, None), |state| (Some(state.shim), state.tree));
         // Control groups do not survive a restart of the machine.
         let order: Option<StartFile> = store::read_whole(&dir.join(store::START_CANCELLED))?;
-        let group = order.and_then(|order| order.group);
-        Ok(Self { shim, tree, group, is_intact: true, ..Self::without_records(attempt, dir) })
+        let (group, pid_position) = order.map_or((None, None), |order| (order.group, order.pid_position));
+        Ok(Self { shim, tree, group, pid_position, is_intact: true, ..Self::without_records(attempt, dir) })
     }
 
     /// Creates a leftover whose processes are known only by their environment.
     pub(crate) fn without_records(attempt: AttemptId, dir: PathBuf) -> Self {
         let marker = [MARKER.as_bytes(), b"=", dir.as_os_str().as_bytes()].concat();
-        Self { attempt, dir, marker, shim: None, tree: None, group: None, is_intact: false }
+        Self {
+            attempt,
+            dir,
+            marker,
+            shim: None,
+            tree: None,
+            group: None,
+            pid_position: None,
+            is_intact: false,
+        }
     }
 
     /// Asks the shim for the deadline of its process tree. Returns none if the shim does not answer within `within`, for example
@@ -95,7 +106,13 @@ impl Leftover {
             if let Some(status) = status {
                 link.set_nonblocking(true)?;
                 let until = clock::Instant::from_nanos(status.deadline_ns);
-                return Ok(Some(Adopted { attempt: self.attempt, shim, link, until }));
+                return Ok(Some(Adopted {
+                    attempt: self.attempt,
+                    shim,
+                    link,
+                    until,
+                    pid_position: self.pid_position,
+                }));
             }
         }
     }

@@ -29,8 +29,8 @@
 //!
 //! Modules in reading order: [`Options`] and [`Services`]; `phase`, `boot`, `driver` (the loop), `fence` and `ledger` (its
 //! decisions without IO), `attempt`, `process` and `in_process` (one attempt), `launcher` and [`shim`] (the process that supervises a task),
-//! `fault`, `fitness` and `check` (problems of the node itself), `users`, `secrets`, `isolation`, `cgroup`, `limits`, `leftovers`, `store`,
-//! `trash` and `space` (removal of files, and a full disk).
+//! `fault`, `fitness` and `check` (problems of the node itself), `users`, `secrets`, `isolation`, `pids`, `cgroup`, `limits`,
+//! `leftovers`, `store`, `trash` and `space` (removal of files, and a full disk).
 
 mod adopt;
 mod attempt;
@@ -55,6 +55,7 @@ mod link;
 mod metrics;
 mod options;
 mod phase;
+mod pids;
 mod proc;
 mod process;
 mod refusals;

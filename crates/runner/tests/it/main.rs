@@ -11,6 +11,7 @@ mod host;
 mod lifecycle;
 mod process;
 mod refusals;
+mod scripts;
 mod sweep;
 mod tokens;
 mod typestate;
