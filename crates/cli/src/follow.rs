@@ -26,6 +26,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const QUIET_FOR: Duration = Duration::from_secs(3);
 /// Longest wait for the rest of a task's output after the task has ended.
 const TAIL_WITHIN: Duration = Duration::from_secs(5);
+/// Interval at which a command that is blocked by its reader tells the cluster to retain the task and its output.
+const RENEW_EVERY: Duration = Duration::from_secs(5);
 
 /// Selects the attempts at a task whose output is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,18 +48,38 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
     if args.follow {
         let task = client.show(id).await?;
         let from = args.attempt.map_or(From::NewestAttempt, From::Only);
-        follow(client, task.id, from).await?;
-        return Ok(Exit::Ok);
+        let ended = follow(client, task.id, from).await?;
+        return Ok(if ended.is_purged() { Exit::NotFound } else { Exit::Ok });
     }
-    let mut offset = 0;
+    let (attempt, mut offset) = (args.attempt.unwrap_or(0), 0);
     loop {
-        let chunk = client.output(id, args.attempt.unwrap_or(0), offset, CHUNK_BYTES).await?;
+        let chunk = client.output(id, attempt, offset, CHUNK_BYTES).await?;
         note_gap(offset, &chunk);
         offset = chunk.offset + chunk.bytes.len() as u64;
-        raw(&chunk.bytes)?;
-        if chunk.complete || chunk.bytes.is_empty() {
+        let last = chunk.complete || chunk.bytes.is_empty();
+        print(client, id, attempt, chunk.bytes).await?;
+        if last {
             return Ok(Exit::Ok);
         }
+    }
+}
+
+/// Prints output of an attempt. While the reader of stdout blocks the write, renews the holds that protect the task and its output
+/// from retention.
+async fn print(client: &Client, id: &str, attempt: u32, bytes: Vec<u8>) -> Result<(), Failure> {
+    if bytes.is_empty() {
+        return Ok(());
+    }
+    let renew = async {
+        loop {
+            tokio::time::sleep(RENEW_EVERY).await;
+            // Errors are reported by the next read of output.
+            let _ = client.output(id, attempt, 0, 0).await;
+        }
+    };
+    tokio::select! {
+        written = tokio::task::spawn_blocking(move || raw(&bytes)) => Ok(written.map_err(std::io::Error::other)??),
+        never = renew => never,
     }
 }
 
@@ -69,7 +91,7 @@ struct Printed {
 }
 
 /// Prints a task's output until the task has ended and everything is printed. Keeps waiting if no node answers, because the
-/// cluster may be electing a leader.
+/// cluster may be electing a leader. If the task was purged before any output was printed, returns only its final state.
 pub(super) async fn follow(client: &Client, task: TaskId, from: From) -> Result<TaskView, Failure> {
     let mut printed = Printed { attempt: 0, offset: 0, complete: false };
     let (mut revision, mut pause) = (0, PAUSE_FIRST);
@@ -95,6 +117,19 @@ pub(super) async fn follow(client: &Client, task: TaskId, from: From) -> Result<
         };
         if silent_since.take().is_some() {
             output::say("taskd: the cluster answers again");
+            final_since = None;
+        }
+        if view.is_purged() {
+            let state = view.state;
+            if printed.attempt > 0 {
+                let message =
+                    format!("task {task} {state}, but retention purged it before all of its output was read");
+                return Err(Failure::new(Exit::NotFound, message));
+            }
+            output::say(&format!(
+                "taskd: the output of task {task} is no longer stored; its final state was {state}"
+            ));
+            return Ok(view);
         }
         revision = view.revision;
         if output::progress_is_seen() && said != view.progress {
@@ -112,6 +147,10 @@ pub(super) async fn follow(client: &Client, task: TaskId, from: From) -> Result<
             };
         }
         let wrote = printed.attempt > 0 && print_more(client, &view, &mut printed).await?;
+        if wrote {
+            // The time that a slow reader takes does not count.
+            final_since = None;
+        }
         let last = matches!(from, From::Only(_)) || printed.attempt >= view.attempt_count;
         if printed.complete && !last {
             printed = Printed { attempt: printed.attempt + 1, offset: 0, complete: false };
@@ -179,26 +218,27 @@ impl Waits {
 /// Prints new output, and returns true if there was any.
 async fn print_more(client: &Client, view: &TaskView, printed: &mut Printed) -> Result<bool, Failure> {
     let mut wrote = false;
+    let id = view.id.to_string();
     while !printed.complete {
-        match client.output(&view.id.to_string(), printed.attempt, printed.offset, CHUNK_BYTES).await {
+        match client.output(&id, printed.attempt, printed.offset, CHUNK_BYTES).await {
             Ok(chunk) => {
                 note_gap(printed.offset, &chunk);
                 printed.offset = chunk.offset + chunk.bytes.len() as u64;
                 printed.complete = chunk.complete;
-                raw(&chunk.bytes)?;
                 if chunk.bytes.is_empty() {
                     break;
                 }
+                print(client, &id, printed.attempt, chunk.bytes).await?;
                 wrote = true;
             }
             Err(error) => {
-                let end =
-                    view.attempts.iter().find(|a| a.number == printed.attempt).and_then(|a| a.end.as_ref());
+                let attempt = view.attempts.iter().find(|a| a.number == printed.attempt);
+                let end = attempt.and_then(|a| a.end.as_ref());
                 let never_ran = matches!(end, Some(AttemptEnd::Failed { .. }));
                 if never_ran && error.kind() == Some(ApiErrorKind::NotFound) {
                     // The attempt could not start, so there is no output to wait for.
                     printed.complete = true;
-                } else if end.is_some() && printed.attempt < view.attempt_count {
+                } else if (attempt.is_none() || end.is_some()) && printed.attempt < view.attempt_count {
                     // Only the newest attempt still writes. The node of an earlier one may be gone, so its output is
                     // skipped.
                     output::say(&format!("taskd: the output of attempt {}: {error}", printed.attempt));

@@ -128,7 +128,7 @@ async fn wait_for(
     after: &[(String, Condition)],
 ) -> Result<(), Failure> {
     for (id, on) in after {
-        let task = client.show(id).await?.id;
+        let task = super::wait::find(client, id).await?.id;
         spec.rules.get_or_insert_default().after.push(Dependency { task, on: *on });
     }
     spec.check().map_err(|error| Failure::new(Exit::Usage, error.to_string()))

@@ -1,11 +1,12 @@
 //! `taskd task wait`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use client::{CALL_DEADLINE, Client};
+use client::{CALL_DEADLINE, CallError, Client};
 use indicatif::{ProgressBar, ProgressStyle};
 use proto::TaskId;
+use proto::api::ApiErrorKind;
 use proto::task::{TaskState, TaskView};
 use tokio::time::Instant;
 
@@ -22,6 +23,8 @@ const POLL: Duration = Duration::from_secs(10);
 const POLL_SEEN: Duration = Duration::from_secs(1);
 /// Time without an answer after which the command gives up. Long enough for several failovers.
 const PATIENCE: Duration = Duration::from_secs(120);
+/// Number of tasks for which the leader lets one call wait.
+const WATCHED_MAX: usize = 10_000;
 /// Pause after a call that was not answered.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -29,7 +32,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &WaitArgs) -> Res
     let deadline = args.timeout.map(|timeout| Instant::now() + timeout);
     let mut tasks: BTreeMap<TaskId, TaskView> = BTreeMap::new();
     for id in &args.ids {
-        let task = client.show(id).await?;
+        let task = find(client, id).await?;
         tasks.insert(task.id, task);
     }
     let bar = ProgressBar::new(tasks.len() as u64);
@@ -37,11 +40,11 @@ pub(super) async fn run(client: &Client, output: Output, args: &WaitArgs) -> Res
         bar.set_style(style);
     }
     let poll = if output::progress_is_seen() { POLL_SEEN } else { POLL };
-    let mut told: Vec<TaskId> = Vec::new();
+    let mut told = BTreeSet::new();
     let mut answered = Instant::now();
     loop {
         tell(output, &bar, &tasks, &mut told)?;
-        let open: Vec<_> =
+        let mut open: Vec<_> =
             tasks.values().filter(|t| !t.state.is_final()).map(|t| (t.id, t.revision)).collect();
         if open.is_empty() {
             break;
@@ -55,6 +58,8 @@ pub(super) async fn run(client: &Client, output: Output, args: &WaitArgs) -> Res
                 format!("{} of {} tasks have not ended", open.len(), tasks.len()),
             ));
         }
+        // The other tasks follow in later calls. If they are purged by then, their final states remain.
+        open.truncate(WATCHED_MAX);
         match client.watch(open, left).await {
             Ok(views) => {
                 answered = Instant::now();
@@ -77,17 +82,31 @@ pub(super) async fn run(client: &Client, output: Output, args: &WaitArgs) -> Res
     Ok(if well { Exit::Ok } else { Exit::Failure })
 }
 
+/// Returns the task with this id or prefix. Of a purged task, which only its whole id finds, returns the final state.
+pub(super) async fn find(client: &Client, id: &str) -> Result<TaskView, CallError> {
+    let missing = match client.show(id).await {
+        Err(error) if error.kind() == Some(ApiErrorKind::NotFound) => error,
+        shown => return shown,
+    };
+    let Ok(id) = id.parse() else { return Err(missing) };
+    match client.watch(vec![(id, 0)], Duration::ZERO).await {
+        Ok(views) => views.into_iter().next().ok_or(missing),
+        Err(error) if error.kind() == Some(ApiErrorKind::NotFound) => Err(missing),
+        Err(error) => Err(error),
+    }
+}
+
 /// Prints the tasks that have ended and are not in `told` yet, and updates the progress bar.
 fn tell(
     output: Output,
     bar: &ProgressBar,
     tasks: &BTreeMap<TaskId, TaskView>,
-    told: &mut Vec<TaskId>,
+    told: &mut BTreeSet<TaskId>,
 ) -> std::io::Result<()> {
     let ended: Vec<_> =
         tasks.values().filter(|task| task.state.is_final() && !told.contains(&task.id)).collect();
     for task in ended {
-        told.push(task.id);
+        told.insert(task.id);
         bar.set_position(told.len() as u64);
         if !output.is_json() {
             let end = task.last_end().filter(|_| task.state != TaskState::Succeeded);

@@ -211,7 +211,7 @@ impl Log for Memory {
     }
 
     fn status(&self) -> LogStatus {
-        LogStatus { bytes: 0, live_bytes: 0, budget_bytes: 0, segments: 0, limit: None }
+        LogStatus { bytes: 0, live_bytes: 0, budget_bytes: 0, segments: 0, limit: None, key_bytes: None }
     }
 
     fn put_body(&self, _: u128, _: Bytes) -> BoxFuture<'static, Result<BodyRef, BodyFailure>> {

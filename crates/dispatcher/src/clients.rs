@@ -1,11 +1,12 @@
 //! Connections to the runners, and the calls made over them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
 use proto::runner::{Presence, Refusal, RunnerRpcClient, StartBatch, StartReply};
 use proto::{AttemptId, FencingToken, NodeId};
 use tarpc::context::{self, Context};
@@ -21,6 +22,9 @@ const START_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Time limit for a runner's answers to all questions of one [`Ask`].
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
+
+/// Number of attempts for which a runner is probed at the same time, well below its limit of concurrent requests.
+const PROBES_MAX: usize = 16;
 
 /// Error for a runner that could not be reached.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -86,23 +90,38 @@ impl Clients {
     }
 
     /// Asks a runner to start a batch of attempts. Large payloads, which are stored outside of the tasks' records, are read
-    /// first.
+    /// first. With `probe`, attempts that the runner already knows are not sent, and get the reply [`StartReply::Busy`].
     pub(crate) async fn start(
         &self,
         token: FencingToken,
         lease: &dyn Authority,
         log: &dyn Log,
         batch: Batch,
+        probe: bool,
     ) -> StartResult {
         let Batch { node, address, incarnation, grant, starts } = batch;
+        let mut known = BTreeSet::new();
+        if probe {
+            let attempts = starts.iter().map(|(start, _)| start.attempt).collect();
+            match self.known(&node, &address, attempts).await {
+                Ok(attempts) => known = attempts,
+                Err(error) => {
+                    return StartResult::NotSent(format!("node {node} could not be reached: {error}"));
+                }
+            }
+        }
         let mut ready = Vec::with_capacity(starts.len());
-        let mut unreadable = Vec::with_capacity(starts.len());
+        let mut unsent = Vec::with_capacity(starts.len());
         for (mut start, body) in starts {
+            if known.contains(&start.attempt) {
+                unsent.push(Some(StartReply::Busy));
+                continue;
+            }
             if let Some(body) = body {
                 match log.get_body(body).await {
                     Ok(bytes) => start.spec.payload = bytes.into(),
                     Err(error @ BodyFailure::Missing) => {
-                        unreadable.push(Some(StartReply::Refused { reason: error.to_string() }));
+                        unsent.push(Some(StartReply::Refused { reason: error.to_string() }));
                         continue;
                     }
                     Err(error) => {
@@ -110,7 +129,7 @@ impl Clients {
                     }
                 }
             }
-            unreadable.push(None);
+            unsent.push(None);
             ready.push(start);
         }
         let client = match self.get(&node, &address).await {
@@ -128,7 +147,7 @@ impl Clients {
             Ok(Ok(Ok(replies))) => {
                 let mut replies = replies.into_iter();
                 StartResult::Replies(
-                    unreadable.into_iter().map_while(|reply| reply.or_else(|| replies.next())).collect(),
+                    unsent.into_iter().map_while(|reply| reply.or_else(|| replies.next())).collect(),
                 )
             }
             Ok(Ok(Err(refusal))) => StartResult::Refused(refusal),
@@ -139,6 +158,35 @@ impl Clients {
             Err(_) => {
                 self.drop_client(&node);
                 StartResult::Uncertain(format!("no answer within {START_DEADLINE:?}"))
+            }
+        }
+    }
+
+    /// Returns those of the attempts that a runner runs or retains. A read of no output is the only query that has no side effect.
+    async fn known(
+        &self,
+        node: &NodeId,
+        address: &str,
+        attempts: Vec<AttemptId>,
+    ) -> Result<BTreeSet<AttemptId>, String> {
+        let client = self.get(node, address).await.map_err(|error| error.to_string())?;
+        let probes = stream::iter(attempts).map(|attempt| {
+            let client = client.clone();
+            async move {
+                let answer = client.output(deadline(ASK_DEADLINE), attempt, 0, 0).await;
+                answer.map(|answer| (answer != Err(Refusal::NoSuchAttempt)).then_some(attempt))
+            }
+        });
+        let answers = probes.buffer_unordered(PROBES_MAX).try_collect::<Vec<_>>();
+        match tokio::time::timeout(ASK_DEADLINE, answers).await {
+            Ok(Ok(known)) => Ok(known.into_iter().flatten().collect()),
+            Ok(Err(error)) => {
+                self.drop_client(node);
+                Err(error.to_string())
+            }
+            Err(_) => {
+                self.drop_client(node);
+                Err(format!("no answer within {ASK_DEADLINE:?}"))
             }
         }
     }

@@ -33,6 +33,10 @@ pub struct Retention {
     pub idempotency_age: Duration,
     /// Number of idempotency keys to keep after their tasks have been forgotten.
     pub idempotency_count: usize,
+    /// Number of purged tasks whose id and final state are retained.
+    pub state_count: usize,
+    /// Time after a task has finished for which its id and final state are retained.
+    pub state_age: Duration,
 }
 
 impl Default for Retention {
@@ -48,6 +52,8 @@ impl Default for Retention {
             schedule_count: 10,
             idempotency_age: day,
             idempotency_count: 100_000,
+            state_count: 500_000,
+            state_age: day,
         }
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use lifecycle::Progress;
 use proto::api::ApiError;
 use proto::level::Levels;
+use proto::status::LogStatus;
 use proto::task::{Attempt, TaskState};
 use proto::{AttemptId, FencingToken, NodeId, TaskId};
 use rand::rngs::StdRng;
@@ -60,6 +61,8 @@ pub(crate) struct Core {
     pub(crate) schedules: Schedules,
     /// Failed tasks for which the command to run after a failure has not been created yet.
     pub(crate) hooks_due: BTreeSet<TaskId>,
+    /// Size of the log at the last measurement, and the retention limits that follow from it. None before the first measurement.
+    pub(crate) measured: Option<(LogStatus, Retention)>,
     pub(crate) effects: Vec<Effect>,
     /// News for the feed of changes that the tasks' states do not tell.
     pub(crate) news: Vec<News>,
@@ -91,6 +94,7 @@ impl Core {
             waiting: Waiting::default(),
             schedules: Schedules::new(now),
             hooks_due: BTreeSet::new(),
+            measured: None,
             effects: Vec::new(),
             news: Vec::new(),
             nodes_seen: NodesSeen::new(now.at + fresh),
@@ -103,6 +107,7 @@ impl Core {
             core.attempts.was_extended(node, right);
         }
         core.db.begin(core.settings.token.epoch);
+        core.db.begin_holds(now.wall_ms);
         core.db.set_hook_for_all(core.settings.on_failure.command.is_some());
         let mut waiting = Vec::new();
         let mut running = Vec::new();

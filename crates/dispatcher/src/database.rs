@@ -1,8 +1,11 @@
 //! The task database in memory: tasks and schedules with their indices, and the changes that are not yet in the log.
 
+mod budget;
 mod finished;
+mod holds;
 mod learn;
 mod listing;
+mod purged;
 mod retention;
 mod schedules;
 mod settings;
@@ -22,12 +25,14 @@ use proto::task::TaskState;
 use proto::{AttemptId, Epoch, NodeId, TaskId};
 
 use self::finished::Finished;
+use self::purged::Purged;
 use self::usage::Usage;
 use crate::changes::Moved;
 use crate::metrics::{Counted, Metrics, Tally};
 use crate::record::{self, Key, Meta, Schedule, Task};
 use crate::users;
 
+pub(crate) use self::holds::{FRESH, READER, WAITER};
 pub(crate) use self::listing::Cursor;
 pub(crate) use self::settings::Settings;
 pub(crate) use self::usage::Used;
@@ -58,6 +63,12 @@ pub(crate) struct Database {
     /// Idempotency keys whose tasks have been forgotten, by the key of their record in the log.
     kept_keys: BTreeMap<u128, Key>,
     kept_by_end: BTreeSet<(u64, u128)>,
+    /// Keys of the records in `kept_keys`, by the id of their task.
+    kept_by_task: KeyMap<u128>,
+    /// Number of bytes that `kept_keys` occupy in the log.
+    kept_bytes: u64,
+    purged: Purged,
+    term: holds::Term,
     keys_dirty: BTreeSet<u128>,
     keys_buried: Vec<(u128, u64)>,
     /// The present wall-clock time, in milliseconds since 1970.
@@ -178,6 +189,7 @@ impl Database {
     pub(crate) fn begin(&mut self, term: Epoch) {
         self.revision_first = self.revision_first.max(term.0 << 32);
         self.settings.begin(term);
+        self.purged.begin(term);
     }
 
     /// Returns what operators have set: drained nodes, a pause, and quotas.
@@ -212,6 +224,7 @@ impl Database {
         if let Some(key) = &task.spec.idempotency_key {
             self.free_key(record::key_key(key));
         }
+        self.record_prerequisites(&task);
         self.dirty.insert(task.id);
         self.tally.accepted(&task);
         self.moved.push((self.wall_ms(), Moved::of(&task, None)));
@@ -231,6 +244,9 @@ impl Database {
             }
         }
         self.finished.insert(&task);
+        if task.state != TaskState::Succeeded {
+            self.purged.protect(&task);
+        }
         self.usage.reweigh(&task, Used::default());
         self.tasks.insert(task.id.as_u128(), task);
     }
@@ -253,6 +269,9 @@ impl Database {
             let wall_ms = self.wall_ms.load(Ordering::Relaxed);
             self.moved.push((task.finished_ms.unwrap_or(wall_ms), Moved::of(task, Some(state))));
             task.step(state, finished, wall_ms);
+            if task.state == TaskState::Succeeded {
+                self.purged.release(task);
+            }
             if let Some(ids) = self.by_state.get_mut(&state) {
                 ids.remove(&task.order);
             }
@@ -264,6 +283,7 @@ impl Database {
             }
             if task.finished_ms.is_some() {
                 self.finished.insert(task);
+                self.finished.release(id);
                 self.tally.ended(task);
                 self.ended.push((id, task.state));
             }
@@ -389,13 +409,20 @@ impl Database {
         let last = first | u128::MAX.checked_shr(128 - free).unwrap_or(0);
         let mut range = self.tasks.range(first..=last);
         match (range.next(), range.next()) {
-            (None, _) => Err(ApiError::new(
-                ApiErrorKind::NotFound,
-                format!(
-                    "there is no task {digits}, or none any more: finished ones are forgotten by tasks.retention_*; see \
-                     taskd task list"
-                ),
-            )),
+            (None, _) => {
+                let purged = self.state_of(TaskId::from_u128(first)).filter(|_| free == 0);
+                let message = match purged {
+                    Some(state) => format!(
+                        "there is no task {digits} any more: its final state was {state}, and its details were purged by \
+                         tasks.retention_*"
+                    ),
+                    None => format!(
+                        "there is no task {digits}, or none any more: finished ones are forgotten by tasks.retention_*; \
+                         see taskd task list"
+                    ),
+                };
+                Err(ApiError::new(ApiErrorKind::NotFound, message))
+            }
             (Some((_, task)), None) => Ok(task),
             (Some((_, first)), Some((_, second))) => Err(ApiError::new(
                 ApiErrorKind::Ambiguous,
@@ -471,6 +498,7 @@ pub(crate) mod tests {
             left: None,
             hook_due: false,
             progress: None,
+            held_until_ms: 0,
             note: None,
             history: None,
         }

@@ -121,6 +121,8 @@ pub(crate) struct Driver {
     /// for the newest committed changes.
     decided_ms: u64,
     committed_ms: u64,
+    /// Wall-clock time of the last tick, which may have purged tasks, in milliseconds since 1970.
+    ticked_ms: u64,
     /// True if work was left over, so that the loop goes on without waiting for an event.
     behind: bool,
     broken: bool,
@@ -157,6 +159,7 @@ impl Driver {
             refusing: None,
             decided_ms: 0,
             committed_ms: 0,
+            ticked_ms: 0,
             behind: false,
             broken: false,
         }
@@ -311,6 +314,11 @@ impl Driver {
         self.failures.count_rest(now.at);
         // Without the lease no heartbeat is answered, and no attempt may be given up: a newer leader may know better.
         if self.parts.lease.holds() {
+            // Until a purge has committed, the log may still count its bytes, and more tasks would be purged for them.
+            if self.committed_ms >= self.ticked_ms || self.groups.is_empty() && self.unwritten.is_empty() {
+                self.core.measure(self.parts.log.status());
+            }
+            self.ticked_ms = now.wall_ms;
             self.core.tick(now);
             let news = self.core.news_of_nodes(now);
             self.core.news.extend(news);
@@ -340,7 +348,7 @@ impl Driver {
                     bodies.map(|body| Release::Effect(Effect::DeleteBody(body))).collect();
                 self.held.extend(orphans);
                 let error = match result {
-                    Err(BodyFailure::Full) => crate::event::full(),
+                    Err(BodyFailure::Full) => self.core.log_is_full(),
                     Err(BodyFailure::Refused(why)) => ApiError::new(
                         proto::api::ApiErrorKind::Full,
                         format!("the payload was not written: {why}; nothing was queued"),
@@ -379,9 +387,10 @@ impl Driver {
             let (clients, log) = (Arc::clone(&self.parts.clients), Arc::clone(&self.parts.log));
             let (lease, token) = (Arc::clone(&self.parts.lease), self.parts.token);
             let node = batch.node.clone();
+            let probe = self.core.reuses_outcomes(&node);
             let attempts = batch.starts.iter().map(|(start, _)| start.attempt).collect();
             self.spawn("the sending of starts", async move {
-                let result = clients.start(token, &*lease, &*log, batch).await;
+                let result = clients.start(token, &*lease, &*log, batch, probe).await;
                 Done::Started(node, attempts, result)
             });
         }

@@ -95,7 +95,7 @@ pub(crate) fn refused(limit: LogLimit) -> ApiError {
 pub(crate) fn full() -> ApiError {
     ApiError::new(
         ApiErrorKind::Full,
-        "the task log's budget is used up: nothing was queued; let tasks finish, shorten the retention or raise the \
-         budget, then submit it again",
+        "the task log's budget is used up: nothing was queued; let tasks finish, cancel some or raise \
+         tasks.log_bytes_budget, then submit it again",
     )
 }

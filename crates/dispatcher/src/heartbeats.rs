@@ -131,6 +131,10 @@ impl Core {
             tracing::warn!(%attempt, %node, "a node reports the end of another node's attempt; it is ignored");
             return;
         }
+        if self.is_unsent(&outcome) {
+            tracing::debug!(%attempt, %node, "a node reports the end of an attempt that this task never started; it is ignored");
+            return;
+        }
         self.close_checkpoint(attempt, outcome.checkpoint.clone());
         self.db.note_start(attempt, outcome.started_ms);
         let budget = Budget::of(&outcome);
@@ -188,11 +192,18 @@ impl Core {
             }
         };
         let incarnation = inventory.incarnation;
+        let all_reported = inventory.outcomes.is_empty();
         for outcome in inventory.outcomes {
             self.outcome(now, &node, outcome);
         }
         for (attempt, presence) in presences {
             match presence {
+                // While the node has outcomes to report, this one may be among them. Otherwise it is asked again later.
+                Presence::Ended(outcome) if self.predates_its_task(&outcome) => {
+                    if all_reported {
+                        self.never_started(now, attempt, "its id was in use");
+                    }
+                }
                 Presence::Ended(outcome) => self.outcome(now, &node, outcome),
                 Presence::Running => self.attempts.runs(attempt),
                 Presence::Unknown => self.unknown(now, attempt, incarnation, &inventory.ended_incarnations),

@@ -105,7 +105,7 @@ impl Core {
         let Some(command) = own.or(general).filter(|command| !command.is_empty()) else { return Ok(None) };
         let key = hook_key(task);
         let hook = hook_task(&key);
-        if self.db.get(hook).is_some() {
+        if self.db.state_of(hook).is_some() {
             return Ok(Some(hook));
         }
         // A task's own hook belongs to the task's owner and runs as the task's user; the general one is the operators'.

@@ -32,6 +32,7 @@ impl Inspected {
             Record::Quota(_) => record::QUOTA,
             Record::Configured(_) => record::CONFIGURED,
             Record::Key(_) => record::KEY,
+            Record::FinalStates(_) => record::FINAL_STATES,
         }
     }
 
@@ -72,6 +73,7 @@ impl Serialize for Inspected {
             Record::Quota(quota) => quota.serialize(to),
             Record::Configured(configured) => configured.serialize(to),
             Record::Key(key) => key.serialize(to),
+            Record::FinalStates(states) => states.serialize(to),
         }
     }
 }

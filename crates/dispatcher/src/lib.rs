@@ -38,6 +38,9 @@
 //! **Invariant:** the hook of a failed task is one task under every leader: it is written in front of the record that marks the
 //! failure as handled.
 //!
+//! **Invariant:** retention changes no outcome. The final state of a purged task is written in front of its tombstone, and a task
+//! that reuses an expired id never takes an outcome or output that a node has retained under that id.
+//!
 //! **Choice:** a lost attempt counts as an attempt. A task may lose up to `max(retries, 3)` before it is dead, so that
 //! one without retries survives a lost node, and one that takes its nodes down comes to an end. Starts that no runner began do
 //! not count.
@@ -120,6 +123,7 @@ mod hooks;
 mod operations;
 mod reports;
 mod requests;
+mod reused_ids;
 mod schedules;
 mod start_conditions;
 mod starts;

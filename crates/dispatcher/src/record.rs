@@ -1,6 +1,7 @@
 //! Records of the task log: the absolute state of each task or schedule, in MessagePack with named fields.
 
 mod compact;
+mod final_states;
 mod hook;
 mod keys;
 mod page;
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::retry::Spared;
 use crate::users::Remembered;
 
+pub(crate) use self::final_states::{FinalStates, final_states_key, final_states_page, purged_view};
 pub(crate) use self::hook::{hook_key, hook_of, needs_hook};
 pub(crate) use self::keys::{
     configured_key, hook_task, key_key, node_key, pause_key, quota_key, schedule_key, tick_task,
@@ -58,8 +60,11 @@ pub(crate) const CONFIGURED: &str = "configuration";
 /// Name by which [`Key`] records are recognised in the log.
 pub(crate) const KEY: &str = "key";
 
+/// Name by which [`FinalStates`] records are recognised in the log.
+pub(crate) const FINAL_STATES: &str = "final-states";
+
 /// Number of attempts that a task's record keeps, so that it fits into a segment of the log.
-const ATTEMPTS_KEPT: usize = 8;
+pub(crate) const ATTEMPTS_KEPT: usize = 8;
 
 /// Maximum length of the message with which an attempt ended, in bytes. Longer messages are cut.
 const MESSAGE_BYTES_MAX: usize = 512;
@@ -120,6 +125,9 @@ pub(crate) struct Task {
     /// Progress that the running attempt has reported. It is kept in memory only.
     #[serde(skip)]
     pub(crate) progress: Option<Box<progress::Progress>>,
+    /// Time until which retention spares the task because a client uses it, in milliseconds since 1970. It is kept in memory only.
+    #[serde(skip)]
+    pub(crate) held_until_ms: u64,
     /// Changes of the task's state that cannot be seen from the other fields.
     #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "compact::steps")]
     pub(crate) history: Option<Box<Steps>>,
@@ -381,6 +389,7 @@ pub(crate) enum Record {
     Quota(Box<KindQuota>),
     Configured(Box<Configured>),
     Key(Box<Key>),
+    FinalStates(FinalStates),
 }
 
 /// Encodes a task or the [`Meta`] record for the log.
@@ -453,6 +462,7 @@ pub(crate) fn decode(key: u128, bytes: &[u8]) -> Result<Record, Unreadable> {
             unwrap(bytes).map(|configured| Record::Configured(Box::new(configured)))
         }
         (OF_A_KIND, Some(KEY)) => unwrap(bytes).map(|kept| Record::Key(Box::new(kept))),
+        (OF_A_KIND, Some(FINAL_STATES)) => unwrap(bytes).map(Record::FinalStates),
         (OF_A_KIND, kind) => {
             return Err(Unreadable::Unknown { key, kind: kind.unwrap_or("none").to_owned() });
         }

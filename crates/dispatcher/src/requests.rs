@@ -7,12 +7,13 @@ use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
 use proto::task::{Dependency, TaskSpec, TaskState, TaskView};
 
+use crate::attempt::Sent;
 use crate::core::Core;
-use crate::database::attempt_id;
+use crate::database::{FRESH, READER, attempt_id};
 use crate::effect::{Effect, Now};
 use crate::event::{Located, full};
 use crate::metrics::Refusal;
-use crate::record::{META_KEY, Task, finish, record_bytes};
+use crate::record::{Task, finish, record_bytes};
 use crate::retry::Spared;
 use crate::users;
 
@@ -24,9 +25,8 @@ impl Core {
 
     /// Returns the answer to a submission that cannot be accepted or was accepted before. None if a new task has to be created.
     fn examine(&self, submission: &Submission) -> Option<Submitted> {
-        let existing = |task: &Task| Submitted::Existing { id: task.id, state: task.state };
-        if let Some(task) = self.db.get(submission.id) {
-            return Some(existing(task));
+        if let Some(state) = self.db.state_of(submission.id) {
+            return Some(Submitted::Existing { id: submission.id, state });
         }
         let spec = &submission.spec;
         let refuse = |kind, message: String| Some(Submitted::Refused(ApiError::new(kind, message)));
@@ -41,12 +41,7 @@ impl Core {
         if let Err(error) = spec.check() {
             return refuse(ApiErrorKind::Invalid, error.to_string());
         }
-        let key = submission.id.as_u128();
-        if key == META_KEY
-            || self.db.schedule_at(key).is_some()
-            || self.db.is_kept_key(key)
-            || self.db.settings().has_key(key)
-        {
+        if self.db.is_reserved(submission.id) {
             return refuse(
                 ApiErrorKind::Invalid,
                 "the task id is taken by something else: draw it at random".to_owned(),
@@ -132,6 +127,19 @@ impl Core {
         answers
     }
 
+    /// Returns the error for a submission when the task log has no room left.
+    pub(crate) fn log_is_full(&self) -> ApiError {
+        let keys = self.measured.and_then(|(log, _)| Some((log.dominant_key_bytes()?, log.budget_bytes)));
+        let Some((key_bytes, budget_bytes)) = keys else { return full() };
+        let message = format!(
+            "the task log's budget is used up by the idempotency keys of finished tasks ({} of {} bytes): nothing was queued; \
+             raise tasks.log_bytes_budget, or lower tasks.idempotency_count or tasks.idempotency_retention",
+            text::count(key_bytes),
+            text::count(budget_bytes)
+        );
+        ApiError::new(ApiErrorKind::Full, message)
+    }
+
     /// Returns the reason why a task was just refused.
     fn refusal(&self, error: &ApiError, spec: &TaskSpec) -> Refusal {
         match error.kind {
@@ -166,12 +174,17 @@ impl Core {
                     *room = left;
                     None
                 }
-                None => Some(Submitted::Refused(full())),
+                None => Some(Submitted::Refused(self.log_is_full())),
             }
         });
         if let Some(answer) = answer {
-            if let Submitted::Refused(error) = &answer {
-                self.db.metrics().refused(self.refusal(error, &submission.spec), 1);
+            match &answer {
+                Submitted::Refused(error) => {
+                    self.db.metrics().refused(self.refusal(error, &submission.spec), 1)
+                }
+                // The client may wait for the task next.
+                Submitted::Existing { id, .. } => self.db.hold(*id, FRESH),
+                Submitted::Accepted { .. } => {}
             }
             self.effects.extend(body.map(Effect::DeleteBody));
             return answer;
@@ -208,6 +221,7 @@ impl Core {
             left: None,
             hook_due: false,
             progress: None,
+            held_until_ms: 0,
             note: None,
             history: None,
         };
@@ -311,12 +325,15 @@ impl Core {
         self.db.get(id).ok_or_else(missing)
     }
 
-    /// Returns the node that has the output of an attempt. Number 0 stands for the newest attempt.
+    /// Returns the node that has the output of an attempt. Number 0 stands for the newest attempt. The task is retained for a
+    /// while, so that the caller can read on.
     ///
     /// # Errors
     /// The task or the attempt does not exist, or its node is not known.
-    pub(crate) fn locate(&self, prefix: &str, number: u32) -> Result<Located, ApiError> {
-        let task = self.db.find(prefix)?;
+    pub(crate) fn locate(&mut self, prefix: &str, number: u32) -> Result<Located, ApiError> {
+        let id = self.db.find(prefix)?.id;
+        self.db.hold(id, READER);
+        let task = self.task(id)?;
         let number = if number == 0 { task.attempt_count } else { number };
         let missing = |message| Err(ApiError::new(ApiErrorKind::NotFound, message));
         if task.attempt_count == 0 {
@@ -328,6 +345,11 @@ impl Core {
                 task.id, task.attempt_count
             ));
         };
+        // The node may have output under this id from an earlier task.
+        let sent = self.attempts.get(attempt_id(id, number)).map(|open| open.sent);
+        if matches!(sent, Some(Sent::Unsent | Sent::InFlight)) || task.never_started(number) {
+            return missing(format!("attempt {number} of task {id} has not started, so it has no output"));
+        }
         match self.fleet.get(&attempt.node).filter(|runner| !runner.address.is_empty()) {
             Some(runner) => Ok(Located {
                 node: attempt.node.clone(),

@@ -58,7 +58,7 @@ impl Core {
 
     /// Returns the first of these tasks that does not exist; none if all exist.
     pub(crate) fn unknown_dependency(&self, after: &[Dependency]) -> Option<TaskId> {
-        after.iter().map(|dependency| dependency.task).find(|id| self.db.get(*id).is_none())
+        after.iter().map(|dependency| dependency.task).find(|id| self.db.state_of(*id).is_none())
     }
 
     /// Decides the first state of a task. `after` lists the tasks on which it depends, and `start_ms` is the earliest time at
@@ -66,7 +66,7 @@ impl Core {
     pub(crate) fn standing(&self, now: Now, start_ms: Option<u64>, after: &[Dependency]) -> Standing {
         let mut waits_for = Vec::new();
         for dependency in after {
-            match self.db.get(dependency.task).map(|task| task.state) {
+            match self.db.state_of(dependency.task) {
                 Some(state) if !state.is_final() => waits_for.push(*dependency),
                 end if is_met(*dependency, end) => {}
                 end => {
@@ -117,7 +117,7 @@ impl Core {
     pub(crate) fn recover_blocked(&mut self, id: TaskId) {
         let Some(task) = self.db.get(id) else { return };
         for dependency in &task.waits_for {
-            match self.db.get(dependency.task).map(|task| task.state) {
+            match self.db.state_of(dependency.task) {
                 Some(state) if !state.is_final() => {
                     self.waiting.add_dependent(dependency.task, id);
                 }

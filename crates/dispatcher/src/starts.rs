@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::runner::{Refusal, Start, StartReply};
+use proto::runner::{GIVEN_UP, Refusal, Start, StartReply};
 use proto::task::{AttemptEnd, TaskState};
 use proto::{AttemptId, Epoch, NodeId};
 
@@ -109,7 +109,11 @@ impl Core {
                         }
                         Some(StartReply::Busy) => {
                             end.hold = Some(HOLD);
-                            self.never_started(now, attempt, "no slot was free");
+                            self.never_started(now, attempt, "no slot was free, or its id was in use");
+                        }
+                        // The node has given up an earlier task's attempt with this id.
+                        Some(StartReply::Refused { reason }) if reason == GIVEN_UP => {
+                            self.never_started(now, attempt, &reason);
                         }
                         Some(StartReply::Refused { reason }) => {
                             self.settle(now, attempt, AttemptEnd::Failed { message: reason }, Budget::Counts);

@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use clock::Instant;
+use proto::status::LogStatus;
 use proto::task::TaskState;
-use proto::{AttemptId, TaskId};
+use proto::{AttemptId, TaskId, level};
 
 use crate::attempt::Sent;
 use crate::core::Core;
@@ -96,10 +97,17 @@ impl Core {
         self.forget_runners(now);
     }
 
+    /// Adapts the retention limits to the present size of the log. Call this only if that size reflects all earlier purges.
+    pub(crate) fn measure(&mut self, log: LogStatus) {
+        self.measured = Some((self.db.log_status(log), self.db.fit(self.settings.retention, &log)));
+    }
+
     /// Forgets finished tasks that need not be kept any longer, and has their payloads and output deleted.
     fn forget_tasks(&mut self, now: Now) {
+        self.db.store_final_states(self.settings.levels.borrow().cluster >= level::THIRD);
+        let retention = self.measured.map_or(self.settings.retention, |(_, retention)| retention);
         let mut outputs = Vec::new();
-        for task in self.db.expire(&self.settings.retention, now.wall_ms, EXPIRE_MAX) {
+        for task in self.db.expire(&retention, now.wall_ms, EXPIRE_MAX) {
             if task.spec.kind == EXEC_KIND {
                 let attempts = task.attempts.iter();
                 outputs.extend(attempts.map(|it| (it.node.clone(), attempt_id(task.id, it.number))));

@@ -7,7 +7,7 @@ use proto::TaskId;
 use proto::task::TaskView;
 
 use crate::database::Database;
-use crate::record::Page;
+use crate::record::{Page, purged_view};
 
 /// Number of calls that may wait for changes of tasks at the same time.
 pub(crate) const WATCHERS_MAX: usize = 10_000;
@@ -53,21 +53,25 @@ pub(crate) fn has_changed(db: &Database, tasks: &[(TaskId, u64)]) -> bool {
     tasks.iter().any(|(id, known)| has_task_changed(db, *id, *known))
 }
 
-/// Returns the tasks without their payloads. Tasks that do not exist any more are left out. If the answer becomes too large,
-/// changed tasks have precedence, and the caller has to ask again for the rest.
+/// Returns the tasks without their payloads, and purged tasks with their final state only. Unknown tasks are left out. If the answer
+/// becomes too large, changed tasks have precedence, and the caller has to ask again for the rest.
 pub(crate) fn views(db: &Database, tasks: &[(TaskId, u64)]) -> Vec<TaskView> {
     let mut page = Page::default();
     let mut chosen = BTreeMap::new();
     for news in [true, false] {
         for (at, (id, known)) in tasks.iter().enumerate() {
-            if let Some(task) = db.get(*id)
-                && has_task_changed(db, *id, *known) == news
-            {
-                if !page.fits(task) {
-                    return chosen.into_values().collect();
-                }
-                chosen.insert(at, task.view(false));
+            if has_task_changed(db, *id, *known) != news {
+                continue;
             }
+            let view = match db.get(*id) {
+                Some(task) => page.fits(task).then(|| task.view(false)),
+                None => {
+                    let Some(state) = db.state_of(*id) else { continue };
+                    page.fits_purged().then(|| purged_view(*id, state))
+                }
+            };
+            let Some(view) = view else { return chosen.into_values().collect() };
+            chosen.insert(at, view);
         }
     }
     chosen.into_values().collect()

@@ -416,6 +416,8 @@ impl Resources {
                 schedule_count: tasks.schedule_retention_count,
                 idempotency_age: tasks.idempotency_retention,
                 idempotency_count: tasks.idempotency_count,
+                state_count: tasks.state_retention_count,
+                state_age: tasks.state_retention_age,
             },
             queue_tasks_max: tasks.queue_tasks_max,
             priority_ageing: tasks.priority_ageing,

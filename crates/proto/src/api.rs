@@ -50,6 +50,9 @@ pub trait Api {
     /// Waits until one of the tasks has ended or has a higher revision than the given one, but at most for `patience_ms`. Returns
     /// all of the tasks, without payloads. If they do not all fit into one frame, changed tasks come first; call again with the
     /// revisions that were returned. To wait only for the end of a task, pass the revision `u64::MAX`.
+    ///
+    /// The call protects the tasks from retention for a while. A task that is already purged is returned with its final state only:
+    /// see [`TaskView::is_purged`].
     async fn watch(via: Via, tasks: Vec<(TaskId, u64)>, patience_ms: u64) -> Result<Vec<TaskView>, ApiError>;
 
     /// Adds, changes, triggers or removes a schedule. Safe to retry if the client sends the same ids again.

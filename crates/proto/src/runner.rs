@@ -14,7 +14,8 @@ use crate::{AttemptId, Epoch, FencingToken, Grant, Incarnation, NodeId};
 pub trait RunnerRpc {
     /// Starts attempts, in order. Each attempt gets a reply of its own; an error means that no attempt was started.
     ///
-    /// Idempotent: starting an attempt that the runner already knows returns that attempt's state.
+    /// An attempt that the runner already knows is not started again: the reply is [`StartReply::Accepted`] while it runs, and
+    /// [`StartReply::Busy`] once it has ended, because the request is then for a new task that reuses the id of a purged one.
     async fn start(request: StartBatch) -> Result<Vec<StartReply>, Refusal>;
 
     /// Ends attempts with SIGTERM, a grace period and SIGKILL. Returns at once; the end is reported as an outcome.
@@ -33,6 +34,10 @@ pub trait RunnerRpc {
     /// Returns part of an attempt's captured output, stdout and stderr interleaved. Needs no token.
     async fn output(attempt: AttemptId, offset: u64, bytes_max: u32) -> Result<OutputChunk, Refusal>;
 }
+
+/// Reason with which runners of all releases reject the start of an attempt that they have reported as unknown.
+#[doc(hidden)]
+pub const GIVEN_UP: &str = "this node was told to give the attempt up before it started";
 
 /// A request to start attempts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -67,7 +72,7 @@ pub struct Start {
 pub enum StartReply {
     /// The attempt was accepted; its outcome will be reported later.
     Accepted,
-    /// No slot is free. The attempt was not started; the leader can offer it to another node.
+    /// No slot is free, or the attempt's id is in use. The attempt was not started; the leader can assign another one.
     Busy,
     /// The attempt will never run on this node. It was not started.
     Refused {

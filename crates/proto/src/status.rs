@@ -474,4 +474,15 @@ pub struct LogStatus {
     /// Limit that ZooKeeper sets on the log, if it is smaller than the log's configured budget.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<LogLimit>,
+    /// Part of `live_bytes` that the idempotency keys of purged tasks occupy. None if the leader runs a release before 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_bytes: Option<u64>,
+}
+
+impl LogStatus {
+    /// Returns the size of the idempotency keys if they are at least half of the live records.
+    #[doc(hidden)]
+    pub fn dominant_key_bytes(&self) -> Option<u64> {
+        self.key_bytes.filter(|bytes| *bytes > 0 && *bytes >= self.live_bytes / 2)
+    }
 }

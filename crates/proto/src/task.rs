@@ -414,6 +414,12 @@ pub struct TaskView {
 }
 
 impl TaskView {
+    /// Returns true if retention has purged the task, so that only `id` and `state` are valid. Such a view has an empty kind, and
+    /// is only returned to callers that wait for the task.
+    pub fn is_purged(&self) -> bool {
+        self.spec.kind.is_empty()
+    }
+
     /// Returns how the newest finished attempt ended; none if no attempt has finished.
     pub fn last_end(&self) -> Option<&AttemptEnd> {
         self.attempts.iter().rev().find_map(|attempt| attempt.end.as_ref())

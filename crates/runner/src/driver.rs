@@ -97,7 +97,10 @@ enum Job {
     Refused {
         attempts: Vec<AttemptId>,
     },
-    OutputRead,
+    OutputRead {
+        attempt: AttemptId,
+        complete: bool,
+    },
     CleanedUp,
     /// True if a quick inspection suggests that the node cannot run tasks.
     Inspected(bool),
@@ -356,7 +359,7 @@ impl Driver {
                 self.refusing -= 1;
                 self.refusals.written(&attempts);
             }
-            Job::OutputRead => self.reading -= 1,
+            Job::OutputRead { attempt, complete } => self.output_read(attempt, complete),
             Job::CleanedUp => self.cleaned_up(),
             Job::Inspected(unfit) => self.inspected(unfit),
             Job::Checked(result) => self.checked(result),

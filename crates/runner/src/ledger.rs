@@ -1,12 +1,14 @@
 //! The ledger of ended attempts: reports outcomes until a leader acknowledges them, then remembers them for a while. Does no IO,
 //! and all its collections are bounded.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use proto::AttemptId;
 use proto::runner::Outcome;
 use proto::task::AttemptEnd;
+
+use crate::readers::{Read, Readers};
 
 /// Upper bound on the outcomes that no leader has acknowledged. At the limit the runner starts no new attempts, so that memory
 /// stays bounded while there is no leader.
@@ -64,6 +66,7 @@ pub(crate) struct Ledger {
     /// Total size of the stored attempts that no leader has acknowledged, in bytes.
     unacknowledged_bytes: u64,
     next_retained: u64,
+    readers: Readers,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -84,6 +87,7 @@ impl Ledger {
             totals: [StoredTotal::default(); 2],
             unacknowledged_bytes: 0,
             next_retained: 0,
+            readers: Readers::default(),
         }
     }
 
@@ -105,6 +109,11 @@ impl Ledger {
 
     pub(crate) fn get(&self, attempt: AttemptId) -> Option<&Outcome> {
         self.entries.get(&attempt).map(|entry| &entry.outcome)
+    }
+
+    /// Records a read of an attempt's output. The attempt may still run.
+    pub(crate) fn read(&mut self, attempt: AttemptId, read: Read, now_ms: u64) {
+        self.readers.read(attempt, read, now_ms);
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -176,19 +185,23 @@ impl Ledger {
     /// a repeated start may arrive late.
     ///
     /// The oldest successful attempts are removed first, and then the oldest failed ones. Once failed attempts use more than half
-    /// of a limit, the oldest attempt of both kinds is removed first.
+    /// of a limit, the oldest attempt of both kinds is removed first. Output that is being read is exempt from count and age, and
+    /// is removed last for the limit of bytes.
     pub(crate) fn surplus(&mut self, now_ms: u64) -> Vec<AttemptId> {
         let Retention { attempts_max, bytes_max, age_max } = self.retention;
         let age_ms = u64::try_from(age_max.as_millis()).unwrap_or(u64::MAX);
         let mut surplus = Vec::new();
+        self.readers.expire(now_ms);
+        let stored = |attempt| self.entries.get(&attempt)?.retained;
+        let mut being_read: BTreeSet<RetentionKey> = self.readers.iter().filter_map(stored).collect();
         loop {
-            let oldest = [false, true].map(|failed| self.oldest(failed));
+            let oldest = [false, true].map(|failed| self.oldest(failed, &being_read));
             let is_old = |key: &RetentionKey| {
                 let outcome = self.retained.get(key).and_then(|(attempt, _)| self.get(*attempt));
                 outcome.is_some_and(|outcome| outcome.ended_ms.saturating_add(age_ms) < now_ms)
             };
             let [others, failures] = self.totals;
-            let many = others.attempts + failures.attempts > attempts_max;
+            let many = others.attempts + failures.attempts - being_read.len() > attempts_max;
             let large = others.bytes + failures.bytes > bytes_max;
             let alike =
                 many && failures.attempts > attempts_max / 2 || large && failures.bytes > bytes_max / 2;
@@ -199,6 +212,7 @@ impl Ledger {
                 None if alike => candidates.min_by_key(|(_, order)| *order),
                 None => candidates.next(),
             };
+            let next = next.or_else(|| large.then(|| being_read.pop_first()).flatten());
             let Some((attempt, _)) = next.and_then(|key| self.retained.get(&key)).copied() else { break };
             self.give_up(attempt);
             surplus.push(attempt);
@@ -212,8 +226,11 @@ impl Ledger {
         attempts
     }
 
-    fn oldest(&self, failed: bool) -> Option<RetentionKey> {
-        self.retained.range((failed, 0)..=(failed, u64::MAX)).next().map(|(key, _)| *key)
+    fn oldest(&self, failed: bool, except: &BTreeSet<RetentionKey>) -> Option<RetentionKey> {
+        self.retained
+            .range((failed, 0)..=(failed, u64::MAX))
+            .map(|(key, _)| *key)
+            .find(|key| !except.contains(key))
     }
 
     /// Adds an attempt to those whose output is stored, until a retention limit is reached.
@@ -329,6 +346,24 @@ mod tests {
         let forgotten = ledger.forgotten([12, 12, 14, 99].map(id).to_vec());
         assert_eq!(forgotten, [id(12)], "once, and not what has yet to be reported");
         assert_eq!(ledger.retained.len(), 1);
+    }
+
+    #[test]
+    fn output_that_is_being_read_is_exempt_from_the_count_but_not_from_the_bytes() {
+        let mut ledger = Ledger::new(Retention { attempts_max: 1, bytes_max: 100, ..Retention::default() });
+        (1..=5).for_each(|n| ledger.retain(outcome(n), 10));
+        ledger.read(id(1), Read::Part, 0);
+        ledger.read(id(2), Read::Paused, 0);
+        ledger.read(id(3), Read::Last, 0);
+        assert_eq!(ledger.surplus(1), [3, 4].map(id), "3 was read to its end");
+        ledger.read(id(1), Read::Last, 1);
+        ledger.read(id(2), Read::Last, 1);
+        assert_eq!(ledger.surplus(2), [id(1)], "another reader of 2 is blocked");
+        assert_eq!(ledger.surplus(60_000), [id(2)], "that reader is gone");
+        ledger.read(id(5), Read::Paused, 60_000);
+        ledger.retain(outcome(6), 95);
+        ledger.read(id(6), Read::Paused, 60_000);
+        assert_eq!(ledger.surplus(60_001), [id(5)]);
     }
 
     #[test]

@@ -20,7 +20,8 @@
 //!   process tasks are on disk before their report, and so are those of work inside the daemon that has output. Others inside the
 //!   daemon are not: if it crashes, its successor reports that incarnation as ended, and unacknowledged attempts count as lost.
 //! - An attempt that an earlier daemon left is adopted or ended before the node joins the cluster.
-//! - An attempt runs at most once on a node: a repeated start is answered from memory.
+//! - An attempt runs at most once on a node: a repeated start is answered from memory. Once the attempt has ended, such a start
+//!   is not accepted, so that a task that reuses an id never gets an earlier outcome.
 //! - A node that has reported an attempt as unknown never runs it, even after a crash.
 //! - A fault of the node never counts as the task's: the module `fault` attributes each failure, and the node accepts no work
 //!   until a check has succeeded.
@@ -54,6 +55,7 @@ mod options;
 mod phase;
 mod proc;
 mod process;
+mod readers;
 mod refusals;
 mod secrets;
 mod server;

@@ -101,6 +101,6 @@ impl LogStats {
 impl From<LogStats> for LogStatus {
     fn from(stats: LogStats) -> Self {
         let LogStats { bytes, live_bytes, budget_bytes, segments, queued_bytes: _, limit } = stats;
-        Self { bytes, live_bytes, budget_bytes, segments, limit }
+        Self { bytes, live_bytes, budget_bytes, segments, limit, key_bytes: None }
     }
 }

@@ -9,19 +9,27 @@
 //! A run that is no longer among the newest joins the failures or the others. A failure beyond the failures' limits joins the
 //! others. So no task is forgotten earlier than it would be without the first two groups. Nothing of this is written down: a
 //! task's record tells its group.
+//!
+//! A task that exceeds the limits and has a [`Hold`] leaves the others until the hold ends. It then counts towards the limit of
+//! bytes only.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeBounds;
+use std::ops::{RangeBounds, RangeInclusive};
 
 use proto::TaskId;
 use proto::schedule::ScheduleName;
 
+use super::holds::Hold;
 use crate::config::Retention;
 use crate::record::Task;
 
 /// Divisor for the bytes of finished tasks; 2 means that failed tasks and runs of schedules may occupy one half. The rest is for
 /// successful tasks, so that clients that wait for a task can still see its result.
 const OUTLIVING_SHARE: u64 = 2;
+
+/// Divisor for the bytes of finished tasks; 4 means that tasks that are retained with others may occupy a quarter, once the limit
+/// is reached.
+const ATTACHED_SHARE: u64 = 4;
 
 /// Time at which a task finished, in milliseconds since 1970, and the task. Finished tasks are sorted by this.
 pub(super) type End = (u64, TaskId);
@@ -31,6 +39,7 @@ enum Group {
     Run { schedule: ScheduleName, failed: bool },
     Failure,
     Other,
+    Held(Hold),
 }
 
 #[derive(Debug)]
@@ -53,6 +62,12 @@ pub(super) struct Finished {
     unsettled: BTreeSet<ScheduleName>,
     failures: BTreeSet<End>,
     others: BTreeSet<End>,
+    /// Tasks that clients hold, by the time at which the hold ends.
+    awaited: BTreeSet<(u64, End)>,
+    /// Tasks that are retained with another task: in the order of their ends, by that other task, and their bytes.
+    attached: BTreeSet<End>,
+    attached_to: BTreeSet<(TaskId, End)>,
+    attached_bytes: u64,
 }
 
 impl Finished {
@@ -61,7 +76,6 @@ impl Finished {
     }
 
     /// Returns the number of bytes that finished tasks occupy in the log, including large payloads.
-    #[cfg(test)]
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -96,8 +110,26 @@ impl Finished {
         let Some(entry) = self.all.get_mut(&end) else { return };
         let before = std::mem::replace(&mut entry.bytes, bytes);
         self.bytes = self.bytes.saturating_sub(before) + bytes;
-        if entry.group != Group::Other {
-            self.outliving_bytes = self.outliving_bytes.saturating_sub(before) + bytes;
+        let share = match entry.group {
+            Group::Run { .. } | Group::Failure => &mut self.outliving_bytes,
+            Group::Held(Hold::With(_)) => &mut self.attached_bytes,
+            Group::Other | Group::Held(Hold::Until(_)) => return,
+        };
+        *share = share.saturating_sub(before) + bytes;
+    }
+
+    /// Exempts a task from the limits of count and age until its hold ends.
+    pub(super) fn hold(&mut self, end: End, hold: Hold) {
+        if let Some(entry) = self.take(end) {
+            self.put(end, Entry { group: Group::Held(hold), ..entry });
+        }
+    }
+
+    /// Ends the holds of the tasks that are retained with `owner`, because it has finished or was purged.
+    pub(super) fn release(&mut self, owner: TaskId) {
+        let first = (owner, (0, TaskId::from_u128(0)));
+        while let Some(&(_, end)) = self.attached_to.range(first..).next().filter(|(id, _)| *id == owner) {
+            self.pass_on(end);
         }
     }
 
@@ -117,6 +149,12 @@ impl Finished {
         is_there: impl Fn(&ScheduleName) -> bool,
         limit: usize,
     ) {
+        for _ in 0..limit {
+            let Some(&(_, end)) = self.awaited.first().filter(|(until_ms, _)| *until_ms <= now_ms) else {
+                break;
+            };
+            self.pass_on(end);
+        }
         let mut left = limit;
         while left > 0
             && let Some(schedule) = self.unsettled.pop_first()
@@ -149,17 +187,50 @@ impl Finished {
         }
     }
 
-    /// Returns the next finished task that can be forgotten. None if all are within the limits. `after` is the task that was
-    /// returned before, if that has to be kept.
-    pub(super) fn surplus(&self, retention: &Retention, before_ms: u64, after: Option<End>) -> Option<End> {
+    /// Returns the next finished task that exceeds the limits; none if all are within them. `after` is the task that was returned
+    /// before, if that has to be retained. Only the limit of bytes applies to tasks that finished within `fresh`.
+    pub(super) fn surplus(
+        &self,
+        retention: &Retention,
+        before_ms: u64,
+        fresh: &RangeInclusive<u64>,
+        after: Option<End>,
+    ) -> Option<End> {
         use std::ops::Bound::{Excluded, Unbounded};
         let oldest = *self.others.range((after.map_or(Unbounded, Excluded), Unbounded)).next()?;
-        let fits = self.others.len() <= retention.count && self.bytes <= retention.bytes;
-        (!fits || oldest.0 < before_ms).then_some(oldest)
+        let exceeds = self.others.len() > retention.count || oldest.0 < before_ms;
+        (self.bytes > retention.bytes || exceeds && !fresh.contains(&oldest.0)).then_some(oldest)
     }
 
-    /// Ends the special treatment of a run of a schedule or of a failed task. A failed run is treated like other failed tasks
-    /// first.
+    /// Returns a task that has to be purged in spite of holds, because the limit of bytes is exceeded. `last_resort` tells that no
+    /// task without a hold is left.
+    ///
+    /// For a task that is retained with another, that other one is purged first. Otherwise a retry of a failure would restore only
+    /// some of its dependents.
+    pub(super) fn evict(
+        &self,
+        retention: &Retention,
+        last_resort: bool,
+        purgeable: impl Fn(TaskId) -> Option<End>,
+    ) -> Option<End> {
+        if self.bytes <= retention.bytes {
+            return None;
+        }
+        if self.attached_bytes <= retention.bytes / ATTACHED_SHARE {
+            return self.awaited.first().filter(|_| last_resort).map(|(_, end)| *end);
+        }
+        let mut root = *self.attached.first()?;
+        for _ in 0..self.attached.len() {
+            let Some(Group::Held(Hold::With(owner))) = self.all.get(&root).map(|entry| &entry.group) else {
+                break;
+            };
+            let Some(owner) = purgeable(*owner) else { break };
+            root = owner;
+        }
+        Some(root)
+    }
+
+    /// Ends the special treatment of a task. A failed run is treated like other failed tasks first.
     fn pass_on(&mut self, end: End) {
         if let Some(entry) = self.take(end) {
             let group = match entry.group {
@@ -184,6 +255,12 @@ impl Finished {
                 self.failures.insert(end);
             }
             Group::Other => _ = self.others.insert(end),
+            Group::Held(Hold::Until(until_ms)) => _ = self.awaited.insert((*until_ms, end)),
+            Group::Held(Hold::With(owner)) => {
+                self.attached_bytes += entry.bytes;
+                self.attached.insert(end);
+                self.attached_to.insert((*owner, end));
+            }
         }
         self.all.insert(end, entry);
     }
@@ -207,6 +284,12 @@ impl Finished {
                 self.failures.remove(&end);
             }
             Group::Other => _ = self.others.remove(&end),
+            Group::Held(Hold::Until(until_ms)) => _ = self.awaited.remove(&(*until_ms, end)),
+            Group::Held(Hold::With(owner)) => {
+                self.attached_bytes = self.attached_bytes.saturating_sub(entry.bytes);
+                self.attached.remove(&end);
+                self.attached_to.remove(&(*owner, end));
+            }
         }
         Some(entry)
     }

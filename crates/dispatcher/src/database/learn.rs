@@ -2,9 +2,10 @@
 
 use coord::log::Live;
 use proto::TaskId;
+use proto::task::TaskState;
 
 use super::Database;
-use crate::record::{self, Record, Unreadable};
+use crate::record::{self, Record, Task, Unreadable};
 
 /// Change of one record in the log: its key, and its new content with the number of bytes. None means that the record was
 /// deleted.
@@ -31,17 +32,20 @@ impl Database {
 
     /// Applies changes that were read from the log. They are not written again.
     pub(crate) fn learn(&mut self, news: impl IntoIterator<Item = RecordUpdate>) {
-        let mut accepted = Vec::new();
+        let (mut accepted, mut succeeded) = (Vec::new(), Vec::new());
         for (key, state) in news {
             let Some((record, bytes)) = state else {
-                self.unlearn(key);
+                // Any other state may have changed between two reads of the log.
+                let task = self.unlearn(key).filter(|task| task.state == TaskState::Succeeded);
+                succeeded.extend(task.and_then(|task| Some((task.id, task.finished_ms?))));
                 continue;
             };
             match record {
                 Record::Meta(meta) => self.meta = meta,
                 Record::Task(task) => {
                     let id = task.id;
-                    if !self.take_out(id) {
+                    if self.take_out(id).is_none() {
+                        self.purged.reused(id);
                         accepted.push((task.order, task.submitted_ms));
                     }
                     self.index(task);
@@ -50,6 +54,11 @@ impl Database {
                 Record::Key(kept) => {
                     self.unload_key(key);
                     self.load_key(key, *kept);
+                }
+                Record::FinalStates(states) => {
+                    if let Some(page) = record::final_states_page(key) {
+                        self.purged.load(page, states);
+                    }
                 }
                 Record::Schedule(schedule) => {
                     self.schedule_names.insert(schedule.name.clone(), key);
@@ -61,31 +70,42 @@ impl Database {
                 Record::Configured(configured) => self.settings.replay_configured(*configured),
             }
         }
+        // Below level 3 the leader writes no final states, so a standby records what it sees.
+        for (id, finished_ms) in succeeded {
+            if self.purged.get(id).is_none() {
+                self.purged.add(id, TaskState::Succeeded, finished_ms);
+            }
+        }
+        self.purged.expire_local();
         accepted.sort_unstable();
         for (_, at_ms) in accepted {
             self.accepted(at_ms);
         }
     }
 
-    fn unlearn(&mut self, key: u128) {
+    /// Removes the record with this key. Returns it if it is a task.
+    fn unlearn(&mut self, key: u128) -> Option<Box<Task>> {
         let id = TaskId::from_u128(key);
         if let Some(name) = self.tasks.get(key).and_then(|task| task.spec.idempotency_key.clone())
             && self.keys.get(&name) == Some(&id)
         {
             self.keys.remove(&name);
         }
-        self.take_out(id);
         self.unload_key(key);
+        if let Some(page) = record::final_states_page(key) {
+            self.purged.unload(page);
+        }
         if let Some(schedule) = self.schedules.remove(&key) {
             self.schedule_names.remove(&schedule.name);
             self.finished.schedule_removed(&schedule.name);
         }
         self.settings.unlearn(key);
+        self.take_out(id)
     }
 
-    /// Removes a task from the indices, but not its idempotency key. Returns false if the task does not exist.
-    fn take_out(&mut self, id: TaskId) -> bool {
-        let Some(task) = self.tasks.remove(id.as_u128()) else { return false };
+    /// Removes a task from the indices, but not its idempotency key. Returns none if the task does not exist.
+    pub(super) fn take_out(&mut self, id: TaskId) -> Option<Box<Task>> {
+        let task = self.tasks.remove(id.as_u128())?;
         self.all.remove(&task.order);
         if let Some(ids) = self.by_state.get_mut(&task.state) {
             ids.remove(&task.order);
@@ -93,7 +113,10 @@ impl Database {
         if let Some(at) = task.finished_ms {
             self.finished.remove((at, id));
         }
-        true
+        if task.state != TaskState::Succeeded {
+            self.purged.release(&task);
+        }
+        Some(task)
     }
 }
 
@@ -102,7 +125,6 @@ mod tests {
     use std::time::Duration;
 
     use proptest::prelude::*;
-    use proto::task::TaskState;
 
     use super::super::tests::task;
     use super::*;

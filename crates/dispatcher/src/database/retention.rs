@@ -1,5 +1,5 @@
 //! Retention: which final tasks and idempotency keys are forgotten, and when. Failures and the newest runs of schedules outlive
-//! other tasks.
+//! other tasks, and so do tasks with a [hold](super::holds). The id and final state of a purged task [remain](super::purged).
 //!
 //! An idempotency key is taken until its task has ended, and for [`Retention::idempotency_age`] after that, whether the task is
 //! still kept or not. Then the key is free for a new task, even while the old one can still be shown.
@@ -11,8 +11,12 @@ use proto::TaskId;
 use proto::task::TaskState;
 
 use super::Database;
+use super::finished::End;
 use crate::config::Retention;
-use crate::record::{Key, Task, key_key};
+use crate::record::{self, Key, Task, key_key};
+
+/// Bytes that the record of an idempotency key occupies in the log besides the key's text.
+const KEY_BYTES: u64 = 145;
 
 impl Database {
     /// Returns the task that a new submission with this idempotency key would repeat, with its state. None if the key is free.
@@ -28,9 +32,43 @@ impl Database {
         Some((kept.task, kept.state))
     }
 
-    /// Returns true if the record with this key holds the idempotency key of a forgotten task.
-    pub(crate) fn is_kept_key(&self, key: u128) -> bool {
-        self.kept_keys.contains_key(&key)
+    /// Returns the state of a task: from its record, or else the final state that remains after its purge. None if the task never
+    /// existed, or if its final state has expired as well. A final state does not expire while a retained task that has not
+    /// succeeded names the task as a prerequisite.
+    pub(crate) fn state_of(&self, id: TaskId) -> Option<TaskState> {
+        let purged = || self.purged.get(id).or_else(|| self.key_of(id).map(|kept| kept.state));
+        self.get(id).map(|task| task.state).or_else(purged)
+    }
+
+    fn key_of(&self, purged: TaskId) -> Option<&Key> {
+        self.kept_keys.get(self.kept_by_task.get(purged.as_u128())?)
+    }
+
+    /// Records the final states of a new task's prerequisites that only an idempotency key still tells, because the key may
+    /// expire before the task.
+    pub(super) fn record_prerequisites(&mut self, task: &Task) {
+        for id in task.spec.rules().after.iter().map(|dependency| dependency.task) {
+            if let Some(&Key { state, finished_ms, .. }) = self.key_of(id)
+                && self.purged.get(id).is_none()
+            {
+                self.purged.add(id, state, finished_ms);
+            }
+        }
+    }
+
+    /// Returns true if no task may have this id, because the log uses it as the key of another kind of record.
+    pub(crate) fn is_reserved(&self, id: TaskId) -> bool {
+        let key = id.as_u128();
+        key == record::META_KEY
+            || record::final_states_page(key).is_some()
+            || self.schedules.contains_key(&key)
+            || self.kept_keys.contains_key(&key)
+            || self.settings.has_key(key)
+    }
+
+    /// Sets whether the final states of purged tasks are written to the log, which requires level 3.
+    pub(crate) fn store_final_states(&mut self, store: bool) {
+        self.purged.set_durable(store);
     }
 
     /// Returns the number of bytes that finished tasks occupy in the log, including large payloads.
@@ -39,44 +77,39 @@ impl Database {
         self.finished.bytes()
     }
 
-    /// Forgets finished tasks and idempotency keys that need not be kept any longer, at most `limit` of each. Returns the
-    /// forgotten tasks. A task with an attempt that may still run is kept, because the next leader has to know about that
-    /// attempt.
+    /// Purges finished tasks, final states and idempotency keys that need not be retained any longer, at most `limit` of each.
+    /// Returns the purged tasks. A task with an attempt that may still run is retained, because the next leader has to know about
+    /// that attempt.
     pub(crate) fn expire(&mut self, retention: &Retention, now_ms: u64, limit: usize) -> Vec<Task> {
         let before_ms = now_ms.saturating_sub(millis(retention.age));
-        let key_before_ms = now_ms.saturating_sub(millis(retention.idempotency_age));
+        // A task that seems to finish in the future has the time of a wrong clock.
+        let fresh = now_ms.saturating_sub(self.term.fresh_ms) + 1..=now_ms;
         let schedules = &self.schedule_names;
         self.finished.settle(retention, now_ms, |name| schedules.contains_key(name), limit);
-        let mut forgotten = Vec::new();
+        let mut purged = Vec::new();
         let mut after = None;
         for _ in 0..limit {
-            let Some((at, id)) = self.finished.surplus(retention, before_ms, after) else { break };
-            let runs = |task: &Task| task.attempts.iter().any(|attempt| attempt.end.is_none());
-            if self.get(id).is_some_and(runs) {
-                after = Some((at, id));
-                continue;
-            }
-            self.finished.remove((at, id));
-            let Some(task) = self.tasks.remove(id.as_u128()) else { continue };
-            self.all.remove(&task.order);
-            if let Some(ids) = self.by_state.get_mut(&task.state) {
-                ids.remove(&task.order);
-            }
-            self.dirty.remove(&id);
-            self.buried.push((id, task.revision + 1));
-            self.revision_first = self.revision_first.max(task.revision + 2);
-            if let Some(key) = &task.spec.idempotency_key
-                && self.keys.get(key) == Some(&id)
-            {
-                self.keys.remove(key);
-                if at >= key_before_ms && retention.idempotency_count > 0 {
-                    let revision = self.revision_first;
-                    let key = key.clone();
-                    self.keep_key(Key { key, task: id, state: task.state, finished_ms: at, revision });
+            let surplus = self.finished.surplus(retention, before_ms, &fresh, after);
+            let purgeable = |id| self.get(id).and_then(purgeable);
+            let end = match (self.finished.evict(retention, surplus.is_none(), purgeable), surplus) {
+                (Some(end), _) => end,
+                (None, None) => break,
+                (None, Some(end)) if purgeable(end.1).is_none() => {
+                    after = Some(end);
+                    continue;
                 }
-            }
-            forgotten.push(*task);
+                (None, Some(end)) => match self.get(end.1).and_then(|task| self.hold_on(task, now_ms)) {
+                    Some(hold) => {
+                        self.finished.hold(end, hold);
+                        continue;
+                    }
+                    None => end,
+                },
+            };
+            purged.extend(self.purge(end, retention, now_ms));
         }
+        self.purged.expire(retention.state_count, now_ms.saturating_sub(millis(retention.state_age)), limit);
+        let key_before_ms = now_ms.saturating_sub(millis(retention.idempotency_age));
         for _ in 0..limit {
             let Some(&(at, key)) = self.kept_by_end.first() else { break };
             if at >= key_before_ms && self.kept_by_end.len() <= retention.idempotency_count {
@@ -84,7 +117,31 @@ impl Database {
             }
             self.free_key(key);
         }
-        forgotten
+        purged
+    }
+
+    /// Replaces the record of a finished task by its final state and its idempotency key, as far as these have not expired.
+    fn purge(&mut self, (at, id): End, retention: &Retention, now_ms: u64) -> Option<Task> {
+        let task = self.take_out(id)?;
+        self.finished.release(id);
+        self.dirty.remove(&id);
+        self.buried.push((id, task.revision + 1));
+        self.revision_first = self.revision_first.max(task.revision + 2);
+        let is_within = |age| at >= now_ms.saturating_sub(millis(age));
+        // An older state of this id, which a failed leader may have left, has to be replaced in any case.
+        if is_within(retention.state_age) || self.purged.is_needed(id) || self.purged.get(id).is_some() {
+            self.purged.add(id, task.state, at);
+        }
+        if let Some(key) = &task.spec.idempotency_key
+            && self.keys.get(key) == Some(&id)
+        {
+            self.keys.remove(key);
+            if is_within(retention.idempotency_age) && retention.idempotency_count > 0 {
+                let (key, revision) = (key.clone(), self.revision_first);
+                self.keep_key(Key { key, task: id, state: task.state, finished_ms: at, revision });
+            }
+        }
+        Some(*task)
     }
 
     /// Stores the idempotency key of a task that is being forgotten, so that another submission with the same key is still
@@ -100,20 +157,25 @@ impl Database {
     /// Adds the idempotency key of a forgotten task to the indices.
     pub(super) fn load_key(&mut self, key: u128, kept: Key) {
         self.kept_by_end.insert((kept.finished_ms, key));
+        self.kept_by_task.insert(kept.task.as_u128(), key);
+        self.kept_bytes += KEY_BYTES + kept.key.len() as u64;
         self.kept_keys.insert(key, kept);
     }
 
     /// Removes the idempotency key of a forgotten task from the indices. Its record in the log is not touched.
-    pub(super) fn unload_key(&mut self, key: u128) {
-        if let Some(kept) = self.kept_keys.remove(&key) {
-            self.kept_by_end.remove(&(kept.finished_ms, key));
+    pub(super) fn unload_key(&mut self, key: u128) -> Option<Key> {
+        let kept = self.kept_keys.remove(&key)?;
+        self.kept_by_end.remove(&(kept.finished_ms, key));
+        if self.kept_by_task.get(kept.task.as_u128()) == Some(&key) {
+            self.kept_by_task.remove(kept.task.as_u128());
         }
+        self.kept_bytes -= KEY_BYTES + kept.key.len() as u64;
+        Some(kept)
     }
 
     /// Deletes the idempotency key of a forgotten task, so that it can be used again.
     pub(super) fn free_key(&mut self, key: u128) {
-        let Some(kept) = self.kept_keys.remove(&key) else { return };
-        self.kept_by_end.remove(&(kept.finished_ms, key));
+        let Some(kept) = self.unload_key(key) else { return };
         self.keys_dirty.remove(&key);
         self.keys_buried.push((key, kept.revision + 1));
         self.revision_first = self.revision_first.max(kept.revision + 2);
@@ -126,6 +188,12 @@ impl Database {
         let bytes = bytes + task.body.as_ref().map_or(0, BodyRef::bytes);
         self.finished.weigh((at, id), bytes);
     }
+}
+
+/// Returns the task's place among the finished tasks; none if it has not finished, or if one of its attempts may still run.
+fn purgeable(task: &Task) -> Option<End> {
+    let over = task.attempts.iter().all(|attempt| attempt.end.is_some());
+    task.finished_ms.filter(|_| over).map(|at| (at, task.id))
 }
 
 pub(super) fn millis(span: std::time::Duration) -> u64 {

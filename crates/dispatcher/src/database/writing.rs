@@ -13,6 +13,7 @@ impl Database {
             || !self.buried.is_empty()
             || !self.keys_dirty.is_empty()
             || !self.keys_buried.is_empty()
+            || self.purged.is_dirty()
             || self.meta_dirty
             || !self.schedules_dirty.is_empty()
             || !self.schedules_buried.is_empty()
@@ -54,7 +55,8 @@ impl Database {
                 }
             }
         }
-        // Keys come before the tombstones of their tasks. Otherwise a surviving beginning could lack both.
+        // Final states and keys come before the tombstones of their tasks. Otherwise a surviving beginning could lack both.
+        changes.extend(self.purged.take_changes());
         for key in std::mem::take(&mut self.keys_dirty) {
             if let Some(kept) = self.kept_keys.get(&key) {
                 changes.push(change(key, kept.revision, Some(record::encode_kind(record::KEY, kept))));

@@ -17,6 +17,7 @@ use super::commits::Release;
 use super::{Done, Driver};
 use crate::changes::{Entry, News};
 use crate::core::Core;
+use crate::database::WAITER;
 use crate::effect::Now;
 use crate::event::{Event, Reply, RunnerSeen, not_leading};
 use crate::metrics::{Metrics, Refusal};
@@ -188,7 +189,7 @@ impl Driver {
                 self.reply(reply, Ok(ended));
             }
             Event::Stats(reply) => {
-                let _ = reply.send((self.parts.log.status(), self.core.db.counts()));
+                let _ = reply.send((self.core.db.log_status(self.parts.log.status()), self.core.db.counts()));
             }
             Event::Capacities(reply) => {
                 let runners = self.core.fleet.iter();
@@ -322,10 +323,13 @@ impl Driver {
         reply: Reply<Result<Vec<TaskView>, ApiError>>,
     ) {
         use proto::api::ApiErrorKind::{Full, Invalid, NotFound};
+        for (id, _) in tasks.iter().take(crate::watch::WATCHED_MAX) {
+            self.core.db.hold(*id, patience + WAITER);
+        }
         let answer = if tasks.len() > crate::watch::WATCHED_MAX {
             let max = crate::watch::WATCHED_MAX;
             Err(ApiError::new(Invalid, format!("{} tasks, the limit of one call is {max}", tasks.len())))
-        } else if let Some((id, _)) = tasks.iter().find(|(id, _)| self.core.db.get(*id).is_none()) {
+        } else if let Some((id, _)) = tasks.iter().find(|(id, _)| self.core.db.state_of(*id).is_none()) {
             Err(ApiError::new(NotFound, format!("there is no task {id}")))
         } else if patience.is_zero() || crate::watch::has_changed(&self.core.db, &tasks) {
             Ok(self.views(&tasks))

@@ -5,6 +5,7 @@ use proto::placing::Placing;
 use proto::task::{AttemptEnd, TaskSpec};
 
 use super::Task;
+use super::final_states::PURGED_NOTE;
 
 /// Number of bytes that one answer has left for further tasks.
 #[derive(Debug)]
@@ -22,8 +23,6 @@ impl Default for Page {
 impl Page {
     /// Reserves room for the task without its payload. Returns false if the answer has not enough room left.
     pub(crate) fn fits(&mut self, task: &Task) -> bool {
-        // Names of the fields, numbers and ids, beside the texts.
-        const VIEW: usize = 400;
         const ATTEMPT: usize = 200;
         let spec = &task.spec;
         let texts = [spec.name.as_deref(), spec.idempotency_key.as_deref(), Some(spec.kind.as_str())];
@@ -44,11 +43,23 @@ impl Page {
                 bytes += text.len();
             }
         }
+        self.reserve(bytes)
+    }
+
+    /// Reserves room for a task of which only the final state is known. Returns false if the answer has not enough room left.
+    pub(crate) fn fits_purged(&mut self) -> bool {
+        self.reserve(VIEW + PURGED_NOTE.len())
+    }
+
+    fn reserve(&mut self, bytes: usize) -> bool {
         let left = self.bytes_left.checked_sub(bytes);
         self.bytes_left = left.unwrap_or(0);
         left.is_some()
     }
 }
+
+/// Bytes that the view of a task needs besides its texts, for field names, numbers and ids.
+const VIEW: usize = 400;
 
 /// Bytes that a task's record needs besides its texts, for field names, ids and future attempts.
 const RECORD_OVERHEAD: u64 = 1_024;

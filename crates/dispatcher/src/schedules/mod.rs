@@ -271,10 +271,11 @@ impl Core {
             }
             return Err(invalid("the task id is taken: draw it at random"));
         }
-        if id.as_u128() == crate::record::META_KEY
-            || self.db.schedule_at(id.as_u128()).is_some()
-            || self.db.settings().has_key(id.as_u128())
-        {
+        if self.db.state_of(id).is_some() {
+            // A repeated request whose task has been purged since.
+            return self.done(now, name, false, Some(id));
+        }
+        if self.db.is_reserved(id) {
             return Err(invalid("the task id is taken by something else: draw it at random"));
         }
         let spec = schedule.tick_spec(now.wall_ms, true);

@@ -239,7 +239,7 @@ impl Core {
             budget.looks = budget.looks.saturating_sub(1);
             let late = is_late(tick);
             // A task that an earlier leader has created counts, however late its tick is by now.
-            let made = self.db.get(tick_task(id, tick)).is_some();
+            let made = self.db.state_of(tick_task(id, tick)).is_some();
             let runs = !late
                 || made
                 || match misfire {
@@ -283,7 +283,7 @@ impl Core {
     ) -> Option<TickEnd> {
         let schedule = self.db.schedule_at(key)?;
         let id = tick_task(schedule.id, tick_ms);
-        let known = self.db.get(id).is_some();
+        let known = self.db.state_of(id).is_some();
         let before = progress.last_task.filter(|task| schedule.checks_overlaps() && *task != id);
         let busy = before.map(|task| self.not_over(task)).unwrap_or_default();
         let running = busy.last().copied();

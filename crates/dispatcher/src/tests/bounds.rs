@@ -136,7 +136,7 @@ fn attempts_that_have_ended_leave_no_timer() {
         attempt,
         end,
         started_ms: None,
-        ended_ms: 1,
+        ended_ms: NOW.wall_ms,
         output_bytes: 0,
         checkpoint: None,
         node_failed: false,
@@ -196,14 +196,15 @@ fn what_has_ended_is_not_forgotten_before_those_behind_it_were_told() {
         .collect();
     lone.core.dispatch(NOW);
     lone.core.settle(NOW, attempt_id(first, 1), AttemptEnd::Exited { code: 0 }, Budget::Counts);
+    let later = Now { wall_ms: NOW.wall_ms + 10_000, ..NOW };
     for _ in 0..2 {
-        lone.core.tick(NOW);
+        lone.core.tick(later);
         assert!(lone.core.db.get(first).is_some());
         lone.core.dispatch(NOW);
     }
     assert!(behind.iter().any(|id| lone.state(*id) == TaskState::Blocked), "a turn stays short");
     lone.core.dispatch(NOW);
-    lone.core.tick(NOW);
+    lone.core.tick(later);
     assert!(lone.core.db.get(first).is_none());
     assert!(behind.iter().all(|id| lone.state(*id) != TaskState::Blocked));
 }
@@ -272,6 +273,7 @@ fn stuffed(n: u64) -> Task {
         left: None,
         hook_due: true,
         progress: None,
+        held_until_ms: 0,
         history: Some(Box::new(proto::history::Steps {
             steps: vec![
                 proto::history::Step {

@@ -26,7 +26,9 @@ pub(super) struct State {
     pub(super) grant: Option<Grant>,
     pub(super) running: BTreeMap<AttemptId, TaskSpec>,
     pub(super) spool: BTreeMap<AttemptId, Outcome>,
-    refused: BTreeSet<AttemptId>,
+    /// Outcomes of earlier tasks, which a leader has acknowledged. As in release 0.2.0, their starts are accepted and not run.
+    pub(super) acknowledged: BTreeMap<AttemptId, Outcome>,
+    pub(super) refused: BTreeSet<AttemptId>,
     /// Every start that was accepted, in order.
     pub(super) started: Vec<AttemptId>,
     /// Starts are accepted and never answered.
@@ -170,7 +172,7 @@ impl FakeRunner {
         let mut state = self.state();
         if state.running.contains_key(&attempt) {
             Presence::Running
-        } else if let Some(outcome) = state.spool.get(&attempt) {
+        } else if let Some(outcome) = state.spool.get(&attempt).or(state.acknowledged.get(&attempt)) {
             Presence::Ended(outcome.clone())
         } else {
             state.refused.insert(attempt);
@@ -193,7 +195,11 @@ impl RunnerRpc for FakeRunner {
             }
             for start in request.starts {
                 if state.refused.contains(&start.attempt) {
-                    replies.push(StartReply::Refused { reason: "given up before".to_owned() });
+                    replies.push(StartReply::Refused { reason: proto::runner::GIVEN_UP.to_owned() });
+                    continue;
+                }
+                if state.acknowledged.contains_key(&start.attempt) {
+                    replies.push(StartReply::Accepted);
                     continue;
                 }
                 if state.running.len() as u32 >= self.slots {
@@ -285,7 +291,8 @@ impl RunnerRpc for FakeRunner {
         offset: u64,
         _: u32,
     ) -> Result<OutputChunk, Refusal> {
-        if self.state().started.contains(&attempt) {
+        let state = self.state();
+        if state.started.contains(&attempt) || state.acknowledged.contains_key(&attempt) {
             Ok(OutputChunk { offset, bytes: b"hello".to_vec(), complete: true })
         } else {
             Err(Refusal::NoSuchAttempt)

@@ -27,7 +27,8 @@ fn the_oldest_of_the_queue_lacks_nothing_but_a_slot() {
         cluster.core.dispatch(cluster.now());
     }
     cluster.ms += 500;
-    let log = LogStatus { bytes: 0, live_bytes: 0, budget_bytes: 0, segments: 0, limit: None };
+    let log =
+        LogStatus { bytes: 0, live_bytes: 0, budget_bytes: 0, segments: 0, limit: None, key_bytes: None };
     let gauges = cluster.core.gauges(cluster.now(), log);
     assert_eq!(gauges.queue_oldest, Duration::from_millis(500));
     let count = |wanted| gauges.tasks.iter().find(|(state, _)| *state == wanted).map(|(_, count)| *count);

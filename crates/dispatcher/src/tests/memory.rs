@@ -133,7 +133,7 @@ impl Log for MemoryLog {
     }
 
     fn status(&self) -> LogStatus {
-        LogStatus { bytes: 0, live_bytes: 0, budget_bytes: 0, segments: 0, limit: None }
+        LogStatus { bytes: 0, live_bytes: 0, budget_bytes: 0, segments: 0, limit: None, key_bytes: None }
     }
 
     fn put_body(&self, key: u128, data: Bytes) -> BoxFuture<'static, Result<BodyRef, BodyFailure>> {

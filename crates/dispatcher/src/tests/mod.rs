@@ -13,6 +13,8 @@ mod memory;
 mod operations;
 pub(crate) mod placing;
 mod released;
+mod retention;
+mod reused_ids;
 mod schedules;
 mod simulation;
 mod sweep;
@@ -63,7 +65,17 @@ async fn lead(
     epoch: u64,
     runners: &[FakeRunner],
 ) -> Term {
-    let config = Config {
+    lead_with(log, clock, epoch, runners, |_| ()).await
+}
+
+async fn lead_with(
+    log: &MemoryLog,
+    clock: impl clock::Clock + 'static,
+    epoch: u64,
+    runners: &[FakeRunner],
+    change: impl FnOnce(&mut Config),
+) -> Term {
+    let mut config = Config {
         node: "leader".parse().expect("valid"),
         fence_after: FENCE,
         drift: Duration::from_millis(500),
@@ -81,6 +93,7 @@ async fn lead(
         metrics: crate::Metrics::default(),
         failpoints: failpoints::Failpoints::none(),
     };
+    change(&mut config);
     let token = FencingToken { cluster: ClusterId::from_u128(1), epoch: Epoch(epoch) };
     let lease = Arc::new(TestLease(AtomicBool::new(true)));
     let (members, seen) = watch::channel(members_of(runners));

@@ -203,6 +203,11 @@ pub struct Tasks {
     pub idempotency_retention: Duration,
     /// Number of idempotency keys that are kept after their tasks were removed.
     pub idempotency_count: usize,
+    /// Number of purged tasks whose id and final state are retained. They use at most a sixteenth of `log_bytes_budget`.
+    pub state_retention_count: usize,
+    /// Time after a task has finished for which its id and final state are retained.
+    #[serde(with = "humantime_serde")]
+    pub state_retention_age: Duration,
     /// Shell command that runs as a task when a task fails that has no `on_failure` command of its own. Only the leader's setting
     /// counts.
     pub on_failure: Option<String>,
@@ -327,6 +332,8 @@ impl Config {
                 schedule_retention_count: 10,
                 idempotency_retention: Duration::from_secs(24 * 60 * 60),
                 idempotency_count: 100_000,
+                state_retention_count: 500_000,
+                state_retention_age: Duration::from_secs(24 * 60 * 60),
                 on_failure: None,
                 on_failure_retries: 5,
                 on_stop: OnStop::Kill,

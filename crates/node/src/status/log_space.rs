@@ -39,6 +39,17 @@ pub(super) fn finding(input: &StatusInput) -> Option<Finding> {
     if percent < BUDGET_ALARM {
         return None;
     }
+    if let Some(key_bytes) = log.dominant_key_bytes() {
+        let keys = key_bytes.saturating_mul(100) / log.budget_bytes.max(1);
+        // Outdated records count too, so submissions fail somewhat before the live records fill the budget.
+        return Some(Finding::new(
+            format!(
+                "the task log holds {percent} % of {of}, and the idempotency keys of finished tasks alone hold {keys} %; new \
+                 tasks that do not fit are rejected"
+            ),
+            format!("lower tasks.idempotency_count or tasks.idempotency_retention, or {raise}"),
+        ));
+    }
     let next = if percent >= 100 { "new tasks are refused" } else { "at 100 % new tasks are refused" };
     Some(Finding::new(
         format!("the task log holds {percent} % of {of}; {next}"),

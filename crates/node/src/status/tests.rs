@@ -93,6 +93,7 @@ fn healthy() -> StatusInput {
             budget_bytes: 100 << 20,
             segments: 9,
             limit: None,
+            key_bytes: None,
         }),
         flapping: Vec::new(),
         vips: Vips::default(),
@@ -572,8 +573,12 @@ fn texts() {
         budget_bytes: 100 << 20,
         segments: 9,
         limit: None,
+        key_bytes: Some(1 << 20),
     });
     row("the log is nearly full", &input);
+    let mut keys = healthy();
+    keys.log = input.log.map(|log| LogStatus { key_bytes: Some(80 << 20), ..log });
+    row("idempotency keys fill the log", &keys);
     for (limit, what) in [
         (LogLimit::Quota, "the log has nearly filled a quota"),
         (LogLimit::QuotaNodes, "a quota leaves the log no more nodes"),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use proto::runner::{Inventory, OutputChunk, Presence, Refusal, Start, StartBatch, StartReply};
+use proto::runner::{GIVEN_UP, Inventory, OutputChunk, Presence, Refusal, Start, StartBatch, StartReply};
 use proto::task::{Ability, AttemptEnd};
 use proto::{AttemptId, FencingToken};
 use tokio::sync::watch;
@@ -19,6 +19,7 @@ use crate::handle::{Reply, Request};
 use crate::in_process::{self, Begun, InProcessAttempt, Together};
 use crate::ledger::UNACKNOWLEDGED_MAX;
 use crate::process;
+use crate::readers::Read;
 use crate::service::{Holds, Reports, Right, Task, TaskOptions, Work};
 use crate::shim::capture;
 use crate::store;
@@ -88,12 +89,16 @@ impl Driver {
         Start { attempt, spec, checkpoint }: Start,
         together: &mut Vec<(AttemptId, BoxFuture<'static, Ended>)>,
     ) -> StartReply {
-        if self.live.contains_key(&attempt) || self.ledger.get(attempt).is_some() {
+        if self.live.contains_key(&attempt) {
             return StartReply::Accepted;
+        }
+        if self.ledger.get(attempt).is_some() {
+            // Leaders send each start once, so this task reuses an id. A leader of any release then assigns the next number.
+            return StartReply::Busy;
         }
         let refused = |reason| StartReply::Refused { reason: attempt::shortened(reason) };
         if self.refusals.contains(attempt) {
-            return refused("this node was told to give the attempt up before it started".to_owned());
+            return refused(GIVEN_UP.to_owned());
         }
         let full = self.live.len() >= self.options.slots as usize;
         if full
@@ -265,6 +270,8 @@ impl Driver {
             let _ = reply.send(Err(Refusal::NoSuchAttempt));
             return;
         }
+        let read = if bytes_max == 0 { Read::Paused } else { Read::Part };
+        self.ledger.read(attempt, read, self.options.clock.wall().0);
         if self.reading >= READING_MAX {
             let _ =
                 reply.send(Err(Refusal::Failed("too many reads of output at a time: ask again".to_owned())));
@@ -297,8 +304,18 @@ impl Driver {
                 Ok(Ok(OutputChunk { offset, bytes, complete }))
             });
             let failed = |error| Err(Refusal::Failed(format!("cannot read the output: {error}")));
-            let _ = reply.send(read.await.unwrap_or_else(failed));
-            Job::OutputRead
+            let chunk = read.await.unwrap_or_else(failed);
+            let complete = chunk.as_ref().is_ok_and(|chunk| chunk.complete);
+            let _ = reply.send(chunk);
+            Job::OutputRead { attempt, complete }
         });
+    }
+
+    /// Records that a read of output has finished. `complete` is true if it has reached the end of the output.
+    pub(super) fn output_read(&mut self, attempt: AttemptId, complete: bool) {
+        self.reading = self.reading.saturating_sub(1);
+        if complete {
+            self.ledger.read(attempt, Read::Last, self.options.clock.wall().0);
+        }
     }
 }

@@ -66,13 +66,13 @@ async fn a_repeated_start_runs_once_even_after_its_end_was_acknowledged() {
     let node = Node::boot(options(dir.path(), &link, 1), &link).await;
     let traces = dir.path().join("traces");
     let spec = sh(&format!("echo run >> {}", traces.display()));
-    for _ in 0..3 {
-        node.start(attempt(1), spec.clone()).await;
-    }
+    let start = Start { attempt: attempt(1), spec, checkpoint: None };
+    assert_eq!(node.try_start(node.batch(vec![start.clone(); 3])).await, Ok(vec![StartReply::Accepted; 3]));
     link.end_of(attempt(1)).await;
     eventually("the acknowledgement", || (node.handle.status().borrow().unacknowledged == 0).then_some(()))
         .await;
-    node.start(attempt(1), spec).await;
+    let again = node.try_start(node.batch(vec![start])).await;
+    assert_eq!(again, Ok(vec![StartReply::Busy]), "a task that reuses the id must not get this outcome");
     assert!(matches!(node.confirm(attempt(1)).await, Presence::Ended(_)));
     assert_eq!(std::fs::read_to_string(traces).unwrap(), "run\n");
     node.stop().await;
@@ -110,7 +110,8 @@ async fn a_repeated_start_runs_once_even_after_its_output_was_removed() {
             .then_some(())
     })
     .await;
-    node.start(attempt(1), spec).await;
+    let again = node.batch(vec![Start { attempt: attempt(1), spec, checkpoint: None }]);
+    assert_eq!(node.try_start(again).await, Ok(vec![StartReply::Busy]));
     assert!(matches!(node.confirm(attempt(1)).await, Presence::Ended(_)));
     assert_eq!(node.output(attempt(1), 0).await, Err(Refusal::OutputRemoved { bytes: 4 }));
     assert_eq!(std::fs::read_to_string(traces).unwrap(), "run\n");

@@ -84,7 +84,7 @@ async fn a_cluster_comes_back_from_its_snapshot() {
     let saved = done(&cluster, &["snapshot", "save", late]).await;
     assert_eq!(saved["tasks"], serde_json::json!({ "queued": 1, "running": 1, "succeeded": 1 }), "{saved:#}");
     let kinds = serde_json::json!({
-        "key": 1, "meta": 1, "node": 1, "pause": 1, "quota": 1, "schedule": 1, "task": 3,
+        "final-states": 1, "key": 1, "meta": 1, "node": 1, "pause": 1, "quota": 1, "schedule": 1, "task": 3,
     });
     assert_eq!((&saved["records"], &saved["bodies"]), (&kinds, &1.into()), "{saved:#}");
     assert_eq!(run(&["snapshot", "inspect", late, "-o", "json"]).await.json(), saved);

@@ -326,6 +326,7 @@ impl Api for Fake {
                 budget_bytes: 1 << 20,
                 segments: 2,
                 limit: None,
+                key_bytes: None,
             }),
             tasks: [(TaskState::Running, 1), (TaskState::Failed, 0)].into(),
             fences: Vec::new(),

@@ -1,0 +1,264 @@
+//! Final states of purged tasks, so that a repeated submission, a waiter and a dependent task still get the right answer.
+//!
+//! States are collected in pages, each of which is one record of the log. The oldest page expires first. An expired page shrinks
+//! to the states that retained tasks name as prerequisites, and is deleted with the last of them.
+//!
+//! Below level 3 the log cannot hold such records. Pages are then *local*: they exist only in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coord::log::{Change, KeyMap};
+use proto::task::TaskState;
+use proto::{Epoch, TaskId};
+
+use crate::record::{self, FinalStates, Task, final_states_key};
+
+/// Number of tasks in a full page. The newest page is rewritten until it is full, so it has to be small.
+const PAGE_TASKS: usize = 32;
+
+/// Bytes that one final state occupies in the log, including its share of the page.
+pub(crate) const STATE_BYTES: u64 = 22;
+
+/// Lowest number of a page that is stored in the log. Local pages have lower numbers.
+const STORED_FIRST: u64 = 1 << 32;
+
+/// Number of local pages that a standby retains, because it applies no configured limits: 131,072 tasks.
+const STANDBY_PAGES_MAX: u64 = 4_096;
+
+#[derive(Debug, Default)]
+struct Page {
+    revision: u64,
+    /// Time at which the last of the tasks finished, in milliseconds since 1970.
+    finished_ms: u64,
+    tasks: Vec<TaskId>,
+}
+
+/// Ids and final states of purged tasks, and the changes that have yet to be written to the log.
+#[derive(Debug, Default)]
+pub(super) struct Purged {
+    /// For each task, the number of its page and its final state.
+    states: KeyMap<(u64, TaskState)>,
+    pages: BTreeMap<u64, Page>,
+    /// Pages that have not expired, and the number of tasks in them.
+    current: BTreeSet<u64>,
+    current_len: usize,
+    /// Page to which this node has added tasks last.
+    open: Option<u64>,
+    local_pages: u64,
+    stored_next: u64,
+    /// True if new pages are written to the log.
+    durable: bool,
+    /// For each prerequisite, the number of retained tasks that name it and may still run or be retried.
+    needed: KeyMap<u32>,
+    /// Tasks in expired pages that may no longer be needed.
+    released: Vec<TaskId>,
+    /// Changed or deleted pages, with their revisions.
+    dirty: BTreeMap<u64, u64>,
+}
+
+impl Purged {
+    /// Prepares for a new term of leadership, whose pages get higher numbers than all earlier ones.
+    pub(super) fn begin(&mut self, term: Epoch) {
+        self.stored_next = self.stored_next.max(term.0 << 32);
+    }
+
+    pub(super) fn set_durable(&mut self, durable: bool) {
+        if self.durable != durable {
+            (self.durable, self.open) = (durable, None);
+        }
+    }
+
+    pub(super) fn get(&self, id: TaskId) -> Option<TaskState> {
+        self.states.get(id.as_u128()).map(|(_, state)| *state)
+    }
+
+    /// Records the final state of a task.
+    pub(super) fn add(&mut self, id: TaskId, state: TaskState, finished_ms: u64) {
+        let has_room = |number: &u64| {
+            self.current.contains(number)
+                && self.pages.get(number).is_some_and(|it| it.tasks.len() < PAGE_TASKS)
+        };
+        let number = self.open.filter(has_room).unwrap_or_else(|| self.next_number());
+        self.open = Some(number);
+        self.current.insert(number);
+        self.current_len += 1;
+        let page = self.pages.entry(number).or_default();
+        page.tasks.push(id);
+        page.finished_ms = page.finished_ms.max(finished_ms);
+        self.states.insert(id.as_u128(), (number, state));
+        self.changed(number);
+    }
+
+    fn next_number(&mut self) -> u64 {
+        if self.durable {
+            self.stored_next = self.stored_next.max(STORED_FIRST) + 1;
+            self.stored_next
+        } else {
+            self.local_pages += 1;
+            self.local_pages
+        }
+    }
+
+    /// Drops a local state because a leader has accepted a new task with this id.
+    pub(super) fn reused(&mut self, id: TaskId) {
+        if self.states.get(id.as_u128()).is_some_and(|(number, _)| *number < STORED_FIRST) {
+            self.states.remove(id.as_u128());
+        }
+    }
+
+    /// Returns true if a retained task needs the final state of this one.
+    pub(super) fn is_needed(&self, id: TaskId) -> bool {
+        self.needed.get(id.as_u128()).is_some()
+    }
+
+    /// Protects the final states of the task's prerequisites from expiry, until [`release`](Self::release).
+    pub(super) fn protect(&mut self, task: &Task) {
+        for dependency in &task.spec.rules().after {
+            let key = dependency.task.as_u128();
+            let count = self.needed.get(key).map_or(1, |count| count.saturating_add(1));
+            self.needed.insert(key, count);
+        }
+    }
+
+    /// Undoes [`protect`](Self::protect).
+    pub(super) fn release(&mut self, task: &Task) {
+        for dependency in &task.spec.rules().after {
+            let key = dependency.task.as_u128();
+            let Some(count) = self.needed.get_mut(key) else { continue };
+            *count -= 1;
+            if *count == 0 {
+                self.needed.remove(key);
+                if self.states.get(key).is_some_and(|(number, _)| !self.current.contains(number)) {
+                    self.released.push(dependency.task);
+                }
+            }
+        }
+    }
+
+    /// Expires at most `limit` pages whose tasks finished before `before_ms`, or are not among the newest `count`.
+    pub(super) fn expire(&mut self, count: usize, before_ms: u64, limit: usize) {
+        for _ in 0..limit {
+            let Some(&number) = self.current.first() else { break };
+            let Some(page) = self.pages.get(&number) else { break };
+            if page.finished_ms >= before_ms && self.current_len - page.tasks.len() < count {
+                break;
+            }
+            self.shrink(number);
+        }
+        self.shrink_released(limit);
+    }
+
+    /// Expires the oldest local pages of a standby. Its leader expires the stored ones.
+    pub(super) fn expire_local(&mut self) {
+        while let Some(&number) = self.current.first()
+            && number + STANDBY_PAGES_MAX <= self.local_pages
+        {
+            self.shrink(number);
+        }
+        self.shrink_released(usize::MAX);
+    }
+
+    fn shrink_released(&mut self, limit: usize) {
+        for _ in 0..limit {
+            let Some(id) = self.released.pop() else { break };
+            if let Some(&(number, _)) = self.states.get(id.as_u128())
+                && !self.current.contains(&number)
+            {
+                self.shrink(number);
+            }
+        }
+    }
+
+    /// Expires a page, and removes the states from it that are not needed.
+    fn shrink(&mut self, number: u64) {
+        let Self { pages, states, needed, .. } = self;
+        let Some(page) = pages.get_mut(&number) else { return };
+        let before = page.tasks.len();
+        page.tasks.retain(|id| {
+            let key = id.as_u128();
+            let here = states.get(key).is_some_and(|(page, _)| *page == number);
+            if here && needed.get(key).is_none() {
+                states.remove(key);
+                return false;
+            }
+            here
+        });
+        let left = page.tasks.len();
+        if self.current.remove(&number) {
+            self.current_len -= before;
+        }
+        if left < before || left == 0 {
+            self.changed(number);
+        }
+        if left == 0 {
+            self.pages.remove(&number);
+        }
+    }
+
+    fn changed(&mut self, number: u64) {
+        if let Some(page) = self.pages.get_mut(&number).filter(|_| number >= STORED_FIRST) {
+            page.revision += 1;
+            self.dirty.insert(number, page.revision);
+        }
+    }
+
+    /// Adds or replaces a page that was read from the log.
+    pub(super) fn load(&mut self, number: u64, FinalStates { revision, finished_ms, tasks }: FinalStates) {
+        self.unload(number);
+        let mut page = Page { revision, finished_ms, tasks: Vec::new() };
+        for (state, ids) in tasks {
+            for id in &ids {
+                if self.states.get(id.as_u128()).is_none_or(|(other, _)| *other < number) {
+                    self.states.insert(id.as_u128(), (number, state));
+                }
+            }
+            page.tasks.extend(ids);
+        }
+        self.stored_next = self.stored_next.max(number);
+        self.current.insert(number);
+        self.current_len += page.tasks.len();
+        self.pages.insert(number, page);
+    }
+
+    /// Removes a page that was deleted from the log.
+    pub(super) fn unload(&mut self, number: u64) {
+        let Some(page) = self.pages.remove(&number) else { return };
+        if self.current.remove(&number) {
+            self.current_len -= page.tasks.len();
+        }
+        for id in page.tasks {
+            if self.states.get(id.as_u128()).is_some_and(|(page, _)| *page == number) {
+                self.states.remove(id.as_u128());
+            }
+        }
+    }
+
+    pub(super) fn is_dirty(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
+    /// Returns the changes that have yet to be written to the log, and treats them as written.
+    pub(super) fn take_changes(&mut self) -> Vec<Change> {
+        let dirty = std::mem::take(&mut self.dirty).into_iter();
+        let changes = dirty.map(|(number, revision)| {
+            let record = self.pages.get(&number).map(|page| self.record(number, page));
+            let body = record.map(|record| record::encode_kind(record::FINAL_STATES, &record));
+            Change { key: final_states_key(number), revision, body, urgent: true }
+        });
+        changes.collect()
+    }
+
+    fn record(&self, number: u64, page: &Page) -> FinalStates {
+        let mut tasks: BTreeMap<TaskState, Vec<TaskId>> = BTreeMap::new();
+        for id in &page.tasks {
+            if let Some((_, state)) = self.states.get(id.as_u128()).filter(|(page, _)| *page == number) {
+                tasks.entry(*state).or_default().push(*id);
+            }
+        }
+        FinalStates {
+            revision: page.revision,
+            finished_ms: page.finished_ms,
+            tasks: tasks.into_iter().collect(),
+        }
+    }
+}

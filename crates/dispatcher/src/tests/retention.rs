@@ -1,0 +1,336 @@
+//! Retention changes no outcome: what repeated requests, waiters, failures and dependents need is retained, within bounds.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clock::Instant;
+use lifecycle::Progress;
+use proto::api::{Submission, Submitted};
+use proto::level::Levels;
+use proto::status::LogStatus;
+use proto::task::TaskState::{Blocked, Cancelled, Failed, Queued, Succeeded};
+use proto::task::{Condition, Dependency, TaskSpec, TaskState};
+use proto::{Epoch, TaskId};
+use rand::SeedableRng;
+
+use crate::config::Retention;
+use crate::core::Core;
+use crate::database::{Database, WAITER};
+use crate::effect::Now;
+use crate::fence::Fence;
+use crate::record::{self, hook_key, hook_task};
+use crate::storage::Live;
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+fn id(n: u64) -> TaskId {
+    TaskId::from_u128(u128::from(n) << 64)
+}
+
+fn ten() -> Retention {
+    Retention { count: 10, ..Retention::default() }
+}
+
+/// A leader without runners, its log, and a standby that follows the log.
+struct Cluster {
+    core: Core,
+    standby: Database,
+    log: BTreeMap<u128, Live>,
+    now: Now,
+    flooded: u64,
+}
+
+impl Cluster {
+    fn new(level: u32, retention: Retention) -> Self {
+        let mut settings = super::bounds::settings();
+        settings.retention = retention;
+        settings.levels = tokio::sync::watch::channel(Arc::new(Levels { cluster: level, members: vec![] })).1;
+        let now = Now { at: Instant::default(), wall_ms: 1_800_000_000_000 };
+        let core = Self::lead(settings, Database::default(), now);
+        Self { core, standby: Database::default(), log: BTreeMap::new(), now, flooded: 1_000_000 }
+    }
+
+    fn lead(settings: crate::core::Settings, db: Database, now: Now) -> Core {
+        let (second, rng) = (Duration::from_secs(1), SeedableRng::seed_from_u64(1));
+        let fence = Fence::new(now.at, second, second, second);
+        Core::recover(settings, db, fence, second, rng, now, &Progress::default())
+    }
+
+    /// Replaces the leader by the standby if `warm`, or else by a node that reads the log.
+    fn fail_over(&mut self, warm: bool) {
+        self.write();
+        let replay = || Database::replay(self.log.values().cloned()).expect("readable");
+        let standby = std::mem::replace(&mut self.standby, replay());
+        let mut settings = self.core.settings.clone();
+        settings.token.epoch = Epoch(settings.token.epoch.0 + 1);
+        self.core = Self::lead(settings, if warm { standby } else { replay() }, self.now);
+    }
+
+    fn write(&mut self) {
+        for change in self.core.db.take_changes() {
+            let (key, revision) = (change.key, change.revision);
+            assert!(self.log.get(&key).is_none_or(|known| known.revision < revision), "{change:?}");
+            let read =
+                change.body.as_ref().map(|it| (record::decode(key, it).expect("readable"), it.len() as u64));
+            self.standby.learn([(key, read)]);
+            match change.body {
+                Some(body) => self.log.insert(key, Live { key, revision, body }),
+                None => self.log.remove(&key),
+            };
+        }
+    }
+
+    fn live_bytes(&self) -> u64 {
+        self.log.values().map(|live| live.body.len() as u64 + 48).sum()
+    }
+
+    fn measure(&mut self, budget_bytes: u64) {
+        let bytes = self.live_bytes();
+        let log =
+            LogStatus { bytes, live_bytes: bytes, budget_bytes, segments: 1, limit: None, key_bytes: None };
+        self.core.measure(log);
+    }
+
+    /// Lets time pass, and does the work that is due.
+    fn pass(&mut self, span: Duration) {
+        self.core.deliver_completions(self.now);
+        self.core.take_effects();
+        self.core.run_hooks(self.now, &mut { u64::MAX });
+        self.write();
+        self.now.wall_ms += span.as_millis() as u64;
+        self.core.db.set_wall(self.now.wall_ms);
+        self.core.tick(self.now);
+        self.write();
+    }
+
+    fn submit(&mut self, n: u64, after: &[u64], key: Option<String>) -> Submitted {
+        let mut spec = TaskSpec::new("noop", vec![]);
+        spec.idempotency_key = key;
+        for task in after {
+            spec.rules
+                .get_or_insert_default()
+                .after
+                .push(Dependency { task: id(*task), on: Condition::Success });
+        }
+        self.core.submit(self.now, vec![(Submission { id: id(n), spec }, None)], &mut { u64::MAX }).remove(0)
+    }
+
+    fn add(&mut self, n: u64, after: &[u64]) {
+        assert_eq!(self.submit(n, after, None), Submitted::Accepted { id: id(n) });
+    }
+
+    fn finish(&mut self, task: TaskId, state: TaskState) {
+        self.core.stop_waiting(task);
+        let wall_ms = self.now.wall_ms;
+        self.core.db.change(task, |task| record::finish(task, state, wall_ms));
+        self.core.deliver_completions(self.now);
+    }
+
+    fn run(&mut self, n: u64, state: TaskState) {
+        self.add(n, &[]);
+        self.finish(id(n), state);
+    }
+
+    /// Runs unrelated tasks, and lets three seconds pass.
+    fn flood(&mut self, tasks: u64) {
+        self.now.wall_ms += 1;
+        for _ in 0..tasks {
+            self.flooded += 1;
+            self.run(self.flooded, Succeeded);
+        }
+        self.pass(Duration::from_secs(3));
+    }
+
+    fn shown(&self, n: u64) -> Option<TaskState> {
+        self.core.db.get(id(n)).map(|task| task.state)
+    }
+}
+
+#[test]
+fn a_repeated_submission_returns_the_purged_task_under_every_leader() {
+    for (level, warm, known) in [(3, false, true), (3, true, true), (2, true, true), (2, false, false)] {
+        let mut cluster = Cluster::new(level, ten());
+        cluster.run(1, Succeeded);
+        cluster.flood(100);
+        assert_eq!(cluster.shown(1), None);
+        let existing = Submitted::Existing { id: id(1), state: Succeeded };
+        assert_eq!(cluster.submit(1, &[], None), existing);
+        let stored = cluster.log.keys().any(|key| record::final_states_page(*key).is_some());
+        assert_eq!(stored, level == 3, "older releases cannot read such records");
+        cluster.fail_over(warm);
+        assert_eq!(cluster.submit(1, &[], None) == existing, known, "level {level}, warm: {warm}");
+    }
+}
+
+#[test]
+fn final_states_are_bounded_in_count_bytes_and_age() {
+    let mut cluster = Cluster::new(3, Retention { count: 0, state_count: 320, ..ten() });
+    let empty = cluster.live_bytes() + 200;
+    cluster.run(1, Cancelled);
+    cluster.flood(300);
+    cluster.fail_over(false);
+    assert_eq!(cluster.core.db.state_of(id(1)), Some(Cancelled));
+    cluster.flood(1_000);
+    assert_eq!(cluster.core.db.state_of(id(1)), None);
+    assert!((320 * 18..352 * 22 + empty).contains(&cluster.live_bytes()), "{}", cluster.live_bytes());
+    cluster.measure(16 * 22 * 64);
+    cluster.pass(Duration::ZERO);
+    assert!(cluster.live_bytes() < 96 * 22 + empty, "a sixteenth of the budget: {}", cluster.live_bytes());
+    cluster.pass(DAY);
+    assert!(cluster.live_bytes() < empty);
+    assert_eq!(cluster.standby.state_of(id(cluster.flooded)), None);
+    cluster.add(1, &[]);
+}
+
+#[test]
+fn a_task_can_follow_a_purged_one_that_only_its_key_remembers() {
+    let mut cluster = Cluster::new(3, Retention { state_count: 0, ..ten() });
+    cluster.submit(1, &[], Some("first".to_owned()));
+    cluster.finish(id(1), Succeeded);
+    cluster.flood(100);
+    assert_eq!(cluster.shown(1), None);
+    cluster.add(2, &[1]);
+    assert_eq!(cluster.shown(2), Some(Queued));
+    cluster.pass(2 * DAY);
+    assert_eq!(cluster.core.db.state_of(id(1)), Some(Succeeded), "the key has expired, and 2 may be retried");
+    cluster.finish(id(2), Succeeded);
+    cluster.pass(Duration::ZERO);
+    assert_eq!(cluster.core.db.state_of(id(1)), None);
+}
+
+#[test]
+fn a_batch_in_progress_can_name_its_purged_tasks() {
+    let mut cluster = Cluster::new(1, ten());
+    cluster.run(1, Succeeded);
+    cluster.run(2, Cancelled);
+    cluster.flood(100);
+    cluster.add(3, &[1]);
+    cluster.add(4, &[1, 2]);
+    assert_eq!([1, 2, 3, 4].map(|n| cluster.shown(n)), [None, None, Some(Queued), Some(Cancelled)]);
+    assert!(matches!(cluster.submit(5, &[99], None), Submitted::Refused(_)));
+}
+
+#[test]
+fn a_failure_keeps_its_dependents_and_the_states_of_their_prerequisites() {
+    let mut cluster = Cluster::new(3, Retention { state_count: 0, ..ten() });
+    cluster.run(1, Succeeded);
+    cluster.add(100, &[1]);
+    // Dependents with lower ids are examined before the tasks on which they depend.
+    (50..100).rev().for_each(|n| cluster.add(n, &[1, n + 1]));
+    cluster.finish(id(100), Failed);
+    cluster.flood(100);
+    cluster.pass(20 * DAY);
+    cluster.fail_over(false);
+    cluster.pass(DAY);
+    assert_eq!(cluster.shown(1), None);
+    // The failure alone is retried first, and succeeds.
+    cluster.core.retry(cluster.now, &id(100).to_string()).expect("retried");
+    cluster.flood(100);
+    cluster.finish(id(100), Succeeded);
+    cluster.pass(Duration::from_secs(60));
+    let back = cluster.core.retry_with_dependents(cluster.now, &id(100).to_string()).expect("retried");
+    assert_eq!((back.len(), cluster.shown(99), cluster.shown(50)), (51, Some(Queued), Some(Blocked)));
+
+    cluster.finish(id(99), Failed);
+    cluster.pass(31 * DAY);
+    cluster.pass(Duration::ZERO);
+    assert_eq!((cluster.core.db.iter().count(), cluster.log.len()), (0, 1), "all expire with the failure");
+}
+
+#[test]
+fn a_failure_with_too_many_dependents_is_purged_before_them() {
+    let mut cluster = Cluster::new(3, Retention { bytes: 20_000, ..ten() });
+    cluster.add(1, &[]);
+    (2..200).for_each(|n| cluster.add(n, &[1]));
+    cluster.finish(id(1), Failed);
+    cluster.flood(5);
+    assert!(cluster.core.db.finished_bytes() <= 20_000);
+    assert_eq!(cluster.shown(1), None, "a retry would restore only some of them");
+    assert_eq!(cluster.shown(cluster.flooded), Some(Succeeded));
+}
+
+#[test]
+fn a_failure_and_its_hook_are_retained_for_each_other() {
+    for failed_count in [0, 10] {
+        let mut cluster = Cluster::new(3, Retention { failed_count, ..ten() });
+        cluster.core.settings.on_failure.command = Some("true".to_owned());
+        cluster.core.db.set_hook_for_all(true);
+        cluster.run(1, Failed);
+        cluster.flood(100);
+        let hook = hook_task(&hook_key(cluster.core.db.get(id(1)).expect("its hook has yet to run")));
+        cluster.finish(hook, Succeeded);
+        cluster.flood(100);
+        let retained = [id(1), hook].map(|id| cluster.core.db.get(id).is_some());
+        assert_eq!(retained, [failed_count > 0; 2]);
+    }
+}
+
+#[test]
+fn a_client_holds_its_task_also_over_a_leader_change_and_then_gets_the_final_state() {
+    let mut cluster = Cluster::new(3, ten());
+    cluster.run(1, Succeeded);
+    cluster.run(2, Succeeded);
+    cluster.core.db.hold(id(1), WAITER);
+    cluster.flood(100);
+    assert_eq!((cluster.shown(1), cluster.shown(2)), (Some(Succeeded), None));
+    cluster.fail_over(true);
+    cluster.flood(100);
+    assert!(cluster.core.locate(&id(1).to_string(), 0).is_err(), "it has no attempt, but the read holds it");
+    cluster.pass(2 * WAITER);
+    assert_eq!(cluster.shown(1), Some(Succeeded));
+    cluster.pass(Duration::from_secs(300));
+    let views = crate::watch::views(&cluster.core.db, &[(id(1), 0), (id(3), 0)]);
+    let views: Vec<_> = views.iter().map(|view| (view.id, view.state, view.is_purged())).collect();
+    assert_eq!(views, [(id(1), Succeeded, true)]);
+}
+
+#[test]
+fn holds_of_clients_yield_to_the_limit_of_bytes() {
+    let mut cluster = Cluster::new(3, Retention { bytes: 5_000, ..ten() });
+    for n in 1..=200 {
+        cluster.run(n, Succeeded);
+        cluster.core.db.hold(id(n), WAITER);
+    }
+    cluster.pass(Duration::ZERO);
+    assert!((4_000..=5_000).contains(&cluster.core.db.finished_bytes()));
+}
+
+#[test]
+fn finished_tasks_yield_to_the_budget_and_keys_do_not() {
+    const BUDGET: u64 = 256 * 1024;
+    let mut cluster = Cluster::new(3, Retention::default());
+    cluster.flood(700);
+    (1..=700).for_each(|n| cluster.add(n, &[]));
+    cluster.write();
+    assert!(cluster.live_bytes() > BUDGET * 9 / 10, "{}", cluster.live_bytes());
+    cluster.measure(BUDGET);
+    cluster.pass(Duration::ZERO);
+    assert!((BUDGET / 2..=BUDGET / 4 * 3).contains(&cluster.live_bytes()), "{}", cluster.live_bytes());
+    assert!(!cluster.core.log_is_full().message.contains("idempotency"));
+
+    let mut cluster = Cluster::new(3, Retention::default());
+    let key = |n: u64| Some(format!("{n:0100}"));
+    for n in 1..=1_100 {
+        cluster.submit(n, &[], key(n));
+        cluster.finish(id(n), Succeeded);
+    }
+    for _ in 0..5 {
+        cluster.pass(Duration::ZERO);
+        cluster.measure(BUDGET);
+    }
+    assert!(cluster.core.db.finished_bytes() <= BUDGET / 32);
+    assert_eq!(cluster.submit(5_000, &[], key(1)), Submitted::Existing { id: id(1), state: Succeeded });
+    let message = cluster.core.log_is_full().message;
+    assert!(
+        message.contains("by the idempotency keys") && message.contains("tasks.idempotency_count"),
+        "{message}"
+    );
+    let keys = cluster
+        .log
+        .values()
+        .filter(|it| matches!(record::decode(it.key, &it.body), Ok(record::Record::Key(_))));
+    let stored: u64 = keys.map(|live| live.body.len() as u64 + 48).sum();
+    let reported = cluster.core.measured.and_then(|(log, _)| log.key_bytes).expect("measured");
+    assert!(reported.abs_diff(stored) < stored / 50, "{reported} and {stored}");
+}
