@@ -33,6 +33,9 @@ pub(crate) struct Options {
     /// Number of tasks with `--parts tasks`
     #[arg(long, default_value_t = 10_000)]
     tasks: usize,
+    /// Number of finished tasks, failed tasks and outputs that the nodes retain with `--parts tasks` [default: all]
+    #[arg(long, value_name = "COUNT")]
+    retention: Option<usize>,
     /// Switch something on with `--parts tasks` in every node, as in `plant:early-unlock`; the run has to fail then
     #[arg(long, value_name = "SPEC")]
     failpoints: Option<String>,

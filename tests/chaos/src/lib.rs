@@ -154,7 +154,7 @@ pub fn run(options: &Options) -> Result<FaultResults> {
         .with_context(|| format!("failed to copy {}", options.taskd.display()))?;
     let faketime = Some(harness::faketime().context("libfaketime has gone")?);
     let (failpoints, config) = (options.failpoints.clone(), String::new());
-    let program = Program { taskd, failpoints, faketime, config, unprivileged: false };
+    let program = Program { taskd, failpoints, faketime, config, retention: None, unprivileged: false };
     let done = batches(options, &program, &scratch, &interrupt);
     if let Err(error) = fs::remove_dir_all(&scratch) {
         eprintln!("warning: failed to remove {}: {error}", scratch.display());

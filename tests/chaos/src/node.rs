@@ -54,6 +54,8 @@ pub(crate) struct Program {
     pub(crate) faketime: Option<PathBuf>,
     /// More sections of its configuration.
     pub(crate) config: String,
+    /// Number of finished tasks, failed tasks and outputs that it retains; none for more than a run has.
+    pub(crate) retention: Option<usize>,
     /// `true`: the node runs as nobody, with no rights but those over its own network, and without a history.
     pub(crate) unprivileged: bool,
 }
@@ -83,6 +85,12 @@ impl Node {
         hosts: &str,
         timing: Timing,
     ) -> Result<Self> {
+        let retention = match program.retention {
+            Some(count) => format!(
+                "retention_count = {count}\nfailed_retention_count = {count}\noutput_retention_count = {count}\n"
+            ),
+            None => "retention_count = 60000\n".to_owned(),
+        };
         // Its host has a network of its own, but this machine's /run: there it must not have the default socket.
         let config = format!(
             "[node]\nid = \"{name}\"\nlisten = \"{address}:{PORT}\"\nsocket = \"\"\ninsecure = true\n\
@@ -91,7 +99,7 @@ impl Node {
              tick = \"{tick}ms\"\nmargin = \"{margin}ms\"\n\
              [election]\nhold_down = \"1s\"\n\
              [exec]\nallow = true\n\
-             [tasks]\nfence_after = \"10s\"\nheartbeat = \"500ms\"\nkill_grace = \"500ms\"\nretention_count = 60000\n\
+             [tasks]\nfence_after = \"10s\"\nheartbeat = \"500ms\"\nkill_grace = \"500ms\"\n{retention}\
              [log]\nlevel = \"info\"\n{more}",
             more = program.config,
             data = dir.join(name),

@@ -20,7 +20,7 @@ const fn proof(what: &'static str, command: &'static str) -> Proof {
     Proof { what, command, with: None }
 }
 
-const PROOFS: [Proof; 17] = [
+const PROOFS: [Proof; 18] = [
     proof(
         "Every test of a crate that talks to ZooKeeper, on Debian's ZooKeeper",
         "cargo xtask test --zookeeper --only-zookeeper",
@@ -47,6 +47,10 @@ const PROOFS: [Proof; 17] = [
     proof("500 faults of the network and the nodes", "cargo xtask faults --parts network --faults 500"),
     proof("100 runs of every scenario of virtual IPs", "cargo xtask faults --parts vips --runs 100"),
     proof("10,000 tasks while their cluster is broken", "cargo xtask faults --parts tasks --tasks 10000"),
+    proof(
+        "The same with a retention of ten",
+        "cargo xtask faults --parts tasks --tasks 10000 --retention 10",
+    ),
     proof("Every state of the election, within large bounds", "cargo xtask faults --parts model"),
     proof("Planted bugs, each of which has to be found", "cargo xtask faults --parts planted"),
     proof("2,000 tasks while leaders and runners are killed", "cargo xtask acceptance chaos"),

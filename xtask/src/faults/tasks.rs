@@ -20,6 +20,9 @@ pub(super) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let mut command = Command::new(faults);
     command.args(["tasks", "--taskd"]).arg(taskd);
     command.args(["--tasks", &options.tasks.to_string(), "--seed", &options.seed.to_string()]);
+    if let Some(count) = options.retention {
+        command.args(["--retention", &count.to_string()]);
+    }
     if let Some(failpoints) = &options.failpoints {
         command.args(["--failpoints", failpoints]);
     }

@@ -19,6 +19,7 @@ mod check;
 mod facts;
 mod fault;
 mod job;
+mod purged;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -29,7 +30,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use harness::{Interrupt, POLL, lock, process};
+use harness::{Client, Interrupt, POLL, lock, process};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::Deserialize;
@@ -85,6 +86,9 @@ pub struct Options {
     /// Seed of everything that is drawn
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
+    /// Number of finished tasks, failed tasks and outputs that the nodes retain [default: all]
+    #[arg(long, value_name = "COUNT")]
+    pub retention: Option<usize>,
     /// Inject only these faults
     #[arg(long, value_delimiter = ',', value_name = "FAULT,…")]
     pub only: Vec<Fault>,
@@ -132,7 +136,8 @@ pub fn run(options: &Options) -> Result<TaskResults> {
     copied.with_context(|| format!("failed to copy {}", options.taskd.display()))?;
     let faketime = Some(harness::faketime().context("libfaketime has gone")?);
     let (failpoints, config) = (options.failpoints.clone(), String::new());
-    let program = Program { taskd, failpoints, faketime, config, unprivileged: false };
+    let program =
+        Program { taskd, failpoints, faketime, config, retention: options.retention, unprivileged: false };
     let played = play(options, &program, &dir, &interrupt);
     let wrong = !played.as_ref().is_ok_and(|results| results.violations.is_empty());
     if wrong || options.keep_logs.is_some() {
@@ -156,6 +161,7 @@ fn play(options: &Options, program: &Program, dir: &Path, interrupt: &Interrupt)
     for (name, every_s, more) in SCHEDULES {
         add_schedule(&lab, &workload.shared, name, every_s, more)?;
     }
+    let lister = options.retention.map(|_| purged::Lister::start(&lab.client, &workload.shared));
     let mut violations = Vec::new();
     let mut faults: BTreeMap<String, u64> = BTreeMap::new();
     let mut random = StdRng::seed_from_u64(options.seed);
@@ -166,7 +172,7 @@ fn play(options: &Options, program: &Program, dir: &Path, interrupt: &Interrupt)
             break;
         };
         lab.interrupt.sleep(Duration::from_millis(random.random_range(500..PEACE_MS_MAX)))?;
-        list(&lab, &workload.shared);
+        list(&lab.client, &workload.shared);
         let fault = schedule.deal(&mut random);
         workload.shared.turns.fetch_add(1, Ordering::Relaxed);
         let what = fault.play(&mut lab, leader, &mut random, &mut violations)?;
@@ -189,6 +195,11 @@ fn play(options: &Options, program: &Program, dir: &Path, interrupt: &Interrupt)
     say("the last fault is over, and nobody submits any more");
     let drained = drained(&mut lab, &mut workload, &noise, healed_ns, &mut violations)?;
     say(&format!("everything is over {drained:.1?} after the last fault"));
+    if let Some(lister) = lister {
+        drop(lister);
+        let (purged, all) = purged::audit(&lab.client, &workload.shared, &mut violations)?;
+        say(&format!("{purged} of {all} tasks are purged, and their final states were compared"));
+    }
     let schedules = SCHEDULES.iter().map(|(name, every_s, options)| {
         let all = options.contains(&"all");
         shown(&lab, name).map(|view| ScheduleView { every_s: *every_s, all, ..view })
@@ -262,9 +273,8 @@ struct Page {
 }
 
 /// Looks at the newest tasks.
-fn list(lab: &Lab, shared: &Shared) {
-    let mut command =
-        lab.client.command(&lab.client.addresses, &["task", "list", "--limit", LISTED, "-o", "json"]);
+fn list(client: &Client, shared: &Shared) {
+    let mut command = client.command(&client.addresses, &["task", "list", "--limit", LISTED, "-o", "json"]);
     let answer = process::ask(&mut command, Duration::from_secs(20));
     // A look may meet a moment without a leader; the next one finds the same.
     let page = answer.and_then(|(_, text)| serde_json::from_str::<Page>(&text).ok());
@@ -294,15 +304,19 @@ fn drained(
     let mut late = false;
     loop {
         lab.interrupt.check()?;
-        list(lab, &workload.shared);
+        list(&lab.client, &workload.shared);
         let open = workload.shared.open();
         for view in &open {
-            // Too old for the list.
+            // Too old for the list, or purged.
             let mut command =
                 lab.client.command(&lab.client.addresses, &["task", "show", &view.id, "-o", "json"]);
-            let answer =
-                process::ask(&mut command, STUCK).and_then(|(_, text)| serde_json::from_str(&text).ok());
-            workload.shared.seen(answer.into_iter().collect());
+            let found = match process::ask(&mut command, STUCK) {
+                Some((purged::NOT_FOUND, _)) => {
+                    purged::final_states(&lab.client, &[&view.id]).unwrap_or_default()
+                }
+                answer => answer.and_then(|(_, text)| serde_json::from_str(&text).ok()).into_iter().collect(),
+            };
+            workload.shared.seen(found);
         }
         let open = workload.shared.open();
         let now = boot_ns();

@@ -155,9 +155,16 @@ impl Shared {
 
     /// Adds what taskd says of tasks, and notes those that are over.
     pub(super) fn seen(&self, found: Vec<View>) {
-        for view in found {
+        for mut view in found {
             let mut views = lock(&self.views);
             let known = views.get(&view.id);
+            if let Some(known) = known.filter(|_| view.is_purged()) {
+                if known.state == view.state {
+                    // The earlier view has the attempts as well.
+                    continue;
+                }
+                view.spec = known.spec.clone();
+            }
             if known.is_some_and(|known| known.revision >= view.revision) {
                 continue;
             }
@@ -319,7 +326,11 @@ impl<'a> Submitter<'a> {
         // 1 = some did not end well, or not in time: then nothing is printed.
         let Some((_, text)) = process::ask(&mut command, LOOK * 4) else { return };
         match serde_json::from_str::<Vec<View>>(&text) {
-            Ok(views) => {
+            Ok(mut views) => {
+                for view in views.iter_mut().filter(|view| view.is_purged()) {
+                    view.spec.name =
+                        tasks.iter().find(|(_, id)| **id == view.id).map(|(name, _)| name.clone());
+                }
                 tasks.retain(|_, id| !views.iter().any(|view| view.id == *id && view.is_final()));
                 self.shared.seen(views);
             }

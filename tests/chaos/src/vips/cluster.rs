@@ -105,6 +105,7 @@ impl Cluster {
             failpoints: String::new(),
             faketime: None,
             config: NODE_CONFIG.to_owned(),
+            retention: None,
             // Real addresses need no more.
             unprivileged: true,
         };

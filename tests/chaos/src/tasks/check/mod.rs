@@ -19,6 +19,8 @@ use super::job::Job;
 
 /// Begins the reason for which an attempt is lost that no runner has begun.
 const NEVER_STARTED: &str = "never started: ";
+/// Reason for which a `requeue-now` attempt is lost with its node. Unlike the faults of a node, that uses up a retry.
+const NO_MEMBER: &str = "its node is no member any more";
 /// As many attempts as taskd remembers of a task.
 const ATTEMPTS_KEPT: usize = 8;
 
@@ -153,11 +155,17 @@ impl Attempt {
     /// Whether it may cost its task something: it is lost neither to a fault nor to a stop of its node, and was begun.
     fn counts(&self) -> bool {
         let free = [NEVER_STARTED, "its node ", "the node was stopped", "ended, since node "];
-        !self.lost_for().is_some_and(|reason| free.iter().any(|free| reason.starts_with(free)))
+        let is_free = |reason: &str| reason != NO_MEMBER && free.iter().any(|free| reason.starts_with(free));
+        !self.lost_for().is_some_and(is_free)
     }
 }
 
 impl View {
+    /// Returns true if retention has purged the task, so that taskd reports only its final state.
+    pub const fn is_purged(&self) -> bool {
+        self.revision == u64::MAX
+    }
+
     /// Whether nothing will happen to it any more.
     pub fn is_final(&self) -> bool {
         matches!(&*self.state, "succeeded" | "failed" | "cancelled" | "timed_out" | "lost" | "dead")

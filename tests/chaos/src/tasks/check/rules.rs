@@ -128,7 +128,7 @@ fn after_the_end(case: &mut Case<'_>) {
             let given_up = unfenced
                 && case.views.get(&**id).is_some_and(|view| {
                     let its = view.attempts.iter().find(|attempt| attempt.number == run.attempt);
-                    its.is_some_and(|attempt| attempt.end.get("lost").is_some())
+                    view.is_purged() || its.is_some_and(|attempt| attempt.end.get("lost").is_some())
                 });
             if run.heard > *place && !given_up {
                 wrong.push(format!("it was known in line {place} that the task is {state}; {}", run.what()));
@@ -188,6 +188,11 @@ fn truth(case: &mut Case<'_>, id: &str, view: &View, report: &mut Report) {
                 format!("{name} ({id}) is said to have succeeded; no attempt of it did"),
             );
         }
+        // Without the attempts, only the processes can tell. One that never ran is lost, which does not fail a task.
+        "failed" if view.is_purged() && runs.values().all(|run| run.code == Some(0)) => {
+            case.found(Rule::Untrue, format!("{name} ({id}) is said to have failed; no attempt of it did"));
+        }
+        "failed" | "dead" if view.is_purged() => {}
         "failed" | "dead" if !view.attempts.iter().any(|attempt| !attempt.end.is_null()) => {
             case.found(
                 Rule::Untrue,
@@ -253,8 +258,8 @@ fn ended_otherwise(view: &View) -> bool {
 fn unknown(case: &mut Case<'_>) {
     let mut wrong = Vec::new();
     for (id, runs) in &case.runs {
-        let Some(view) = case.views.get(id) else {
-            // Nobody heard of its acceptance, and it was not among those that were looked at.
+        let Some(view) = case.views.get(id).filter(|view| !view.is_purged()) else {
+            // Its attempts are purged; or nobody heard of its acceptance, and it was not among those that were looked at.
             continue;
         };
         for run in runs.iter().filter(|run| run.attempt > view.attempt_count) {

@@ -83,6 +83,16 @@ fn what_was_acknowledged_is_not_lost() {
 }
 
 #[test]
+fn a_purged_task_is_judged_by_its_final_state() {
+    let purged = |state| [View { revision: u64::MAX, ..view("id-a", "a", state, &[]) }];
+    clean(&[job("a")], "A a; S a 1; E a 1 0", &purged("succeeded"));
+    clean(&[job("a")], "A a; S a 1; E a 1 7", &purged("failed"));
+    finds(Rule::Untrue, &[job("a")], "A a", &purged("succeeded"));
+    finds(Rule::Untrue, &[job("a")], "A a; S a 1; E a 1 0", &purged("failed"));
+    finds(Rule::Unasked, &[job("a")], "A a", &purged("cancelled"));
+}
+
+#[test]
 fn attempts_do_not_overlap_unless_nobody_promised_it() {
     let twice = [view("id-a", "a", "succeeded", &[lost(), exited(0)])];
     let text = "A a; S a 1; S a 2; P a 1; E a 2 0";

@@ -52,7 +52,16 @@ fn one(case: &mut Case<'_>, schedule: &ScheduleView) {
         let text = format!("{name} was to make good every one of {expected} ticks: {counts:?}");
         case.found(Rule::TickSkipped, text);
     }
-    let there = ticks.len() as u64;
+    // Whatever ran in its name.
+    let ran: BTreeSet<&str> =
+        case.facts.runs.iter().filter(|run| run.job == *name).map(|run| run.task.as_str()).collect();
+    // A task that was purged before it was seen does not tell its tick, but counts as one.
+    let is_purged =
+        |id: &&str| !known.contains(id) && case.views.get(id).is_some_and(|view| view.is_purged());
+    let purged: Vec<&str> = ran.iter().copied().filter(is_purged).collect();
+    let there = (ticks.len() + purged.len()) as u64;
+    let unknown = ran.difference(&known).filter(|id| !purged.contains(id));
+    let unknown: Vec<String> = unknown.take(5).map(|id| (*id).to_owned()).collect();
     if there < counts.tasks {
         let absent = (0..expected).map(|n| first + n * step).filter(|tick| !ticks.contains_key(tick)).take(5);
         let absent: Vec<_> = absent.collect();
@@ -70,10 +79,6 @@ fn one(case: &mut Case<'_>, schedule: &ScheduleView) {
     if !strange.is_empty() {
         case.found(Rule::TickTwice, format!("{name} has tasks of what is no tick of it: {strange:?}"));
     }
-    // Whatever ran in its name.
-    let ran: BTreeSet<&str> =
-        case.facts.runs.iter().filter(|run| run.job == *name).map(|run| run.task.as_str()).collect();
-    let unknown: Vec<String> = ran.difference(&known).take(5).map(|id| (*id).to_owned()).collect();
     if !unknown.is_empty() {
         case.found(Rule::TickTwice, format!("tasks ran for {name} that nobody knows: {unknown:?}"));
     }
