@@ -185,9 +185,9 @@ impl Core {
     }
 
     fn is_unmet(&self, task: &Task, dependency: Dependency) -> bool {
-        match self.db.get(dependency.task).map(|task| task.state) {
+        match self.db.state_of(dependency.task) {
             Some(state) => state.is_final() && !dependency.on.is_met_by(state),
-            // The dependency was purged. Its result was the required one if the task got past waiting for it.
+            // Not even the final state is retained. It was the required one if the task got past waiting for it.
             None => dependency.on != Condition::Always && task.ended_while_blocked(),
         }
     }
@@ -197,7 +197,7 @@ impl Core {
         let Dependency { task: other, on } = dependency;
         let known = self.db.get(other);
         let name = known.and_then(|it| it.spec.name.as_ref()).map(|name| format!(" ({name})"));
-        let result = match self.db.get(other).map(|task| task.state) {
+        let result = match self.db.state_of(other) {
             Some(state) => format!("that task's state is {state}"),
             None => "that task's result is no longer retained".to_owned(),
         };

@@ -239,7 +239,7 @@ impl Core {
             budget.looks = budget.looks.saturating_sub(1);
             let late = is_late(tick);
             // A task that an earlier leader has created counts, however late its tick is by now.
-            let made = self.db.get(tick_task(id, tick)).is_some();
+            let made = self.db.state_of(tick_task(id, tick)).is_some();
             let runs = !late
                 || made
                 || match misfire {
@@ -283,7 +283,7 @@ impl Core {
     ) -> Option<TickEnd> {
         let schedule = self.db.schedule_at(key)?;
         let id = tick_task(schedule.id, tick_ms);
-        let known = self.db.get(id).is_some();
+        let known = self.db.state_of(id).is_some();
         let overlap = schedule.spec.overlap;
         if overlap == Overlap::Forbid
             && !known

@@ -41,6 +41,7 @@ mod purge;
 mod quota;
 mod reattach;
 mod released;
+mod retention;
 mod running;
 mod schedules;
 mod scheduling;
