@@ -16,6 +16,9 @@ use crate::{Caller, NoPrincipal, OVERFLOW_USER, Principal, Role};
 /// Upper bound on the size of the file, in bytes. Enough for 10,000 entries.
 const BYTES_MAX: usize = 1 << 20;
 
+/// Upper bound on an error message, in bytes. Messages quote values of any length.
+const MESSAGE_BYTES_MAX: usize = 1_000;
+
 /// Keys of the file, for suggestions.
 const KEYS: [&str; 5] = ["operator", "submitter", "reader", "denied", "token"];
 
@@ -73,7 +76,7 @@ impl Rules {
         Self::parse(&text).map_err(|(line, message)| AccessError::Invalid {
             path: path.to_owned(),
             line,
-            message,
+            message: text::excerpt(&message, MESSAGE_BYTES_MAX),
         })
     }
 
@@ -82,6 +85,7 @@ impl Rules {
         let line_at = |at: usize| {
             1 + text.as_bytes()[..at.min(text.len())].iter().filter(|byte| **byte == b'\n').count()
         };
+        text::check_toml_depth(text).map_err(|error| (Some(line_at(error.offset)), error.to_string()))?;
         let table = DeTable::parse(text).map_err(|error| {
             let line = error.span().map(|span| line_at(span.start));
             let written = line.and_then(|line| text.lines().nth(line - 1)).unwrap_or_default();
@@ -272,6 +276,14 @@ fn unknown_key(key: &str, known: &[&'static str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deep_nesting_is_rejected_before_it_overflows_the_stack() {
+        let key = ["a"; 79].join(".");
+        let text = format!("\noperator = {}1{}", format!("{{ {key} = ").repeat(78), "}".repeat(78));
+        let (line, message) = Rules::parse(&text).unwrap_err();
+        assert!(line == Some(2) && message.contains("nested more than"), "{message}");
+    }
     use crate::User;
 
     const FILE: &str = "\

@@ -11,7 +11,7 @@ use crate::exit::Exit;
 
 /// True if `text` is the configuration file of a node, and not the cluster's configuration of virtual IPs.
 pub(super) fn is_node_file(text: &str) -> bool {
-    let Ok(found) = text.parse::<toml::Table>() else { return false };
+    let Some(found) = table(text) else { return false };
     let id = "n1".parse().ok();
     let known = id.and_then(|id| toml::Table::try_from(Config::embedded(id)).ok()).unwrap_or_default();
     !found.contains_key("service") && found.keys().any(|section| known.contains_key(section))
@@ -19,7 +19,12 @@ pub(super) fn is_node_file(text: &str) -> bool {
 
 /// True if `text` is a file of access rules.
 pub(super) fn is_access_file(text: &str) -> bool {
-    text.parse::<toml::Table>().is_ok_and(|found| found.contains_key("operator"))
+    table(text).is_some_and(|found| found.contains_key("operator"))
+}
+
+fn table(text: &str) -> Option<toml::Table> {
+    text::check_toml_depth(text).ok()?;
+    text.parse().ok()
 }
 
 /// Checks a file of access rules.

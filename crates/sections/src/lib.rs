@@ -38,6 +38,10 @@ pub fn read<T>(
         problems.add(&(0..0), "", what);
         return Err(problems.into_errors());
     }
+    if let Err(error) = text::check_toml_depth(text) {
+        problems.add(&(error.offset..error.offset), "", error.to_string());
+        return Err(problems.into_errors());
+    }
     let (table, broken) = DeTable::parse_recoverable(text);
     let mut lines = BTreeSet::new();
     // True if the last section stands twice, so that all of its keys do.
@@ -52,7 +56,7 @@ pub fn read<T>(
         if !lines.insert(line) {
             continue;
         }
-        let at = text.lines().nth(line - 1).unwrap_or_default();
+        let at = problems.line_text(&span);
         if error.message() == DUPLICATE {
             let is_section = at.trim_start().starts_with('[');
             if is_section || !repeated {

@@ -3,8 +3,13 @@
 use std::fmt;
 use std::ops::Range;
 
+use text::{Lines, excerpt};
+
 /// Upper bound on the problems that are described. A wrong file may have one in each of its lines.
 const DESCRIBED_MAX: usize = 100;
+
+/// Upper bound on the description of a problem, in bytes. Descriptions quote values of any length.
+const MESSAGE_BYTES_MAX: usize = 1_000;
 
 /// Problem in the text of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +55,7 @@ impl std::error::Error for ConfigErrors {}
 /// Collects the problems in a text while it is read.
 #[derive(Debug)]
 pub struct Problems<'t> {
-    text: &'t str,
+    lines: Lines<'t>,
     found: Vec<Problem>,
     /// Line of the first problem that is not described, and the number of such problems.
     more: Option<(usize, usize)>,
@@ -58,12 +63,16 @@ pub struct Problems<'t> {
 
 impl<'t> Problems<'t> {
     pub(crate) fn of(text: &'t str) -> Self {
-        Self { text, found: Vec::new(), more: None }
+        Self { lines: Lines::of(text), found: Vec::new(), more: None }
     }
 
     pub(crate) fn line(&self, span: &Range<usize>) -> usize {
-        let before = &self.text.as_bytes()[..span.start.min(self.text.len())];
-        1 + before.iter().filter(|byte| **byte == b'\n').count()
+        self.lines.number(span.start)
+    }
+
+    /// Returns the line in which `span` begins.
+    pub(crate) fn line_text(&self, span: &Range<usize>) -> &'t str {
+        self.lines.at(span.start)
     }
 
     /// Adds a problem with the key at `span`.
@@ -72,7 +81,7 @@ impl<'t> Problems<'t> {
             return;
         }
         let line = self.line(span);
-        self.found.push(Problem { line, key: key.into(), what: what.into() });
+        self.found.push(Problem { line, key: key.into(), what: excerpt(&what.into(), MESSAGE_BYTES_MAX) });
     }
 
     /// Counts a problem at `span` and returns true if enough others are described already. Otherwise does nothing.

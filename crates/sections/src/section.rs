@@ -8,6 +8,9 @@ use toml::de::{DeTable, DeValue};
 
 use crate::{Field, Problems};
 
+/// Upper bound on one part of a key in messages, in bytes. Every key of a table repeats the table's name.
+const NAME_BYTES_MAX: usize = 256;
+
 /// Table in a text. Remembers which keys were read, so that [`end`](Self::end) can reject the others.
 #[derive(Debug)]
 pub struct Section<'a, 'i> {
@@ -29,7 +32,8 @@ impl<'a, 'i> Section<'a, 'i> {
     }
 
     fn path(&self, name: &str) -> String {
-        if self.key.is_empty() { name.to_owned() } else { format!("{}.{name}", self.key) }
+        let name = text::excerpt(name, NAME_BYTES_MAX);
+        if self.key.is_empty() { name } else { format!("{}.{name}", self.key) }
     }
 
     /// Returns the value of a key, if the key exists. Keys that are never read are rejected by [`end`](Self::end).

@@ -48,3 +48,17 @@ fn a_file_that_is_wrong_in_each_line_is_refused_in_a_short_text_and_time() {
         assert!(last.contains("more mistakes") || errors.0.len() < 101, "{last}");
     }
 }
+
+#[test]
+fn long_names_and_deep_nesting_are_rejected_with_a_short_message() {
+    let (long, key) = ("x".repeat(100_000), ["a"; 79].join("."));
+    for (text, expected) in [
+        (format!("{long} = 1"), "is not known here"),
+        (format!("name = {long}"), "text stands in quotes"),
+        (format!("name = [{}]", "= ".repeat(50_000)), "is no TOML"),
+        (format!("name = {}1{}", format!("{{ {key} = ").repeat(78), "}".repeat(78)), "nested more than 32"),
+    ] {
+        let said = read(&text, usize::MAX, |_, _| ()).unwrap_err().to_string();
+        assert!(said.contains(expected) && said.len() < 1_100, "{said:.2000} should contain {expected:?}");
+    }
+}

@@ -37,6 +37,14 @@ pub fn read_utf8(path: &Path, bytes_max: usize) -> Result<String, Unreadable> {
     if bytes.len() > bytes_max {
         return Err(Unreadable::TooLarge(bytes_max));
     }
+    utf8(bytes)
+}
+
+/// Converts the contents of a UTF-8 file like [`read_utf8`].
+///
+/// # Errors
+/// Fails if the bytes are not UTF-8. The error names the encoding.
+pub fn utf8(bytes: Vec<u8>) -> Result<String, Unreadable> {
     let decoded = decode(bytes)?;
     match decoded.encoding {
         // Classic Mac OS ended lines with a carriage return.

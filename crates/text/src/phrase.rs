@@ -17,6 +17,17 @@ pub fn with_causes(error: &dyn Error) -> String {
     text
 }
 
+/// Shortens a text that quotes input to about `bytes_max` bytes. Omits the middle, because an error message begins with the
+/// location and ends with the hint.
+pub fn excerpt(text: &str, bytes_max: usize) -> String {
+    if text.len() <= bytes_max {
+        return text.to_owned();
+    }
+    let head = &text[..text.floor_char_boundary(bytes_max / 2)];
+    let tail = &text[text.ceil_char_boundary(text.len() - bytes_max / 2)..];
+    format!("{head}…{tail}")
+}
+
 /// Joins a list: "a", "a and b", "a, b and c".
 pub fn and(items: &[String]) -> String {
     match items {
@@ -57,6 +68,13 @@ mod tests {
         let inner = || Some(Box::new(Failure("the disk is full", None)));
         assert_eq!(with_causes(&Failure("failed to write", inner())), "failed to write: the disk is full");
         assert_eq!(with_causes(&Failure("failed: the disk is full", inner())), "failed: the disk is full");
+    }
+
+    #[test]
+    fn an_excerpt_keeps_both_ends() {
+        assert_eq!(excerpt("abcdef", 6), "abcdef");
+        assert_eq!(excerpt("abcdefg", 6), "abc…efg");
+        assert_eq!(excerpt("éééé", 6), "é…é");
     }
 
     #[test]

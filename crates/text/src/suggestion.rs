@@ -1,7 +1,14 @@
 //! Suggestions for misspelled words.
 
+/// Upper bound on the length of a word that gets a suggestion, in bytes. A longer one is not a misspelled name, and comparing it
+/// with every name is expensive.
+const WORD_BYTES_MAX: usize = 256;
+
 /// Returns the name most similar to `wrong`, if one is similar enough for a suggestion.
 pub fn nearest<'a>(wrong: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    if wrong.len() > WORD_BYTES_MAX {
+        return None;
+    }
     let wrong = plain(wrong);
     names
         .filter_map(|name| {

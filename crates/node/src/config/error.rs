@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+/// Upper bound on a printed message, in bytes. Messages quote values of any length.
+const MESSAGE_BYTES_MAX: usize = 1_000;
+
 /// An invalid value in the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
@@ -26,7 +29,7 @@ impl fmt::Display for Problem {
         if !self.origin.is_empty() {
             write!(f, " ({})", self.origin)?;
         }
-        write!(f, ": {}", self.message)
+        write!(f, ": {}", text::excerpt(&self.message, MESSAGE_BYTES_MAX))
     }
 }
 
