@@ -100,8 +100,9 @@ impl Placing {
 #[serde(try_from = "String", into = "String")]
 pub struct Term {
     key: String,
-    /// Accepted values of the label. If there are none, the label only has to exist.
-    values: Vec<String>,
+    /// Accepted values of the label, separated by `|`. If there are none, the label only has to exist. Not split into a list,
+    /// which would take up to 24 times the size of the text before the term is checked.
+    values: Option<String>,
     /// True if the condition is negated.
     not: bool,
 }
@@ -110,7 +111,7 @@ impl Term {
     /// Returns true if a node with these labels meets the condition. `KEY!=VALUE` also holds if the node lacks the label.
     pub fn is_met_by(&self, labels: &BTreeMap<String, String>) -> bool {
         let has = match labels.get(&self.key) {
-            Some(value) => self.values.is_empty() || self.values.contains(value),
+            Some(value) => self.values.is_none() || self.values().any(|accepted| accepted == value),
             None => false,
         };
         has != self.not
@@ -118,8 +119,8 @@ impl Term {
 
     /// Returns the label and its value if the condition is a plain `KEY=VALUE`.
     pub fn label(&self) -> Option<(&str, &str)> {
-        match self.values.as_slice() {
-            [value] if !self.not => Some((&self.key, value)),
+        match &self.values {
+            Some(value) if !self.not && !value.contains('|') => Some((&self.key, value)),
             _ => None,
         }
     }
@@ -130,20 +131,21 @@ impl Term {
         Self { not: !self.not, ..self }
     }
 
+    fn values(&self) -> impl Iterator<Item = &str> {
+        self.values.iter().flat_map(|values| values.split('|'))
+    }
+
     fn check(&self) -> Result<(), InvalidSpec> {
-        let longest = self.values.iter().map(String::len).max().unwrap_or(0);
+        let longest = self.values().map(str::len).max().unwrap_or(0);
         for (what, chars, limit) in [("a label's key", self.key.len(), 64), ("a label's value", longest, 256)]
         {
             if chars > limit {
                 return Err(InvalidSpec::TooLong { what, chars, limit });
             }
         }
-        if self.values.len() > 16 {
-            return Err(InvalidSpec::TooMany {
-                what: "values of a label",
-                count: self.values.len(),
-                limit: 16,
-            });
+        let count = self.values().count();
+        if count > 16 {
+            return Err(InvalidSpec::TooMany { what: "values of a label", count, limit: 16 });
         }
         Ok(())
     }
@@ -151,8 +153,8 @@ impl Term {
 
 impl fmt::Display for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (key, values) = (&self.key, self.values.join("|"));
-        match (self.values.is_empty(), self.not) {
+        let (key, values) = (&self.key, self.values.as_deref().unwrap_or_default());
+        match (self.values.is_none(), self.not) {
             (true, false) => write!(f, "{key}"),
             (true, true) => write!(f, "!{key}"),
             (false, false) => write!(f, "{key}={values}"),
@@ -174,10 +176,9 @@ impl FromStr for Term {
         let (key, values, not) = match text.split_once('=') {
             Some((key, values)) => {
                 let not = key.ends_with('!');
-                let values: Vec<String> = values.split('|').map(str::to_owned).collect();
-                (key.strip_suffix('!').unwrap_or(key), values, not)
+                (key.strip_suffix('!').unwrap_or(key), Some(values.to_owned()), not)
             }
-            None => (text.strip_prefix('!').unwrap_or(text), Vec::new(), text.starts_with('!')),
+            None => (text.strip_prefix('!').unwrap_or(text), None, text.starts_with('!')),
         };
         if key.is_empty() || key.contains(['!', '|']) || key.trim() != key {
             return Err(wrong());
