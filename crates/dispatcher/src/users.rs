@@ -79,6 +79,8 @@ impl Asked {
             secrets: BTreeMap<String, String>,
         }
         let text = std::str::from_utf8(&spec.payload).ok().filter(|_| spec.kind == KIND);
+        // A payload beyond the limit is rejected anyway.
+        let text = text.filter(|text| text.len() <= proto::PAYLOAD_BYTES_MAX);
         // Most payloads have none of the keys, and need not be parsed.
         let asks = |text: &&str| ASKING.iter().any(|key| text.contains(key));
         let Some(named) = text.filter(asks).and_then(|text| serde_json::from_str::<Named>(text).ok()) else {

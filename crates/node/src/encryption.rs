@@ -272,20 +272,22 @@ impl Encryption {
 
     /// Encrypts an HTTP connection if the node has a certificate for that. `None` if it has ended, or lacks the encryption: only
     /// connections from loopback addresses may.
+    ///
+    /// The flag is true if the connection is encrypted.
     pub(crate) async fn receive_http(
         &self,
         stream: Box<dyn Duplex>,
         origin: Origin,
-    ) -> Option<Box<dyn Duplex>> {
+    ) -> Option<(Box<dyn Duplex>, bool)> {
         let site = self.site.borrow().clone();
-        let (Some(site), Origin::Tcp { remote, .. }) = (site, origin) else { return Some(stream) };
+        let (Some(site), Origin::Tcp { remote, .. }) = (site, origin) else { return Some((stream, false)) };
         let received = async {
             let (first, mut stream) = first_byte(stream).await.ok()?;
             if first? == tls::FIRST_BYTE {
-                return Some(Box::new(site.accept(stream).await.ok()?) as Box<dyn Duplex>);
+                return Some((Box::new(site.accept(stream).await.ok()?) as Box<dyn Duplex>, true));
             }
             if remote.ip().to_canonical().is_loopback() {
-                return Some(stream);
+                return Some((stream, false));
             }
             // Who has gone needs no answer.
             let _ = stream.write_all(HTTPS_ONLY).await;

@@ -130,6 +130,7 @@ pub(crate) struct HttpConnection {
     servers: Servers,
     opener: Opener,
     origin: Origin,
+    encrypted: bool,
     /// Origin of the connection, for records.
     from: String,
     _permit: OwnedSemaphorePermit,
@@ -140,6 +141,7 @@ impl HttpConnection {
         servers: Servers,
         opener: Opener,
         origin: Origin,
+        encrypted: bool,
         permit: OwnedSemaphorePermit,
     ) -> Self {
         let from = match origin {
@@ -147,7 +149,7 @@ impl HttpConnection {
             Origin::Unix { .. } => "http unix".to_owned(),
             Origin::Other => "http".to_owned(),
         };
-        Self { servers, opener, origin, from, _permit: permit }
+        Self { servers, opener, origin, encrypted, from, _permit: permit }
     }
 }
 
@@ -158,6 +160,10 @@ impl Backend for HttpConnection {
 
     fn metrics(&self) -> BoxFuture<'_, String> {
         Box::pin(self.servers.metrics.text())
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.encrypted
     }
 
     fn enter(&self, token: Option<String>) -> BoxFuture<'_, Result<Session, BadToken>> {
@@ -181,12 +187,14 @@ impl Backend for HttpConnection {
             let recorded = Recorded::new(api.clone().of(&caller).serve(), audit.clone(), named.clone());
             let guard = Guard::new(recorded, gate.clone(), audit, (caller, named.clone()), false).over(hop);
             let role = guard.role();
+            let permits = Arc::new(guard.clone());
             let calls = Calls::new(move |context, request| Box::pin(guard.clone().serve(context, request)));
             Ok(Session {
                 who: named.who,
                 role,
                 node: api.options.node.to_string(),
                 api: ApiClient::from(calls),
+                permits,
             })
         })
     }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::Opener;
-use client::net::{Arrival, Incoming, Origin, Unread, Visitor, serve};
+use access::{Opener, Role};
+use client::net::{Arrival, Incoming, Origin, Unread, Visitor, serve, serve_metered};
 use clock::SharedClock;
 use failpoints::Failpoints;
 use proto::api::Api;
@@ -147,13 +147,13 @@ impl Servers {
     async fn answer_http(self, unread: Unread, offer: Offer) {
         let Unread { stream, origin, permit } = unread;
         let _open = self.connections.open(Entrance::Http);
-        let Some(stream) = self.encryption.receive_http(stream, origin).await else { return };
+        let Some((stream, encrypted)) = self.encryption.receive_http(stream, origin).await else { return };
         let opener = self.opener(origin);
         let server = match origin {
             Origin::Unix { .. } => self.http.clone().for_unix_socket(),
             Origin::Tcp { .. } | Origin::Other => self.http.clone(),
         };
-        let node = Arc::new(HttpConnection::new(self, opener, origin, permit));
+        let node = Arc::new(HttpConnection::new(self, opener, origin, encrypted, permit));
         match offer {
             Offer::Everything => server.serve(stream, node).await,
             Offer::Checks => server.serve_check(stream, node).await,
@@ -185,7 +185,7 @@ impl Servers {
     /// Serves one connection until its client disconnects.
     async fn answer(self, incoming: Incoming) {
         let opener = self.opener(incoming.origin);
-        let Self { api, leader, gate, encryption, node_state, connections, .. } = self;
+        let Self { api, leader, gate, encryption, node_state, connections, http, .. } = self;
         let _open = connections.open(incoming.origin.into());
         let is_node = match &incoming.certificate {
             Some(certificate) => encryption.is_node(certificate),
@@ -200,7 +200,15 @@ impl Servers {
             let named = audit::Caller { who: caller.to_string(), from };
             let audit = api.options.audit.clone();
             let recorded = Recorded::new(api.of(&caller).serve(), audit.clone(), named.clone());
-            return serve(incoming, Guard::new(recorded, gate, audit, (caller, named), is_node)).await;
+            // Callers who may not submit have no use for large requests, and get one share of the budget together.
+            let account =
+                if gate.role(&caller) >= Role::Submitter { named.who.clone() } else { String::new() };
+            let guard = Guard::new(recorded, gate, audit, (caller, named), is_node);
+            // Requests that a node forwards were charged there.
+            if is_node && incoming.peer.node.is_some() {
+                return serve(incoming, guard).await;
+            }
+            return serve_metered(incoming, guard, http.budget(), account).await;
         }
         let served = async {
             match incoming.service {

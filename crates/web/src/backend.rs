@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use access::{BadToken, Role};
 use futures::future::BoxFuture;
-use proto::api::{ApiClient, ApiRequest, ApiResponse};
+use proto::api::{ApiClient, ApiError, ApiRequest, ApiResponse};
 use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
@@ -17,6 +17,9 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns the metrics in Prometheus' text format.
     fn metrics(&self) -> BoxFuture<'_, String>;
+
+    /// Returns true if the connection uses TLS.
+    fn is_encrypted(&self) -> bool;
 
     /// Returns the API as the sender of a request may use it: whoever has `token`, otherwise whoever has opened the connection.
     fn enter(&self, token: Option<String>) -> BoxFuture<'_, Result<Session, BadToken>>;
@@ -47,6 +50,41 @@ pub struct Session {
     pub node: String,
     /// The node's API.
     pub api: ApiClient<Calls>,
+    /// The check that precedes reading a body.
+    pub permits: Arc<dyn Permits>,
+}
+
+/// Checks a caller's role before the body of its request is read. The call itself is checked again, with its arguments.
+pub trait Permits: fmt::Debug + Send + Sync {
+    /// Checks that the caller's role can permit the call.
+    ///
+    /// # Errors
+    /// The caller may not make the call, whatever its body is. The rejection is recorded.
+    fn check(&self, intent: &Intent<'_>) -> Result<(), ApiError>;
+}
+
+/// A call as far as its method and path describe it.
+#[derive(Clone, Copy, Debug)]
+pub struct Intent<'a> {
+    /// Name of the RPC, in snake case.
+    pub call: &'static str,
+    /// The right that the call needs.
+    pub right: Right,
+    /// The task, schedule, node or service in the path.
+    pub object: Option<&'a str>,
+    /// The request's method and path.
+    pub request: &'a str,
+}
+
+/// The right that a call with a body needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Right {
+    /// The caller may submit tasks.
+    Submit,
+    /// The caller may change its own tasks.
+    OwnTask,
+    /// The caller is an operator.
+    Operate,
 }
 
 /// Answer of the API, once it is there.

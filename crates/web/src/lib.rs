@@ -7,6 +7,8 @@
 //! **Invariant** a handler has no logic of its own: it translates a request into a call of [`proto::api::Api`], which passes the
 //! node's guard as every other call does, and the answer into JSON.
 //!
+//! **Invariant** no body is read before the caller's role is checked, and a large one only within the node's [`client::net::Budget`].
+//!
 //! | module | contents |
 //! |---|---|
 //! | `backend` | [`Backend`]: what the server asks of its node |
@@ -19,12 +21,15 @@
 //! | `api` | the calls below `/v1` |
 //! | `hub` | events for everybody who listens |
 //! | `health` | `/livez`, `/readyz`, `/leader`, `/holds/SERVICE` |
+//! | `fuzz` | the check that the fuzzer runs on request bodies |
 //! | `metrics` | `/metrics` |
 //! | `page` | the page for browsers |
 
 mod api;
 mod backend;
 mod browser;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod health;
 mod hub;
 mod metrics;
@@ -37,5 +42,5 @@ mod server;
 mod tests;
 mod visitor;
 
-pub use backend::{Answered, Backend, Calls, Check, Session};
+pub use backend::{Answered, Backend, Calls, Check, Intent, Permits, Right, Session};
 pub use server::{Limits, Server};

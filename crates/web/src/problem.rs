@@ -4,12 +4,16 @@ use access::BadToken;
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use client::net::Busy;
 use proto::api::{ApiError, ApiErrorKind};
 use serde::Serialize;
 use tarpc::client::RpcError;
 
 /// Seconds after which a client may ask again while the cluster has no leader.
 const LEADER_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("2");
+
+/// Upper bound on a message that quotes the request, in bytes.
+const QUOTING_BYTES_MAX: usize = 1_000;
 
 /// An error as the client of an HTTP call gets it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -50,14 +54,14 @@ impl Problem {
         Self { type_: "about:blank", title, status: status.as_u16(), detail: detail.into(), kind, done }
     }
 
-    #[cfg(test)]
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) const fn status(&self) -> u16 {
         self.status
     }
 
     /// The request is not valid.
     pub(crate) fn invalid(detail: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, "invalid", detail)
+        Self::new(StatusCode::BAD_REQUEST, "invalid", text::excerpt(&detail.into(), QUOTING_BYTES_MAX))
     }
 
     /// Returns true if the caller may not do what it asked for.
@@ -102,6 +106,12 @@ impl From<ApiError> for Problem {
 impl From<RpcError> for Problem {
     fn from(error: RpcError) -> Self {
         Self::new(StatusCode::GATEWAY_TIMEOUT, "unknown", format!("the answer did not come: {error}"))
+    }
+}
+
+impl From<Busy> for Problem {
+    fn from(error: Busy) -> Self {
+        Self::full(error.to_string())
     }
 }
 

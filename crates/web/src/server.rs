@@ -1,17 +1,20 @@
 //! Serves one connection.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::body::HttpBody as _;
+use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
+use client::net::Budget;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
@@ -20,12 +23,17 @@ use crate::browser::{self, Names};
 use crate::hub::Hub;
 use crate::patient::Patient;
 use crate::problem::{Answer, Problem};
+use crate::read::Reserved;
 use crate::{api, health, metrics, page};
+
+/// Upper bounds on the time and the bytes for discarding the rest of a rejected request.
+const LINGER_WITHIN: Duration = Duration::from_secs(5);
+const LINGER_BYTES_MAX: u64 = 32 << 20;
 
 /// Limits of what one client may send.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Upper bound on the body of a request, in bytes.
+    /// Upper bound on the body of any request, in bytes. Only submissions may be this large.
     pub body_bytes_max: usize,
     /// Upper bound on the first line and the headers of a request, in bytes.
     pub head_bytes_max: usize,
@@ -54,6 +62,7 @@ impl Default for Limits {
 pub struct Server {
     names: Names,
     limits: Limits,
+    budget: Budget,
     streams: Streams,
     hub: Hub,
     /// Ends live events and other streams, which have no end of their own.
@@ -65,6 +74,10 @@ pub struct Server {
 pub(crate) struct Site {
     pub(crate) backend: Arc<dyn Backend>,
     names: Names,
+    pub(crate) body_bytes_max: usize,
+    pub(crate) budget: Budget,
+    /// True if the last request was rejected and has a body, which the client may still be sending.
+    rejected_body: Arc<AtomicBool>,
     pub(crate) streams: Streams,
     pub(crate) hub: Hub,
     pub(crate) ending: CancellationToken,
@@ -98,6 +111,7 @@ impl Server {
         Self {
             names: Names::new(names),
             limits,
+            budget: Budget::default(),
             streams: Streams::new(limits.streams_max),
             hub: Hub::default(),
             ending: CancellationToken::new(),
@@ -110,6 +124,11 @@ impl Server {
         Self { names: self.names.and_short_ones(), ..self }
     }
 
+    /// Returns the budget for large requests, which the node's RPC clients share.
+    pub fn budget(&self) -> Budget {
+        self.budget.clone()
+    }
+
     /// Ends streams and idle connections, and lets other answers be sent to their end.
     pub fn end(&self) {
         self.ending.cancel();
@@ -119,12 +138,15 @@ impl Server {
     ///
     /// # Cancel safety
     /// Cancelling the call closes the connection.
-    pub async fn serve<S>(&self, stream: S, backend: Arc<dyn Backend>)
+    pub async fn serve<S>(&self, mut stream: S, backend: Arc<dyn Backend>)
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let app = app(self.site(backend), self.limits);
-        self.run(stream, app, true).await;
+        let site = self.site(backend);
+        self.run(&mut stream, app(site.clone()), true).await;
+        if site.rejected_body.load(Ordering::Relaxed) {
+            self.ending.run_until_cancelled(tokio::time::timeout(LINGER_WITHIN, linger(stream))).await;
+        }
     }
 
     /// Answers one request, which has to be a health check: for clients that find all places taken.
@@ -145,6 +167,9 @@ impl Server {
         Site {
             backend,
             names: self.names.clone(),
+            body_bytes_max: self.limits.body_bytes_max,
+            budget: self.budget(),
+            rejected_body: Arc::default(),
             streams: self.streams.clone(),
             hub: self.hub.clone(),
             ending: self.ending.clone(),
@@ -153,7 +178,7 @@ impl Server {
 
     async fn run<S>(&self, stream: S, app: Router, keep_alive: bool)
     where
-        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        S: AsyncRead + AsyncWrite + Send + Unpin,
     {
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
@@ -178,7 +203,15 @@ impl Server {
     }
 }
 
-fn app(site: Site, limits: Limits) -> Router {
+/// Discards input until the client closes the connection. Closing it with unread input would reset it, and a client that sends its
+/// whole body before it reads would never see the response.
+async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+    // Errors mean that the client is gone.
+    let _ = stream.shutdown().await;
+    let _ = tokio::io::copy(&mut stream.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await;
+}
+
+fn app(site: Site) -> Router {
     let app = Router::new()
         .merge(metrics::routes())
         .merge(page::routes())
@@ -193,20 +226,25 @@ fn app(site: Site, limits: Limits) -> Router {
                 "this URL has other methods: see /openapi.json",
             )
         })
-        .layer(DefaultBodyLimit::max(limits.body_bytes_max))
         .layer(middleware::from_fn_with_state(site.clone(), guard));
     // Load balancers may name no host, or any.
     health::routes().merge(app).with_state(site)
 }
 
-/// Refuses requests from other web sites, and tells browsers to run and load nothing else than the page.
-async fn guard(State(site): State<Site>, request: Request, next: Next) -> Response {
+/// Refuses requests from other web sites, and tells browsers to run and load nothing else than the page. Holds the budget
+/// that a request's body reserves until its handler has finished.
+async fn guard(State(site): State<Site>, mut request: Request, next: Next) -> Response {
+    let reserved = Reserved::default();
+    request.extensions_mut().insert(reserved.clone());
+    let has_body = !request.body().is_end_stream();
     let host = request.uri().authority().map(|authority| authority.as_str().to_owned());
     let mut response = match browser::check(request.method(), host.as_deref(), request.headers(), &site.names)
     {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
+    drop(reserved);
+    site.rejected_body.store(has_body && !response.status().is_success(), Ordering::Relaxed);
     let headers = response.headers_mut();
     for (name, value) in [
         (

@@ -1,5 +1,7 @@
 //! The translation of requests, with a node that writes down what it is asked.
 
+mod bodies;
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio_util::task::TaskTracker;
 
-use crate::{Backend, Calls, Check, Limits, Server, Session};
+use crate::{Backend, Calls, Check, Intent, Limits, Permits, Right, Server, Session};
 
 const TASK: &str = "0123456789abcdef0123456789abcdef";
 
@@ -23,6 +25,18 @@ type Asked = Arc<Mutex<Vec<ApiRequest>>>;
 #[derive(Clone, Default)]
 struct Node {
     asked: Asked,
+    encrypted: bool,
+}
+
+impl Permits for Role {
+    fn check(&self, intent: &Intent<'_>) -> Result<(), ApiError> {
+        let least = match intent.right {
+            Right::OwnTask => Self::Reader,
+            Right::Submit => Self::Submitter,
+            Right::Operate => Self::Operator,
+        };
+        if *self >= least { Ok(()) } else { Err(ApiError::forbidden(intent.call)) }
+    }
 }
 
 fn task() -> TaskView {
@@ -78,6 +92,10 @@ impl Backend for Node {
         Box::pin(async { "taskd_leader 1\n".to_owned() })
     }
 
+    fn is_encrypted(&self) -> bool {
+        self.encrypted
+    }
+
     fn enter(&self, token: Option<String>) -> BoxFuture<'_, Result<Session, BadToken>> {
         let asked = Arc::clone(&self.asked);
         let calls = Calls::new(move |_, request| {
@@ -100,9 +118,16 @@ impl Backend for Node {
                 }))
             })
         });
+        let role = match token.as_deref() {
+            Some("denied") => Role::Denied,
+            Some("reader") => Role::Reader,
+            Some("submitter") => Role::Submitter,
+            _ => Role::Operator,
+        };
         let session = Session {
-            who: "user:ada".to_owned(),
-            role: if token.as_deref() == Some("denied") { Role::Denied } else { Role::Operator },
+            who: token.as_ref().map_or_else(|| "user:ada".to_owned(), |token| format!("token:{token}")),
+            role,
+            permits: Arc::new(role),
             node: "n1".to_owned(),
             api: ApiClient::from(calls),
         };
@@ -121,19 +146,26 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        let limits = Limits { body_bytes_max: 4_000, streams_max: 2, ..Limits::default() };
+        Self::with(Limits { body_bytes_max: 4_000, streams_max: 2, ..Limits::default() })
+    }
+
+    fn with(limits: Limits) -> Self {
         let server = Server::new(&[], limits);
         Self { node: Node::default(), server, connections: TaskTracker::new() }
     }
 
     /// Sends a request, whose headers say where it goes and that the connection ends with it.
     async fn send(&self, head: &str, body: &str) -> DuplexStream {
+        self.send_part(head, body.len(), body).await
+    }
+
+    /// Sends a request that declares a body of `length` bytes, and the beginning of that body.
+    async fn send_part(&self, head: &str, length: usize, body: &str) -> DuplexStream {
         let (mut client, stream) = tokio::io::duplex(1 << 20);
         let (server, node) = (self.server.clone(), Arc::new(self.node.clone()));
         self.connections.spawn(async move { server.serve(stream, node).await });
         let (first, more) = head.split_once('\n').unwrap_or((head, ""));
         let more: String = more.lines().map(|line| format!("{line}\r\n")).collect();
-        let length = body.len();
         let request = format!(
             "{first} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n{more}\r\n{body}"
         );

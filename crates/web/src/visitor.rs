@@ -64,7 +64,13 @@ impl FromRequestParts<Site> for Visitor {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, site: &Site) -> Answer<Self> {
-        Ok(Self(site.backend.enter(token(&parts.headers)).await?))
+        // Kept with the request, because reading the body needs the caller too.
+        if let Some(known) = parts.extensions.get::<Self>() {
+            return Ok(known.clone());
+        }
+        let visitor = Self(site.backend.enter(token(&parts.headers)).await?);
+        parts.extensions.insert(visitor.clone());
+        Ok(visitor)
     }
 }
 

@@ -25,9 +25,14 @@ impl<T: DeserializeOwned> tokio_serde::Deserializer<T> for MessagePack {
     type Error = io::Error;
 
     fn deserialize(self: Pin<&mut Self>, src: &BytesMut) -> io::Result<T> {
-        check_deadline(src)?;
-        decode(src)
+        decode_frame(src)
     }
+}
+
+/// Decodes a request or a response.
+pub(super) fn decode_frame<T: DeserializeOwned>(frame: &[u8]) -> io::Result<T> {
+    check_deadline(frame)?;
+    decode(frame)
 }
 
 /// Longest time limit that a request may carry.
@@ -163,7 +168,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     read_with(bytes, PhantomData)
 }
 
-fn read_with<'de, S: DeserializeSeed<'de>>(bytes: &'de [u8], seed: S) -> io::Result<S::Value> {
+pub(super) fn read_with<'de, S: DeserializeSeed<'de>>(bytes: &'de [u8], seed: S) -> io::Result<S::Value> {
     let mut message = rmp_serde::Deserializer::from_read_ref(bytes);
     message.set_max_depth(DEPTH_MAX);
     seed.deserialize(&mut message).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))

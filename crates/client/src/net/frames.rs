@@ -43,7 +43,7 @@ impl Encoder<Bytes> for Frames {
     }
 }
 
-fn checked(length: usize) -> io::Result<usize> {
+pub(super) fn checked(length: usize) -> io::Result<usize> {
     if length <= FRAME_BYTES_MAX {
         return Ok(length);
     }

@@ -22,17 +22,21 @@
 //! | `places` | shares the connections among the users of this machine |
 //! | `rewound` | a connection of which some bytes were read already |
 //! | `serve` | serves the requests of one connection |
+//! | `budget` | bounds the memory of large requests across connections |
+//! | `metered` | serves a connection whose large requests count against that budget |
 //! | `connect` | [`connect()`] and the typed [`connect_api`], [`connect_runner`], [`connect_leader`] |
 //! | `peers` | [`Peers`]: one lazily reconnected client per address and service |
 
 mod address;
 mod arrival;
+mod budget;
 mod codec;
 mod connect;
 mod encrypted;
 mod frames;
 mod handshake;
 mod listener;
+mod metered;
 mod origin;
 pub(crate) mod own_node;
 mod peers;
@@ -48,6 +52,8 @@ pub(crate) mod unix;
 pub use address::parse_address;
 pub(crate) use address::parse_client_address;
 pub use arrival::{Admission, Arrival, Door, Incoming, Unread, Visitor};
+#[doc(hidden)]
+pub use budget::{Budget, Busy, Reservation};
 pub use codec::MessagePack;
 pub use connect::{
     ConnectError, Connection, Dispatch, Rpc, connect, connect_api, connect_leader, connect_runner,
@@ -55,6 +61,8 @@ pub use connect::{
 pub use encrypted::{Dialing, Encrypted, is_loopback};
 pub use handshake::{Identity, IdentityConflict, Peer};
 pub use listener::{Limits, Listener};
+#[doc(hidden)]
+pub use metered::serve_metered;
 pub use origin::Origin;
 pub use peers::Peers;
 pub use rewound::first_byte;

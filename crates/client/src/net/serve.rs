@@ -8,7 +8,7 @@ use super::{Incoming, MessagePack};
 
 /// Upper bound on the number of requests that one connection serves at the same time. Further requests are refused and can be
 /// sent again.
-const REQUESTS_MAX: usize = 1_024;
+pub(super) const REQUESTS_MAX: usize = 1_024;
 
 /// Serves the requests of one connection until the peer disconnects. All requests run inside of this future and end when it is
 /// dropped, so longer work belongs in separate tasks.

@@ -7,7 +7,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use client::net::{Acceptor, Duplex, Identity, Limits, Listener, Network, SharedNetwork, VERSION, serve};
+use client::net::{
+    Acceptor, Budget, Duplex, Identity, Limits, Listener, Network, SharedNetwork, VERSION, serve,
+    serve_metered,
+};
 use futures::future::BoxFuture;
 use proto::api::{ApiRequest, ApiResponse};
 use proto::hello::{Hello, MAGIC, PROTOCOL, Service, Welcome};
@@ -80,7 +83,10 @@ async fn converse(said: &[u8], pipe_bytes: usize) -> Vec<u8> {
         loop {
             let incoming = listener.accept().await;
             match incoming.service {
-                Service::Api => serve(incoming, Refuse::<ApiRequest, ApiResponse>::new()).await,
+                Service::Api => {
+                    let answers = Refuse::<ApiRequest, ApiResponse>::new();
+                    serve_metered(incoming, answers, Budget::default(), String::new()).await
+                }
                 Service::Runner => {
                     serve(incoming, Refuse::<RunnerRpcRequest, RunnerRpcResponse>::new()).await
                 }

@@ -7,19 +7,24 @@ use access::{Caller, OVERFLOW_USER, Role};
 use client::net::Origin;
 use clock::SharedClock;
 use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Submission, Via};
+use proto::audit::AuditAnswer;
 use proto::schedule::ScheduleOrder;
 use proto::task::{ExecPayload, TaskSpec, TaskView};
 use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
+use web::{Intent, Permits, Right};
 
 use super::gate::{Gate, Mode};
 use super::redact::{self, owns, redact};
 use super::requests::{Need, failure, need, refusal};
 use crate::audit::{self, Audit};
 
+/// Upper bound on the part of a request that an error message quotes, in bytes.
+const QUOTED_BYTES_MAX: usize = 256;
+
 /// Serves the API to one connection. Cheap to clone: tarpc clones it for each request.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Guard<S> {
     inner: S,
     gate: Gate,
@@ -127,16 +132,8 @@ where
         (!self.is_behind_root()).then(|| self.who())
     }
 
-    /// Checks a client's call. Completes its ids, and marks what it creates as the caller's.
-    ///
-    /// # Errors
-    /// The caller may not make the call, or the task or schedule that it names cannot be found.
-    async fn admit(&self, role: Role, context: Context, request: &mut ApiRequest) -> Result<(), ApiError> {
-        if let Hop::Token(Bearer { secret, clock }) = &self.connection.hop {
-            let known = self.gate.bearer(secret, clock.wall().0);
-            known.map_err(|error| ApiError::forbidden(error.to_string()))?;
-        }
-        let need = need(request);
+    /// Checks that a role can have a right.
+    fn check_role(&self, role: Role, need: Need) -> Result<(), ApiError> {
         let least = match need {
             Need::Look => Role::Reader,
             Need::Submit | Need::OwnTask | Need::OwnSchedule => Role::Submitter,
@@ -147,6 +144,19 @@ where
         if role < least && !own_suffices {
             return Err(self.too_low(role, least));
         }
+        Ok(())
+    }
+
+    /// Checks a client's call. Completes its ids, and marks what it creates as the caller's.
+    ///
+    /// # Errors
+    /// The caller may not make the call, or the task or schedule that it names cannot be found.
+    async fn admit(&self, role: Role, context: Context, request: &mut ApiRequest) -> Result<(), ApiError> {
+        if let Hop::Token(Bearer { secret, clock }) = &self.connection.hop {
+            let known = self.gate.bearer(secret, clock.wall().0);
+            known.map_err(|error| ApiError::forbidden(error.to_string()))?;
+        }
+        self.check_role(role, need(request))?;
         match request {
             ApiRequest::Submit { tasks, .. } => {
                 for Submission { spec, .. } in tasks {
@@ -192,16 +202,19 @@ where
         }
         let placed = spec.rules().placing.as_deref().and_then(|placing| placing.user.clone());
         let mut named: Vec<_> = placed.into_iter().collect();
-        if spec.kind == "exec" {
+        // The leader rejects a larger payload, and parsing it here would stall the runtime.
+        if spec.kind == "exec" && spec.payload.len() <= proto::PAYLOAD_BYTES_MAX {
             let payload = serde_json::from_slice::<ExecPayload>(&spec.payload).map_err(|error| {
+                let error = text::excerpt(&error.to_string(), QUOTED_BYTES_MAX);
                 ApiError::new(ApiErrorKind::Invalid, format!("the payload of exec cannot be read: {error}"))
             })?;
             named.extend(payload.user);
         }
         match named.into_iter().find(|user| !self.gate.runs_as(user)) {
             Some(user) => Err(ApiError::forbidden(format!(
-                "{} may not run commands as {user}, which only operators may: leave --user out",
-                self.who()
+                "{} may not run commands as {}, which only operators may: leave --user out",
+                self.who(),
+                text::excerpt(&user, QUOTED_BYTES_MAX)
             ))),
             None => Ok(()),
         }
@@ -344,6 +357,38 @@ pub(crate) fn owner(caller: &Caller) -> Option<Box<str>> {
 
 fn mixed_up() -> ApiError {
     ApiError::new(ApiErrorKind::Internal, "the answer belongs to another call: a bug in taskd")
+}
+
+impl<S> Permits for Guard<S>
+where
+    S: Serve<Req = ApiRequest, Resp = ApiResponse> + Clone + Send + Sync,
+{
+    fn check(&self, intent: &Intent<'_>) -> Result<(), ApiError> {
+        let need = match intent.right {
+            Right::Submit => Need::Submit,
+            Right::OwnTask => Need::OwnTask,
+            Right::Operate => Need::Operate,
+        };
+        self.check_role(self.role(), need).inspect_err(|error| {
+            self.gate.requests().begin_named(intent.call).end(Some(error));
+            let audit::Caller { who, from } = self.connection.named.clone();
+            self.audit.record(audit::Entry {
+                who,
+                from,
+                call: intent.call.to_owned(),
+                on: intent.object.map(str::to_owned).into_iter().collect(),
+                detail: Some(intent.request.to_owned()),
+                answer: AuditAnswer::Refused,
+                message: Some(error.message.clone()),
+            });
+        })
+    }
+}
+
+impl<S> fmt::Debug for Guard<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Guard").field("connection", &self.connection).finish_non_exhaustive()
+    }
 }
 
 impl<S> Serve for Guard<S>

@@ -65,7 +65,12 @@ impl Requests {
     /// Begins to count a call, which counts once its answer is known.
     pub(crate) fn begin(&self, request: &ApiRequest) -> Call {
         let name = request.name();
-        Call(self.0.of(name.strip_prefix("Api.").unwrap_or(name)).clone())
+        self.begin_named(name.strip_prefix("Api.").unwrap_or(name))
+    }
+
+    /// Begins to count a call of the RPC `method`.
+    pub(crate) fn begin_named(&self, method: &str) -> Call {
+        Call(self.0.of(method).clone())
     }
 }
 

@@ -1,5 +1,7 @@
 //! The HTTP API as `curl` and browsers use it, on a node that does not lead.
 
+mod load;
+
 use std::time::Duration;
 
 use harness::until;

@@ -2,7 +2,7 @@
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use proto::ClusterId;
@@ -77,13 +77,17 @@ struct Login {
     request_body(content = Login, example = json!({"token": "taskd_…"})),
     responses((status = 204, description = "The browser has the token in a cookie")),
 ))]
-async fn login(State(site): State<Site>, Body(Login { token }): Body<Login>) -> Answer<Response> {
+async fn login(
+    State(site): State<Site>,
+    headers: HeaderMap,
+    Body(Login { token }): Body<Login>,
+) -> Answer<Response> {
     let token = token.trim();
     if !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte)) {
         return Err(Problem::invalid("this is no token: taskd token new prints one"));
     }
     site.backend.enter(Some(token.to_owned())).await?;
-    cookie(&format!("{COOKIE}={token}"))
+    cookie(&format!("{COOKIE}={token}"), is_https(&site, &headers))
 }
 
 /// Has the browser forget its token.
@@ -93,14 +97,29 @@ async fn login(State(site): State<Site>, Body(Login { token }): Body<Login>) -> 
     request_body(content = Nothing, example = json!({})),
     responses((status = 204, description = "The browser has no token")),
 ))]
-async fn logout(Body(Nothing {}): Body<Nothing>) -> Answer<Response> {
-    cookie(&format!("{COOKIE}=; Max-Age=0"))
+async fn logout(
+    State(site): State<Site>,
+    headers: HeaderMap,
+    Body(Nothing {}): Body<Nothing>,
+) -> Answer<Response> {
+    cookie(&format!("{COOKIE}=; Max-Age=0"), is_https(&site, &headers))
+}
+
+/// Returns true if the client uses HTTPS, to this node or to a proxy in front of it. The headers need no trust: a false one only
+/// restricts the sender's own cookie.
+fn is_https(site: &Site, headers: &HeaderMap) -> bool {
+    let begins = |name: &str, prefix: &[u8]| {
+        headers.get(name).is_some_and(|value| value.as_bytes().starts_with(prefix))
+    };
+    site.backend.is_encrypted() || begins("origin", b"https://") || begins("x-forwarded-proto", b"https")
 }
 
 /// Sets a cookie. Without a path, it is for everything beside the URL that sets it, and so for all calls of the API, whatever path a
 /// proxy has put in front of them.
-fn cookie(pair: &str) -> Answer<Response> {
-    let cookie = HeaderValue::try_from(format!("{pair}; HttpOnly; SameSite=Strict"))
+fn cookie(pair: &str, is_https: bool) -> Answer<Response> {
+    // Without the attribute, a browser also sends the token over plain HTTP, to any port of the host.
+    let secure = if is_https { "; Secure" } else { "" };
+    let cookie = HeaderValue::try_from(format!("{pair}; HttpOnly; SameSite=Strict{secure}"))
         .map_err(|_| Problem::invalid("the token has characters that no token has"))?;
     Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
 }

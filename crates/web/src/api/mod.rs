@@ -10,6 +10,7 @@ mod events;
 mod login;
 mod nodes;
 mod output;
+pub(crate) mod parse;
 mod schedules;
 mod submit;
 mod tasks;

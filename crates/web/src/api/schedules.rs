@@ -5,13 +5,12 @@ use axum::routing::{get, post};
 use client::{draw_id, draw_schedule_id};
 use proto::TaskId;
 use proto::api::Via;
-use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView};
+use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, ScheduleView};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
-use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, submit};
+use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, parse};
 use crate::problem::Answer;
-use crate::read::{Asked, Body, Named, read};
+use crate::read::{Asked, Body, Named, Unread};
 use crate::server::Site;
 use crate::visitor::Visitor;
 
@@ -98,15 +97,8 @@ struct Changed {
     ),
     responses((status = 200, description = "The schedule after the order", body = Changed)),
 ))]
-async fn put(
-    visitor: Visitor,
-    Named(name): Named<ScheduleName>,
-    Body(mut fields): Body<Map<String, Value>>,
-) -> Answer<Shown> {
-    if let Some(Value::Object(task)) = fields.get_mut("task") {
-        *task = submit::spelled_out(std::mem::take(task))?;
-    }
-    let spec: ScheduleSpec = read(Value::Object(fields))?;
+async fn put(visitor: Visitor, Named(name): Named<ScheduleName>, body: Unread) -> Answer<Shown> {
+    let spec = body.json(parse::schedule).await?;
     let order = ScheduleOrder::Add { name, id: draw_schedule_id(), spec: Box::new(spec), replace: true };
     change(&visitor, order).await
 }

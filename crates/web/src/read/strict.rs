@@ -6,42 +6,90 @@
 use std::marker::PhantomData;
 
 use serde::de::value::{MapAccessDeserializer, MapDeserializer, SeqDeserializer};
-use serde::de::{DeserializeOwned, Deserializer, Error as _, IntoDeserializer, Visitor};
+use serde::de::{DeserializeOwned, Deserializer, Error as _, IntoDeserializer, Unexpected, Visitor};
 use serde::forward_to_deserialize_any;
-use serde_json::{Error, Map, Value};
+use serde_json::value::RawValue;
+use serde_json::{Error, Value};
 
+use super::raw::{Fields, SCALAR_BYTES_MAX, message, split_list, split_object};
 use crate::problem::{Answer, Problem};
+
+/// Upper bound on the nesting of lists and objects. Each level scans its text again. The deepest type has 5.
+const DEPTH_MAX: usize = 16;
 
 /// Converts a client's JSON.
 ///
 /// # Errors
 /// A value has the wrong type, or a field is unknown or missing. The error names its place.
-pub(crate) fn read<T: DeserializeOwned>(value: Value) -> Answer<T> {
-    serde_path_to_error::deserialize(Strict(value)).map_err(|error| {
+pub(crate) fn read<T: DeserializeOwned>(json: &RawValue) -> Answer<T> {
+    convert(Json::Text(json))
+}
+
+/// Converts the fields of an object like [`read`].
+///
+/// # Errors
+/// A value has the wrong type, or a field is unknown or missing. The error names its place.
+pub(crate) fn read_fields<T: DeserializeOwned>(fields: Fields<'_>) -> Answer<T> {
+    convert(Json::Object(fields))
+}
+
+fn convert<T: DeserializeOwned>(json: Json<'_>) -> Answer<T> {
+    serde_path_to_error::deserialize(Strict { json, depth: 0 }).map_err(|error| {
         let place = error.path().to_string();
-        let said = text::unknown_field(&error.into_inner().to_string(), super::DOCUMENT);
+        let said = text::unknown_field(&message(error.inner()), super::DOCUMENT);
         Problem::invalid(if place == "." { said } else { format!("{place}: {said}") })
     })
 }
 
 /// JSON whose objects may only have the fields that their types know.
-struct Strict(Value);
+struct Strict<'a> {
+    json: Json<'a>,
+    depth: usize,
+}
 
-impl<'de> Deserializer<'de> for Strict {
+/// A value, which is split only when its type asks for it.
+enum Json<'a> {
+    Text(&'a RawValue),
+    Object(Fields<'a>),
+}
+
+impl<'a> Strict<'a> {
+    /// Splits the value if it is an object.
+    fn open(self) -> Result<Self, Error> {
+        match self.json {
+            _ if self.depth > DEPTH_MAX => Err(Error::custom("the value is nested too deeply")),
+            Json::Text(text) if text.get().starts_with('{') => {
+                Ok(Self { json: Json::Object(split_object(text)?), ..self })
+            }
+            _ => Ok(self),
+        }
+    }
+
+    const fn below(text: &'a RawValue, depth: usize) -> Self {
+        Self { json: Json::Text(text), depth: depth + 1 }
+    }
+}
+
+impl<'de> Deserializer<'de> for Strict<'_> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.0 {
-            Value::Array(items) => {
-                SeqDeserializer::new(items.into_iter().map(Strict)).deserialize_any(visitor)
+        let Strict { json, depth } = self.open()?;
+        match json {
+            Json::Object(fields) => entries(fields, depth).deserialize_any(visitor),
+            Json::Text(list) if is_list(list) => {
+                let items = split_list(list)?.into_iter().map(|item| Strict::below(item, depth));
+                SeqDeserializer::new(items).deserialize_any(visitor)
             }
-            Value::Object(fields) => entries(fields).deserialize_any(visitor),
-            plain => plain.deserialize_any(visitor),
+            Json::Text(text) => scalar(text)?.deserialize_any(visitor),
         }
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if self.0.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
+        match self.json {
+            Json::Text(text) if text.get() == "null" => visitor.visit_none(),
+            _ => visitor.visit_some(self),
+        }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
@@ -58,19 +106,20 @@ impl<'de> Deserializer<'de> for Strict {
         names: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let unknown = |fields: &Map<String, Value>| {
-            let field = fields.keys().find(|field| !names.contains(&field.as_str()))?;
-            Some(Error::unknown_field(field, names))
-        };
-        match &self.0 {
+        let opened = self.open()?;
+        match &opened.json {
             // Elsewhere, a list would do, with the fields in their order.
-            Value::Array(_) => {
-                Err(Error::custom("this is a list, and has to be an object with named fields"))
+            Json::Text(text) if is_list(text) => {
+                return Err(Error::custom("this is a list, and has to be an object with named fields"));
             }
-            Value::Object(fields) => unknown(fields).map_or(Ok(()), Err),
-            _ => Ok(()),
-        }?;
-        self.deserialize_any(visitor)
+            Json::Text(_) => {}
+            Json::Object(fields) => {
+                if let Some(field) = fields.keys().find(|field| !names.contains(&field.as_str())) {
+                    return Err(Error::unknown_field(field, names));
+                }
+            }
+        }
+        opened.deserialize_any(visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -79,11 +128,13 @@ impl<'de> Deserializer<'de> for Strict {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        match self.0 {
-            Value::Object(fields) => {
-                MapAccessDeserializer::new(entries(fields)).deserialize_enum(name, variants, visitor)
+        let Strict { json, depth } = self.open()?;
+        match json {
+            Json::Object(fields) => {
+                MapAccessDeserializer::new(entries(fields, depth)).deserialize_enum(name, variants, visitor)
             }
-            plain => plain.deserialize_enum(name, variants, visitor),
+            Json::Text(list) if is_list(list) => Err(Error::invalid_type(Unexpected::Seq, &"string or map")),
+            Json::Text(text) => scalar(text)?.deserialize_enum(name, variants, visitor),
         }
     }
 
@@ -93,7 +144,7 @@ impl<'de> Deserializer<'de> for Strict {
     }
 }
 
-impl IntoDeserializer<'_, Error> for Strict {
+impl IntoDeserializer<'_, Error> for Strict<'_> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -101,10 +152,25 @@ impl IntoDeserializer<'_, Error> for Strict {
     }
 }
 
+fn is_list(text: &RawValue) -> bool {
+    text.get().starts_with('[')
+}
+
+/// Parses a value that is neither a list nor an object.
+fn scalar(text: &RawValue) -> Result<Value, Error> {
+    match text.get().len() {
+        ..=SCALAR_BYTES_MAX => serde_json::from_str(text.get()),
+        bytes => {
+            Err(Error::custom(format_args!("the value has {bytes} bytes, the limit is {SCALAR_BYTES_MAX}")))
+        }
+    }
+}
+
 fn entries<'de>(
-    fields: Map<String, Value>,
-) -> MapDeserializer<'de, impl Iterator<Item = (String, Strict)>, Error> {
-    MapDeserializer::new(fields.into_iter().map(|(name, value)| (name, Strict(value))))
+    fields: Fields<'_>,
+    depth: usize,
+) -> MapDeserializer<'de, impl Iterator<Item = (String, Strict<'_>)>, Error> {
+    MapDeserializer::new(fields.into_iter().map(move |(name, value)| (name, Strict::below(value, depth))))
 }
 
 /// Returns the names of the fields that a struct is read from.
@@ -148,6 +214,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn read<T: DeserializeOwned>(value: Value) -> Answer<T> {
+        super::read(&serde_json::value::to_raw_value(&value).unwrap())
+    }
 
     #[test]
     fn whatever_was_printed_can_be_read_and_nothing_is_ignored() {

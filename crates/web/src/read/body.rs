@@ -1,0 +1,199 @@
+//! Reads request bodies: checks the caller's role, then the size, reserves memory, reads, and parses.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use axum::body::HttpBody as _;
+use axum::extract::{FromRequest, FromRequestParts as _, Request};
+use axum::http::{HeaderMap, StatusCode, header};
+use client::net::{Budget, Reservation};
+use http_body_util::BodyExt as _;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use tokio::time::{Instant, timeout_at};
+
+use super::read;
+use super::routes::Route;
+use crate::backend::Intent;
+use crate::problem::{Answer, Problem};
+use crate::server::Site;
+use crate::visitor::Visitor;
+
+/// Time within which a body has to arrive once the node reads it.
+const BODY_WITHIN: Duration = Duration::from_secs(30);
+
+/// Upper bound on a pause within a large body. A client that stalls or disappears holds its reservation for this long.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// A JSON body. An empty one counts as an object without fields.
+#[derive(Clone, Debug)]
+pub(crate) struct Body<T>(pub(crate) T);
+
+impl<T: DeserializeOwned + Send + 'static> FromRequest<Site> for Body<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, site: &Site) -> Answer<Self> {
+        Unread::from_request(request, site).await?.json(read).await.map(Self)
+    }
+}
+
+/// A text body.
+#[derive(Clone, Debug)]
+pub(crate) struct Text(pub(crate) String);
+
+impl FromRequest<Site> for Text {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, site: &Site) -> Answer<Self> {
+        let parse = |bytes| {
+            text::utf8(bytes).map_err(|error| Problem::invalid(format!("the body cannot be read: {error}")))
+        };
+        Unread::from_request(request, site).await?.parse(parse).await.map(Self)
+    }
+}
+
+/// The reservation of a request's body, which lasts until the last clone is dropped.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reserved(Arc<OnceLock<Reservation>>);
+
+/// A body that the caller is authorized to send.
+#[derive(Debug)]
+pub(crate) struct Unread {
+    body: axum::body::Body,
+    is_json: bool,
+    bytes_max: usize,
+    caller: String,
+    budget: Budget,
+    reserved: Reserved,
+}
+
+impl FromRequest<Site> for Unread {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, site: &Site) -> Answer<Self> {
+        let (mut parts, body) = request.into_parts();
+        let uri = parts.uri.clone();
+        let Route { call, object, bytes_max } = Route::of(uri.path());
+        let mut caller = String::new();
+        if let Some((call, right)) = call {
+            let Visitor(session) = Visitor::from_request_parts(&mut parts, site).await?;
+            let request = &format!("{} {}", parts.method, uri.path());
+            session.permits.check(&Intent { call, right, object, request })?;
+            caller = session.who;
+        }
+        Ok(Self {
+            body,
+            is_json: is_json(&parts.headers),
+            bytes_max: bytes_max.min(site.body_bytes_max),
+            caller,
+            budget: site.budget.clone(),
+            reserved: parts.extensions.remove().unwrap_or_default(),
+        })
+    }
+}
+
+impl Unread {
+    /// Reads the body as JSON and converts it, a large one on a blocking thread.
+    ///
+    /// # Errors
+    /// The body is too large, late or not JSON, the node is busy, or `convert` fails.
+    pub(crate) async fn json<T: Send + 'static>(
+        self,
+        convert: impl FnOnce(&RawValue) -> Answer<T> + Send + 'static,
+    ) -> Answer<T> {
+        let is_json = self.is_json;
+        self.parse(move |bytes| {
+            if !is_json && !bytes.is_empty() {
+                let detail =
+                    "the body has to be JSON, and to say so: add -H 'Content-Type: application/json'";
+                return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid", detail));
+            }
+            convert(json(&bytes)?)
+        })
+        .await
+    }
+
+    async fn parse<T: Send + 'static>(
+        self,
+        parse: impl FnOnce(Vec<u8>) -> Answer<T> + Send + 'static,
+    ) -> Answer<T> {
+        let Self { body, bytes_max, caller, budget, reserved, .. } = self;
+        let (bytes, reservation) = receive(body, bytes_max, &budget, &caller).await?;
+        let (parsed, reservation) = budget.parse(reservation, move || parse(bytes)).await?;
+        reserved.0.get_or_init(|| reservation);
+        parsed
+    }
+}
+
+/// Reads a body of at most `bytes_max` bytes. Reserves a declared length before the first byte, and the limit once a body without
+/// a declared length turns out to be large.
+///
+/// # Errors
+/// The body is too large, late or incomplete, or the node is busy.
+pub(crate) async fn receive(
+    mut body: axum::body::Body,
+    bytes_max: usize,
+    budget: &Budget,
+    caller: &str,
+) -> Answer<(Vec<u8>, Reservation)> {
+    let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    if declared > bytes_max {
+        return Err(too_large(bytes_max));
+    }
+    let mut reservation = budget.reserve(caller, declared).await?;
+    let mut reserved = declared.max(Budget::SMALL_BYTES_MAX);
+    let mut bytes = Vec::with_capacity(declared);
+    let mut deadline = Instant::now() + BODY_WITHIN;
+    loop {
+        let is_large = reserved > Budget::SMALL_BYTES_MAX;
+        let until = if is_large { deadline.min(Instant::now() + PAUSE_MAX) } else { deadline };
+        let Some(frame) = timeout_at(until, body.frame()).await.map_err(|_| late())? else {
+            return Ok((bytes, reservation));
+        };
+        let frame =
+            frame.map_err(|_| Problem::invalid("the body has not arrived as a whole: send it again"))?;
+        let Ok(data) = frame.into_data() else { continue };
+        let length = bytes.len() + data.len();
+        if length > bytes_max {
+            return Err(too_large(bytes_max));
+        }
+        if length > reserved {
+            (reservation, reserved) = (budget.reserve(caller, bytes_max).await?, bytes_max);
+            deadline = Instant::now() + BODY_WITHIN;
+        }
+        bytes.extend_from_slice(&data);
+    }
+}
+
+/// Checks the syntax of a JSON body without building its values. Ignores a byte order mark.
+///
+/// # Errors
+/// The body is not JSON. The error names the encoding if that is the cause.
+pub(crate) fn json(bytes: &[u8]) -> Answer<&RawValue> {
+    let text = if bytes.is_empty() { b"{}" } else { bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes) };
+    serde_json::from_slice(text).map_err(|error| {
+        let cause = text::utf8(bytes.to_vec()).map_or_else(|error| error.to_string(), |_| error.to_string());
+        Problem::invalid(format!("the body is no JSON: {cause}"))
+    })
+}
+
+fn too_large(bytes_max: usize) -> Problem {
+    let detail = format!(
+        "the body is too large, the limit for this call is {bytes_max} bytes: send it in several requests, and keep large data \
+         on shared storage"
+    );
+    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "invalid", detail)
+}
+
+fn late() -> Problem {
+    let (within, pause) = (BODY_WITHIN.as_secs(), PAUSE_MAX.as_secs());
+    let detail =
+        format!("the body has not arrived within {within} s, or has stalled for {pause} s: send it again");
+    Problem::new(StatusCode::REQUEST_TIMEOUT, "invalid", detail)
+}
+
+fn is_json(headers: &HeaderMap) -> bool {
+    let given = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let kind = given.split(';').next().unwrap_or_default().trim();
+    kind.eq_ignore_ascii_case("application/json")
+}

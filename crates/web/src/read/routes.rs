@@ -1,0 +1,47 @@
+//! The right and the size limit of each route that has a body.
+
+use crate::backend::Right;
+
+/// Upper bound on a body that needs no authorization, in bytes. A token has about 50.
+const LOGIN_BYTES_MAX: usize = 4 << 10;
+
+/// Upper bound on the options of a command, in bytes. The longest is a reason that people read.
+const OPTIONS_BYTES_MAX: usize = 64 << 10;
+
+/// Upper bound on a schedule or the cluster's configuration, in bytes. Above what the API accepts of either, so that the API's own
+/// message reports a text that is slightly too long.
+const DOCUMENT_BYTES_MAX: usize = 512 << 10;
+
+/// The conditions under which the body of a request is read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Route<'a> {
+    /// The RPC that the request becomes, and the right that it needs; none if anyone may send the request.
+    pub(super) call: Option<(&'static str, Right)>,
+    /// The task, schedule, node or service in the path.
+    pub(super) object: Option<&'a str>,
+    /// Upper bound on the body, in bytes, in addition to the server's.
+    pub(super) bytes_max: usize,
+}
+
+impl<'a> Route<'a> {
+    /// Returns the conditions for `path`. A route that is not listed is for operators.
+    pub(super) fn of(path: &'a str) -> Self {
+        let segments: Vec<_> = path.split('/').skip(2).take(3).collect();
+        let (call, right, object, bytes_max) = match *segments.as_slice() {
+            ["login" | "logout"] => return Self { call: None, object: None, bytes_max: LOGIN_BYTES_MAX },
+            ["tasks"] => ("submit", Right::Submit, None, usize::MAX),
+            ["tasks", "bulk"] => ("bulk", Right::OwnTask, None, OPTIONS_BYTES_MAX),
+            ["tasks", id] => ("submit", Right::Submit, Some(id), usize::MAX),
+            ["tasks", id, "cancel"] => ("cancel", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
+            ["tasks", id, "retry"] => ("retry", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
+            ["schedules", name] => ("schedule_order", Right::Submit, Some(name), DOCUMENT_BYTES_MAX),
+            ["schedules", name, _] => ("schedule_order", Right::Submit, Some(name), OPTIONS_BYTES_MAX),
+            ["config"] => ("config_change", Right::Operate, None, DOCUMENT_BYTES_MAX),
+            ["cluster", "handover"] => ("handover", Right::Operate, None, OPTIONS_BYTES_MAX),
+            ["vips", name, _] => ("vip_order", Right::Operate, Some(name), OPTIONS_BYTES_MAX),
+            ["nodes", id, _] => ("operate", Right::Operate, Some(id), OPTIONS_BYTES_MAX),
+            _ => ("operate", Right::Operate, None, OPTIONS_BYTES_MAX),
+        };
+        Self { call: Some((call, right)), object, bytes_max }
+    }
+}
