@@ -2,6 +2,8 @@
 //! other.
 
 mod fields;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
 mod graph;
 mod lines;
 mod pieces;
@@ -9,7 +11,7 @@ mod pieces;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::io::BufReader;
+use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,6 +22,9 @@ use serde_json::Value;
 use super::failure::Failure;
 use super::output::{self, Output};
 use crate::exit::Exit;
+
+/// Upper bound on an error message, in bytes. Messages quote values of any length.
+const ERROR_BYTES_MAX: usize = 1_000;
 
 /// A task that `task submit --batch` submits. In a list of items, each task comes after the tasks that it depends on.
 #[derive(Debug)]
@@ -42,13 +47,14 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let usage = |message: String| Failure::new(Exit::Usage, message);
     let shown = path.display();
-    let entries = if path == Path::new("-") {
-        lines::parse(BufReader::new(std::io::stdin()))
+    let items = if path == Path::new("-") {
+        parse(std::io::stdin())
     } else {
         let file = std::fs::File::open(path).map_err(|error| usage(format!("{shown}: {error}")))?;
-        lines::parse(BufReader::new(file))
+        // The size of a pipe is checked while it is read.
+        pieces::check_size(file.metadata().map_or(0, |metadata| metadata.len())).and_then(|()| parse(file))
     };
-    let items = entries.and_then(graph::build).map_err(|message| usage(format!("{shown}: {message}")))?;
+    let items = items.map_err(|message| usage(format!("{shown}: {message}")))?;
     let late = |item: &&Item| super::submit::past(&item.submission.spec).is_some();
     if let Some(first) = items.iter().filter(late).min_by_key(|item| item.line) {
         let (count, line) = (items.iter().filter(late).count(), first.line);
@@ -77,6 +83,11 @@ pub(super) async fn run(
         Some(answers) => report(output, &items, &answers),
         None => interrupted(output, &items, &answers),
     }
+}
+
+/// Reads a batch file, and returns its tasks in an order in which they can be submitted.
+fn parse(from: impl Read + 'static) -> Result<Vec<Item>, String> {
+    lines::parse(from).and_then(graph::build).map_err(|message| text::excerpt(&message, ERROR_BYTES_MAX))
 }
 
 /// Finds pairs of lines that use the same idempotency key for different tasks.

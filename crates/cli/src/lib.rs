@@ -45,6 +45,8 @@ use self::args::{
     CertCommand, Cli, ClusterCommand, Command, Common, ConfigCommand, CoordinationCommand, NodeCommand,
     QuotaCommand, ScheduleCommand, TaskCommand, TokenCommand, VipCommand,
 };
+#[cfg(feature = "fuzzing")]
+pub use self::batch::fuzz::check as check_batch;
 pub use self::exit::Exit;
 use self::failure::Failure;
 use self::output::Output;

@@ -5,7 +5,7 @@ mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
-use std::io::Write as _;
+use std::io::{BufReader, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
@@ -43,8 +43,10 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
             }
             let snapshot = on_store(&args.store, collect)?;
             let bytes = snapshot.encode().map_err(|error| cannot(path, "written", &error))?;
+            let size = bytes.len() as u64;
+            file::check_size(size, snapshot.nodes.len()).map_err(|error| cannot(path, "written", &error))?;
             store(path, &bytes).map_err(|error| cannot(path, "written", &error))?;
-            describe(output, path, bytes.len(), &snapshot)
+            describe(output, path, size, &snapshot)
         }
         SnapshotCommand::Inspect(args) => {
             let (snapshot, bytes) = load(&args.file)?;
@@ -178,7 +180,7 @@ fn survey(snapshot: &Snapshot) -> Survey {
     Survey::of(&Found { log: Stored { segments, begun }, parts, epoch: Some(snapshot.header.epoch) })
 }
 
-fn describe(output: Output, path: &Path, size: usize, snapshot: &Snapshot) -> Result<Exit, Failure> {
+fn describe(output: Output, path: &Path, size: u64, snapshot: &Snapshot) -> Result<Exit, Failure> {
     let survey = survey(snapshot);
     let Header { saved_ms, by, root, cluster, epoch } = &snapshot.header;
     let bodies: BTreeSet<_> = snapshot.children("tasks/bodies").map(|(name, _)| name).collect();
@@ -199,7 +201,7 @@ fn describe(output: Output, path: &Path, size: usize, snapshot: &Snapshot) -> Re
             .collect();
         let or_none = |list: Vec<String>| if list.is_empty() { "none".to_owned() } else { list.join(", ") };
         fields(&[
-            ("file", format!("{} ({})", path.display(), bytes(size as u64))),
+            ("file", format!("{} ({})", path.display(), bytes(size))),
             ("saved", format!("{} ({} ago), by taskd {by}", date(*saved_ms), ago(*saved_ms))),
             ("cluster", format!("{cluster}, at {root}, epoch {epoch}")),
             ("tasks", or_none(counts)),
@@ -211,10 +213,11 @@ fn describe(output: Output, path: &Path, size: usize, snapshot: &Snapshot) -> Re
     Ok(Exit::Ok)
 }
 
-fn load(path: &Path) -> Result<(Snapshot, usize), Failure> {
-    let bytes = std::fs::read(path).map_err(|error| cannot(path, "read", &error))?;
-    let snapshot = Snapshot::decode(&bytes).map_err(|error| cannot(path, "used", &error))?;
-    Ok((snapshot, bytes.len()))
+fn load(path: &Path) -> Result<(Snapshot, u64), Failure> {
+    let file = std::fs::File::open(path).map_err(|error| cannot(path, "read", &error))?;
+    // The size of a pipe is checked while it is read.
+    let size = file::check_size(file.metadata().map_or(0, |metadata| metadata.len()), 0);
+    size.and_then(|()| Snapshot::decode(BufReader::new(file))).map_err(|error| cannot(path, "used", &error))
 }
 
 /// Writes a file atomically: it exists completely or not at all, even after a crash.

@@ -18,6 +18,10 @@ use super::lines::Entry;
 /// (*joins*) are inserted that each wait for a part of the dependencies.
 const AFTER_MAX: usize = 10_000;
 
+/// Upper bound on the dependencies of all tasks in a batch file, with patterns expanded. A pattern in every line would otherwise
+/// cost the square of the file's size. Enough for two stages of 1,400 tasks in which each waits for the whole first stage.
+const DEPENDENCIES_MAX: usize = 2_000_000;
+
 /// Upper bound in bytes on a task's idempotency key, if keys for its *joins* are derived from it. (A join is an additional task
 /// that waits for a part of the dependencies.) A longer key leaves no space for the number that is appended.
 const KEY_BYTES_MAX: usize = 240;
@@ -33,7 +37,7 @@ struct Node {
 }
 
 /// A task that another task depends on.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy)]
 enum On {
     /// Task in the same batch file, by its index in the list of the file's tasks.
     Here(usize),
@@ -78,11 +82,13 @@ fn resolve(entries: Vec<Entry>) -> Result<Vec<Node>, String> {
             return Err(format!("line {line}: \"ref\" {name:?} is line {}'s already", entries[other].line));
         }
     }
-    let mut resolved = Vec::with_capacity(entries.len());
+    let mut names = Names { sorted: by_name.into_iter().collect(), named_by: vec![None; entries.len()] };
+    let (mut resolved, mut dependencies) = (Vec::with_capacity(entries.len()), 0);
     for (index, entry) in entries.iter().enumerate() {
-        resolved.push(
-            after(entry, index, &by_name).map_err(|message| format!("line {}: {message}", entry.line))?,
-        );
+        let in_line = |message| format!("line {}: {message}", entry.line);
+        let after = names.after(entry, index).map_err(in_line)?;
+        count_dependencies(&mut dependencies, after.len()).map_err(in_line)?;
+        resolved.push(after);
     }
     let nodes = entries.into_iter().zip(resolved).map(|(Entry { line, name, after: _, spec }, after)| Node {
         line,
@@ -94,47 +100,69 @@ fn resolve(entries: Vec<Entry>) -> Result<Vec<Node>, String> {
     Ok(nodes.collect())
 }
 
-/// Finds the tasks that `entry` depends on. `index` is the entry's own position, because a pattern such as `copy-*` must not
-/// match the entry itself.
-fn after(
-    entry: &Entry,
-    index: usize,
-    by_name: &BTreeMap<&str, usize>,
-) -> Result<Vec<(On, Condition)>, String> {
-    let mut after = Vec::new();
-    let mut seen = BTreeSet::new();
-    for (name, condition) in &entry.after {
-        let beginning = name.strip_suffix('*').filter(|_| !by_name.contains_key(name.as_str()));
-        let found: Vec<On> = match (by_name.get(name.as_str()), beginning) {
-            (Some(&other), _) => vec![On::Here(other)],
-            (None, Some(beginning)) => {
-                let matching = by_name.range(beginning..).take_while(|(name, _)| name.starts_with(beginning));
-                let others = matching.map(|(_, &other)| other).filter(|&other| other != index);
-                others.map(On::Here).collect()
-            }
-            (None, None) => match name.parse() {
-                Ok(id) => vec![On::There(id)],
-                Err(_) => {
-                    return Err(format!(
-                        "\"after\" {name:?} is neither a \"ref\" of this file nor a whole task id"
-                    ));
+/// Adds the dependencies of one task to the `total` of its file.
+pub(super) fn count_dependencies(total: &mut usize, more: usize) -> Result<(), String> {
+    *total += more;
+    if more > AFTER_MAX {
+        Err(format!("it waits for {more} tasks; the limit is {AFTER_MAX}"))
+    } else if *total > DEPENDENCIES_MAX {
+        Err(format!(
+            "the tasks up to here have more than {DEPENDENCIES_MAX} dependencies, which is the limit: let one task of kind noop \
+             wait for a group, and the others for that task"
+        ))
+    } else {
+        Ok(())
+    }
+}
+
+/// The names of a file's tasks.
+struct Names<'a> {
+    /// Each `ref` with the index of its task, sorted.
+    sorted: Vec<(&'a str, usize)>,
+    /// For each task, the last task that depends on it.
+    named_by: Vec<Option<usize>>,
+}
+
+impl Names<'_> {
+    /// Finds the tasks that `entry` depends on. `index` is the entry's own position, because a pattern such as `copy-*` must not
+    /// match the entry itself.
+    fn after(&mut self, entry: &Entry, index: usize) -> Result<Vec<(On, Condition)>, String> {
+        let mut after = Vec::new();
+        let mut earlier = BTreeSet::new();
+        for (name, condition) in &entry.after {
+            let twice = || format!("\"after\" names the same task twice, the second time by {name:?}");
+            let from = |first: &str| &self.sorted[self.sorted.partition_point(|(other, _)| *other < first)..];
+            let (found, except) = match (from(name), name.strip_suffix('*')) {
+                (rest @ [(exact, _), ..], _) if exact == name => (&rest[..1], None),
+                (_, Some(beginning)) => {
+                    let rest = from(beginning);
+                    (&rest[..rest.partition_point(|(other, _)| other.starts_with(beginning))], Some(index))
                 }
-            },
-        };
-        if found.is_empty() {
-            return Err(format!("\"after\" {name:?}: no \"ref\" of this file begins like that"));
-        }
-        for on in found {
-            if !seen.insert(on) {
-                return Err(format!("\"after\" names the same task twice, the second time by {name:?}"));
+                (_, None) => {
+                    let id = name.parse().map_err(|_| {
+                        format!("\"after\" {name:?} is neither a \"ref\" of this file nor a whole task id")
+                    })?;
+                    if !earlier.insert(id) {
+                        return Err(twice());
+                    }
+                    after.push((On::There(id), *condition));
+                    continue;
+                }
+            };
+            let before = after.len();
+            for &(_, other) in found.iter().filter(|(_, other)| Some(*other) != except) {
+                if self.named_by[other].replace(index) == Some(index) {
+                    return Err(twice());
+                }
+                after.push((On::Here(other), *condition));
             }
-            after.push((on, *condition));
+            if after.len() == before {
+                return Err(format!("\"after\" {name:?}: no \"ref\" of this file begins like that"));
+            }
         }
+        after.shrink_to_fit();
+        Ok(after)
     }
-    if after.len() > AFTER_MAX {
-        return Err(format!("it waits for {} tasks; the limit is {AFTER_MAX}", after.len()));
-    }
-    Ok(after)
 }
 
 /// Inserts additional tasks that each wait for a part of the dependencies of the task at `index`, until the number of its direct
@@ -193,8 +221,8 @@ fn in_order(nodes: &[Node]) -> Result<Vec<usize>, String> {
     let Some(mut stuck) = (0..nodes.len()).find(|&index| waits[index] > 0) else { return Ok(order) };
     // The remaining tasks depend on a cycle. Every stuck task has a stuck dependency, so following these leads into the
     // cycle.
-    let mut way = Vec::new();
-    while !way.contains(&stuck) {
+    let (mut way, mut visited) = (Vec::new(), vec![false; nodes.len()]);
+    while !std::mem::replace(&mut visited[stuck], true) {
         way.push(stuck);
         match here(&nodes[stuck]).into_iter().find(|&other| waits[other] > 0) {
             Some(other) => stuck = other,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::BufRead;
+use std::io::Read;
 
 use proto::placing::Term;
 use proto::task::{
@@ -16,6 +16,7 @@ use serde_json::value::RawValue;
 use super::super::args::{parse_condition, parse_umask, placing};
 use super::super::submit::{check, millis, since_1970, user};
 use super::fields::{Command, Limits, Many, Span, Text, Whole, plain};
+use super::graph::count_dependencies;
 use super::pieces::{Piece, Pieces};
 
 /// Upper bound on the tasks in one batch file.
@@ -124,15 +125,19 @@ pub(super) struct Entry {
 }
 
 /// Parses a whole batch file. An error names the line where it was found.
-pub(super) fn parse(from: impl BufRead + 'static) -> Result<Vec<Entry>, String> {
-    let mut pieces = Pieces::of(Box::new(from), TASK_BYTES_MAX)?;
-    let mut items = Vec::new();
+pub(super) fn parse(from: impl Read + 'static) -> Result<Vec<Entry>, String> {
+    let mut pieces = Pieces::of(from, TASK_BYTES_MAX)?;
+    let (mut items, mut dependencies) = (Vec::new(), 0);
     while let Some(piece) = pieces.next()? {
         if items.len() == TASKS_MAX {
             return Err(format!("more than {TASKS_MAX} tasks: submit them in several files"));
         }
         let said = serde_json::from_slice(&piece.json).map_err(|error| explain(&piece, &error))?;
-        items.push(entry(piece.line, said).map_err(|message| format!("line {}: {message}", piece.line))?);
+        let in_line = |message| format!("line {}: {message}", piece.line);
+        let entry = entry(piece.line, said).map_err(in_line)?;
+        // Each name is at least one dependency.
+        count_dependencies(&mut dependencies, entry.after.len()).map_err(in_line)?;
+        items.push(entry);
     }
     if items.is_empty() { Err("it contains no task".to_owned()) } else { Ok(items) }
 }
@@ -180,14 +185,16 @@ fn began(piece: &Piece, line: usize) -> String {
 /// error at the end of the task.
 fn culprit(json: &[u8]) -> Option<(String, usize, serde_json::Error)> {
     let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(json).ok()?;
-    let wrong = fields.into_iter().filter_map(|(name, value)| {
+    let mut fields: Vec<_> = fields.into_iter().collect();
+    fields.sort_by_key(|(_, value)| value.get().as_ptr().addr());
+    let wrong = fields.into_iter().find_map(|(name, value)| {
         let alone = format!("{{{}:{}}}", serde_json::Value::from(name.as_str()), value.get());
         let error = serde_json::from_str::<Line>(&alone).err()?;
         // Both slices belong to the same text.
         let at = value.get().as_ptr().addr().checked_sub(json.as_ptr().addr())?;
         Some((name, at, error))
     });
-    wrong.min_by_key(|(_, at, _)| *at).filter(|(_, at, _)| *at <= json.len())
+    wrong.filter(|(_, at, _)| *at <= json.len())
 }
 
 fn said(error: &serde_json::Error) -> String {

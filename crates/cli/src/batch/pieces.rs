@@ -12,8 +12,34 @@ pub(super) struct Piece {
     pub(super) json: Vec<u8>,
 }
 
-/// Upper bound on a batch file in UTF-16, in bytes. Such a file needs a limit, because it is read into memory as a whole.
-const UTF16_BYTES_MAX: u64 = 1 << 30;
+/// Upper bound on a batch file, in bytes: the default size of the whole task log. All tasks are in memory before the first is sent.
+const FILE_BYTES_MAX: u64 = 256 << 20;
+
+/// Checks the size of a batch file.
+pub(super) fn check_size(bytes: u64) -> Result<(), String> {
+    if bytes > FILE_BYTES_MAX {
+        return Err(format!(
+            "it has more than {} MiB, which is the limit: split it into several files",
+            FILE_BYTES_MAX >> 20
+        ));
+    }
+    Ok(())
+}
+
+/// A reader that fails beyond [`FILE_BYTES_MAX`].
+struct Bounded<R> {
+    from: R,
+    bytes: u64,
+}
+
+impl<R: Read> Read for Bounded<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let count = self.from.read(into)?;
+        self.bytes += count as u64;
+        check_size(self.bytes).map_err(io::Error::other)?;
+        Ok(count)
+    }
+}
 
 /// Reads a batch file and splits it into the JSON texts of its tasks.
 pub(super) struct Pieces {
@@ -53,23 +79,26 @@ struct Within {
 }
 
 impl Pieces {
-    pub(super) fn of(mut from: Box<dyn BufRead>, bytes_max: usize) -> Result<Self, String> {
+    pub(super) fn of(from: impl Read + 'static, bytes_max: usize) -> Result<Self, String> {
+        let mut from = BufReader::new(Bounded { from, bytes: 0 });
         let mut start = Vec::new();
         from.by_ref().take(4).read_to_end(&mut start).map_err(|error| error.to_string())?;
-        let from: Box<dyn BufRead> = match start.as_slice() {
-            // UTF-8 is streamed, whatever its size.
-            [0xEF, 0xBB, 0xBF, rest @ ..] => Box::new(Cursor::new(rest.to_vec()).chain(from)),
-            start
-                if start.contains(&0) || start.starts_with(b"\xFF\xFE") || start.starts_with(b"\xFE\xFF") =>
-            {
-                let mut bytes = start.to_vec();
-                from.take(UTF16_BYTES_MAX).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-                if bytes.len() as u64 > UTF16_BYTES_MAX {
-                    return Err(format!("more than {UTF16_BYTES_MAX} bytes of UTF-16: save it as UTF-8"));
-                }
-                let text = text::decode(bytes).map_err(|error| error.to_string())?.text;
+        let decode =
+            |bytes| text::decode(bytes).map(|decoded| decoded.text).map_err(|error| error.to_string());
+        let from: Box<dyn BufRead> = match *start.as_slice() {
+            [0xEF, 0xBB, 0xBF, ref rest @ ..] => Box::new(Cursor::new(rest.to_vec()).chain(from)),
+            // UTF-16 is decoded as a whole.
+            [0xFF, 0xFE, 1..=255, _]
+            | [0xFE, 0xFF, ..]
+            | [1..=255, 0, 1..=255, 0]
+            | [0, 1..=255, 0, 1..=255] => {
+                from.read_to_end(&mut start).map_err(|error| error.to_string())?;
                 // Buffered in parts, because the available data is copied for each task.
-                Box::new(BufReader::new(Cursor::new(text.into_bytes())))
+                Box::new(BufReader::new(Cursor::new(decode(start)?.into_bytes())))
+            }
+            // The first bytes suffice to reject UTF-32, a compressed file or /dev/zero.
+            _ if start.contains(&0) || start.starts_with(b"\xFF\xFE") || start.starts_with(b"\x1F\x8B") => {
+                Box::new(Cursor::new(decode(start)?.into_bytes()).chain(from))
             }
             _ => Box::new(Cursor::new(start).chain(from)),
         };
@@ -203,8 +232,10 @@ mod tests {
 
     fn cut(text: &[u8]) -> Result<Vec<(usize, usize, String)>, String> {
         // Small chunks, as they may come from a pipe.
-        let from = std::io::BufReader::with_capacity(5, Cursor::new(text.to_vec()));
-        let mut pieces = Pieces::of(Box::new(from), 40)?;
+        let empty: Box<dyn Read> = Box::new(io::empty());
+        let from =
+            text.chunks(5).fold(empty, |before, chunk| Box::new(before.chain(Cursor::new(chunk.to_vec()))));
+        let mut pieces = Pieces::of(from, 40)?;
         let mut found = Vec::new();
         while let Some(Piece { line, column, json }) = pieces.next()? {
             found.push((line, column, String::from_utf8(json).unwrap()));
@@ -232,6 +263,15 @@ mod tests {
         }
         assert_eq!(cut(b"{\"a\": [1, 2,], }").unwrap(), [(1, 1, "{\"a\": [1, 2 ]  }".to_owned())]);
         assert_eq!(cut(b" \n").unwrap(), []);
+    }
+
+    #[test]
+    fn endless_input_is_rejected() {
+        let error = Pieces::of(io::repeat(0), 40).err().unwrap();
+        assert!(error.contains("no text file"), "{error}");
+        let mut spaces = Bounded { from: io::repeat(b' '), bytes: FILE_BYTES_MAX - 1 };
+        assert_eq!(spaces.read(&mut [0]).unwrap(), 1);
+        assert!(spaces.read(&mut [0]).unwrap_err().to_string().contains("more than 256 MiB"));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use proto::task::{Condition, Dependency, Limit};
 use super::*;
 
 fn read(text: &str) -> Result<Vec<Item>, String> {
-    lines::parse(std::io::Cursor::new(text.to_owned())).and_then(graph::build)
+    parse(std::io::Cursor::new(text.to_owned()))
 }
 
 #[test]
@@ -153,4 +153,22 @@ fn one_final_step_waits_for_thousands() {
     let text: String = (0..10_001).map(|n| format!("{{\"ref\": \"c{n}\", \"kind\": \"noop\"}}\n")).collect();
     let said = read(&(text + "{\"kind\": \"noop\", \"after\": [\"c*\"]}")).unwrap_err();
     assert_eq!(said, "line 10002: it waits for 10001 tasks; the limit is 10000");
+}
+
+#[test]
+fn patterns_in_every_line_are_limited() {
+    let first: String = (0..2_000).map(|n| format!("{{\"ref\": \"a{n}\", \"kind\": \"noop\"}}\n")).collect();
+    let said = read(&(first + &"{\"kind\": \"noop\", \"after\": [\"a*\"]}\n".repeat(2_000))).unwrap_err();
+    assert!(
+        said.starts_with("line 3001: the tasks up to here have more than 2000000 dependencies"),
+        "{said}"
+    );
+}
+
+#[test]
+fn an_error_quotes_only_the_ends_of_a_long_value() {
+    let said =
+        read(&format!("{{\"kind\": \"noop\", \"retries\": \"{}\"}}", "x".repeat(100_000))).unwrap_err();
+    assert!(said.starts_with("line 1: `retries`") && said.ends_with("is not a whole number"), "{said}");
+    assert!(said.len() < 1_100, "{}", said.len());
 }

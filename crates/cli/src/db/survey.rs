@@ -145,6 +145,11 @@ impl Survey {
         let mut wanted = BTreeSet::new();
         let mut missing = Vec::new();
         for (key, body) in self.references() {
+            // Listing the parts of a size that a damaged record claims could exhaust the memory.
+            if body.bytes() > proto::FRAME_BYTES_MAX as u64 {
+                missing.push(format!("the payload of task {key:032x} claims {} bytes", body.bytes()));
+                continue;
+            }
             let names = body.parts();
             let lost = names.iter().filter(|name| !parts.contains_key(*name)).count();
             if lost > 0 {

@@ -10,7 +10,10 @@
 //! The text header lets `head`, `less` and short scripts read the origin. The checksum reveals a truncated or changed file
 //! before it is used.
 
+use std::io::{self, BufRead, Read as _};
+
 use proto::ClusterId;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -25,6 +28,16 @@ pub(super) const FORMAT: u32 = 1;
 
 /// Upper bound on the content of one ZooKeeper node, in bytes. This is ZooKeeper's own default.
 const NODE_BYTES_MAX: usize = 1 << 20;
+
+/// Upper bound on a file, in bytes: 16 times the default size of the task log. ZooKeeper holds all of it in memory, and so does a
+/// restore.
+const FILE_BYTES_MAX: u64 = 4 << 30;
+
+/// Upper bound on the ZooKeeper nodes in a file. Each one costs memory even if it is empty.
+const NODES_MAX: usize = 4_000_000;
+
+/// Upper bound on a line of JSON, in bytes. The longest value in one is a path.
+const LINE_BYTES_MAX: u64 = 16 << 10;
 
 /// Origin of a snapshot: when, by which release and from which cluster it was saved.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +90,23 @@ pub(super) enum Unusable {
     Newer,
     #[error("it is cut short, or was changed: {0}")]
     Damaged(String),
+    #[error("it was {0}: use the file exactly as taskd snapshot save wrote it")]
+    Converted(&'static str),
+    #[error("it has more than {} GiB or {NODES_MAX} ZooKeeper nodes, which is the limit", FILE_BYTES_MAX >> 30)]
+    TooLarge,
+    #[error("{0}")]
+    Unreadable(String),
+}
+
+impl From<io::Error> for Unusable {
+    fn from(error: io::Error) -> Self {
+        Self::Unreadable(error.to_string())
+    }
+}
+
+/// Checks the size of a file and the number of its nodes.
+pub(super) const fn check_size(bytes: u64, nodes: usize) -> Result<(), Unusable> {
+    if bytes > FILE_BYTES_MAX || nodes > NODES_MAX { Err(Unusable::TooLarge) } else { Ok(()) }
 }
 
 impl Snapshot {
@@ -89,41 +119,40 @@ impl Snapshot {
             file.extend_from_slice(&node.data);
             file.push(b'\n');
         }
-        let sha256 = digest(&file);
+        let sha256 = hex(Sha256::new_with_prefix(&file));
         line(&mut file, &LastLine { nodes: self.nodes.len(), sha256 })?;
         Ok(file)
     }
 
-    /// Parses a snapshot's file after checking its checksum.
-    pub(super) fn decode(file: &[u8]) -> Result<Self, Unusable> {
-        let damaged = |what: &str| Unusable::Damaged(what.to_owned());
-        if !file.starts_with(ANY) {
-            return Err(Unusable::Foreign);
-        }
-        let Some(mut rest) = file.strip_prefix(MAGIC) else { return Err(Unusable::Newer) };
-        let body = file.strip_suffix(b"\n").ok_or_else(|| damaged("its last line has no end"))?;
-        let end = body.iter().rposition(|byte| *byte == b'\n').ok_or_else(|| damaged("it has one line"))? + 1;
-        let last: LastLine =
-            serde_json::from_slice(&body[end..]).map_err(|_| damaged("its last line is missing"))?;
-        if digest(&file[..end]) != last.sha256 {
-            return Err(damaged("its checksum does not match"));
-        }
-        let header = take_line(&mut rest)?;
-        let mut nodes = Vec::with_capacity(last.nodes.min(1 << 20));
-        for _ in 0..last.nodes {
-            let NodeLine { path, bytes } = take_line(&mut rest)?;
-            let fits = bytes <= NODE_BYTES_MAX && rest.get(bytes) == Some(&b'\n');
-            if !fits || path.is_empty() || path.split('/').any(|name| matches!(name, "" | "." | "..")) {
-                return Err(damaged(&format!("node {path:?}")));
+    /// Reads a snapshot's file and checks its checksum. Stops at the first error. Also returns the size of the file, in bytes.
+    pub(super) fn decode(from: impl BufRead) -> Result<(Self, u64), Unusable> {
+        let mut file = Reader { from, bytes: 0, hash: Sha256::new() };
+        check_magic(&file.line()?)?;
+        let header = parse(&file.line()?)?;
+        let mut nodes = Vec::new();
+        loop {
+            let before = file.hash.clone();
+            let line = file.line()?;
+            let Ok(NodeLine { path, bytes }) = parse(&line) else {
+                let last: LastLine = parse(&line)?;
+                if hex(before) != last.sha256 {
+                    return Err(damaged("its checksum does not match"));
+                }
+                if last.nodes != nodes.len() || !file.from.fill_buf()?.is_empty() {
+                    return Err(damaged("there is more or less than its last line counts"));
+                }
+                return Ok((Self { header, nodes }, file.bytes));
+            };
+            let invalid = || damaged(&format!("node {path:?}"));
+            if bytes > NODE_BYTES_MAX || path.split('/').any(|name| matches!(name, "" | "." | "..")) {
+                return Err(invalid());
             }
-            nodes.push(Copy { path, data: rest[..bytes].to_vec() });
-            rest = &rest[bytes + 1..];
-        }
-        let over = take_line::<LastLine>(&mut rest).is_ok() && rest.is_empty();
-        if over {
-            Ok(Self { header, nodes })
-        } else {
-            Err(damaged("there is more than its last line counts"))
+            let mut data = file.exactly(bytes + 1)?;
+            if data.pop() != Some(b'\n') {
+                return Err(invalid());
+            }
+            nodes.push(Copy { path, data });
+            check_size(file.bytes, nodes.len())?;
         }
     }
 
@@ -146,17 +175,65 @@ fn line<T: Serialize>(file: &mut Vec<u8>, value: &T) -> serde_json::Result<()> {
     Ok(())
 }
 
-fn take_line<T: for<'a> Deserialize<'a>>(rest: &mut &[u8]) -> Result<T, Unusable> {
-    let damaged = |what: String| Unusable::Damaged(what);
-    let end =
-        rest.iter().position(|byte| *byte == b'\n').ok_or_else(|| damaged("a line is missing".to_owned()))?;
-    let value = serde_json::from_slice(&rest[..end]).map_err(|error| damaged(error.to_string()))?;
-    *rest = &rest[end + 1..];
-    Ok(value)
+/// A file that is being read, with the size and the checksum of what was read so far.
+struct Reader<R> {
+    from: R,
+    bytes: u64,
+    hash: Sha256,
 }
 
-fn digest(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+impl<R: BufRead> Reader<R> {
+    /// Reads a line with its line feed, which is missing if the line is cut short or too long.
+    fn line(&mut self) -> Result<Vec<u8>, Unusable> {
+        let mut line = Vec::new();
+        self.from.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
+        Ok(self.count(line))
+    }
+
+    fn exactly(&mut self, bytes: usize) -> Result<Vec<u8>, Unusable> {
+        let mut data = vec![0; bytes];
+        match self.from.read_exact(&mut data) {
+            Ok(()) => Ok(self.count(data)),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Err(damaged("it ends within a node"))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn count(&mut self, read: Vec<u8>) -> Vec<u8> {
+        self.bytes += read.len() as u64;
+        self.hash.update(&read);
+        read
+    }
+}
+
+/// Checks the first line of a file.
+fn check_magic(line: &[u8]) -> Result<(), Unusable> {
+    Err(match line {
+        MAGIC => return Ok(()),
+        [0x1F, 0x8B, ..] => Unusable::Converted("compressed with gzip"),
+        [0xFF, 0xFE, b't', ..] | [0xFE, 0xFF, 0, b't', ..] => Unusable::Converted("saved as UTF-16 text"),
+        [0xEF, 0xBB, 0xBF, rest @ ..] if rest.starts_with(ANY) => {
+            Unusable::Converted("saved as text, with a byte order mark")
+        }
+        _ if !line.starts_with(ANY) => Unusable::Foreign,
+        [.., b'\r', b'\n'] => Unusable::Converted("copied as text, with CRLF line endings"),
+        _ => Unusable::Newer,
+    })
+}
+
+fn parse<T: DeserializeOwned>(line: &[u8]) -> Result<T, Unusable> {
+    let line = line.strip_suffix(b"\n").ok_or_else(|| damaged("a line is missing or has no end"))?;
+    serde_json::from_slice(line).map_err(|error| damaged(&error.to_string()))
+}
+
+fn damaged(what: &str) -> Unusable {
+    Unusable::Damaged(text::excerpt(what, 200))
+}
+
+fn hex(hash: Sha256) -> String {
+    hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]
@@ -184,7 +261,7 @@ mod tests {
     #[test]
     fn what_is_written_is_read() {
         let file = snapshot().encode().expect("encodes");
-        assert_eq!(Snapshot::decode(&file), Ok(snapshot()));
+        assert_eq!(Snapshot::decode(&file[..]), Ok((snapshot(), file.len() as u64)));
         assert!(file.starts_with(b"taskd snapshot 1\n{\"saved_ms\":5,"));
         let names: Vec<_> = snapshot().children("tasks").map(|(name, _)| name.to_owned()).collect();
         assert_eq!(names, ["log-0000000001"]);
@@ -199,9 +276,26 @@ mod tests {
         for at in 0..file.len() {
             let mut changed = file.clone();
             changed[at] ^= 1;
-            assert!(Snapshot::decode(&changed).is_err(), "changed at {at}");
+            assert!(Snapshot::decode(&changed[..]).is_err(), "changed at {at}");
         }
-        assert_eq!(Snapshot::decode(b"taskd snapshot 2\n"), Err(Unusable::Newer));
-        assert_eq!(Snapshot::decode(b"\x7fELF"), Err(Unusable::Foreign));
+        assert_eq!(Snapshot::decode(&b"taskd snapshot 2\n"[..]), Err(Unusable::Newer));
+        assert_eq!(Snapshot::decode(&b"\x7fELF"[..]), Err(Unusable::Foreign));
+    }
+
+    #[test]
+    fn endless_and_converted_files_are_rejected_at_their_first_error() {
+        let file = snapshot().encode().expect("encodes");
+        for (start, expected) in [
+            (&b""[..], "does not begin as a snapshot"),
+            (MAGIC, "has no end"),
+            (&file, "more or less than its last line counts"),
+            (b"taskd snapshot 1\r\n", "CRLF"),
+            (b"\xEF\xBB\xBFtaskd snapshot 1\n", "byte order mark"),
+            (b"\xFF\xFEt\0", "UTF-16"),
+            (b"\x1F\x8B", "gzip"),
+        ] {
+            let error = Snapshot::decode(io::BufReader::new(start.chain(io::repeat(0)))).unwrap_err();
+            assert!(error.to_string().contains(expected), "{error} should contain {expected:?}");
+        }
     }
 }
