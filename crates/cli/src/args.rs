@@ -29,7 +29,9 @@ pub(super) use self::audit::AuditArgs;
 pub(super) use self::cert::{
     CaArgs, CertArgs, CertCommand, ClientCertArgs, MakeArgs, NodeCertArgs, ShowCertArgs,
 };
-pub(super) use self::cluster::{ClusterArgs, ClusterCommand, FinishUpgradeArgs, HandoverArgs, PriorityArgs};
+pub(super) use self::cluster::{
+    AcceptRollbackArgs, ClusterArgs, ClusterCommand, FinishUpgradeArgs, HandoverArgs, PriorityArgs,
+};
 pub(super) use self::coordination::{CoordinationArgs, CoordinationCommand, SetupArgs};
 pub(super) use self::doctor::DoctorArgs;
 pub(super) use self::documents::{CompletionsArgs, ManArgs};

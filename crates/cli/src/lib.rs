@@ -25,6 +25,7 @@ mod node_file;
 mod output;
 mod own_certificate;
 mod own_unit;
+mod rollback;
 mod schedule;
 mod serve;
 mod service_manager;
@@ -98,6 +99,7 @@ pub fn main() -> Exit {
             ClusterCommand::Handover(args) => cluster::handover(client, output, args).await,
             ClusterCommand::Priority(args) => cluster::priority(client, output, args).await,
             ClusterCommand::FinishUpgrade(args) => cluster::finish_upgrade(client, output, args).await,
+            ClusterCommand::AcceptRollback(args) => rollback::accept(client, output, args).await,
             ClusterCommand::Pause(args) => node::pause(client, output, args.reason.as_ref()).await,
             ClusterCommand::Resume => node::resume(client, output).await,
         }),

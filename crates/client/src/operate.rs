@@ -4,6 +4,7 @@ use proto::NodeId;
 use proto::api::Via;
 use proto::level::{FinishUpgrade, UpgradeFinished};
 use proto::operate::{OperateDone, OperateOrder, Operations};
+use proto::rollback::RollbackAccepted;
 
 use super::{CallError, Client, Repeat, TimeLimits};
 
@@ -32,6 +33,19 @@ impl Client {
         self.call_since("0.2.0", TimeLimits::short(), Repeat::Yes, |api, context| {
             let order = order.clone();
             async move { api.finish_upgrade(context, Via::Client, order).await }
+        })
+        .await
+    }
+
+    /// Accepts the loss of data after the coordination service was rolled back to an older state. Returns immediately; the
+    /// cluster resumes automatically once all earlier attempts have ended. Changes nothing if no rollback is pending. If the
+    /// response is lost, sends the request again, which is safe.
+    ///
+    /// # Errors
+    /// The node cannot reach the coordination service, or its release is older than 0.3.0; see [`CallError`].
+    pub async fn accept_rollback(&self) -> Result<RollbackAccepted, CallError> {
+        self.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, |api, context| async move {
+            api.accept_rollback(context, Via::Client).await
         })
         .await
     }

@@ -6,9 +6,10 @@
 //! | `members/_c_<uuid>-z-<sequence>` | ephemeral, sequential | node id, incarnation, addresses, labels, version |
 //! | `candidates/_c_<uuid>-<node>` | ephemeral | exists while that node is ready to lead |
 //! | `priority` | persistent | priority for leading of each node |
-//! | `leader` | ephemeral | node id, incarnation, epoch |
+//! | `leader` | ephemeral | node id, incarnation, epoch; a persistent placeholder while a rollback is not resolved |
 //! | `epoch` | persistent | its version is the epoch; its data the node that a handover is meant for |
 //! | `terms` | persistent | recent terms, failed ones, hold-downs |
+//! | `history` | persistent | where recent terms began in the task log, and a rollback that is not resolved yet |
 //! | `nodes` | persistent | the nodes that the cluster remembers, and since when one is away |
 //! | `probes/<node>` | persistent | that node's lease probes; nothing watches it |
 //! | `tasks/log-<sequence>`, `bodies/` | persistent | segments of the task log, parts of large payloads |
@@ -80,6 +81,12 @@ impl Layout {
     /// last term failed.
     pub fn terms(&self) -> String {
         self.under("terms")
+    }
+
+    /// Persistent node against which nodes verify that the cluster's state was not rolled back. The `quorum` crate
+    /// creates it.
+    pub fn history(&self) -> String {
+        self.under("history")
     }
 
     /// Persistent node that lists the cluster's known nodes, including those that are away.

@@ -8,6 +8,7 @@ mod audit;
 mod config;
 mod forward;
 mod leadership;
+mod rollback;
 mod upgrade;
 mod vips;
 
@@ -24,6 +25,7 @@ use proto::change::Changes;
 use proto::config::ConfigChange;
 use proto::level::{self, FinishUpgrade, UpgradeFinished};
 use proto::operate::{OperateDone, OperateOrder, Operations};
+use proto::rollback::RollbackAccepted;
 use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::status::ClusterStatus;
@@ -310,6 +312,10 @@ impl Api for ApiServer {
         order: FinishUpgrade,
     ) -> Result<UpgradeFinished, ApiError> {
         self.finish(context, order).await
+    }
+
+    async fn accept_rollback(self, _: Context, _: Via) -> Result<RollbackAccepted, ApiError> {
+        self.accept().await
     }
 
     async fn forget_node(self, context: Context, via: Via, node: NodeId) -> Result<(), ApiError> {

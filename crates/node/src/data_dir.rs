@@ -5,6 +5,7 @@
 //!            machine-id     which machine the directory belongs to
 //!            owner.json     the last node that used it, so that a copy of a live one's directory is known for what it is
 //!            identity.json  what the node's session in ZooKeeper owned, fsynced before it was created
+//!            mark           the newest epoch and log position that the node has seen, by which it detects a rollback
 //!            access         exists if the node was private when it began, see `config::Access::open`
 //!            audit/         who changed what, and who was refused
 //!            runner/        attempts, output, spooled outcomes

@@ -10,7 +10,7 @@ use proto::leader::{Heartbeat, HeartbeatReply, LeaderRpc, LeaderRpcClient, NotLe
 use proto::placing::NODE_LABEL;
 use proto::runner::{RunnerRpc, RunnerRpcClient};
 use proto::{AttemptId, NodeId};
-use quorum::View;
+use quorum::{Marks, View};
 use runner::LinkError;
 use tarpc::client::RpcError;
 use tarpc::context::Context;
@@ -39,6 +39,11 @@ fn context_for(within: Duration) -> Context {
     context
 }
 
+/// Records the epoch and the fence that `reply` grants, so that both are known after a rollback.
+async fn record_grant(marks: &Marks, clock: &SharedClock, reply: &HeartbeatReply) -> std::io::Result<()> {
+    marks.record_grant(reply.token, Duration::from_millis(reply.fence_after_ms), clock.now()).await
+}
+
 /// The runner's link to the leader, in this process or on another node.
 #[derive(Clone, Debug)]
 pub(crate) struct ToLeader {
@@ -46,6 +51,7 @@ pub(crate) struct ToLeader {
     peers: Peers,
     address: String,
     clock: SharedClock,
+    marks: Arc<Marks>,
 }
 
 /// The leader's dispatcher: in this process, or on another node at an address.
@@ -55,8 +61,14 @@ enum Found {
 }
 
 impl ToLeader {
-    pub(crate) fn new(node_state: StateWatch, peers: Peers, address: String, clock: SharedClock) -> Self {
-        Self { node_state, peers, address, clock }
+    pub(crate) fn new(
+        node_state: StateWatch,
+        peers: Peers,
+        address: String,
+        clock: SharedClock,
+        marks: Arc<Marks>,
+    ) -> Self {
+        Self { node_state, peers, address, clock, marks }
     }
 
     async fn find(&self) -> Result<Found, LinkError> {
@@ -104,14 +116,18 @@ impl ToLeader {
 impl runner::LeaderLink for ToLeader {
     fn heartbeat(&self, beat: Heartbeat) -> BoxFuture<'_, Result<HeartbeatReply, LinkError>> {
         Box::pin(async move {
-            match self.find().await? {
+            let reply = match self.find().await? {
                 Found::Here(handle) => handle.heartbeat(beat).await.map_err(LinkError::NotLeading),
                 Found::There(address, client) => {
                     let begun = self.clock.now();
                     let answer = client.heartbeat(context_for(REPORT_WITHIN), beat).await;
                     self.answer(&address, begun, answer)
                 }
-            }
+            }?;
+            let recorded = record_grant(&self.marks, &self.clock, &reply).await;
+            recorded
+                .map_err(|error| LinkError::Unreachable(format!("its epoch cannot be recorded: {error}")))?;
+            Ok(reply)
         })
     }
 
@@ -183,6 +199,8 @@ pub(crate) struct LeaderServer {
     /// `HOST:PORT` at which other nodes reach this one.
     pub(crate) address: String,
     pub(crate) standby: StandbyHandle,
+    pub(crate) marks: Arc<Marks>,
+    pub(crate) clock: SharedClock,
 }
 
 impl LeaderServer {
@@ -215,7 +233,10 @@ impl LeaderRpc for LeaderServer {
     async fn heartbeat(self, _: Context, mut beat: Heartbeat) -> Result<HeartbeatReply, NotLeading> {
         // Heartbeats of release 0.1.0 lack the `node` label.
         beat.capacity.labels.insert(NODE_LABEL.to_owned(), beat.node.to_string());
-        self.dispatcher_soon().await?.heartbeat(beat).await
+        let reply = self.dispatcher_soon().await?.heartbeat(beat).await?;
+        // This cannot fail, because the leader's own epoch is on disk.
+        drop(record_grant(&self.marks, &self.clock, &reply).await);
+        Ok(reply)
     }
 
     async fn prepare(self, _: Context) -> Result<(), String> {

@@ -141,6 +141,7 @@ impl Resources {
         let node_state = StateWatch(node_state);
         let peers = Peers::new(self.encryption.network(), self.net_identity.clone(), CONNECT_WITHIN);
         let membership = MembershipFeed::new(self.net_identity.clone());
+        let marks = self.marks();
         let facts = watch::Sender::new(vips::facts(config));
         let vips_gone = watch::Sender::new(false);
 
@@ -154,10 +155,14 @@ impl Resources {
                 peers.clone(),
                 address.clone(),
                 Arc::clone(clock),
+                Arc::clone(&marks),
             ))),
             vips: self.vip_options(rng_seed).map(vip::Vip::new),
         };
-        let quorum = self.quorum_options(rng_seed, vips_gone.subscribe());
+        let quorum = quorum::Options {
+            marks: Arc::clone(&marks),
+            ..self.quorum_options(rng_seed, vips_gone.subscribe())
+        };
         let dispatchers = Dispatchers {
             options: self.dispatcher_options(rng_seed, &membership),
             members: membership.members(),
@@ -171,7 +176,7 @@ impl Resources {
 
         // Servers of incoming connections.
         let metrics = self.metrics(&node_state);
-        let servers = self.servers(&node_state, &peers, (standby.clone(), settles), metrics.clone());
+        let servers = self.servers(&node_state, &peers, (standby.clone(), settles), metrics.clone(), marks);
 
         // The supervisor, and the task that runs it.
         let on_stop = watch::Sender::new(config.tasks.on_stop);
@@ -231,6 +236,7 @@ impl Resources {
         peers: &Peers,
         (standby, settler): (StandbyHandle, SettlerHandle),
         metrics: Metrics,
+        marks: Arc<quorum::Marks>,
     ) -> Servers {
         let (config, clock) = (&self.config, &self.clock);
         let (node, address) = (config.node.id.clone(), config.node.address());
@@ -262,7 +268,14 @@ impl Resources {
         };
         Servers {
             api: ApiServer { node_state: node_state.clone(), options: Arc::new(api), caller: None },
-            leader: LeaderServer { node_state: node_state.clone(), node, address, standby },
+            leader: LeaderServer {
+                node_state: node_state.clone(),
+                node,
+                address,
+                standby,
+                marks,
+                clock: Arc::clone(clock),
+            },
             gate: self.gate.clone(),
             encryption: self.encryption.clone(),
             node_state: node_state.clone(),
@@ -369,6 +382,13 @@ impl Resources {
             script_user: self.config.exec.user.clone(),
             metrics: self.counters.vip.clone(),
         })
+    }
+
+    fn marks(&self) -> Arc<quorum::Marks> {
+        let tasks = &self.config.tasks;
+        // Only a restarting node and its leader know of an extension, and both may be absent after a rollback.
+        let fence = tasks.fence_after + tasks.restart_extension;
+        Arc::new(quorum::Marks::new(self.data_dir.path().join("mark"), fence, tasks.drift))
     }
 
     fn quorum_options(&self, rng_seed: u64, vips_gone: watch::Receiver<bool>) -> quorum::Options {

@@ -10,6 +10,7 @@ use crate::change::Changes;
 use crate::config::ConfigChange;
 use crate::level::{FinishUpgrade, UpgradeFinished};
 use crate::operate::{OperateDone, OperateOrder, Operations};
+use crate::rollback::RollbackAccepted;
 use crate::runner::OutputChunk;
 use crate::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use crate::status::ClusterStatus;
@@ -111,6 +112,11 @@ pub trait Api {
     /// join afterwards. Fails with [`ApiErrorKind::Conflict`] while a member does not support a higher level. Works without a
     /// leader, and repeating the call is safe. Releases before 0.2.0 do not know this call and close the connection.
     async fn finish_upgrade(via: Via, order: FinishUpgrade) -> Result<UpgradeFinished, ApiError>;
+
+    /// Accepts the loss of data after the coordination service was rolled back to an older state. The nodes then wait until all
+    /// earlier attempts have ended, and elect a leader with a higher epoch. Works without a leader, and repeating the call is
+    /// safe. Releases before 0.3.0 do not know this call and close the connection.
+    async fn accept_rollback(via: Via) -> Result<RollbackAccepted, ApiError>;
 
     /// Removes an absent node from the cluster's records. Fails with [`ApiErrorKind::NotFound`] if no absent node has this name,
     /// and with [`ApiErrorKind::Conflict`] if the node is a member. Releases before 0.2.0 do not know this call and close the

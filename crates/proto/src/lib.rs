@@ -24,6 +24,7 @@ pub mod level;
 pub mod operate;
 pub mod placing;
 pub mod progress;
+pub mod rollback;
 pub mod runner;
 pub mod schedule;
 #[cfg(feature = "schema")]

@@ -66,6 +66,8 @@ impl Base {
             why_no_leader: Some("this node has not joined yet, so it does not know who leads".into()),
             seen_token: None,
             obstacle: None,
+            rollback: None,
+            unrecorded: None,
             trouble: None,
             barrier: None,
             exposed: None,

@@ -21,6 +21,7 @@ use crate::record::{
     CandidateRecord, EpochRecord, FEATURE_LEVEL, MemberRecord, PriorityRecord, candidate_name,
     decode_or_default, encode, parse_candidate, parse_member,
 };
+use crate::rollback::VerifyError;
 use crate::view::Member;
 
 /// Upper bound on attempts to change a record that other nodes keep changing at the same time.
@@ -59,10 +60,15 @@ impl Calls {
 
     /// Reads everything that a node has to know before it claims leadership. The epoch is read first, because the claim
     /// fails if it has changed since. So the claim never relies on data of an earlier term.
-    ///
-    /// `floor` is the highest epoch that this node has seen. A lower one shows that ZooKeeper has lost data.
-    pub(crate) async fn survey(&self, floor: Option<Epoch>) -> Seen {
-        match self.read_survey(floor).await {
+    pub(crate) async fn survey(&self) -> Seen {
+        let mut survey = self.verified_survey().await;
+        // If a rollback began or ended between the reads, its placeholder in `leader` looks like another obstacle.
+        if survey.as_ref().is_ok_and(|survey| survey.obstacle.is_some())
+            && self.options.marks.rollback().is_none()
+        {
+            survey = self.verified_survey().await;
+        }
+        match survey {
             Ok(survey) => Seen::Surveyed(Box::new(survey)),
             Err(error) => {
                 tracing::debug!(%error, "survey");
@@ -71,11 +77,24 @@ impl Calls {
         }
     }
 
-    async fn read_survey(&self, floor: Option<Epoch>) -> Result<Survey, CallError> {
+    /// Reads the state of the election, and verifies at the same time that it was not rolled back.
+    async fn verified_survey(&self) -> Result<Survey, VerifyError> {
+        let verifier = self.verifier();
+        let (survey, verified) = tokio::join!(self.read_survey(), verifier.verify());
+        if let Some(rollback) = self.options.marks.rollback() {
+            return Ok(Survey { obstacle: Some(rollback.obstacle()), ..Survey::default() });
+        }
+        let survey = survey?;
+        if survey.obstacle.is_none() {
+            verified?;
+        }
+        Ok(survey)
+    }
+
+    async fn read_survey(&self) -> Result<Survey, CallError> {
         let (layout, link) = (&self.layout, &self.link);
         link.sync(&layout.epoch()).await?;
         let epoch = link.get(&layout.epoch()).await?;
-        let found = epoch.as_ref().map(|node| epoch_of(node.stat.version));
         // Read before the cluster record, so that a missing `leader` is reported even if the whole ensemble was
         // replaced.
         let leader = link.get(&layout.leader()).await?.map(|node| leader_seen(&node, link.session_id()));
@@ -84,7 +103,7 @@ impl Calls {
             join::check_cluster(cluster.as_ref(), Some(self.member.cluster.uuid), layout.cluster())
                 .err()
                 .map(|error| error.to_string())
-                .or_else(|| lost_history(&layout.epoch(), found, floor));
+                .or_else(|| epoch.is_none().then(|| wiped(&layout.epoch())));
         if let Some(obstacle) = obstacle {
             return Ok(Survey { obstacle: Some(obstacle), ..Survey::default() });
         }
@@ -436,19 +455,12 @@ fn blocked(path: &str, why: &str) -> String {
     format!("{path} {why}, so that nobody can claim: delete it, as in `deleteall {path}` of zkCli.sh")
 }
 
-/// Describes a loss of data in ZooKeeper, if there is one: the epoch is missing, or lower than `floor`, the highest
-/// epoch that this node has seen.
-fn lost_history(path: &str, found: Option<Epoch>, floor: Option<Epoch>) -> Option<String> {
-    let remedy = "restore its newest data; or, to go on without them, stop taskd on every node and start it again \
-                  (after a wipe with empty data directories)";
-    match (found, floor) {
-        (None, _) => Some(format!("{path} does not exist any more: the ensemble was wiped; {remedy}")),
-        (Some(found), Some(seen)) if found < seen => Some(format!(
-            "{path} is at {found}, although this node has seen epoch {seen}: the ensemble was restored from an older \
-             state; {remedy}"
-        )),
-        (Some(_), _) => None,
-    }
+/// Describes the loss of the epoch node at `path`, and what to do about it.
+fn wiped(path: &str) -> String {
+    format!(
+        "{path} does not exist any more: the ensemble was wiped; restore its newest data; or, to go on without them, \
+         stop taskd on every node and start it again with an empty data directory"
+    )
 }
 
 /// Reads the members of the cluster, by the names of their ZooKeeper nodes. Takes those in `known` from there.
@@ -494,23 +506,6 @@ fn member(record: &MemberRecord, path: String, sequence: u64) -> Member {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_ensemble_that_went_back_is_noticed_and_one_that_went_on_is_not() {
-        let rows = [
-            (None, None, Some("was wiped")),
-            (None, Some(3), Some("was wiped")),
-            (Some(2), Some(3), Some("restored from an older state")),
-            (Some(3), Some(3), None),
-            (Some(4), Some(3), None),
-            (Some(0), None, None),
-        ];
-        for (found, floor, expected) in rows {
-            let said = lost_history("/taskd/epoch", found.map(Epoch), floor.map(Epoch));
-            assert_eq!(said.is_some(), expected.is_some(), "{found:?} {floor:?}: {said:?}");
-            assert!(said.unwrap_or_default().contains(expected.unwrap_or_default()));
-        }
-    }
 
     #[test]
     fn only_an_ephemeral_record_names_a_leader() {

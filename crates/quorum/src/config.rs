@@ -11,6 +11,7 @@ use proto::{ClusterId, Incarnation, NodeId};
 use tokio::sync::watch;
 
 use crate::identity::IdentityStore;
+use crate::rollback::Marks;
 
 /// Options for being a member of a cluster and taking part in its elections.
 #[derive(Clone, Debug)]
@@ -51,6 +52,8 @@ pub struct Options {
     pub rng_seed: u64,
     /// Storage of the node's identity: what it has to remember of its membership after a restart.
     pub identity: Arc<dyn IdentityStore>,
+    /// Record of what the node has seen of the cluster, by which it detects a rollback. In memory only by default.
+    pub marks: Arc<Marks>,
     /// Runtime that the ZooKeeper client runs on.
     pub runtime: Arc<coord::ClientRuntime>,
     /// Id of the cluster that the node belongs to, if it is known. Otherwise the stored identity decides.
@@ -97,6 +100,7 @@ impl Options {
             clock,
             rng_seed,
             identity,
+            marks: Arc::default(),
             runtime,
             expected_cluster: None,
             // The sender is dropped at once, and the channel keeps its value.

@@ -2,6 +2,7 @@
 //! tasks with deadlines, and report back as events of their session generation.
 
 mod protecting;
+mod rollback;
 mod tenure;
 mod upkeep;
 
@@ -15,7 +16,7 @@ use coord::{Lease, Session, Term};
 use election::{Effect, Election, Event, Generation, HandoverError, Seen, Standing};
 use proto::status::AbsentNode;
 use proto::{Epoch, FencingToken, NodeId};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant as Timer, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -48,6 +49,9 @@ pub(crate) struct Driver {
     publisher: Publisher,
     inbox: Inbox,
     reported: ReportedState,
+    marks: watch::Receiver<crate::rollback::Status>,
+    /// Readiness that the election was last told.
+    ready: bool,
     election: Election,
     uuids: Uuids,
     held: Option<Held>,
@@ -140,6 +144,8 @@ impl Driver {
             Election::new(options.settings(), generation, membership.member.sequence, options.clock.now());
         let (reported, offset) = (inbox.reported.borrow().clone(), Offset::new(options.clock_offset_max));
         let mut driver = Self {
+            marks: options.marks.status(),
+            ready: false,
             options,
             publisher,
             inbox,
@@ -187,8 +193,8 @@ impl Driver {
     pub(crate) async fn run(mut self, mut stop: oneshot::Receiver<Duration>) -> Report {
         let (clock, failpoints) = (self.options.clock.clone(), self.options.coord.failpoints.clone());
         failpoints.record(clock.now(), || "open quorum id=1".to_owned());
-        let ready = self.reported.readiness == Readiness::Ready;
-        self.feed(Event::Ready(ready));
+        self.ready = self.readiness() == Readiness::Ready;
+        self.feed(Event::Ready(self.ready));
         self.take_reported();
         loop {
             self.options.coord.failpoints.hold("quorum.run").await;
@@ -206,6 +212,7 @@ impl Driver {
                 Some(done) = self.tasks.join_next(), if !self.tasks.is_empty() => self.done(done),
                 Some(observation) = self.observations.1.recv() => self.observed(observation),
                 Ok(()) = self.inbox.reported.changed() => self.take_reported(),
+                Ok(()) = self.marks.changed() => self.marks_changed(),
                 Some(request) = self.inbox.requests.recv(), if self.tasks.len() < TASKS_MAX => {
                     self.request(request);
                 }
@@ -274,8 +281,7 @@ impl Driver {
         match effect {
             Effect::Join { generation } => self.join_again(generation),
             Effect::Survey => {
-                let floor = self.seen_epoch;
-                self.call(Seen::SurveyFailed, move |calls| async move { calls.survey(floor).await });
+                self.call(Seen::SurveyFailed, |calls| async move { calls.survey().await });
             }
             Effect::Register { clock_off } => {
                 // A registration that timed out may still have been done. The next survey tells.
@@ -447,10 +453,7 @@ impl Driver {
         if let Some(epoch) = next.ended.filter(|_| next.ended != before.ended) {
             self.feed(Event::EffectsEnded(epoch));
         }
-        let ready = self.reported.readiness();
-        if ready != before.readiness() {
-            self.feed(Event::Ready(ready == Readiness::Ready));
-        }
+        self.update_readiness();
     }
 
     fn request(&mut self, request: Request) {
@@ -500,6 +503,7 @@ impl Driver {
                     TaskResult::NodesChanged
                 });
             }
+            Request::AcceptRollback { reply } => self.accept_rollback(reply),
             Request::Refresh => {
                 self.members_due = Timer::now();
                 self.feed_seen(self.election.generation(), Seen::Stir);
@@ -514,6 +518,9 @@ impl Driver {
             self.term = None;
         }
         let role = match (standing, self.term.clone()) {
+            (Standing::Elected(epoch) | Standing::Suspended(epoch), _) if !self.is_open(epoch) => {
+                Role::Follower
+            }
             (Standing::Elected(_), Some(term)) => Role::Elected(term),
             (Standing::Suspended(_), Some(term)) => Role::Suspended(term),
             (Standing::Resigning(_), Some(term)) => Role::Resigning(term),
@@ -522,7 +529,9 @@ impl Driver {
         let before = self.publisher.get();
         self.publisher.update(|view| {
             view.role = role;
-            view.readiness = self.reported.readiness();
+            view.readiness = self.readiness();
+            view.rollback.clone_from(&self.marks.borrow().rollback);
+            view.unrecorded.clone_from(&self.marks.borrow().unrecorded);
             view.trouble.clone_from(&self.trouble);
             view.barrier.clone_from(&self.barrier);
             view.exposed.clone_from(&self.exposed);

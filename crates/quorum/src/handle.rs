@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use election::HandoverError;
 use proto::level::UpgradeFinished;
+use proto::rollback::RollbackAccepted;
 use proto::{Epoch, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::{ForgetError, PriorityError, UpgradeError};
+use crate::rollback::VerifyError;
 use crate::view::{Publisher, Readiness, View};
 
 /// Upper bound on requests that wait to be processed.
@@ -59,6 +61,7 @@ pub(crate) enum Request {
     SetPriority { node: NodeId, priority: i32, reply: oneshot::Sender<Result<(), PriorityError>> },
     FinishUpgrade { without: Vec<NodeId>, reply: oneshot::Sender<Result<UpgradeFinished, UpgradeError>> },
     ForgetNode { node: NodeId, reply: oneshot::Sender<Result<(), ForgetError>> },
+    AcceptRollback { reply: oneshot::Sender<Result<RollbackAccepted, VerifyError>> },
     Refresh,
 }
 
@@ -223,6 +226,28 @@ impl Handle {
         match tokio::time::timeout(self.request_timeout, exchange).await {
             Ok(answer) => answer.unwrap_or(Err(UpgradeError::Stopped)),
             Err(_) => Err(UpgradeError::Unknown("no answer in time".into())),
+        }
+    }
+
+    /// Accepts the loss of data after a [`Rollback`](crate::Rollback). The nodes then resume automatically, once all
+    /// earlier attempts have ended. Changes nothing if no rollback is pending, and repeating the request is safe.
+    ///
+    /// # Errors
+    ///
+    /// See [`VerifyError`]. The acceptance may have been committed all the same.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not withdraw the request.
+    pub async fn accept_rollback(&self) -> Result<RollbackAccepted, VerifyError> {
+        let exchange = async {
+            let (reply, answer) = oneshot::channel();
+            self.requests.send(Request::AcceptRollback { reply }).await.ok()?;
+            answer.await.ok()
+        };
+        match tokio::time::timeout(self.request_timeout, exchange).await {
+            Ok(answer) => answer.unwrap_or(Err(VerifyError::Disconnected)),
+            Err(_) => Err(coord::WriteError::Unknown.into()),
         }
     }
 

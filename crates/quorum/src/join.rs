@@ -22,6 +22,7 @@ use crate::record::{
     ClusterRecord, ClusterSeen, FEATURE_LEVEL, FORMAT, FORMAT_WITHOUT_LEVELS, MemberRecord, encode,
     member_prefix, parse_member,
 };
+use crate::rollback::{Verifier, VerifyError};
 
 /// First pause between two attempts. Each further pause is twice as long, up to [`PAUSE_MAX`].
 const PAUSE_FIRST: std::time::Duration = std::time::Duration::from_millis(100);
@@ -181,6 +182,16 @@ async fn join(
     let expected = options.expected_cluster.or(known.as_ref().map(|identity| identity.cluster));
     let cluster = cluster(options, link, &layout, expected, inputs.cluster).await?;
     layout.ensure(link).await?;
+    // Nothing uses the session before this, so no component acts on a state that this node knows to be rolled back.
+    match (Verifier { options, layout: &layout, link, cluster: cluster.uuid }).checkpoint().await {
+        // A node that cannot record its evidence joins all the same, so that its status can report it.
+        Ok(()) | Err(VerifyError::Write(WriteError::Rejected { .. })) => {}
+        Err(VerifyError::Call(error)) => return Err(error.into()),
+        Err(error) => {
+            let failure = CallFailure::Other(error.to_string());
+            return Err(JoinError::Call(CallError { operation: "verify", path: layout.history(), failure }));
+        }
+    }
 
     let before = known.as_ref().map(Identity::memberships).unwrap_or_default();
     let (kept, ended): (Vec<MembershipId>, Vec<MembershipId>) =

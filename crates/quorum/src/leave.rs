@@ -84,7 +84,13 @@ pub(crate) async fn leave(remains: Remains) -> Report {
                 join::delete(&options, &calls.link, &calls.member.path, Vec::new()).await
             });
             let share = remaining(hard) / 2;
-            match tokio::time::timeout(share, member).await {
+            // After a clean stop, the mark covers everything that this node has acknowledged.
+            let mark = tokio::time::timeout(share, async { calls.verifier().checkpoint().await });
+            let (member, mark) = tokio::join!(tokio::time::timeout(share, member), mark);
+            if !matches!(mark, Ok(Ok(()))) {
+                tracing::debug!(?mark, "recording the cluster's final position");
+            }
+            match member {
                 Ok(Ok(Ok(()))) => tracing::info!(path = %calls.member.path, "left the cluster"),
                 other => tracing::debug!(?other, "deleting the member node"),
             }

@@ -6,6 +6,7 @@
 //!      election sans-IO, a crate of its own: events in, effects out; decides everything
 //!      calls    effects as reads and writes on one session
 //!      watchers what others change, as events
+//!      rollback compares what this node has seen with what ZooKeeper holds
 //!  Handle       how the supervisor tells (ready, serving, effects ended) and asks (handover, priority)
 //!  View         what everybody else sees, published by `watch`
 //! ```
@@ -27,8 +28,9 @@
 //! **Invariant:** every state but the last has a deadline, and the driver never awaits a component or a call in its loop.
 //!
 //! **Invariant:** `leader` is not deleted, and its session not closed, while effects that they fence may be alive.
-//! There is one exception: if effects have not ended by their deadline, the lease flag is dropped and then `leader`
-//! deleted, but not the session closed. The node does not stand as a candidate until they have ended.
+//! There are two exceptions. If effects have not ended by their deadline, the lease flag is dropped and then `leader`
+//! deleted, but not the session closed. The node does not stand as a candidate until they have ended. After a
+//! [`Rollback`], `leader` is replaced with a placeholder, which stays until all effects have ended.
 
 mod config;
 pub use config::Options;
@@ -52,6 +54,9 @@ pub use identity::{FileIdentity, Identity, IdentityStore, MembershipId};
 
 mod record;
 pub use record::{ClusterRecord, FEATURE_LEVEL, FORMAT};
+
+mod rollback;
+pub use rollback::{Marks, Rollback, VerifyError};
 
 mod error;
 pub use error::{ConnectFailure, ForgetError, JoinError, JoinFailure, PriorityError, UpgradeError};

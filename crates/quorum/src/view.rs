@@ -13,6 +13,7 @@ use proto::{ClusterId, Epoch, FencingToken, Incarnation, NodeId};
 use tokio::sync::watch;
 
 use crate::phase::PhaseId;
+use crate::rollback::Rollback;
 
 /// Whether this node leads, and what it has to do because of that.
 #[derive(Clone, Debug)]
@@ -235,6 +236,10 @@ pub struct View {
     pub seen_token: Option<FencingToken>,
     /// Problem because of which no node can lead until somebody solves it, and what to do.
     pub obstacle: Option<String>,
+    /// Unresolved rollback of the cluster's state, which is also the [`obstacle`](Self::obstacle).
+    pub rollback: Option<Rollback>,
+    /// Reason why this node cannot write the present epoch to its disk. It neither leads nor runs tasks meanwhile.
+    pub unrecorded: Option<String>,
     /// Problem of this node alone, as text for people.
     pub trouble: Option<String>,
     /// Problem that a person has to solve before this node can join the cluster again, and what to do: "PROBLEM: REMEDY".

@@ -27,8 +27,8 @@ pub(crate) enum Observation {
 /// state.
 pub(crate) type Observations = mpsc::Sender<Observation>;
 
-/// Starts to watch what every node has to know: its connection, the leader, the cluster's record, and the difference
-/// between the clocks.
+/// Starts to watch what every node has to know: its connection, the leader, the cluster's record and history, and the
+/// difference between the clocks.
 pub(crate) fn follow(
     tasks: &mut JoinSet<()>,
     calls: &Calls,
@@ -39,6 +39,9 @@ pub(crate) fn follow(
     tasks.spawn(calls.options.stalls.watch("the watch on its link", link));
     let clock = offset::follow(calls.clone(), generation, observations.clone(), calls.member.clocks);
     tasks.spawn(calls.options.stalls.watch("the watch on its clock", clock));
+    let history = calls.clone();
+    let history = async move { history.verifier().follow().await };
+    tasks.spawn(calls.options.stalls.watch("the watch on the cluster's history", history));
     let (link, path, to) = (calls.link.clone(), calls.layout.cluster(), observations.clone());
     let (stalls, calls, observations) = (&calls.options.stalls, calls.clone(), observations.clone());
     let leader = async move {

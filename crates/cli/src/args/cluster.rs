@@ -19,6 +19,8 @@ With -o json (stable: fields may be added, none is renamed or removed):
   handover  {\"leader\"}
   priority  {\"node\", \"priority\"}
   finish-upgrade  {\"level\", \"was\", \"notes\": [SENTENCE…]}
+  accept-rollback  {\"evidence\": null if none was pending, \"resumes_in_ms\",
+             \"leader\", \"epoch\": both null unless the command has waited}
   pause, resume  see taskd node --help
   LEADER    {\"node\", \"address\", \"epoch\", \"sequence\", \"serving\", \"lease_ms\"}
   MEMBER    {\"index\", \"sequence\", \"node\", \"address\", \"role\", \"phase\",
@@ -58,6 +60,16 @@ pub(crate) enum ClusterCommand {
     Priority(PriorityArgs),
     /// Finish an upgrade once every node runs the new release: enables its new features, and no node can go back
     FinishUpgrade(FinishUpgradeArgs),
+    /// Accept the loss of data after the coordination service was restored to an older state, and resume work
+    #[command(after_long_help = "\
+When the nodes detect that ZooKeeper or the keeper holds an older state than
+they have seen, no node leads and no task starts. This command accepts that
+everything after that state is lost. The nodes wait until all earlier attempts
+have ended, and elect a leader with an epoch 1,000 above every known one.
+
+The command works on any node, without a leader. It is safe to interrupt and to
+repeat, and changes nothing if no rollback is pending.")]
+    AcceptRollback(AcceptRollbackArgs),
     /// Pause the cluster: no new task starts, running tasks go on, submissions wait
     Pause(PauseArgs),
     /// End a pause
@@ -76,6 +88,13 @@ pub(crate) struct FinishUpgradeArgs {
     /// Do not wait for this absent node with an older release (repeatable)
     #[arg(long, value_name = "NODE")]
     pub(crate) without: Vec<NodeId>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AcceptRollbackArgs {
+    /// Return immediately instead of waiting until the cluster has resumed
+    #[arg(long)]
+    pub(crate) no_wait: bool,
 }
 
 #[derive(Debug, Args)]

@@ -155,7 +155,9 @@ fn reborn(cluster: ClusterId, snapshot: &Snapshot) -> Result<Vec<u8>, Failure> {
 async fn refuse_the_living(link: &Link, layout: &Layout) -> Result<(), Failure> {
     let mut living = children(link, &layout.members()).await?;
     living.extend(children(link, &layout.candidates()).await?);
-    if link.exists(&layout.leader()).await.map_err(|error| unread(&error))?.is_some() {
+    // A persistent `leader` is the placeholder of an unresolved rollback, which a restore may replace.
+    let leader = link.exists(&layout.leader()).await.map_err(|error| unread(&error))?;
+    if leader.is_some_and(|stat| stat.ephemeral_owner.is_some()) {
         living.push("a leader".to_owned());
     }
     if living.is_empty() {

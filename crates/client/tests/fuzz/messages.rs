@@ -112,6 +112,7 @@ fn api() -> Vec<ApiRequest> {
         ApiRequest::Operate { via, order: OperateOrder::Undrain { node: node.clone() } },
         ApiRequest::Operations { via },
         ApiRequest::FinishUpgrade { via, order: FinishUpgrade::default() },
+        ApiRequest::AcceptRollback { via },
         ApiRequest::ForgetNode { via, node },
         ApiRequest::Incarnation { via },
         ApiRequest::Audit { via, filter: AuditFilter::default() },

@@ -149,6 +149,9 @@ pub(super) fn nothing_done(kind: CallKind, trouble: &str) -> ApiError {
         CallKind::Lead | CallKind::Vip | CallKind::Schedule | CallKind::Operate | CallKind::Config => {
             "nothing was changed. Try again, or look at: taskd cluster status"
         }
+        CallKind::Read | CallKind::Watch if trouble.contains(quorum::Rollback::PROBLEM) => {
+            "tasks cannot be shown until a leader serves. See: taskd cluster status"
+        }
         CallKind::Read | CallKind::Watch => {
             "only the leader knows the tasks, so they cannot be shown until one serves. They are safe, and running \
              ones go on. See: taskd cluster status"

@@ -88,6 +88,7 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
             on.extend(order.without.iter().map(ToString::to_string));
             (!on.is_empty()).then(|| "without these nodes".to_owned())
         }
+        ApiRequest::AcceptRollback { .. } => None,
         ApiRequest::ForgetNode { node, .. } => {
             on.push(node.to_string());
             None
@@ -162,6 +163,7 @@ pub(crate) fn via(request: &ApiRequest) -> Via {
         | ApiRequest::Operate { via, .. }
         | ApiRequest::Operations { via, .. }
         | ApiRequest::FinishUpgrade { via, .. }
+        | ApiRequest::AcceptRollback { via, .. }
         | ApiRequest::ForgetNode { via, .. }
         | ApiRequest::Incarnation { via, .. }
         | ApiRequest::Audit { via, .. }
@@ -197,6 +199,9 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::FinishUpgrade(answer) => {
             of(answer, |finished| (Vec::new(), Some(format!("level {}", finished.level))))
         }
+        ApiResponse::AcceptRollback(answer) => of(answer, |accepted| {
+            (Vec::new(), Some(accepted.evidence.as_deref().unwrap_or("no rollback was pending").to_owned()))
+        }),
         ApiResponse::VipOrder(answer) => of(answer, |_| (Vec::new(), None)),
         ApiResponse::Operate(answer) => of(answer, |_| (Vec::new(), None)),
         ApiResponse::SetPriority(answer) | ApiResponse::ForgetNode(answer) => {

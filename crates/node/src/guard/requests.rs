@@ -73,6 +73,7 @@ table! {
     Operate: Operate,
     Operations: Look,
     FinishUpgrade: Operate,
+    AcceptRollback: Operate,
     ForgetNode: Operate,
     Incarnation: Look,
     Audit: Operate,

@@ -121,6 +121,11 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
             "1 if this node has a session with the coordination service and a connection",
             Some(yes(view.is_some_and(connected))),
         ),
+        one(
+            "rollback_pending",
+            "1 from the detection of a rollback of the cluster's state until the cluster resumes",
+            Some(yes(view.is_some_and(|view| view.rollback.is_some()))),
+        ),
         one("right_to_run_seconds", "Time until this node ends its attempts if no leader answers", right),
         one("slots", "Attempts that may run at a time on this node", status.map(|it| f64::from(it.slots))),
         one("slots_used", "Attempts that run on this node", status.map(|it| f64::from(it.running))),

@@ -133,6 +133,20 @@ pub(super) fn own_condition(input: &StatusInput) -> Option<Condition> {
         }
         Link::Never | Link::Connected => {}
     }
+    if input.rollback.is_some() {
+        return condition(
+            ConditionKind::Barred,
+            "it cannot lead until the rollback is resolved".to_owned(),
+            None,
+        );
+    }
+    if let Some(error) = &input.unrecorded {
+        return condition(
+            ConditionKind::Barred,
+            format!("it cannot record the epoch ({error}), so it neither leads nor runs tasks"),
+            Some("free space in its data directory, and check that taskd may write there; it retries every second".to_owned()),
+        );
+    }
     if let Some(obstacle) = &input.obstacle {
         return condition(ConditionKind::Barred, format!("it takes no part: {obstacle}"), None);
     }

@@ -34,6 +34,10 @@ pub(super) struct StatusInput {
     pub(super) line: Vec<InLine>,
     /// Reason why no node can become the leader until a person acts.
     pub(super) obstacle: Option<String>,
+    /// Unresolved rollback of the cluster's state: its description, and the time until the cluster resumes if it is accepted.
+    pub(super) rollback: Option<(String, Option<Duration>)>,
+    /// Reason why this node cannot write the present epoch to its disk.
+    pub(super) unrecorded: Option<String>,
     pub(super) members: Vec<MemberStatus>,
     /// What members that do not answer have said against it, by their addresses.
     pub(super) refusals: BTreeMap<String, String>,
@@ -213,6 +217,10 @@ impl StatusInput {
             leaderless_for: view.and_then(|view| view.leaderless_since).map(|since| now.since(since)),
             line: view.map_or_else(Vec::new, |view| line(view, now)),
             obstacle: view.and_then(|view| view.obstacle.clone()),
+            rollback: view
+                .and_then(|view| view.rollback.as_ref())
+                .map(|rollback| (rollback.problem(), rollback.resumes_at.map(|at| at.since(now)))),
+            unrecorded: view.and_then(|view| view.unrecorded.clone()),
             refusals: BTreeMap::new(),
             members: view.map_or_else(Vec::new, |view| super::members::list(identity, view)),
             exposed: view.and_then(|view| view.exposed.clone()),

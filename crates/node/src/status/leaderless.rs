@@ -19,6 +19,9 @@ pub(super) const EXPIRY_SLACK: Duration = Duration::from_millis(500);
 
 /// Explains why the cluster has no leader, what happens next by itself, and what to do.
 pub(super) fn leaderless(input: &StatusInput) -> Finding {
+    if let Some((problem, resumes_in)) = input.rollback.as_ref().filter(|_| input.is_connected()) {
+        return rolled_back(problem, *resumes_in);
+    }
     if let Some(obstacle) = input.obstacle.as_ref().filter(|_| input.is_connected()) {
         return obstructed(obstacle);
     }
@@ -33,6 +36,25 @@ pub(super) fn leaderless(input: &StatusInput) -> Finding {
     match &input.leader {
         Some(leader) => held(input, leader),
         None => no_holder(input),
+    }
+}
+
+/// Reports a rollback of the cluster's state. `resumes_in` is `None` until an operator has accepted the loss.
+fn rolled_back(problem: &str, resumes_in: Option<Duration>) -> Finding {
+    match resumes_in {
+        None => Finding::new(
+            format!("{problem}; no task starts until an operator acts"),
+            Remedy::typed(quorum::Rollback::COMMAND, |accept| {
+                format!("restore the newest data of the coordination service, or accept the loss: {accept}")
+            }),
+        ),
+        Some(left) => Finding::new(
+            format!(
+                "{problem}; the loss is accepted, and earlier attempts have ended in {} at the latest",
+                span(left)
+            ),
+            "wait: the cluster then resumes automatically",
+        ),
     }
 }
 

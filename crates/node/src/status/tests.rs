@@ -78,6 +78,8 @@ fn healthy() -> StatusInput {
         leaderless_for: None,
         line: vec![place("n1", None), place("n2", None), place("n3", None)],
         obstacle: None,
+        rollback: None,
+        unrecorded: None,
         refusals: BTreeMap::new(),
         members: vec![member("n1", 1), member("n2", 2), member("n3", 3)],
         exposed: None,
@@ -464,12 +466,17 @@ fn texts() {
     row("the same while another leads", &input);
 
     let mut input = vacant(3.0);
-    input.obstacle = Some(
-        "/taskd/epoch is at 4, although this node has seen epoch 5: the ensemble was restored from an older state; \
-         restore its newest data; or start over"
-            .to_owned(),
-    );
+    let evidence = "n2 has seen epoch 5, but the stored epoch is 4".to_owned();
+    let problem = quorum::Rollback { evidence, resumes_at: None }.problem();
+    input.rollback = Some((problem.clone(), None));
     row("a restored ensemble", &input);
+    input.rollback = Some((problem, Some(Duration::from_secs(42))));
+    row("an accepted rollback", &input);
+    input.rollback = None;
+    input.obstacle = Some(
+        "/taskd/epoch does not exist any more: the ensemble was wiped; restore its newest data".to_owned(),
+    );
+    row("a wiped ensemble", &input);
     input.obstacle = Some(
         "this node belongs to cluster 1, but /taskd/cluster is cluster 2: check the coordination hosts and root".to_owned(),
     );

@@ -122,6 +122,9 @@ impl Driver {
             &self.observations.0,
         );
         watchers::follow_as_leader(&mut watchers, calls, generation, &self.observations.0);
+        let calls = calls.clone();
+        let opening = async move { calls.verifier().open_term(epoch).await };
+        watchers.spawn(self.options.stalls.watch("the recording of its term", opening));
         self.leading = Some(Leading { epoch, lease, watchers, protects: false });
     }
 

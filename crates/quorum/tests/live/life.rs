@@ -305,9 +305,8 @@ async fn an_ensemble_that_went_back_is_said_and_not_led() {
     ];
     vandalize(&coordinator.hosts(), again).await;
     let back = |view: &quorum::View| {
-        let remedy = |why: &String| {
-            why.contains("restored from an older state") && why.contains("stop taskd on every node")
-        };
+        let remedy =
+            |why: &String| why.contains("was rolled back") && why.contains("taskd cluster accept-rollback");
         matches!(view.role, Role::Follower) && view.why_no_leader.as_ref().is_some_and(remedy)
     };
     nodes[0].see("that it went back", back).await;

@@ -11,6 +11,8 @@ mod lone;
 #[cfg(test)]
 mod node;
 #[cfg(test)]
+mod rollback;
+#[cfg(test)]
 mod sweep;
 #[cfg(test)]
 mod upgrade;

@@ -39,6 +39,7 @@ mod private_keeper;
 mod quota;
 mod reattach;
 mod released;
+mod rollback;
 mod running;
 mod schedules;
 mod scheduling;

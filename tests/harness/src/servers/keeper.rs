@@ -110,6 +110,27 @@ impl Keeper {
         self.server = Some(started.unwrap_or_else(|error| panic!("the keeper does not start: {error}")));
     }
 
+    /// Copies its data while it runs. The copy contains every write that was acknowledged before.
+    ///
+    /// # Panics
+    /// The files cannot be copied.
+    pub fn backup(&self) -> TempDir {
+        let backup = tempfile::tempdir().expect("a temporary directory");
+        copy_files(self.dir.path(), backup.path());
+        backup
+    }
+
+    /// Kills it, replaces its data with a [`backup`](Self::backup), and starts it again on the same port.
+    ///
+    /// # Panics
+    /// It does not run, or does not start.
+    pub async fn restore(&mut self, backup: &Path) {
+        self.kill().await;
+        self.dir = tempfile::Builder::new().prefix("keeper-").tempdir().expect("a temporary directory");
+        copy_files(backup, self.dir.path());
+        self.start_again().await;
+    }
+
     /// Pauses the keeper as SIGSTOP does: connections stay open, nothing is answered.
     ///
     /// # Panics
@@ -132,6 +153,13 @@ impl Keeper {
 
     fn take(&mut self) -> Server {
         self.server.take().expect("the keeper runs")
+    }
+}
+
+fn copy_files(from: &Path, to: &Path) {
+    for entry in std::fs::read_dir(from).expect("the directory can be listed") {
+        let entry = entry.expect("the directory can be listed");
+        std::fs::copy(entry.path(), to.join(entry.file_name())).expect("the file can be copied");
     }
 }
 

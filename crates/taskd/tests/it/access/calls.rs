@@ -79,6 +79,7 @@ fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::Operate { via, order: OperateOrder::Undrain { node: node.clone() } }, Operator),
         (ApiRequest::Operations { via }, Reader),
         (ApiRequest::FinishUpgrade { via, order: FinishUpgrade::default() }, Operator),
+        (ApiRequest::AcceptRollback { via }, Operator),
         (ApiRequest::ForgetNode { via, node }, Operator),
         (ApiRequest::Incarnation { via }, Reader),
         (ApiRequest::Audit { via, filter: AuditFilter::default() }, Operator),

@@ -12,6 +12,7 @@ use proto::change::Changes;
 use proto::config::ConfigChange;
 use proto::level::{FinishUpgrade, UpgradeFinished};
 use proto::operate::{OperateDone, OperateOrder, Operations};
+use proto::rollback::RollbackAccepted;
 use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::status::{
@@ -343,6 +344,10 @@ impl Api for Fake {
     ) -> Result<UpgradeFinished, ApiError> {
         let notes = order.without.iter().map(|node| format!("{node} is away")).collect();
         Ok(UpgradeFinished { level: 2, was: 1, notes })
+    }
+
+    async fn accept_rollback(self, _: Context, _: Via) -> Result<RollbackAccepted, ApiError> {
+        Ok(RollbackAccepted::default())
     }
 
     async fn forget_node(self, _: Context, _: Via, node: NodeId) -> Result<(), ApiError> {

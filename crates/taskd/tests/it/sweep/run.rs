@@ -316,7 +316,7 @@ pub(crate) fn is_known(file: &str) -> bool {
     let Some((_, file)) = file.split_once('/') else { return file == "up" };
     let attempts = file.strip_prefix("runner/attempts/").and_then(|file| file.split_once('/'));
     match (file, attempts) {
-        ("lock" | "machine-id" | "identity.json" | "owner.json" | "vips.json", _) => true,
+        ("lock" | "machine-id" | "identity.json" | "mark" | "owner.json" | "vips.json", _) => true,
         ("runner/lock" | "runner/incarnations.json", _) => true,
         ("runner/refused/current" | "runner/refused/previous", _) => true,
         (_, Some((_, name))) => {

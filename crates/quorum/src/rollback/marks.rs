@@ -1,0 +1,311 @@
+//! A node's mark in memory and on disk, and the result of its last comparison with ZooKeeper.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use clock::Instant;
+use coord::SessionId;
+use proto::{ClusterId, Epoch, FencingToken};
+use tokio::sync::watch;
+
+use super::Rollback;
+use super::file::MarkFile;
+use super::history::{History, Incident, Mark, Point, millis};
+
+/// A node's record of what it has seen of its cluster, by which it detects a rollback. The default is kept in memory only.
+#[derive(Debug, Default)]
+pub struct Marks {
+    /// Locked for the duration of a write, which continues even if its caller is cancelled.
+    file: Arc<tokio::sync::Mutex<Option<MarkFile>>>,
+    /// Longest fence that this node's own configuration permits.
+    fence: Duration,
+    /// Allowance for the drift of clocks during a fence.
+    drift: Duration,
+    state: Mutex<State>,
+    status: watch::Sender<Status>,
+    /// Locked during a comparison with ZooKeeper, so that an older result never replaces a newer one.
+    pub(super) comparing: tokio::sync::Mutex<()>,
+}
+
+/// What the marks currently permit the node to do.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Status {
+    pub(crate) rollback: Option<Rollback>,
+    /// Reason why the newest epoch is not on disk.
+    pub(crate) unrecorded: Option<String>,
+    /// Newest term of this node whose start is recorded.
+    pub(crate) opened: Option<Epoch>,
+}
+
+/// Identifies an uninterrupted observation of the placeholder in `leader`. A further restore breaks the connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Blockade {
+    pub(super) session: SessionId,
+    pub(super) connection: u64,
+    /// Id of the transaction that created the placeholder.
+    pub(super) created: i64,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// `None` until the node knows its cluster.
+    mark: Option<Mark>,
+    durable: Option<Mark>,
+    /// Time until which a grant of the mark's fence may be in force.
+    fence_until: Instant,
+    /// The placeholder that keeps nodes from leading, and the time at which it was first seen.
+    blocked: Option<(Blockade, Instant)>,
+    /// True if the last write failed.
+    failing: bool,
+}
+
+impl State {
+    /// Records a grant of `fence`. A shorter one replaces a longer one only after that has expired on every node.
+    fn granted(&mut self, fence: Duration, now: Instant) {
+        let Some(mark) = &mut self.mark else { return };
+        if millis(fence) >= mark.fence_ms || now >= self.fence_until {
+            mark.fence_ms = millis(fence);
+            // Other nodes may have received the same grant somewhat later.
+            self.fence_until = now + fence.saturating_mul(2);
+        }
+    }
+
+    fn is_epoch_durable(&self, epoch: Epoch) -> bool {
+        self.durable.is_some_and(|durable| durable.epoch >= epoch)
+    }
+}
+
+impl Marks {
+    /// Creates marks that are stored in the file at `path`, whose directory must exist. `fence` is the longest time for which this
+    /// node's configuration lets attempts run without a leader, and `drift` the allowance for the drift of clocks in that time.
+    pub fn new(path: PathBuf, fence: Duration, drift: Duration) -> Self {
+        let file = Arc::new(tokio::sync::Mutex::new(Some(MarkFile::new(path))));
+        Self { file, fence, drift, ..Self::default() }
+    }
+
+    /// Records that the leader with `token` lets a runner run attempts for `fence`. Returns once the epoch is on disk, which only
+    /// the first grant of a term has to wait for.
+    ///
+    /// # Errors
+    ///
+    /// The epoch is not on disk, so the node must not use the grant.
+    ///
+    /// # Cancel safety
+    ///
+    /// Safe.
+    pub async fn record_grant(&self, token: FencingToken, fence: Duration, now: Instant) -> io::Result<()> {
+        {
+            let mut state = self.state();
+            // The runner itself rejects the tokens of other clusters.
+            let Some(mark) = state.mark.as_mut().filter(|mark| mark.cluster == token.cluster) else {
+                return Ok(());
+            };
+            mark.epoch = mark.epoch.max(token.epoch);
+            state.granted(fence.max(self.fence), now);
+            let covers = |durable: Mark| durable.epoch >= token.epoch && durable.fence_ms >= millis(fence);
+            if state.durable.is_some_and(covers) {
+                return Ok(());
+            }
+        }
+        self.persist(token.epoch).await
+    }
+
+    pub(crate) fn status(&self) -> watch::Receiver<Status> {
+        self.status.subscribe()
+    }
+
+    pub(crate) fn rollback(&self) -> Option<Rollback> {
+        self.status.borrow().rollback.clone()
+    }
+
+    /// Loads the mark of `cluster`, unless it is loaded. A node whose mark is missing or unreadable starts without evidence.
+    pub(super) async fn load(&self, cluster: ClusterId, now: Instant) {
+        let mut file = Arc::clone(&self.file).lock_owned().await;
+        if self.state().mark.is_some_and(|mark| mark.cluster == cluster) {
+            return;
+        }
+        let loaded = blocking(move || file.as_mut().map_or(Ok(None), MarkFile::load)).await;
+        let loaded = loaded.unwrap_or_else(|error| {
+            tracing::warn!(%error, "this node cannot detect a rollback that happened while it was stopped");
+            None
+        });
+        let durable = loaded.filter(|mark| mark.cluster == cluster);
+        let mark = durable.unwrap_or_else(|| Mark::new(cluster));
+        let mut state = self.state();
+        *state = State { mark: Some(mark), durable, ..State::default() };
+        state.granted(Duration::from_millis(mark.fence_ms).max(self.fence), now);
+    }
+
+    /// Writes the mark to disk if it has changed. Returns false if that failed.
+    pub(super) async fn flush(&self) -> bool {
+        self.write().await.is_ok()
+    }
+
+    /// Writes the mark to disk. Fails only if `epoch` is not on disk afterwards.
+    pub(super) async fn persist(&self, epoch: Epoch) -> io::Result<()> {
+        self.write()
+            .await
+            .or_else(|error| if self.state().is_epoch_durable(epoch) { Ok(()) } else { Err(error) })
+    }
+
+    async fn write(&self) -> io::Result<()> {
+        let mut file = Arc::clone(&self.file).lock_owned().await;
+        let changed = {
+            let state = self.state();
+            state.mark.filter(|_| state.mark != state.durable)
+        };
+        let Some(mark) = changed else { return Ok(()) };
+        // The lock comes back with the result, so that results are recorded in the order of the writes.
+        let (stored, _file) =
+            blocking(move || Ok((file.as_mut().map_or(Ok(()), |file| file.store(mark)), file))).await?;
+        let mut state = self.state();
+        match &stored {
+            Ok(()) => state.durable = Some(mark),
+            Err(error) if !state.failing => {
+                tracing::error!(%error, "failed to record the cluster's position")
+            }
+            Err(_) => {}
+        }
+        state.failing = stored.is_err();
+        let error = stored.as_ref().err().filter(|_| !state.is_epoch_durable(mark.epoch));
+        self.publish(|status| status.unrecorded = error.map(ToString::to_string));
+        stored
+    }
+
+    pub(super) fn mark(&self, cluster: ClusterId) -> Mark {
+        self.state().mark.unwrap_or_else(|| Mark::new(cluster))
+    }
+
+    /// Returns the time within which all attempts end after the last leader's lease has ended.
+    pub(super) fn wait(&self) -> Duration {
+        let fence = Duration::from_millis(self.state().mark.map_or(0, |mark| mark.fence_ms));
+        fence.saturating_add(self.drift)
+    }
+
+    /// Advances the mark to `now`, the present point of a history that contains it.
+    pub(super) fn advance(&self, history: &History, now: Point) {
+        if let Some(mark) = &mut self.state().mark {
+            mark.advance(history, now);
+        }
+    }
+
+    /// Records that no rollback is pending.
+    pub(super) fn clear(&self) {
+        self.state().blocked = None;
+        self.publish(|status| status.rollback = None);
+    }
+
+    /// Records evidence of a rollback that does not keep other nodes from leading yet.
+    pub(super) fn suspect(&self, evidence: String) {
+        self.state().blocked = None;
+        self.publish(|status| status.rollback = Some(Rollback { evidence, resumes_at: None }));
+    }
+
+    /// Records that `blockade` keeps all nodes from leading because of `incident`.
+    pub(super) fn blocked(&self, incident: &Incident, blockade: Blockade, now: Instant) {
+        let mut state = self.state();
+        let since = state.blocked.filter(|(known, _)| *known == blockade).map_or(now, |(_, since)| since);
+        state.blocked = Some((blockade, since));
+        let resumes_at = incident.accepted.then(|| since + incident.wait());
+        self.publish(|status| {
+            status.rollback = Some(Rollback { evidence: incident.evidence.clone(), resumes_at })
+        });
+    }
+
+    /// Records that this node may act as the leader of `epoch`.
+    pub(super) fn opened(&self, epoch: Epoch) {
+        self.publish(|status| status.opened = Some(epoch));
+    }
+
+    fn publish(&self, change: impl FnOnce(&mut Status)) {
+        self.status.send_if_modified(|status| {
+            let before = status.clone();
+            change(status);
+            *status != before
+        });
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CLUSTER: ClusterId = ClusterId::from_u128(1);
+
+    const fn token(epoch: u64) -> FencingToken {
+        FencingToken { cluster: CLUSTER, epoch: Epoch(epoch) }
+    }
+
+    const fn secs(secs: u64) -> Duration {
+        Duration::from_secs(secs)
+    }
+
+    fn at(s: u64) -> Instant {
+        Instant::default() + secs(s)
+    }
+
+    async fn start(path: &std::path::Path, cluster: ClusterId) -> Marks {
+        let marks = Marks::new(path.to_owned(), secs(30), secs(1));
+        marks.load(cluster, at(0)).await;
+        marks
+    }
+
+    #[tokio::test]
+    async fn a_grant_is_on_disk_before_it_is_used() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("mark");
+        start(&path, CLUSTER).await.record_grant(token(7), secs(600), at(0)).await.unwrap();
+        let marks = start(&path, CLUSTER).await;
+        assert_eq!((marks.mark(CLUSTER).epoch, marks.wait()), (Epoch(7), secs(601)));
+        marks.record_grant(token(8), secs(10), at(600)).await.unwrap();
+        assert_eq!(marks.wait(), secs(601), "the longer grant may still be in force");
+        marks.record_grant(token(8), secs(10), at(1_200)).await.unwrap();
+        assert_eq!(marks.wait(), secs(31), "the configured fence is the lower bound");
+        let other = ClusterId::from_u128(2);
+        assert_eq!(start(&path, other).await.mark(other).epoch, Epoch(0), "marks belong to one cluster");
+    }
+
+    #[tokio::test]
+    async fn a_failing_disk_rejects_only_new_epochs() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("mark");
+        let marks = start(&path, CLUSTER).await;
+        marks.record_grant(token(1), secs(30), at(0)).await.unwrap();
+        std::fs::remove_file(&path).unwrap();
+        std::fs::create_dir(&path).unwrap();
+        marks.record_grant(token(1), secs(90), at(0)).await.unwrap();
+        assert_eq!(marks.status().borrow().unrecorded, None);
+        marks.record_grant(token(2), secs(30), at(0)).await.unwrap_err();
+        assert!(marks.status().borrow().unrecorded.is_some());
+        std::fs::remove_dir(&path).unwrap();
+        assert!(marks.flush().await);
+        assert_eq!(marks.status().borrow().unrecorded, None);
+    }
+
+    #[test]
+    fn the_wait_restarts_when_the_blockade_may_have_been_interrupted() {
+        let marks = Marks::default();
+        let mut incident = Incident::default();
+        incident.include(Epoch(1), secs(30));
+        let first = Blockade { session: SessionId(1), connection: 1, created: 1 };
+        let resumes = |incident: &Incident, blockade, s| {
+            marks.blocked(incident, blockade, at(s));
+            marks.rollback().unwrap().resumes_at
+        };
+        assert_eq!(resumes(&incident, first, 100), None);
+        incident.accepted = true;
+        assert_eq!(resumes(&incident, first, 110), Some(at(130)), "the wait counts from the detection");
+        assert_eq!(resumes(&incident, Blockade { created: 2, ..first }, 120), Some(at(150)));
+        assert_eq!(resumes(&incident, Blockade { created: 2, connection: 2, ..first }, 125), Some(at(155)));
+    }
+}

@@ -1,0 +1,69 @@
+//! Detection of a rollback, and recovery from it. After a rollback, ZooKeeper holds an older state of the cluster than a node has
+//! seen: it was restored from a backup, or has lost the end of its log.
+//!
+//! ```text
+//!             a node's mark is not in            an operator                the longest fence has passed:
+//!             the stored history                 accepts the loss           raise the epoch, delete `leader`
+//!   Normal ───────────────────────────▶ Pending ─────────────────▶ Accepted ────────────────────────────────▶ Normal
+//! ```
+//!
+//! Each node keeps a *mark* on its own disk: the newest point of the cluster's history that it has seen ([`marks`]). It compares
+//! the mark with ZooKeeper before it joins, before it claims leadership, and after the task log has changed ([`verify`]). Each
+//! leader records where its term begins, so a mark is also found missing after new terms have overtaken it ([`history`]).
+//!
+//! The first node with evidence commits one transaction. It records the rollback, raises the epoch, replaces `leader` with a
+//! persistent placeholder, and invalidates the terms of the virtual IPs. This deposes the leader and makes every claim fail, also
+//! those of earlier releases. All further state of the recovery is in ZooKeeper, so any node can complete it ([`accept`]).
+//!
+//! **Invariant:** a node publishes its own term, and passes a leader's grant to its runner, only after the epoch is on its disk.
+//!
+//! **Invariant:** a mark advances only to a state that contains it, or past an accepted rollback. It does not advance while a
+//! rollback is unresolved, so restoring the newest data also resolves the rollback.
+//!
+//! **Invariant:** the placeholder is deleted only by a node that has seen it, on one connection, for the longest fence that any node
+//! has reported.
+
+mod accept;
+mod file;
+mod history;
+mod marks;
+mod verify;
+
+use clock::Instant;
+
+pub use self::marks::Marks;
+pub(crate) use self::marks::Status;
+pub(crate) use self::verify::Verifier;
+pub use self::verify::VerifyError;
+
+/// A rollback of the cluster's state that is not resolved yet. No node can lead meanwhile.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rollback {
+    /// Evidence of the first node that detected the rollback, as a clause: "n2 has seen epoch 5, but the stored epoch is 4".
+    pub evidence: String,
+    /// Time at which the cluster resumes at the latest. `None` until an operator has accepted the loss.
+    pub resumes_at: Option<Instant>,
+}
+
+impl Rollback {
+    /// The command that accepts the loss.
+    pub const COMMAND: &str = "taskd cluster accept-rollback";
+
+    /// The words with which every description of a rollback begins.
+    pub const PROBLEM: &str = "the cluster's state was rolled back";
+
+    /// Describes the rollback, without the remedy.
+    pub fn problem(&self) -> String {
+        format!("{} ({})", Self::PROBLEM, self.evidence)
+    }
+
+    /// Describes the rollback as an obstacle to leadership: "PROBLEM: REMEDY".
+    pub(crate) fn obstacle(&self) -> String {
+        match self.resumes_at {
+            None => format!("{}: restore the newest data, or run {}", self.problem(), Self::COMMAND),
+            Some(_) => {
+                format!("{}: the loss is accepted; wait until earlier attempts have ended", self.problem())
+            }
+        }
+    }
+}
