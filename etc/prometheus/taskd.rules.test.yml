@@ -37,6 +37,25 @@ tests:
         runbook: docs/operations.md#taskdvipnotonone
   - {eval_time: 55s, alertname: TaskdVipNotOnOne, exp_alerts: []}
 
+# n2 detects a rollback at 20 s, and the cluster resumes at 60 s.
+- interval: 5s
+  input_series:
+  - {series: 'taskd_rollback_pending{job="taskd",instance="n1"}', values: '0x20'}
+  - {series: 'taskd_rollback_pending{job="taskd",instance="n2"}', values: '0x3 1x7 0x8'}
+  alert_rule_test:
+  - {eval_time: 25s, alertname: TaskdRollback, exp_alerts: []}
+  - eval_time: 30s
+    alertname: TaskdRollback
+    exp_alerts:
+    - exp_labels: {job: taskd, severity: critical}
+      exp_annotations:
+        summary: The stored state of taskd was rolled back
+        description: >-
+          Acknowledged tasks may be lost, and no task starts. Restore the newest data of the coordination service, or run taskd
+          cluster accept-rollback.
+        runbook: docs/operations.md#taskdrollback
+  - {eval_time: 60s, alertname: TaskdRollback, exp_alerts: []}
+
 # No node answers at all, and two nodes say that they lead.
 - interval: 5s
   input_series:

@@ -14,6 +14,17 @@ groups:
         taskd cluster status names the reason.
       runbook: docs/operations.md#taskdnoleader
 
+  - alert: TaskdRollback
+    expr: max by (job) (taskd_rollback_pending) == 1
+    for: 10s
+    labels: {severity: critical}
+    annotations:
+      summary: The stored state of {{ $labels.job }} was rolled back
+      description: >-
+        Acknowledged tasks may be lost, and no task starts. Restore the newest data of the coordination service, or run taskd
+        cluster accept-rollback.
+      runbook: docs/operations.md#taskdrollback
+
   - alert: TaskdNodeLost
     expr: max by (job) (taskd_nodes{state="silent"}) > 0
     for: 1m
