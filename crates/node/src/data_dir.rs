@@ -21,7 +21,7 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::geteuid;
 
 /// Files directly in the directory, and what they are called while they are written. Other users may not read them.
-const FILES: [&str; 9] = [
+const FILES: [&str; 10] = [
     "lock",
     "machine-id",
     "machine-id.new",
@@ -29,6 +29,7 @@ const FILES: [&str; 9] = [
     "owner.json.new",
     "identity.json",
     "identity.new",
+    "mark",
     "vips.json",
     "vips.tmp",
 ];

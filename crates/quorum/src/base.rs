@@ -48,6 +48,7 @@ impl Base {
             session_timeout: options.coord.session_timeout,
             link: LinkState::Disconnected { since: now },
             role: Role::Follower,
+            term_recorded: false,
             readiness: Readiness::NotReady { why: "the node is starting".into() },
             me: None,
             members: Vec::new(),

@@ -518,9 +518,6 @@ impl Driver {
             self.term = None;
         }
         let role = match (standing, self.term.clone()) {
-            (Standing::Elected(epoch) | Standing::Suspended(epoch), _) if !self.is_open(epoch) => {
-                Role::Follower
-            }
             (Standing::Elected(_), Some(term)) => Role::Elected(term),
             (Standing::Suspended(_), Some(term)) => Role::Suspended(term),
             (Standing::Resigning(_), Some(term)) => Role::Resigning(term),
@@ -528,6 +525,7 @@ impl Driver {
         };
         let before = self.publisher.get();
         self.publisher.update(|view| {
+            view.term_recorded = role.term().is_some_and(|term| self.is_open(term.token.epoch));
             view.role = role;
             view.readiness = self.readiness();
             view.rollback.clone_from(&self.marks.borrow().rollback);

@@ -32,7 +32,7 @@ pub(crate) mod machine {
     /// let quorum = quorum.connect(cancel.clone()).await?.join(cancel).await?.run();
     /// handle.set_ready(Readiness::Ready);
     /// let mut view = handle.view();
-    /// let elected = view.wait_for(|view| matches!(view.role, Role::Elected(_))).await?.clone();
+    /// let elected = view.wait_for(|view| view.term_recorded).await?.clone();
     /// if let Role::Elected(term) = &elected.role {
     ///     handle.serving(term.token.epoch);
     ///     // .. and when all that it started under this term has ended:

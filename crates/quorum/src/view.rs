@@ -20,7 +20,7 @@ use crate::rollback::Rollback;
 pub enum Role {
     /// The node does not lead.
     Follower,
-    /// The node leads. It has to start its work as the leader and then call
+    /// The node leads. Once [`View::term_recorded`] is set, it has to start its work as the leader and then call
     /// [`Handle::serving`](crate::Handle::serving), or else it has to resign after some time.
     Elected(Term),
     /// The node leads, but has lost its connection to ZooKeeper or its lease has lapsed. It must not start anything
@@ -197,6 +197,8 @@ pub struct View {
     pub link: LinkState,
     /// Whether this node leads, and what it has to do because of that.
     pub role: Role,
+    /// True once this node's term is recorded in the cluster's history and on its disk. A leader must not act before.
+    pub term_recorded: bool,
     /// Whether this node can lead, as last reported to [`Handle::set_ready`](crate::Handle::set_ready).
     pub readiness: Readiness,
     /// This node as a member of the cluster; `None` before it has joined.

@@ -90,6 +90,10 @@ fn is_own(input: &StatusInput) -> bool {
 
 /// Returns the leader and its epoch if a leader serves, as far as this node knows.
 fn leads(input: &StatusInput) -> Option<(&NodeId, proto::Epoch)> {
+    // A leader may not have noticed yet that a rollback has deposed it.
+    if input.rollback.is_some() && input.is_connected() {
+        return None;
+    }
     if let Some((node, epoch)) = &input.serving {
         return Some((node, *epoch));
     }

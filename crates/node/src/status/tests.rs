@@ -470,6 +470,8 @@ fn texts() {
     let problem = quorum::Rollback { evidence, resumes_at: None }.problem();
     input.rollback = Some((problem.clone(), None));
     row("a restored ensemble", &input);
+    let deposed = StatusInput { serving: Some((node("n1"), Epoch(4))), ..input.clone() };
+    assert_eq!(diagnose(&deposed).health, proto::status::Health::NoLeader);
     input.rollback = Some((problem, Some(Duration::from_secs(42))));
     row("an accepted rollback", &input);
     input.rollback = None;

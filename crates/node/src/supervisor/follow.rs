@@ -102,7 +102,7 @@ impl Supervisor {
         match decide::next(role, slot, self.stopping.is_some()) {
             Next::Nothing => {}
             Next::Boot(_) => {
-                if let Some(term) = term.cloned() {
+                if let Some(term) = term.filter(|_| view.term_recorded).cloned() {
                     self.boot_dispatcher(term);
                 }
             }

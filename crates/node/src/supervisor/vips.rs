@@ -69,7 +69,7 @@ impl Supervisor {
     pub(super) fn feed_vips(&mut self, view: &quorum::View) {
         let Slot::Running(vips) = &self.vips else { return };
         let term = match &view.role {
-            quorum::Role::Elected(term) => Some(term),
+            quorum::Role::Elected(term) => view.term_recorded.then_some(term),
             // Assignments of such a term would be refused.
             quorum::Role::Suspended(_) | quorum::Role::Resigning(_) | quorum::Role::Follower => None,
         };

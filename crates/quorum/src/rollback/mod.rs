@@ -15,7 +15,7 @@
 //! persistent placeholder, and invalidates the terms of the virtual IPs. This deposes the leader and makes every claim fail, also
 //! those of earlier releases. All further state of the recovery is in ZooKeeper, so any node can complete it ([`accept`]).
 //!
-//! **Invariant:** a node publishes its own term, and passes a leader's grant to its runner, only after the epoch is on its disk.
+//! **Invariant:** a node acts as the leader, and passes a leader's grant to its runner, only after the epoch is on its disk.
 //!
 //! **Invariant:** a mark advances only to a state that contains it, or past an accepted rollback. It does not advance while a
 //! rollback is unresolved, so restoring the newest data also resolves the rollback.

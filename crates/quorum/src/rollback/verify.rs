@@ -204,8 +204,9 @@ impl Verifier<'_> {
         link.sync(layout.root()).await?;
         // The position is read before the epoch, so that it cannot belong to a later term.
         let (log, config) = tokio::try_join!(reading::tail(link, layout), link.exists(&config))?;
-        let epoch = link.exists(&layout.epoch()).await?;
-        let (record, node) = tokio::try_join!(link.get(&cluster), link.get(&history))?;
+        let epoch = layout.epoch();
+        let (epoch, record, node) =
+            tokio::try_join!(link.exists(&epoch), link.get(&cluster), link.get(&history))?;
         // After a reconnect, the results may come from before and after a restore.
         if connected()? != connection {
             return Err(VerifyError::Disconnected);

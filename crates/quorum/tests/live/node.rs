@@ -136,8 +136,9 @@ async fn supervise(handle: Handle, manner: Arc<Manner>, stop: CancellationToken)
     let mut elected = BTreeSet::new();
     let mut view = handle.view();
     loop {
-        let role = view.borrow_and_update().role.clone();
+        let View { role, term_recorded, .. } = View::clone(&view.borrow_and_update());
         match role {
+            Role::Elected(_) if !term_recorded => {}
             Role::Elected(term) => {
                 elected.insert(term.token.epoch);
                 if manner.serves.load(Ordering::SeqCst) {
