@@ -191,9 +191,10 @@ impl Incident {
         let addresses = self.cluster.addresses_from(&self.witness(victim).id);
         let handing = async {
             loop {
-                run_at(&addresses, &["cluster", "handover", "--to", victim]).await;
-                // Refused as long as it is held down, or not a candidate yet.
-                sleep(Duration::from_millis(100)).await;
+                let ran = run_at(&addresses, &["cluster", "handover", "--to", victim]).await;
+                // Refused as long as it is held down, or not a candidate yet. After a success, a second request would wait for
+                // the next leader and depose it.
+                sleep(if ran.code == 0 { NOISE } else { Duration::from_millis(100) }).await;
             }
         };
         tokio::select! {
