@@ -5,6 +5,7 @@
 //!            machine-id     which machine the directory belongs to
 //!            owner.json     the last node that used it, so that a copy of a live one's directory is known for what it is
 //!            identity.json  what the node's session in ZooKeeper owned, fsynced before it was created
+//!            mark           the newest epoch and log position that the node has seen, by which it detects a rollback
 //!            access         exists if the node was private when it began, see `config::Access::open`
 //!            audit/         who changed what, and who was refused
 //!            runner/        attempts, output, spooled outcomes
@@ -20,7 +21,7 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::geteuid;
 
 /// Files directly in the directory, and what they are called while they are written. Other users may not read them.
-const FILES: [&str; 9] = [
+const FILES: [&str; 10] = [
     "lock",
     "machine-id",
     "machine-id.new",
@@ -28,6 +29,7 @@ const FILES: [&str; 9] = [
     "owner.json.new",
     "identity.json",
     "identity.new",
+    "mark",
     "vips.json",
     "vips.tmp",
 ];

@@ -13,13 +13,14 @@ use proto::{ClusterId, Epoch, FencingToken, Incarnation, NodeId};
 use tokio::sync::watch;
 
 use crate::phase::PhaseId;
+use crate::rollback::Rollback;
 
 /// Whether this node leads, and what it has to do because of that.
 #[derive(Clone, Debug)]
 pub enum Role {
     /// The node does not lead.
     Follower,
-    /// The node leads. It has to start its work as the leader and then call
+    /// The node leads. Once [`View::term_recorded`] is set, it has to start its work as the leader and then call
     /// [`Handle::serving`](crate::Handle::serving), or else it has to resign after some time.
     Elected(Term),
     /// The node leads, but has lost its connection to ZooKeeper or its lease has lapsed. It must not start anything
@@ -196,6 +197,8 @@ pub struct View {
     pub link: LinkState,
     /// Whether this node leads, and what it has to do because of that.
     pub role: Role,
+    /// True once this node's term is recorded in the cluster's history and on its disk. A leader must not act before.
+    pub term_recorded: bool,
     /// Whether this node can lead, as last reported to [`Handle::set_ready`](crate::Handle::set_ready).
     pub readiness: Readiness,
     /// This node as a member of the cluster; `None` before it has joined.
@@ -235,6 +238,10 @@ pub struct View {
     pub seen_token: Option<FencingToken>,
     /// Problem because of which no node can lead until somebody solves it, and what to do.
     pub obstacle: Option<String>,
+    /// Unresolved rollback of the cluster's state, which is also the [`obstacle`](Self::obstacle).
+    pub rollback: Option<Rollback>,
+    /// Reason why this node cannot write the present epoch to its disk. It neither leads nor runs tasks meanwhile.
+    pub unrecorded: Option<String>,
     /// Problem of this node alone, as text for people.
     pub trouble: Option<String>,
     /// Problem that a person has to solve before this node can join the cluster again, and what to do: "PROBLEM: REMEDY".

@@ -74,6 +74,7 @@ table! {
     Operate: Operate,
     Operations: Look,
     FinishUpgrade: Operate,
+    AcceptRollback: Operate,
     ForgetNode: Operate,
     Incarnation: Look,
     Audit: Operate,

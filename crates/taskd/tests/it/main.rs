@@ -42,6 +42,7 @@ mod quota;
 mod reattach;
 mod released;
 mod retention;
+mod rollback;
 mod running;
 mod schedules;
 mod scheduling;
