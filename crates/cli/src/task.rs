@@ -245,10 +245,15 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
             client.retry_with_dependents(id).await?
         };
         let (id, dependents) = ids.split_first().ok_or_else(|| Failure::new(Exit::Unknown, "no answer"))?;
+        // The task itself is not requeued if it already runs again, so its state is shown.
+        let state =
+            client.show(&id.to_string()).await.map(|task| format!("{}; ", task.state)).unwrap_or_default();
         let text = || match dependents.len() {
-            0 => format!("{id}  no dependent task to requeue"),
-            1 => format!("{id}  requeued with 1 dependent task"),
-            count => format!("{id}  requeued with {count} dependent tasks"),
+            0 => format!(
+                "{id}  {state}no dependent task was requeued (any with another unmet dependency remain cancelled)"
+            ),
+            1 => format!("{id}  {state}requeued 1 dependent task"),
+            count => format!("{id}  {state}requeued {count} dependent tasks"),
         };
         let dependents: Vec<_> = dependents.iter().map(ToString::to_string).collect();
         output.either(|| serde_json::json!({ "id": id.to_string(), "dependents": dependents }), text)?;

@@ -138,7 +138,8 @@ impl Core {
 
     /// Returns the number of cancelled tasks that a retry of `task` with its dependents would restore.
     pub(crate) fn cancelled_dependents(&self, task: &Task) -> usize {
-        self.dependents(task).restorable.len()
+        // Clients poll the explanation of tasks that wait, so the search is skipped wherever it cannot find anything.
+        if task.can_be_retried() || task.was_retried() { self.dependents(task).restorable.len() } else { 0 }
     }
 
     /// Returns those of the tasks that were just retried on which a cancelled task depends that could now wait again. `order` is
@@ -243,6 +244,12 @@ impl Core {
 impl Task {
     pub(crate) fn can_be_retried(&self) -> bool {
         self.state.is_final() && self.state != TaskState::Succeeded
+    }
+
+    /// Returns true if the task may have left a final state: by a manual retry, or by a late report of its success.
+    pub(crate) fn was_retried(&self) -> bool {
+        let history = self.history.as_deref();
+        history.is_some_and(|it| it.forgotten > 0 || it.steps.iter().any(|step| step.state.is_final()))
     }
 
     /// Returns true if the task was cancelled because the condition of a dependency was not met, and not by an operator.

@@ -54,14 +54,15 @@ impl Core {
         let cause = self.failed_first(task).filter(|_| task.state.is_final()).map(|cause| cause.id);
         let dependents = self.cancelled_dependents(task) as u64;
         if dependents > 0 && cause.is_none() {
-            let tasks = if dependents == 1 { "task" } else { "tasks" };
-            reason.push_str(&format!("; its failure cancelled {dependents} dependent {tasks}"));
+            let tasks = if dependents == 1 { "task was" } else { "tasks were" };
+            reason.push_str(&format!("; {dependents} dependent {tasks} cancelled because of it"));
             if task.state.is_final() || remedy.is_none() {
                 remedy = Some(format!("taskd task retry --with-dependents {}", task.id));
             }
         }
         if task.can_be_retried() && cause.is_none() && self.unmet_dependency(task).is_some() {
-            remedy = remedy.map(|retry| retry.replacen("retry ", "retry --ignore-dependencies ", 1));
+            // A retry would be rejected.
+            remedy = None;
         }
         let cancelled_dependents = (dependents > 0).then_some(dependents);
         Why { id: task.id, state: task.state, reason, remedy, cause, cancelled_dependents }

@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 
 use crate::calls::{CONTENDED_MAX, list_members};
 use crate::known::KnownNodes;
-use crate::record::{FEATURE_LEVEL, decode_or_default, encode};
+use crate::record::{CREDENTIALS_LEVEL, decode_or_default, encode};
 use crate::view::Member;
 
 /// What the record of a member says that keeps its data open on purpose, instead of its credentials.
@@ -64,7 +64,7 @@ pub(crate) fn obstacle(nodes: &Nodes<'_>) -> Option<String> {
         match member.credentials.as_deref() {
             Some(KEPT_OPEN) => kept_open.push(&member.node),
             Some(theirs) => groups.entry(theirs).or_default().push(&member.node),
-            None if member.level < FEATURE_LEVEL => older.push(&member.node),
+            None if member.level < CREDENTIALS_LEVEL => older.push(&member.node),
             None => without.push(&member.node),
         }
     }

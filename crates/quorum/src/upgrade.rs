@@ -224,8 +224,8 @@ mod tests {
         };
         let at = |hours: u64| Instant::default() + Duration::from_secs(hours * 3_600);
         let mut outdated = OutdatedNodes::default();
-        outdated.see([full("n1", 2), full("n2", 1), full("n3", 1)].iter(), at(0));
-        outdated.see([full("n1", 2), full("n2", 2)].iter(), at(23));
+        outdated.see([full("n1", FEATURE_LEVEL), full("n2", 1), full("n3", 1)].iter(), at(0));
+        outdated.see([full("n1", FEATURE_LEVEL), full("n2", FEATURE_LEVEL)].iter(), at(23));
         let now = levels(1, &[2, 2]);
         let away: Vec<_> = outdated.away(&now, 2).into_iter().cloned().collect();
         assert_eq!(away, [member("n3", 1)]);
@@ -233,7 +233,7 @@ mod tests {
             behind(&now, &away.iter().collect::<Vec<_>>()),
             "n3 is away and ran 0.1.0: start it with the new release first, or, if it does not come back, add --without n3"
         );
-        outdated.see([full("n1", 2)].iter(), at(24));
+        outdated.see([full("n1", FEATURE_LEVEL)].iter(), at(24));
         assert!(outdated.away(&now, 2).is_empty());
     }
 

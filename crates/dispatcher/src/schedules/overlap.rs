@@ -3,29 +3,38 @@
 //! Every attempt of a schedule's task holds an implicit lock, whatever the policy, because the policy can change while the attempt
 //! runs. Only tasks of a schedule that forbids overlaps wait for that lock. It follows from the task's origin and is not stored.
 
-use proto::schedule::Overlap;
+use proto::schedule::{Overlap, ScheduleName};
 use proto::task::Limit;
 
 use crate::core::Core;
 use crate::record::Task;
 
+fn lock_key(schedule: &ScheduleName) -> String {
+    format!("\u{1}schedule {schedule}")
+}
+
 impl Task {
     /// Returns the key of the lock that the task's attempts hold for its schedule. None if no schedule created the task.
     pub(crate) fn schedule_lock_key(&self) -> Option<String> {
-        self.spec.origin.as_deref().map(|origin| format!("\u{1}schedule {}", origin.schedule))
+        self.spec.origin.as_deref().map(|origin| lock_key(&origin.schedule))
     }
 
     /// Returns true if the task was triggered and has neither started nor been retried. It then starts whatever else runs.
     fn is_fresh_trigger(&self) -> bool {
-        let retried =
-            self.history.as_deref().is_some_and(|it| it.steps.iter().any(|step| step.state.is_final()));
         self.spec.origin.as_deref().is_some_and(|origin| origin.triggered)
             && self.attempt_count == 0
-            && !retried
+            && !self.was_retried()
     }
 }
 
 impl Core {
+    /// Makes dispatch check again the runs that wait for the lock of a schedule, because it is being replaced or removed.
+    pub(super) fn recheck_overlaps(&mut self, key: u128) {
+        if let Some(schedule) = self.db.schedule_at(key) {
+            self.dispatch_due |= self.queue.give_back(&lock_key(&schedule.name));
+        }
+    }
+
     /// Returns the lock for which the task has to wait, because its schedule forbids overlaps and another run has an open attempt.
     pub(crate) fn overlap_lock(&self, task: &Task) -> Option<Limit> {
         let schedule = self.db.schedule(&task.spec.origin.as_deref()?.schedule)?;

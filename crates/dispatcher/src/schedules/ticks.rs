@@ -103,6 +103,7 @@ impl Core {
 
     /// Removes the parsed cron expression and the timer of a schedule.
     pub(crate) fn forget_schedule(&mut self, key: u128) {
+        self.recheck_overlaps(key);
         self.schedules.due.remove(&key);
         self.schedules.trouble.remove(&key);
         if let Some(at) = self.schedules.loaded.remove(&key).and_then(|loaded| loaded.timer) {

@@ -145,7 +145,7 @@ async fn a_step_for_failures_is_not_retried_after_a_success() {
     assert!(error.message.contains("(deploy) fails, but that task's state is succeeded"), "{error}");
     assert_eq!(handle.why(deploy.to_string()).await.expect("it exists").cancelled_dependents, None);
     let remedy = handle.why(undo.to_string()).await.expect("it exists").remedy;
-    assert_eq!(remedy, Some(format!("taskd task retry --ignore-dependencies {undo}")));
+    assert_eq!(remedy, None);
 }
 
 #[tokio::test(start_paused = true)]

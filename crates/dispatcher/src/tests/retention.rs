@@ -20,6 +20,7 @@ use crate::database::{Database, WAITER};
 use crate::effect::Now;
 use crate::fence::Fence;
 use crate::record::{self, hook_key, hook_task};
+use crate::requeue::Unmet;
 use crate::storage::Live;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -229,13 +230,28 @@ fn a_failure_keeps_its_dependents_and_the_states_of_their_prerequisites() {
     cluster.flood(100);
     cluster.finish(id(100), Succeeded);
     cluster.pass(Duration::from_secs(60));
-    let back = cluster.core.retry_with_dependents(cluster.now, &id(100).to_string()).expect("retried");
+    let back = cluster.core.requeue(cluster.now, &id(100).to_string(), true, Unmet::Reject).expect("retried");
     assert_eq!((back.len(), cluster.shown(99), cluster.shown(50)), (51, Some(Queued), Some(Blocked)));
 
     cluster.finish(id(99), Failed);
     cluster.pass(31 * DAY);
     cluster.pass(Duration::ZERO);
     assert_eq!((cluster.core.db.iter().count(), cluster.log.len()), (0, 1), "all expire with the failure");
+}
+
+#[test]
+fn a_retry_is_rejected_after_its_unmet_dependency_was_purged() {
+    let mut cluster = Cluster::new(3, Retention { state_count: 0, ..ten() });
+    cluster.run(1, Cancelled);
+    cluster.add(2, &[1]);
+    cluster.core.retry_task(cluster.now, id(2), Unmet::Ignore).expect("the dependency is ignored");
+    cluster.finish(id(2), Failed);
+    cluster.flood(100);
+    cluster.pass(2 * DAY);
+    cluster.fail_over(false);
+    assert_eq!(cluster.shown(1), None);
+    let error = cluster.core.retry(cluster.now, &id(2).to_string()).expect_err("it is still unmet");
+    assert!(error.message.contains("that task's state is cancelled"), "{error}");
 }
 
 #[test]

@@ -24,6 +24,7 @@ fn earlier(number: u32) -> Outcome {
         output_bytes: 5,
         checkpoint: None,
         node_failed: false,
+        leftovers: None,
     }
 }
 

@@ -338,6 +338,27 @@ async fn forbid_counts_triggered_and_retried_runs_under_every_leader() {
     assert_eq!((running().len(), shown(handle).await.counts.overlapped), (1, 4));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_retry_starts_once_its_schedule_no_longer_forbids_overlaps() {
+    for change in [add(minutely("wait"), true), ScheduleOrder::Remove(name())] {
+        let (log, clock) = (MemoryLog::new(), TokioClock::start());
+        let runners = [FakeRunner::new("n1", 8)];
+        let term = lead(&log, clock, 1, &runners).await;
+        let handle = &term.handle;
+        added(handle, ScheduleSpec { overlap: Overlap::Forbid, ..minutely("wait") }).await;
+        at(&clock, handle, &runners, 62).await;
+        let failed = ticks(handle).await[&60].id;
+        super::waiting::end(&runners, failed, &AttemptEnd::Exited { code: 1 });
+        at(&clock, handle, &runners, 122).await;
+        assert_eq!(handle.retry(failed.to_string()).await.map(|view| view.state), Ok(TaskState::Queued));
+        at(&clock, handle, &runners, 125).await;
+        assert_eq!(runners[0].state().running.len(), 1);
+        order(handle, change).await.expect("changed");
+        at(&clock, handle, &runners, 128).await;
+        assert_eq!(runners[0].state().running.len(), 2);
+    }
+}
+
 /// Several ticks come while the one that runs does not end: none of them begins beside it.
 #[tokio::test(start_paused = true)]
 async fn whoever_takes_over_waits_for_all_that_may_run() {

@@ -7,7 +7,7 @@ use proto::level::{Levels, MemberLevel};
 
 use super::Driver;
 use crate::protection::{Nodes, obstacle, protect_until_done};
-use crate::record::FEATURE_LEVEL;
+use crate::record::CREDENTIALS_LEVEL;
 
 impl Driver {
     /// Judges the protection of the cluster's data by the members that were just listed. Protects the data if this node led in
@@ -52,10 +52,10 @@ impl Driver {
             release: member.version.clone(),
             level: member.level,
         });
-        let levels = Levels { cluster: FEATURE_LEVEL, members: levels.collect() };
+        let levels = Levels { cluster: CREDENTIALS_LEVEL, members: levels.collect() };
         let mut away = BTreeSet::new();
         if is_open {
-            let older = self.outdated.away(&levels, FEATURE_LEVEL);
+            let older = self.outdated.away(&levels, CREDENTIALS_LEVEL);
             away.extend(older.into_iter().map(|member| member.node.clone()));
             away.extend(self.absent.iter().map(|absent| absent.node.clone()));
             away.retain(|node| !members.iter().any(|member| member.node == *node));

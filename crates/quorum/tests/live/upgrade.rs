@@ -1,7 +1,7 @@
 //! A cluster of an earlier release is upgraded: its level rises once every member can, and whoever cannot stays out.
 
 use clock::BootClock;
-use quorum::{JoinError, JoinFailure, Quorum, UpgradeError};
+use quorum::{FEATURE_LEVEL, JoinError, JoinFailure, Quorum, UpgradeError};
 use tokio_util::sync::CancellationToken;
 
 use crate::life::{persistent, vandalize};
@@ -34,7 +34,7 @@ async fn the_level_rises_under_a_leader_once_nobody_is_behind() {
     let led = leader(&nodes).await;
     for node in &nodes {
         let view = node.see("the old member", |view| view.members.len() == 3).await;
-        assert_eq!((view.level, view.levels().highest()), (1, 2));
+        assert_eq!((view.level, view.levels().highest()), (1, FEATURE_LEVEL));
     }
 
     let behind = async |node: &Node| match node.handle.finish_upgrade(vec![]).await {
@@ -46,13 +46,13 @@ async fn the_level_rises_under_a_leader_once_nobody_is_behind() {
     assert!(behind(&nodes[1]).await.starts_with("n9 is away and ran 0.1.0"));
     let without = vec!["n9".parse().unwrap()];
     let finished = nodes[1].handle.finish_upgrade(without).await.unwrap();
-    assert_eq!((finished.was, finished.level), (1, 2));
+    assert_eq!((finished.was, finished.level), (1, FEATURE_LEVEL));
     for node in &nodes {
-        node.see("the new level", |view| view.level == 2).await;
+        node.see("the new level", |view| view.level == FEATURE_LEVEL).await;
     }
     // Twice is once, whoever is asked, and nobody's term ends for it.
     let again = nodes[0].handle.finish_upgrade(vec![]).await.unwrap();
-    assert_eq!((again.was, again.level), (2, 2));
+    assert_eq!((again.was, again.level), (FEATURE_LEVEL, FEATURE_LEVEL));
     assert_eq!(leader(&nodes).await, led);
     let (leads, follows) = if led.0 == 0 { (0, 1) } else { (1, 0) };
     nodes[leads].handle.handover(None).await.unwrap();
@@ -72,12 +72,12 @@ async fn a_level_that_this_release_does_not_know_keeps_it_out() {
     leader(std::slice::from_ref(&node)).await;
     node.handle.set_ready(quorum::Readiness::NotReady { why: "it is to lose its term".into() });
     node.see("no leader", |view| view.leader.is_none()).await;
-    vandalize(&hosts, at_level(3)).await;
+    vandalize(&hosts, at_level(99)).await;
     node.handle.set_ready(quorum::Readiness::Ready);
     let barred = |view: &quorum::View| {
         view.obstacle
             .as_ref()
-            .is_some_and(|why| why.contains("is at level 3") && why.contains("upgrade this node"))
+            .is_some_and(|why| why.contains("is at level 99") && why.contains("upgrade this node"))
     };
     node.see("what keeps it out", barred).await;
     let dir = tempfile::tempdir().unwrap();
@@ -92,7 +92,7 @@ async fn a_level_that_this_release_does_not_know_keeps_it_out() {
     let cancel = CancellationToken::new();
     let joined = Quorum::new(late).connect(cancel.clone()).await.unwrap().join(cancel).await;
     let Err(JoinFailure::Failed { source, .. }) = joined else { panic!("{joined:?}") };
-    assert!(matches!(source, JoinError::Level { found: 3, .. }) && !source.is_transient(), "{source}");
+    assert!(matches!(source, JoinError::Level { found: 99, .. }) && !source.is_transient(), "{source}");
 
     vandalize(&hosts, at_level(2)).await;
     leader(std::slice::from_ref(&node)).await;
