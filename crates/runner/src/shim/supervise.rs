@@ -242,6 +242,10 @@ impl<'c> Supervisor<'c> {
             let step = self.termination.step(now);
             if step != Step::Wait && std::mem::take(&mut in_grace) {
                 *leftovers = self.tree.leftovers();
+                // Work that a cancellation cuts short must not count as a success, which would start its dependents.
+                if leftovers.is_some() && self.termination.reason() == Some(&AttemptEnd::Cancelled) {
+                    end = Some(AttemptEnd::Cancelled.into());
+                }
             }
             let mut pause = KILL_INTERVAL;
             match step {

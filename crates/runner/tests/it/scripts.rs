@@ -171,7 +171,7 @@ async fn leftovers_that_outlast_the_grace_are_killed_and_reported() {
 }
 
 #[tokio::test]
-async fn an_attempt_in_its_grace_still_runs_and_keeps_its_result_when_it_is_cancelled_or_stopped() {
+async fn an_attempt_in_its_grace_can_be_cancelled_and_keeps_its_result_when_its_node_stops() {
     let cases = MODES.into_iter().flat_map(|mode| [(mode, false), (mode, true)]);
     for (salt, (mode, stop)) in (511..).zip(cases) {
         let ((_dir, node), sleeper) = (boot(mode, |_, _| ()).await, Sleeper::new(salt));
@@ -183,7 +183,8 @@ async fn an_attempt_in_its_grace_still_runs_and_keeps_its_result_when_it_is_canc
             link.end_of(attempt(1)).await;
         }
         node.stop().await;
-        assert_eq!(link.end_of(attempt(1)).await, SUCCESS, "{mode:?}");
+        let expected = if stop { SUCCESS } else { AttemptEnd::Cancelled };
+        assert_eq!(link.end_of(attempt(1)).await, expected, "{mode:?}");
         assert!(sleeper.is_gone() && link.outcome(attempt(1)).unwrap().leftovers.is_some(), "{mode:?}");
     }
 }
