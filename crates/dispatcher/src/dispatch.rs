@@ -95,6 +95,9 @@ impl Core {
     /// same requirements to their node.
     fn try_head(&mut self, now: Now, head: Head) {
         let Head { class, need, place, task } = head;
+        if self.db.get(task).is_some_and(|task| self.is_released_by_old_result(task)) {
+            return self.check_dependencies_again(now, task);
+        }
         let free = self.fleet.best(&need, None).cloned();
         let gathers = if free.is_none() { self.fleet.nearest(&need).cloned() } else { None };
         if free.is_none() && gathers.is_none() {

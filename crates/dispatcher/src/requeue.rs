@@ -139,7 +139,11 @@ impl Core {
     /// Returns the number of cancelled tasks that a retry of `task` with its dependents would restore.
     pub(crate) fn cancelled_dependents(&self, task: &Task) -> usize {
         // Clients poll the explanation of tasks that wait, so the search is skipped wherever it cannot find anything.
-        if task.can_be_retried() || task.was_retried() { self.dependents(task).restorable.len() } else { 0 }
+        if task.can_be_retried() || task.was_retried() || task.attempt_count > 1 {
+            self.dependents(task).restorable.len()
+        } else {
+            0
+        }
     }
 
     /// Returns those of the tasks that were just retried on which a cancelled task depends that could now wait again. `order` is

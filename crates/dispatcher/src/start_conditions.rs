@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use proto::task::{Dependency, Limit, TaskState};
+use proto::task::{Condition, Dependency, Limit, TaskState};
 use proto::{AttemptId, TaskId};
 
 use crate::core::Core;
@@ -110,6 +110,33 @@ impl Core {
             TaskState::Queued => self.enqueue(now, id),
             _ => {}
         }
+    }
+
+    /// Returns true if a queued task was released by the failure of a dependency that has been retried since, and has not failed
+    /// again. A task that has started before, or that was itself retried, is not examined.
+    pub(crate) fn is_released_by_old_result(&self, task: &Task) -> bool {
+        let outdated = |dependency: &Dependency| {
+            dependency.on != Condition::Success
+                && self.db.state_of(dependency.task).is_some_and(|state| !dependency.on.is_met_by(state))
+        };
+        task.spec.rules().after.iter().any(outdated) && task.attempt_count == 0 && !task.was_retried()
+    }
+
+    /// Takes a queued task out of the queue, and makes it wait for its dependencies again, or cancels it.
+    pub(crate) fn check_dependencies_again(&mut self, now: Now, id: TaskId) {
+        let Some(task) = self.db.get(id) else { return };
+        let after = task.spec.rules().after.iter();
+        // A dependency that is no longer known has been met.
+        let known: Vec<_> = after.filter(|it| self.db.state_of(it.task).is_some()).copied().collect();
+        let standing = self.standing(now, None, &known);
+        self.stop_waiting(id);
+        self.db.change(id, |task| {
+            (task.state, task.waits_for, task.note) = (standing.state, standing.waits_for, standing.note);
+            if standing.state.is_final() {
+                finish(task, standing.state, now.wall_ms);
+            }
+        });
+        self.await_start(now, id);
     }
 
     /// Makes a task that was read from the log wait for other tasks again. If one of these has already ended, this is handled
@@ -233,7 +260,7 @@ fn is_met(dependency: Dependency, end: Option<TaskState>) -> bool {
     match end {
         Some(end) => dependency.on.is_met_by(end),
         // The task has ended and is forgotten, so that its result is not known.
-        None => dependency.on == proto::task::Condition::Always,
+        None => dependency.on == Condition::Always,
     }
 }
 

@@ -154,7 +154,7 @@ fn killed_leftovers_are_bounded_stored_and_explained() {
     let id = lone.submit(1, |_| ());
     lone.core.dispatch(NOW);
     let outcome = serde_json::json!({
-        "attempt": attempt_id(id, 1), "end": AttemptEnd::Exited { code: 0 }, "ended_ms": 1, "output_bytes": 0,
+        "attempt": attempt_id(id, 1), "end": AttemptEnd::Exited { code: 0 }, "ended_ms": NOW.wall_ms, "output_bytes": 0,
         "leftovers": {"count": 2, "names": ["gzip", "x".repeat(100_000)]},
     });
     let outcomes = vec![serde_json::from_value(outcome).expect("an outcome")];

@@ -149,6 +149,28 @@ async fn a_step_for_failures_is_not_retried_after_a_success() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pending_step_for_failures_follows_the_result_of_a_retry() {
+    // The retry ends before or after the step's delay.
+    for (slow, code, expected) in
+        [(false, 0, TaskState::Cancelled), (true, 0, TaskState::Cancelled), (true, 1, TaskState::Running)]
+    {
+        let scene = Scene::new().await;
+        let copy = scene.submit(1, "copy", Rules::default()).await;
+        let undo = scene
+            .submit(2, "undo", Rules { delay_ms: Some(10_000), ..after(copy, Condition::Failure) })
+            .await;
+        scene.exits(copy, 1).await;
+        scene.reaches(undo, TaskState::Scheduled).await;
+        scene.term.handle.retry(copy.to_string()).await.expect("it has failed");
+        if slow {
+            scene.reaches(undo, TaskState::Blocked).await;
+        }
+        scene.exits(copy, code).await;
+        scene.reaches(undo, expected).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_dependent_that_has_run_before_is_restored_too() {
     let scene = Scene::new().await;
     let handle = &scene.term.handle;
