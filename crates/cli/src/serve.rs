@@ -88,9 +88,10 @@ fn access(args: &ServeArgs, config: &Config) -> Option<bool> {
         return Some(true);
     }
     let only_flags = args.config.is_none() && config.access == Access::default();
-    // A disk of its own has one folder from the start.
-    let is_new = std::fs::read_dir(&config.node.data_dir)
-        .map_or(true, |files| files.flatten().all(|file| file.file_name() == "lost+found"));
+    // A new file system has `lost+found`, and a restored snapshot is in `keeper` before the node first starts.
+    let is_new = std::fs::read_dir(&config.node.data_dir).map_or(true, |files| {
+        files.flatten().all(|file| ["lost+found", "keeper"].iter().any(|name| file.file_name() == *name))
+    });
     (only_flags && is_new).then_some(false)
 }
 

@@ -232,8 +232,9 @@ with their node: they run again after the fence, or end as lost with --on-lost
 fail. Stop the old cluster first: nothing else keeps the two from running the same
 tasks. Tasks of a killed daemon go on until their fence (tasks.fence_after), even
 if the snapshot does not know of them: --force waits for that; if you restore into
-another root, wait yourself. For a node with coordination.embedded: stop it, run
-`taskd keeper --data-dir DATA_DIR/keeper` meanwhile, and restore into that.
+another root, wait yourself. For a node with coordination.embedded: stop it, move
+DATA_DIR aside, run `taskd keeper --data-dir DATA_DIR/keeper`, restore into that,
+stop the keeper, and start the node.
 
 With -o json (stable: fields may be added, none is renamed or removed):
   save, inspect  {\"file\", \"bytes\", \"format\", \"saved_ms\", \"by\", \"root\",

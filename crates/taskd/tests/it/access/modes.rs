@@ -75,6 +75,8 @@ async fn a_new_node_for_commands_is_private_and_an_old_one_stays_open() {
     let submit =
         |user, address: &str| taskd.run(user, address, &["task", "submit", "--wait", "--", "true"]).code;
 
+    // As after a restore of a snapshot.
+    std::fs::create_dir_all(dir.path().join("new/keeper")).unwrap();
     let mut new = started("new", &addresses[0], &[]).await;
     assert_eq!((submit(ROOT, &addresses[0]), submit(NOBODY, &addresses[0])), (0, 125));
     assert_eq!(taskd.run(NOBODY, &addresses[0], &["task", "list"]).code, 0);
