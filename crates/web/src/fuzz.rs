@@ -52,7 +52,7 @@ pub fn check(input: &[u8]) {
         Err(problem) => return rejected(&problem),
     };
     assert!(tasks.len() <= proto::BATCH_TASKS_MAX);
-    for task in tasks.into_iter().flatten() {
+    for task in tasks.into_iter().flatten().filter(|task| task.spec.check().is_ok()) {
         let printed = serde_json::value::to_raw_value(&task.spec).expect("a task is JSON");
         assert_eq!(parse::task(&printed, Some(task.id), None), Ok(Ok(task)));
     }

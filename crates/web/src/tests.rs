@@ -289,7 +289,7 @@ async fn errors_say_what_to_do() {
         ("GET /v1/nothing".to_owned(), "", 404, "/openapi.json lists the calls"),
         ("DELETE /v1/tasks".to_owned(), "", 405, "other methods"),
         ("POST /v1/tasks".to_owned(), "{}", 415, "Content-Type: application/json"),
-        (with("POST /v1/tasks"), "{", 400, "the body is no JSON"),
+        (with("POST /v1/tasks"), "{", 400, "the body is not valid JSON"),
         (with("POST /v1/tasks"), "{}", 400, "there is no command"),
         (
             with("POST /v1/tasks"),

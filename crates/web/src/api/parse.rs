@@ -17,6 +17,9 @@ const ABILITIES_MAX: usize = Ability::ALL.len() + secret::COUNT_MAX;
 /// the memory of a request.
 pub(crate) type Checked = Result<Submission, ApiError>;
 
+/// Upper bound on the JSON of a task that is passed on to the leader without a check of its limits, in bytes.
+const UNCHECKED_BYTES_MAX: usize = 1 << 10;
+
 /// The body of `POST /v1/tasks`.
 #[derive(Debug)]
 pub(crate) enum Tasks {
@@ -28,7 +31,7 @@ pub(crate) enum Tasks {
 pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
     let mut outer = fields(json)?;
     let Some(list) = outer.remove("tasks") else {
-        return Ok(Tasks::One(Box::new(checked(submission(outer, None, key)?))));
+        return Ok(Tasks::One(Box::new(checked(submission(outer, None, key)?, json))));
     };
     if let Some(other) = outer.keys().next() {
         return Err(Problem::invalid(format!("{other:?} is beside \"tasks\": write it into each of them")));
@@ -46,7 +49,7 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
         let task = fields(json).and_then(|fields| submission(fields, None, key));
         let task = task.map_err(|problem| problem.within(&format!("tasks[{index}]")))?;
         bytes += task.spec.payload.len();
-        tasks.push(checked(task));
+        tasks.push(checked(task, json));
     }
     if bytes > BATCH_BYTES_MAX {
         return Err(Problem::invalid(format!(
@@ -58,7 +61,7 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
 
 /// Reads one task. Its id and its idempotency key may be in the JSON, or come from the request.
 pub(crate) fn task(json: &RawValue, id: Option<TaskId>, key: Option<String>) -> Answer<Checked> {
-    submission(fields(json)?, id, key).map(checked)
+    submission(fields(json)?, id, key).map(|task| checked(task, json))
 }
 
 /// Reads a schedule, whose task has the same forms as a submitted one.
@@ -71,8 +74,12 @@ pub(crate) fn schedule(json: &RawValue) -> Answer<ScheduleSpec> {
     Ok(ScheduleSpec { task: task.unwrap_or(schedule.task), ..schedule })
 }
 
-fn checked(task: Submission) -> Checked {
-    task.spec.check().map_err(|error| ApiError::new(ApiErrorKind::Invalid, error.to_string()))?;
+/// Rejects a large task that exceeds a limit, which frees its memory early. A small one is left to the leader, so that its rejection
+/// is counted and audited.
+fn checked(task: Submission, json: &RawValue) -> Checked {
+    if json.get().len() > UNCHECKED_BYTES_MAX {
+        task.spec.check().map_err(|error| ApiError::new(ApiErrorKind::Invalid, error.to_string()))?;
+    }
     Ok(task)
 }
 

@@ -150,8 +150,7 @@ pub(crate) async fn receive(
         let Some(frame) = timeout_at(until, body.frame()).await.map_err(|_| late())? else {
             return Ok((bytes, reservation));
         };
-        let frame =
-            frame.map_err(|_| Problem::invalid("the body has not arrived as a whole: send it again"))?;
+        let frame = frame.map_err(|_| Problem::invalid("the body is incomplete: send it again"))?;
         let Ok(data) = frame.into_data() else { continue };
         let length = bytes.len() + data.len();
         if length > bytes_max {
@@ -173,7 +172,7 @@ pub(crate) fn json(bytes: &[u8]) -> Answer<&RawValue> {
     let text = if bytes.is_empty() { b"{}" } else { bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes) };
     serde_json::from_slice(text).map_err(|error| {
         let cause = text::utf8(bytes.to_vec()).map_or_else(|error| error.to_string(), |_| error.to_string());
-        Problem::invalid(format!("the body is no JSON: {cause}"))
+        Problem::invalid(format!("the body is not valid JSON: {cause}"))
     })
 }
 

@@ -85,8 +85,10 @@ async fn slow_senders_delay_neither_small_requests_nor_other_callers() {
 #[tokio::test]
 async fn a_task_beyond_a_limit_is_rejected_in_its_position() {
     let scene = Scene::new();
-    let (invalid, valid) =
-        (json!({ "kind": "noop", "priority": 500 }), json!({ "kind": "noop", "id": TASK }));
+    let (invalid, valid) = (
+        json!({ "kind": "noop", "priority": 500, "payload": "x".repeat(1_200) }),
+        json!({ "kind": "noop", "id": TASK }),
+    );
     let body = json!({ "tasks": [invalid, valid, invalid] }).to_string();
     let (status, _, text) = scene.ask(&head("POST /v1/tasks", "submitter"), &body).await;
     let rejected =
@@ -94,6 +96,10 @@ async fn a_task_beyond_a_limit_is_rejected_in_its_position() {
     let expected = json!({ "tasks": [rejected, { "id": TASK }, rejected] });
     assert!(status == 200 && contains(&serde_json::from_str(&text).unwrap(), &expected), "{text}");
     assert!(contains(&scene.last(), &json!({ "Submit": { "tasks": [{ "id": TASK }] } })));
+
+    // The leader rejects a small task, and counts that.
+    scene.ask(&head("POST /v1/tasks", "submitter"), r#"{"kind":"noop","priority":500}"#).await;
+    assert!(contains(&scene.last(), &json!({ "Submit": { "tasks": [{ "spec": { "priority": 500 } }] } })));
 }
 
 #[tokio::test]
