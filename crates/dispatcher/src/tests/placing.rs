@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use proto::operate::{OperateOrder, Quota, Said};
 use proto::placing::Placing;
 use proto::runner::Capacity;
+use proto::schedule::Overlap;
 use proto::task::{Limit, Rules, TaskSpec, TaskState};
 use proto::{AttemptId, NodeId, TaskId};
 
@@ -45,7 +46,17 @@ fn expected(core: &Core) -> Places {
             |key: &str| count(&|other, _| other.spec.rules().limits.iter().any(|limit| limit.key == key));
         let quota = core.db.settings().quota(&spec.kind).unwrap_or_default();
         let of_kind = count(&|other, _| other.spec.kind == spec.kind);
+        let overlaps = spec.origin.as_deref().is_some_and(|origin| {
+            let schedule = core.db.schedule(&origin.schedule);
+            let forced = origin.triggered && task.attempt_count == 0 && !task.was_retried();
+            schedule.is_some_and(|it| it.spec.overlap == Overlap::Forbid)
+                && !forced
+                && count(&|other, _| {
+                    other.spec.origin.as_ref().is_some_and(|it| it.schedule == origin.schedule)
+                }) > 0
+        });
         if nowhere.iter().any(|other| asks_the_same(other, spec))
+            || overlaps
             || rules.limits.iter().any(|limit| holds(&limit.key) >= limit.max)
             || quota.running.is_some_and(|max| of_kind >= max)
         {

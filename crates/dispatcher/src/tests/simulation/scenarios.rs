@@ -19,7 +19,28 @@ proptest! {
     }
 }
 
-/// The property above would be worth nothing in a world in which nothing happens.
+/// A run of a schedule that forbids overlaps waits for another run's attempt, and a later task gets the free slot.
+#[test]
+fn a_run_that_must_not_overlap_leaves_its_slot_to_a_later_task() {
+    #[rustfmt::skip]
+    let steps = [
+        (28, 0, 67), (0, 0, 193), (208, 0, 56), (23, 0, 0), (104, 0, 142), (0, 0, 75), (49, 0, 91),
+        (49, 0, 0), (0, 0, 78), (2, 0, 0), (161, 0, 6), (28, 0, 182), (198, 0, 0), (84, 0, 163),
+        (165, 21, 9), (219, 109, 160), (109, 181, 177), (105, 0, 11), (28, 0, 175), (109, 54, 143), (28, 0, 92),
+        (28, 0, 43), (130, 0, 32), (0, 0, 72), (0, 0, 45), (0, 0, 72), (193, 43, 45), (28, 0, 182),
+        (140, 0, 89), (0, 0, 72), (28, 0, 43), (28, 0, 91), (154, 142, 2), (28, 0, 101), (2, 0, 0),
+        (109, 25, 189), (140, 0, 32), (0, 0, 198), (176, 8, 0), (0, 0, 0), (0, 0, 0), (130, 0, 47),
+        (49, 0, 1), (73, 0, 180), (185, 0, 4), (12, 0, 81), (0, 0, 15), (0, 0, 9), (129, 0, 72),
+        (2, 0, 0),
+    ];
+    let mut world = SimulatedCluster::new();
+    for step in steps {
+        world.step(step);
+    }
+    world.settle();
+}
+
+/// `tasks_survive_everything` would be worth nothing in a world in which nothing happens.
 #[test]
 fn the_simulated_world_is_busy() {
     let mut world = SimulatedCluster::new();
