@@ -103,6 +103,9 @@ pub(crate) struct Database {
     meta_dirty: bool,
     /// Events since the last commit that the metrics have to count.
     tally: Tally,
+    /// Number of calls of [`get`](Self::get); tests use it to measure the cost.
+    #[cfg(test)]
+    pub(crate) lookups: AtomicU64,
 }
 
 impl Database {
@@ -128,6 +131,8 @@ impl Database {
     }
 
     pub(crate) fn get(&self, id: TaskId) -> Option<&Task> {
+        #[cfg(test)]
+        self.lookups.fetch_add(1, Ordering::Relaxed);
         self.tasks.get(id.as_u128()).map(|task| &**task)
     }
 
@@ -291,6 +296,10 @@ impl Database {
                 self.tally.ended(task);
                 self.ended.push((id, task.state));
             }
+        }
+        // The last attempt can end after its task.
+        if retention::purgeable(task).is_some() {
+            self.finished.resolve(id);
         }
         self.dirty.insert(id);
         Some(result)

@@ -188,8 +188,14 @@ impl Core {
     fn is_unmet(&self, task: &Task, dependency: Dependency) -> bool {
         match self.db.state_of(dependency.task) {
             Some(state) => state.is_final() && !dependency.on.is_met_by(state),
-            // Not even the final state is retained. It was the required one if the task got past waiting for it.
-            None => dependency.on != Condition::Always && task.ended_while_blocked(),
+            // Not even the final state is retained.
+            None => match dependency.on {
+                Condition::Always => false,
+                // A success never changes, so it still holds if the task got past waiting for it.
+                Condition::Success => task.ended_while_blocked(),
+                // A failure may have been retried with success since.
+                Condition::Failure => true,
+            },
         }
     }
 

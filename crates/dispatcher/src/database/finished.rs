@@ -11,7 +11,7 @@
 //! task's record tells its group.
 //!
 //! A task that exceeds the limits and has a [`Hold`] leaves the others until the hold ends. It then counts towards the limit of
-//! bytes only.
+//! bytes only, or with [`Hold::Pending`] towards no limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{RangeBounds, RangeInclusive};
@@ -46,7 +46,16 @@ enum Group {
 struct Entry {
     /// Bytes that the task occupies in the log. Zero until its final state is written.
     bytes: u64,
+    /// Position of the task in the order of submission.
+    order: u64,
     group: Group,
+}
+
+impl Entry {
+    /// Returns the bytes that count towards the limit of bytes.
+    fn counted_bytes(&self) -> u64 {
+        if matches!(self.group, Group::Held(Hold::Pending(_))) { 0 } else { self.bytes }
+    }
 }
 
 /// Index of all finished tasks, which decides which of them are forgotten first.
@@ -64,10 +73,14 @@ pub(super) struct Finished {
     others: BTreeSet<End>,
     /// Tasks that clients hold, by the time at which the hold ends.
     awaited: BTreeSet<(u64, End)>,
-    /// Tasks that are retained with another task: in the order of their ends, by that other task, and their bytes.
-    attached: BTreeSet<End>,
+    /// Tasks that are retained with another task: in the order of submission, by that other task, and their bytes.
+    attached: BTreeSet<(u64, End)>,
     attached_to: BTreeSet<(TaskId, End)>,
     attached_bytes: u64,
+    /// Tasks with [`Hold::Pending`], by the prerequisite that cannot be purged.
+    pending_on: BTreeSet<(TaskId, End)>,
+    /// Prerequisites in `pending_on` that may have become purgeable.
+    resolved: BTreeSet<TaskId>,
 }
 
 impl Finished {
@@ -75,7 +88,8 @@ impl Finished {
         self.all.len()
     }
 
-    /// Returns the number of bytes that finished tasks occupy in the log, including large payloads.
+    /// Returns the number of bytes that finished tasks occupy in the log, including large payloads. Tasks with
+    /// [`Hold::Pending`] are left out.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -98,7 +112,7 @@ impl Finished {
             None if failed => Group::Failure,
             None => Group::Other,
         };
-        self.put((at, task.id), Entry { bytes: 0, group });
+        self.put((at, task.id), Entry { bytes: 0, order: task.order, group });
     }
 
     pub(super) fn remove(&mut self, end: End) {
@@ -108,12 +122,13 @@ impl Finished {
     /// Sets the number of bytes that a finished task occupies in the log.
     pub(super) fn weigh(&mut self, end: End, bytes: u64) {
         let Some(entry) = self.all.get_mut(&end) else { return };
-        let before = std::mem::replace(&mut entry.bytes, bytes);
-        self.bytes = self.bytes.saturating_sub(before) + bytes;
+        let before = entry.counted_bytes();
+        entry.bytes = bytes;
+        self.bytes = self.bytes.saturating_sub(before) + entry.counted_bytes();
         let share = match entry.group {
             Group::Run { .. } | Group::Failure => &mut self.outliving_bytes,
             Group::Held(Hold::With(_)) => &mut self.attached_bytes,
-            Group::Other | Group::Held(Hold::Until(_)) => return,
+            Group::Other | Group::Held(Hold::Until(_) | Hold::Pending(_)) => return,
         };
         *share = share.saturating_sub(before) + bytes;
     }
@@ -127,9 +142,32 @@ impl Finished {
 
     /// Ends the holds of the tasks that are retained with `owner`, because it has finished or was purged.
     pub(super) fn release(&mut self, owner: TaskId) {
-        let first = (owner, (0, TaskId::from_u128(0)));
-        while let Some(&(_, end)) = self.attached_to.range(first..).next().filter(|(id, _)| *id == owner) {
+        while let Some(end) = first_of(&self.attached_to, owner) {
             self.pass_on(end);
+        }
+        self.resolve(owner);
+    }
+
+    /// Returns true if the task has [`Hold::Pending`].
+    pub(super) fn is_pending(&self, end: End) -> bool {
+        self.all.get(&end).is_some_and(|entry| matches!(entry.group, Group::Held(Hold::Pending(_))))
+    }
+
+    /// Makes [`next_resolved`](Self::next_resolved) return the tasks that are pending on `prerequisite`.
+    pub(super) fn resolve(&mut self, prerequisite: TaskId) {
+        if first_of(&self.pending_on, prerequisite).is_some() {
+            self.resolved.insert(prerequisite);
+        }
+    }
+
+    /// Ends the hold of one task whose prerequisite was [resolved](Self::resolve), and returns that task.
+    pub(super) fn next_resolved(&mut self) -> Option<End> {
+        loop {
+            if let Some(end) = first_of(&self.pending_on, *self.resolved.first()?) {
+                self.pass_on(end);
+                return Some(end);
+            }
+            self.resolved.pop_first();
         }
     }
 
@@ -202,32 +240,19 @@ impl Finished {
         (self.bytes > retention.bytes || exceeds && !fresh.contains(&oldest.0)).then_some(oldest)
     }
 
-    /// Returns a task that has to be purged in spite of holds, because the limit of bytes is exceeded. `last_resort` tells that no
-    /// task without a hold is left.
+    /// Returns a task whose hold has to yield, because the limit of bytes is exceeded. `last_resort` tells that no task without a
+    /// hold is left.
     ///
-    /// For a task that is retained with another, that other one is purged first. Otherwise a retry of a failure would restore only
-    /// some of its dependents.
-    pub(super) fn evict(
-        &self,
-        retention: &Retention,
-        last_resort: bool,
-        purgeable: impl Fn(TaskId) -> Option<End>,
-    ) -> Option<End> {
+    /// Of the tasks that are retained with others, this is the one that was submitted first. A prerequisite precedes its
+    /// dependents, so none of that task's prerequisites is among them.
+    pub(super) fn excess(&self, retention: &Retention, last_resort: bool) -> Option<End> {
         if self.bytes <= retention.bytes {
             return None;
         }
         if self.attached_bytes <= retention.bytes / ATTACHED_SHARE {
             return self.awaited.first().filter(|_| last_resort).map(|(_, end)| *end);
         }
-        let mut root = *self.attached.first()?;
-        for _ in 0..self.attached.len() {
-            let Some(Group::Held(Hold::With(owner))) = self.all.get(&root).map(|entry| &entry.group) else {
-                break;
-            };
-            let Some(owner) = purgeable(*owner) else { break };
-            root = owner;
-        }
-        Some(root)
+        self.attached.first().map(|(_, end)| *end)
     }
 
     /// Ends the special treatment of a task. A failed run is treated like other failed tasks first.
@@ -242,7 +267,7 @@ impl Finished {
     }
 
     fn put(&mut self, end: End, entry: Entry) {
-        self.bytes += entry.bytes;
+        self.bytes += entry.counted_bytes();
         match &entry.group {
             Group::Run { schedule, .. } => {
                 self.outliving_bytes += entry.bytes;
@@ -258,16 +283,17 @@ impl Finished {
             Group::Held(Hold::Until(until_ms)) => _ = self.awaited.insert((*until_ms, end)),
             Group::Held(Hold::With(owner)) => {
                 self.attached_bytes += entry.bytes;
-                self.attached.insert(end);
+                self.attached.insert((entry.order, end));
                 self.attached_to.insert((*owner, end));
             }
+            Group::Held(Hold::Pending(on)) => _ = self.pending_on.insert((*on, end)),
         }
         self.all.insert(end, entry);
     }
 
     fn take(&mut self, end: End) -> Option<Entry> {
         let entry = self.all.remove(&end)?;
-        self.bytes = self.bytes.saturating_sub(entry.bytes);
+        self.bytes = self.bytes.saturating_sub(entry.counted_bytes());
         match &entry.group {
             Group::Run { schedule, .. } => {
                 self.outliving_bytes = self.outliving_bytes.saturating_sub(entry.bytes);
@@ -287,10 +313,17 @@ impl Finished {
             Group::Held(Hold::Until(until_ms)) => _ = self.awaited.remove(&(*until_ms, end)),
             Group::Held(Hold::With(owner)) => {
                 self.attached_bytes = self.attached_bytes.saturating_sub(entry.bytes);
-                self.attached.remove(&end);
+                self.attached.remove(&(entry.order, end));
                 self.attached_to.remove(&(*owner, end));
             }
+            Group::Held(Hold::Pending(on)) => _ = self.pending_on.remove(&(*on, end)),
         }
         Some(entry)
     }
+}
+
+/// Returns the first task that is filed under `owner`.
+fn first_of(held: &BTreeSet<(TaskId, End)>, owner: TaskId) -> Option<End> {
+    let (id, end) = held.range((owner, (0, TaskId::from_u128(0)))..).next()?;
+    (*id == owner).then_some(*end)
 }

@@ -1,4 +1,5 @@
-//! Holds: reasons to retain a finished task beyond the limits of count and age. The limit of bytes overrides all of them.
+//! Holds: reasons to retain a finished task beyond the limits of count and age. The limit of bytes overrides them, except for
+//! [`Hold::Pending`].
 //!
 //! | task | is retained |
 //! |---|---|
@@ -8,13 +9,17 @@
 //! | one that was cancelled because of a prerequisite | as long as any of its prerequisites |
 //! | a hook | as long as the failure that it follows |
 //! | a failure | until its hook has finished |
+//!
+//! **Invariant:** a task that was cancelled because of a prerequisite is purged only after all of its prerequisites, under every
+//! limit. A retry of a retained task therefore finds all of its cancelled dependents.
 
 use std::time::Duration;
 
 use proto::TaskId;
 
 use super::Database;
-use super::retention::millis;
+use super::finished::End;
+use super::retention::{millis, purgeable};
 use crate::record::{Task, hook_key, hook_of, hook_task};
 
 /// Time for which a task is retained after it has finished. It covers the gap between a submission and the first wait for it.
@@ -33,6 +38,16 @@ pub(super) enum Hold {
     Until(u64),
     /// The task belongs to this other task.
     With(TaskId),
+    /// The task belongs to this other task, which cannot be purged: it may still run, or has this hold itself. The task is treated
+    /// like the blocked task that it would otherwise be, so only the budget of the log limits it.
+    Pending(TaskId),
+}
+
+/// One step of retention.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Step {
+    Purge(End),
+    Hold(End, Hold),
 }
 
 /// Holds that follow from the start of a term of leadership.
@@ -65,20 +80,52 @@ impl Database {
     pub(super) fn hold_on(&self, task: &Task, now_ms: u64) -> Option<Hold> {
         let inherited = if task.order < self.term.first_order { self.term.inherited_until_ms } else { 0 };
         let until_ms = task.held_until_ms.max(inherited);
-        self.owner_of(task).map(Hold::With).or((until_ms > now_ms).then_some(Hold::Until(until_ms)))
+        let hook = || task.state.is_failure().then(|| hook_task(&hook_key(task)));
+        let is_open = |hook: &TaskId| self.get(*hook).is_some_and(|hook| !hook.state.is_final());
+        self.hold_by_owner(task.id)
+            .or_else(|| hook().filter(is_open).map(Hold::With))
+            .or((until_ms > now_ms).then_some(Hold::Until(until_ms)))
     }
 
-    /// Returns a task together with which this one is retained. These relations have no cycle: the owner is either older, or
-    /// unfinished.
-    fn owner_of(&self, task: &Task) -> Option<TaskId> {
+    /// Returns the next step towards the purge of a task whose hold has to yield to the limit of bytes.
+    ///
+    /// The task's owner is purged first. An owner that has an owner itself gets its hold instead, and so becomes the next task to
+    /// yield. A chain is thus climbed once, one task per step.
+    pub(super) fn evict(&self, end: End) -> Step {
+        let step =
+            |end: End| self.hold_by_owner(end.1).map_or(Step::Purge(end), |hold| Step::Hold(end, hold));
+        match step(end) {
+            own @ Step::Hold(_, Hold::With(owner)) => self.get(owner).and_then(purgeable).map_or(own, step),
+            own => own,
+        }
+    }
+
+    /// Examines at most `limit` tasks with [`Hold::Pending`] whose prerequisites may have become purgeable.
+    pub(super) fn review_pending(&mut self, limit: usize) {
+        for _ in 0..limit {
+            let Some(end) = self.finished.next_resolved() else { break };
+            match self.hold_by_owner(end.1) {
+                Some(hold @ Hold::Pending(_)) => self.finished.hold(end, hold),
+                _ => self.finished.resolve(end.1),
+            }
+        }
+    }
+
+    /// Returns the hold that follows from the tasks that have to be purged before this one: the prerequisites of a cancelled
+    /// dependent, or the failure that a hook follows. These owners are older, so the relation has no cycle.
+    fn hold_by_owner(&self, id: TaskId) -> Option<Hold> {
+        let task = self.get(id)?;
         let older = |id: TaskId| self.get(id).filter(|other| other.order < task.order);
-        if task.was_cancelled_by_dependency() {
-            return task.spec.rules().after.iter().find_map(|it| older(it.task)).map(|other| other.id);
+        let after = task.was_cancelled_by_dependency().then(|| &task.spec.rules().after);
+        let prerequisites = after.into_iter().flatten().filter_map(|it| older(it.task));
+        let failure = hook_of(task).and_then(older).filter(|it| hook_task(&hook_key(it)) == id);
+        let mut hold = None;
+        for owner in prerequisites.chain(failure) {
+            if purgeable(owner).is_none_or(|end| self.finished.is_pending(end)) {
+                return Some(Hold::Pending(owner.id));
+            }
+            hold = hold.or(Some(Hold::With(owner.id)));
         }
-        if let Some(failure) = hook_of(task) {
-            return older(failure).filter(|it| hook_task(&hook_key(it)) == task.id).map(|it| it.id);
-        }
-        let hook = task.state.is_failure().then(|| hook_task(&hook_key(task)));
-        hook.filter(|hook| self.get(*hook).is_some_and(|hook| !hook.state.is_final()))
+        hold
     }
 }

@@ -12,6 +12,7 @@ use proto::task::TaskState;
 
 use super::Database;
 use super::finished::End;
+use super::holds::Step;
 use crate::config::Retention;
 use crate::record::{self, Key, Task, key_key};
 
@@ -86,27 +87,26 @@ impl Database {
         let fresh = now_ms.saturating_sub(self.term.fresh_ms) + 1..=now_ms;
         let schedules = &self.schedule_names;
         self.finished.settle(retention, now_ms, |name| schedules.contains_key(name), limit);
+        self.review_pending(limit);
         let mut purged = Vec::new();
         let mut after = None;
         for _ in 0..limit {
             let surplus = self.finished.surplus(retention, before_ms, &fresh, after);
-            let purgeable = |id| self.get(id).and_then(purgeable);
-            let end = match (self.finished.evict(retention, surplus.is_none(), purgeable), surplus) {
-                (Some(end), _) => end,
+            let step = match (self.finished.excess(retention, surplus.is_none()), surplus) {
+                (Some(end), _) => self.evict(end),
                 (None, None) => break,
-                (None, Some(end)) if purgeable(end.1).is_none() => {
-                    after = Some(end);
-                    continue;
-                }
-                (None, Some(end)) => match self.get(end.1).and_then(|task| self.hold_on(task, now_ms)) {
-                    Some(hold) => {
-                        self.finished.hold(end, hold);
+                (None, Some(end)) => {
+                    let Some(task) = self.get(end.1).filter(|task| purgeable(task).is_some()) else {
+                        after = Some(end);
                         continue;
-                    }
-                    None => end,
-                },
+                    };
+                    self.hold_on(task, now_ms).map_or(Step::Purge(end), |hold| Step::Hold(end, hold))
+                }
             };
-            purged.extend(self.purge(end, retention, now_ms));
+            match step {
+                Step::Purge(end) => purged.extend(self.purge(end, retention, now_ms)),
+                Step::Hold(end, hold) => self.finished.hold(end, hold),
+            }
         }
         self.purged.expire(retention.state_count, now_ms.saturating_sub(millis(retention.state_age)), limit);
         let key_before_ms = now_ms.saturating_sub(millis(retention.idempotency_age));
@@ -191,7 +191,7 @@ impl Database {
 }
 
 /// Returns the task's place among the finished tasks; none if it has not finished, or if one of its attempts may still run.
-fn purgeable(task: &Task) -> Option<End> {
+pub(super) fn purgeable(task: &Task) -> Option<End> {
     let over = task.attempts.iter().all(|attempt| attempt.end.is_some());
     task.finished_ms.filter(|_| over).map(|at| (at, task.id))
 }

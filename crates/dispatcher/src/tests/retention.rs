@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clock::Instant;
 use lifecycle::Progress;
+use proptest::prelude::*;
 use proto::api::{Submission, Submitted};
 use proto::level::Levels;
 use proto::status::LogStatus;
@@ -349,4 +351,166 @@ fn finished_tasks_yield_to_the_budget_and_keys_do_not() {
     let stored: u64 = keys.map(|live| live.body.len() as u64 + 48).sum();
     let reported = cluster.core.measured.and_then(|(log, _)| log.key_bytes).expect("measured");
     assert!(reported.abs_diff(stored) < stored / 50, "{reported} and {stored}");
+}
+
+#[test]
+fn a_retry_is_rejected_if_a_required_failure_is_no_longer_known() {
+    let mut cluster = Cluster::new(2, ten());
+    cluster.run(1, Failed);
+    let mut spec = TaskSpec::new("noop", vec![]);
+    spec.rules.get_or_insert_default().after.push(Dependency { task: id(1), on: Condition::Failure });
+    cluster.core.submit(cluster.now, vec![(Submission { id: id(2), spec }, None)], &mut { u64::MAX });
+    cluster.finish(id(2), Failed);
+    cluster.core.retry_task(cluster.now, id(1), Unmet::Reject).expect("retried");
+    cluster.finish(id(1), Succeeded);
+    cluster.add(4, &[1]);
+    cluster.finish(id(4), Failed);
+    cluster.flood(100);
+    cluster.fail_over(false);
+    assert_eq!(cluster.core.db.state_of(id(1)), None);
+    let error = cluster.core.retry_task(cluster.now, id(2), Unmet::Reject).expect_err("1 has succeeded");
+    assert!(error.message.contains("no longer retained"), "{error}");
+    cluster.core.retry_task(cluster.now, id(4), Unmet::Reject).expect("a success never changes");
+}
+
+impl Cluster {
+    /// Submits a task and a chain of dependents, and fails that task. Returns its number. Dependents have lower numbers, so they
+    /// are examined before their prerequisites.
+    fn fail_chain(&mut self, dependents: u64) -> u64 {
+        let first = dependents + 1;
+        self.add(first, &[]);
+        (1..first).rev().for_each(|n| self.add(n, &[n + 1]));
+        self.finish(id(first), Failed);
+        while self.core.has_pending_completions() {
+            self.core.deliver_completions(self.now);
+        }
+        self.write();
+        first
+    }
+
+    /// Applies the retention limits for at most `limit` steps.
+    fn expire(&mut self, limit: usize) {
+        self.core.db.expire(&self.core.settings.retention, self.now.wall_ms, limit);
+    }
+}
+
+#[test]
+fn eviction_costs_a_constant_number_of_lookups_per_task() {
+    for tasks in [300, 3_000] {
+        let mut cluster = Cluster::new(3, ten());
+        cluster.core.settings.queue_tasks_max = 10_000;
+        cluster.fail_chain(tasks);
+        (0..3).for_each(|_| cluster.flood(20));
+        cluster.core.settings.retention.bytes = 5_000;
+        cluster.core.db.lookups.store(0, Ordering::Relaxed);
+        cluster.expire(usize::MAX);
+        let lookups = cluster.core.db.lookups.load(Ordering::Relaxed);
+        assert!(cluster.core.db.finished_bytes() <= 5_000);
+        assert!(lookups < 12 * tasks, "{lookups} lookups for {tasks} tasks");
+    }
+}
+
+#[test]
+fn a_failure_is_purged_before_any_step_of_its_chain() {
+    let mut cluster = Cluster::new(3, Retention { bytes: 40_000, ..ten() });
+    let first = cluster.fail_chain(200);
+    for _ in 0..1_000 {
+        cluster.expire(1);
+        assert!(cluster.shown(first).is_none() || cluster.core.db.iter().count() == 201);
+    }
+    assert_eq!(cluster.shown(first), None);
+}
+
+#[test]
+fn dependents_of_a_retried_failure_count_towards_the_limit_only_once_it_has_finished() {
+    let mut cluster = Cluster::new(3, Retention { bytes: 20_000, ..ten() });
+    let first = cluster.fail_chain(200);
+    cluster.core.retry_task(cluster.now, id(first), Unmet::Reject).expect("retried");
+    cluster.flood(5);
+    cluster.flood(5);
+    assert!((1..first).all(|n| cluster.shown(n) == Some(Cancelled)));
+    assert_eq!(cluster.shown(cluster.flooded), Some(Succeeded), "they displace no other task");
+    cluster.finish(id(first), Failed);
+    cluster.pass(Duration::ZERO);
+    assert_eq!(cluster.shown(first), None);
+    assert!(cluster.live_bytes() < 30_000, "{}", cluster.live_bytes());
+}
+
+/// Tasks that were cancelled because of a prerequisite and not restored since, with their prerequisites.
+type CancelledDependents = BTreeMap<TaskId, Vec<TaskId>>;
+
+/// Updates `cancelled` with the retained tasks, and checks that no purged one has a retained prerequisite.
+fn check_dependents(db: &Database, cancelled: &mut CancelledDependents) {
+    for task in db.iter() {
+        if task.was_cancelled_by_dependency() {
+            cancelled.insert(task.id, task.spec.rules().after.iter().map(|it| it.task).collect());
+        } else {
+            cancelled.remove(&task.id);
+        }
+    }
+    for (task, after) in cancelled.iter().filter(|(task, _)| db.get(**task).is_none()) {
+        let retained = after.iter().find(|id| db.get(**id).is_some());
+        assert_eq!(retained, None, "{task} was purged before its prerequisite");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_retained_task_has_all_of_its_cancelled_dependents(
+        (level, count, bytes) in (2..=3u32, 0..12usize, 500..12_000u64),
+        actions in prop::collection::vec((0..20u8, any::<u8>(), any::<u8>()), 20..150),
+    ) {
+        let mut cluster = Cluster::new(level, Retention { count, bytes, ..ten() });
+        let (mut tasks, mut cancelled) = (Vec::<u64>::new(), CancelledDependents::new());
+        for (action, a, b) in actions {
+            let recent = |choice: u8| tasks.iter().rev().nth(usize::from(choice)).copied();
+            let open = cluster.core.db.queued().map(|task| task.id).nth(usize::from(a % 2));
+            match action {
+                0..=8 => {
+                    let mut after: Vec<u64> = [a % 4, b % 24].into_iter().filter_map(recent).collect();
+                    after.retain(|n| a < 220 && cluster.core.db.state_of(id(*n)).is_some());
+                    after.dedup();
+                    // The order of ids is unrelated to the order of submission.
+                    let n = (u64::from(b) + 1) * 1_000 + tasks.len() as u64;
+                    cluster.add(n, &after);
+                    tasks.push(n);
+                }
+                9..=11 => open.into_iter().for_each(|task| {
+                    cluster.finish(task, [Failed, Failed, Succeeded, Cancelled][usize::from(b % 4)]);
+                }),
+                12 => recent(a % 32).into_iter().for_each(|n| {
+                    drop(cluster.core.requeue(cluster.now, &id(n).to_string(), b % 2 == 0, Unmet::Reject));
+                }),
+                13 => cluster.fail_over(a % 2 == 0),
+                14 => cluster.measure(u64::from(a) * 200),
+                15 => recent(a % 32).into_iter().for_each(|n| cluster.core.db.hold(id(n), WAITER)),
+                _ => {}
+            }
+            cluster.core.deliver_completions(cluster.now);
+            cluster.write();
+            check_dependents(&cluster.core.db, &mut cancelled);
+            match action {
+                16 | 17 => cluster.expire(usize::from(a % 16)),
+                18 => cluster.pass(Duration::from_secs(u64::from(a / 4))),
+                19 => cluster.flood(u64::from(a % 8)),
+                _ => continue,
+            }
+            check_dependents(&cluster.core.db, &mut cancelled);
+        }
+        // Once everything has finished, no hold escapes the limit of bytes, and none outlasts the limits of age.
+        loop {
+            let Some(task) = cluster.core.db.queued().next().map(|task| task.id) else { break };
+            cluster.finish(task, Failed);
+        }
+        cluster.write();
+        check_dependents(&cluster.core.db, &mut cancelled);
+        (0..3).for_each(|_| cluster.pass(Duration::ZERO));
+        check_dependents(&cluster.core.db, &mut cancelled);
+        let stored = cluster.core.db.iter().map(|task| cluster.log[&task.id.as_u128()].body.len() as u64);
+        prop_assert!(stored.sum::<u64>() <= bytes);
+        (0..2).for_each(|_| cluster.pass(31 * DAY));
+        prop_assert_eq!(cluster.core.db.iter().count(), 0);
+    }
 }
