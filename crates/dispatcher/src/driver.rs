@@ -200,11 +200,15 @@ impl Driver {
         loop {
             self.parts.failpoints.hold("dispatcher.run").await;
             let accepting = self.accepting();
+            let mut ticked = false;
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
                 () = drain.cancelled(), if !drained => drained = true,
-                _ = tick.tick() => self.tick(),
+                _ = tick.tick() => {
+                    ticked = true;
+                    self.tick();
+                }
                 result = first(&mut self.groups), if !self.groups.is_empty() => self.committed(result),
                 Some(done) = self.io.join_next(), if !self.io.is_empty() => {
                     let now = self.now();
@@ -224,7 +228,7 @@ impl Driver {
                 }
                 count = self.parts.reports.recv_many(&mut reported, TURN_MAX) => gone = count == 0,
                 count = self.parts.events.recv_many(&mut taken, TURN_MAX), if accepting => gone = count == 0,
-                () = tokio::task::yield_now(), if self.behind => {}
+                () = std::future::ready(()), if self.behind => {}
             }
             if gone {
                 // All handles are dropped; the owner of the loop still stops it.
@@ -233,6 +237,10 @@ impl Driver {
             }
             self.catch_up(&mut reported, &mut taken);
             self.turn();
+            // During a long job the next tick or commit is always ready, so its batches would otherwise block the thread as one.
+            if ticked || self.behind {
+                tokio::task::yield_now().await;
+            }
         }
         self.finish().await;
     }

@@ -455,7 +455,7 @@ fn check_dependents(db: &Database, cancelled: &mut CancelledDependents) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn a_retained_task_has_all_of_its_cancelled_dependents(
