@@ -29,6 +29,7 @@ fn expected(core: &Core) -> Places {
     let waits = |task: &&Task| {
         matches!(task.state, TaskState::Queued | TaskState::Retrying)
             && core.waiting.delayed_until(task.id).is_none()
+            && !core.is_released_by_old_result(task)
     };
     let mut waiting: Vec<&Task> = core.db.iter().filter(waits).collect();
     waiting.sort_by_key(|task| core.place(task));
