@@ -182,7 +182,8 @@ async fn finds_planted_no_lease() {
 ///
 /// Nobody asks for the status meanwhile: whoever is asked looks anew, and would not depend on having been told.
 async fn takeovers(bug: &str) -> (Vec<Duration>, Report) {
-    let mut buggy = BuggyCluster::start(3, bug).await.healthy().await;
+    // With the bug, the leader may miss a join, so this waits only until every node knows the leader.
+    let mut buggy = BuggyCluster::start(3, bug).await;
     let mut took = Vec::new();
     let mut epoch = 0;
     for _ in 0..2 {
