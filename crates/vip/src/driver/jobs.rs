@@ -118,6 +118,32 @@ impl Driver {
         });
     }
 
+    pub(super) fn retake(
+        &mut self,
+        service: &ServiceName,
+        ticket: Ticket,
+        term_version: i32,
+        grace: Duration,
+    ) {
+        let (name, take, clock) = (service.clone(), self.uuid(), self.options.clock.clone());
+        let on_crash =
+            Job::Taken(name.clone(), ticket, Box::new(Err(Refused::Failed("it crashed".to_owned()))));
+        let store = self.connected.as_ref().map(|connected| connected.store.clone());
+        // Without the old take, a release after a failure works whichever version `term` has.
+        let taken = self.services.get_mut(service).and_then(|local| local.taken.take());
+        let taken = taken.filter(|taken| taken.term_version == term_version);
+        self.spawn("a take", on_crash, async move {
+            let result = match store.zip(taken) {
+                Some((store, taken)) => store.retake(taken, take, grace).await.map_err(|error| {
+                    tracing::warn!(service = %name, %error, "failed to record the configured takeover grace");
+                    Refused::Failed(error.to_string())
+                }),
+                None => Err(Refused::Stale("there is no session".to_owned())),
+            };
+            Job::Taken(name, ticket, Box::new(result.map(|taken| (taken, clock.now()))))
+        });
+    }
+
     pub(super) fn release(&mut self, service: &ServiceName, ticket: Ticket, term_version: i32, free: bool) {
         let name = service.clone();
         let failed = |why: &str| {

@@ -173,6 +173,9 @@ impl Driver {
                 let take = self.uuid();
                 self.take(service, ticket, version, grace, take);
             }
+            Effect::Retake { ticket, term_version, grace } => {
+                self.retake(service, ticket, term_version, grace)
+            }
             Effect::KeepLease(taken) => self.prove(service, &taken),
             Effect::DropLease => {
                 if let Some(local) = self.services.get_mut(service) {

@@ -172,6 +172,8 @@ pub(crate) enum Effect {
     /// Take the service, if the list of nodes that should hold it still has this version. If this node does not release the
     /// service, the next holder has to wait at least for `grace`.
     Take { ticket: Ticket, version: i32, grace: Duration },
+    /// Take the service again to record the shorter `grace`, if its `term` still has this version. Answered by [`Event::Taken`].
+    Retake { ticket: Ticket, term_version: i32, grace: Duration },
     /// Keep the lease on the service alive, by regular requests to the coordination service.
     KeepLease(Taken),
     /// Stop renewing the lease on the service.

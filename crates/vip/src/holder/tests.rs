@@ -234,3 +234,23 @@ fn a_lease_that_outlives_the_longest_lifetime_has_its_addresses_written_again_wi
         "(at, seconds)"
     );
 }
+
+#[test]
+fn an_inherited_grace_is_replaced_after_the_wait_and_before_any_address_is_added() {
+    let (mut core, long) = (first_in_line(settings()), Duration::from_secs(60));
+    let take = ticket(&core.step(Event::Holder(None), at(10_000)));
+    let effects = core.step(Event::Taken(take, Ok(Taken { wait: long, grace: long, ..taken() })), at(10_000));
+    core.step(Event::Recorded(ticket(&effects), Ok(())), at(10_020));
+    let probe = ticket(&core.step(Event::Tick, at(69_920)));
+    assert_eq!(core.step(Event::Probed(probe, Ok(None)), at(69_999)), []);
+    let effects = core.step(Event::Tick, at(70_000));
+    let [Effect::DropLease, Effect::Retake { ticket: retake, term_version: 3, grace: GRACE }] = effects[..]
+    else {
+        panic!("{effects:?}")
+    };
+    let again = Taken { sent: at(70_000), acked: at(70_010), term_version: 4, ..taken() };
+    let effects = core.step(Event::Taken(retake, Ok(again.clone())), at(70_010));
+    assert!(effects.contains(&Effect::KeepLease(again)), "{effects:?}");
+    let effects = core.step(Event::Probed(ticket(&effects), Ok(None)), at(70_090));
+    assert_eq!(effects, [Effect::Put { grace: GRACE }]);
+}

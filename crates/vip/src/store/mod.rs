@@ -97,8 +97,8 @@ pub enum Term {
         node: NodeId,
         /// Random id of the request by which the node took the service.
         take: Uuid,
-        /// Time that the next holder has to wait before it adds the addresses. At least as long as this holder had to wait
-        /// itself.
+        /// Time that the next holder has to wait before it adds the addresses. At least as long as this holder has to wait
+        /// itself, until that wait is over.
         #[serde(rename = "grace_ms", with = "millis")]
         grace: Duration,
     },

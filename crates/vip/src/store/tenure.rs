@@ -15,6 +15,9 @@
 //! holder's session is over or its addresses are gone. And no address outlives the lease by more than the grace recorded for it.
 //! The wait counts from the take, not from the edit, since some node may have held the service in between.
 //!
+//! A take records at least the grace that it has to wait itself, because its node may crash while earlier addresses still exist.
+//! After the wait, and before it adds an address, the holder [retakes](Store::retake) the service with its configured grace.
+//!
 //! The content of `term` is unique to each take and each release. A write whose answer was lost is therefore recognised by it,
 //! whatever happened to `holder` in the meantime.
 
@@ -173,6 +176,31 @@ impl Store {
                 sent,
             }),
             Err(WriteError::Rejected { op, reason }) => Err(refusal(op, reason)),
+            Err(WriteError::Unknown) => Err(TakeError::Unknown),
+            Err(WriteError::Ended(ended)) => Err(TakeError::Ended(ended)),
+        }
+    }
+
+    /// Replaces `taken` with a take that has the id `take` and records `grace`, without a vacancy in between. Only allowed after
+    /// this node has waited for [`Taken::wait`], and before it has added an address. The lease of `taken` ends.
+    ///
+    /// # Errors
+    /// See [`TakeError`]. This session may still be the holder, and has to [`disown`](Self::disown) the service.
+    ///
+    /// # Cancel safety
+    /// As after an error.
+    pub(crate) async fn retake(&self, taken: Taken, take: Uuid, grace: Duration) -> Result<Taken, TakeError> {
+        let path = self.layout.vip_term(&taken.service);
+        let data = document::encode(&Term::Held { node: taken.node.clone(), take, grace });
+        let ops = vec![
+            Op::Check { path: self.layout.vip_holder(&taken.service), version: 0 },
+            Op::Set { path: path.clone(), data: data.clone(), version: Some(taken.term_version) },
+        ];
+        let (sent, term_version) = (self.clock.now(), taken.term_version.wrapping_add(1));
+        let write = Write { ops, read_back: ReadBack::Data { path, data }, undo: Undo::Keep };
+        match self.link.write(write, self.link.call_deadline()).await {
+            Ok(_) => Ok(Taken { take, term_version, wait: Duration::ZERO, grace, sent, ..taken }),
+            Err(WriteError::Rejected { reason, .. }) => Err(TakeError::Failed(reason)),
             Err(WriteError::Unknown) => Err(TakeError::Unknown),
             Err(WriteError::Ended(ended)) => Err(TakeError::Ended(ended)),
         }

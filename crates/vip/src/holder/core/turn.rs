@@ -119,6 +119,16 @@ impl Core {
         self.effects.push_back(Effect::Take { ticket, version, grace });
     }
 
+    /// Replaces an inherited grace with the configured one, so that later takeovers do not inherit it in turn. If that fails, the
+    /// service is [released](Self::release_orphan).
+    pub(super) fn retake(&mut self, term_version: i32, mark: i64, now: Instant) {
+        let (ticket, grace) = (self.ticket(), self.grace);
+        self.state = State::Taking { ticket, since: now, mark };
+        self.wake_at(now + TAKE_MAX);
+        // The lease is dropped first, because its probes check the version that the write replaces.
+        self.effects.extend([Effect::DropLease, Effect::Retake { ticket, term_version, grace }]);
+    }
+
     /// Releases a service that this node holds by mistake: the coordination service names it as the holder, but the answer to its
     /// request was lost. No other node could take the service until the session ends.
     fn release_orphan(&mut self, now: Instant) {

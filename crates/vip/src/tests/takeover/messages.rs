@@ -183,6 +183,21 @@ impl Simulation {
                 };
                 self.tell(n, Say::Core(Event::Taken(ticket, answer)));
             }
+            Ask::Retake { ticket, term_version, grace, sent } => {
+                let mut answer = Err(Refused::Failed("rejected, or no response".to_owned()));
+                if self.service.proves(term_version) {
+                    let (take, term_version) =
+                        (Uuid::from_u128(self.rng.next_u64().into()), term_version + 1);
+                    self.service.term = (term_version, Term::Held { node: name, take, grace });
+                    self.log(format!("n{n} retakes it with a grace of {grace:?}"));
+                    self.changed(Doc::Term);
+                    if !lost {
+                        let (sent, wait) = (instant(sent), std::time::Duration::ZERO);
+                        answer = Ok(Taken { take, sent, acked: sent, term_version, wait, grace });
+                    }
+                }
+                self.tell(n, Say::Core(Event::Taken(ticket, answer)));
+            }
             Ask::Release { ticket, term_version, free } => {
                 let done = self.service.release(term_version, free, &name);
                 if done {

@@ -130,6 +130,12 @@ impl Simulation {
                 let sent = self.now;
                 self.ask(n, Ask::Take { ticket, version, grace, sent });
             }
+            Effect::Retake { ticket, term_version, grace } => {
+                if self.nodes[n].wait.is_some_and(|(acked, wait)| self.now < acked + wait) {
+                    self.violated(format!("n{n} did not wait before it shortened the grace"));
+                }
+                self.ask(n, Ask::Retake { ticket, term_version, grace, sent: self.now });
+            }
             Effect::KeepLease(taken) => {
                 let id = self.id();
                 let sent = taken.sent.as_nanos() / 1_000_000;

@@ -97,6 +97,7 @@ pub(super) struct Node {
 #[derive(Clone, Debug)]
 pub(super) enum Ask {
     Take { ticket: Ticket, version: i32, grace: Duration, sent: u64 },
+    Retake { ticket: Ticket, term_version: i32, grace: Duration, sent: u64 },
     Release { ticket: Ticket, term_version: i32, free: bool },
     Prove { hold: u64, term_version: i32, sent: u64 },
     Ping,

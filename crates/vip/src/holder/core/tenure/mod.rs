@@ -80,6 +80,8 @@ pub(super) struct Tenure {
     mark: i64,
     wait_until: Instant,
     waited: bool,
+    /// True if `grace` is that of an earlier holder, and longer than the configured one.
+    inherited: bool,
     lease_held: bool,
     /// End of the lease, according to its last confirmation.
     lease_until: Instant,
@@ -116,6 +118,7 @@ impl Tenure {
             mark,
             wait_until: taken.acked + wait,
             waited: wait.is_zero(),
+            inherited: taken.wait > own_grace,
             lease_held: true,
             lease_until: taken.acked,
             refresh: false,
@@ -378,6 +381,11 @@ impl Core {
                 return self.lost("its lease could not be proved for two minutes");
             }
             return self.wake_at(since + LAPSED_MAX);
+        }
+        // No address was added yet, so none has a lifetime that relies on the longer grace.
+        if tenure.inherited && tenure.waited {
+            let (term_version, mark) = (tenure.term_version, tenure.mark);
+            return self.retake(term_version, mark, now);
         }
         if tenure.up {
             return self.hold(now);
