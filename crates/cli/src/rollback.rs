@@ -17,22 +17,30 @@ const ELECTION_WITHIN: Duration = Duration::from_secs(60);
 /// Interval between two queries for a leader.
 const POLL: Duration = Duration::from_millis(500);
 
+/// Number of consecutive queries that may still report the rollback as not accepted. Nodes learn of the acceptance within a second.
+const UNACCEPTED_MAX: u32 = 4;
+
 pub(super) async fn accept(
     client: &Client,
     output: Output,
     args: &AcceptRollbackArgs,
 ) -> Result<Exit, Failure> {
     let accepted = client.accept_rollback().await?;
-    let (resumes_in, mut leader) = (span(accepted.resumes_in_ms), None);
+    let resumes_in = (accepted.resumes_in_ms > 0).then(|| span(accepted.resumes_in_ms));
+    let mut leader = None;
     let text = match accepted.evidence.as_deref().map(clean) {
         None => "no rollback is pending; nothing was changed".to_owned(),
         Some(evidence) if args.no_wait => {
-            format!("accepted the rollback ({evidence}); the cluster resumes in {resumes_in}")
+            let when = resumes_in.map_or_else(|| "now".to_owned(), |span| format!("in {span}"));
+            format!("accepted the rollback ({evidence}); the cluster resumes {when}")
         }
         Some(evidence) => {
+            let wait = resumes_in.map_or_else(
+                || "for a leader".to_owned(),
+                |span| format!("{span} until earlier attempts have ended"),
+            );
             output::say(&format!(
-                "accepted the rollback ({evidence}); waiting {resumes_in} until earlier attempts have ended. The cluster \
-                 resumes even if this command is interrupted"
+                "accepted the rollback ({evidence}); waiting {wait}. The cluster resumes even if this command is interrupted"
             ));
             let within = Duration::from_millis(accepted.resumes_in_ms) + ELECTION_WITHIN;
             let LeaderStatus { node, epoch, .. } = leader.insert(resumed(client, within).await?);
@@ -54,8 +62,17 @@ pub(super) async fn accept(
 /// Waits until a leader serves. Nodes may restart meanwhile, so a failed query is repeated.
 async fn resumed(client: &Client, within: Duration) -> Result<LeaderStatus, Failure> {
     let deadline = Instant::now() + within;
+    let mut unaccepted = 0;
     loop {
-        let state = match client.status().await {
+        let status = client.status().await;
+        let command = status.as_ref().ok().and_then(|status| status.command.as_ref());
+        let needs_acceptance =
+            command.is_some_and(|command| command.line.ends_with("cluster accept-rollback"));
+        unaccepted = if needs_acceptance { unaccepted + 1 } else { 0 };
+        if unaccepted > UNACCEPTED_MAX {
+            return Err(Failure::new(Exit::Unhealthy, "the state was restored again; repeat the command"));
+        }
+        let state = match status {
             Ok(status) => match status.leader {
                 Some(leader) if status.health != Health::NoLeader => return Ok(leader),
                 _ => status.summary,

@@ -104,6 +104,32 @@ async fn after_a_restore_work_resumes_with_higher_tokens_and_without_overlap() {
     assert!(audit.contains("accept_rollback") && audit.contains("of the task log"), "{audit}");
 }
 
+#[tokio::test]
+async fn a_second_restore_during_the_wait_fails_the_command() {
+    let mut keeper = Keeper::start().await;
+    let cluster = Cluster::on(&keeper.hosts(), 1, |_| ()).started().await;
+    let (node, backup) = (&cluster.nodes[0], keeper.backup());
+    let config = node.config_path().to_str().unwrap();
+    let stats = crate::support::run(&["db", "stats", "-o", "json", "--config", config]).await.json();
+    run_task(&cluster).await;
+    until("the node has seen the log grow", SOON, async || {
+        (marked_segment(node) > stats["tail"].as_u64().unwrap()).then_some(())
+    })
+    .await;
+    keeper.restore(backup.path()).await;
+    reports_rollback(node).await;
+
+    let restore_again = async {
+        until("the rollback is accepted", SOON, async || {
+            node.status().await?["summary"].as_str()?.contains("the loss is accepted").then_some(())
+        })
+        .await;
+        keeper.restore(backup.path()).await;
+    };
+    let (ran, ()) = tokio::join!(cluster.cli(&["cluster", "accept-rollback"]), restore_again);
+    assert!(ran.code != 0 && ran.stderr.contains("restored again; repeat the command"), "{ran:?}");
+}
+
 /// Returns the newest log file of the embedded keeper.
 fn keeper_log(node: &Node) -> PathBuf {
     let files = fs::read_dir(node.data_dir.join("keeper")).unwrap().map(|entry| entry.unwrap().path());
