@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::body::{self, BodyRef};
 use super::codec;
 use super::names::Names;
-use crate::{CallError, CallFailure, Layout, Link};
+use crate::{CallError, Layout, Link};
 
 /// Upper bound on attempts to read all segments. One fails if the log's writer deletes a segment in the meantime.
 const TRIES: usize = 100;
@@ -130,19 +130,18 @@ pub async fn read(link: &Link, layout: &Layout) -> Result<Stored, ReadLogError> 
     Err(ReadLogError::Moving(dir))
 }
 
-/// Returns the position of the newest segment, or 0 if there is none. Does not call `sync`.
+/// Returns the number of segments that were ever written, including deleted ones. The response has a constant size. Does not call
+/// `sync`.
 ///
 /// # Errors
 /// Fails if the coordination service does not respond.
 ///
 /// # Cancel safety
 /// Safe.
-pub async fn tail(link: &Link, layout: &Layout) -> Result<u64, CallError> {
-    match link.children(&layout.log_dir()).await {
-        Ok(names) => Ok(names.iter().filter_map(|name| Names::sequence(name)).max().unwrap_or(0)),
-        Err(CallError { failure: CallFailure::NoNode, .. }) => Ok(0),
-        Err(error) => Err(error),
-    }
+pub async fn written(link: &Link, layout: &Layout) -> Result<u64, CallError> {
+    // `cversion` is creations plus deletions, and `num_children` is creations minus deletions. The former may have overflowed.
+    let creations = |stat: crate::Stat| stat.cversion.wrapping_add(stat.num_children).cast_unsigned() / 2;
+    Ok(link.exists(&layout.log_dir()).await?.map_or(0, creations).into())
 }
 
 /// Lists the nodes that store large payloads in parts: their names, with the sizes of the parts in bytes.

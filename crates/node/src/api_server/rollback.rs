@@ -16,7 +16,7 @@ impl ApiServer {
         };
         quorum.accept_rollback().await.map_err(|error| {
             let kind = match error {
-                VerifyError::Foreign | VerifyError::Write(coord::WriteError::Rejected { .. }) => {
+                VerifyError::Foreign | VerifyError::Disk | VerifyError::Write(coord::WriteError::Rejected { .. }) => {
                     ApiErrorKind::Conflict
                 }
                 // The failure may have happened after the acceptance was committed.

@@ -143,8 +143,8 @@ pub(super) fn own_condition(input: &StatusInput) -> Option<Condition> {
     if let Some(error) = &input.unrecorded {
         return condition(
             ConditionKind::Barred,
-            format!("it cannot record the epoch ({error}), so it neither leads nor runs tasks"),
-            Some("free space in its data directory, and check that taskd may write there; it retries every second".to_owned()),
+            format!("it cannot record the epoch ({error}), so it neither leads nor runs tasks in a new term"),
+            Some("check that the disk of its data directory responds and has free space, and that taskd may write there; it retries every second".to_owned()),
         );
     }
     if let Some(obstacle) = &input.obstacle {

@@ -29,11 +29,18 @@ pub(super) struct MarkFile {
     path: PathBuf,
     /// Number of the newest intact slot; `None` if there is none.
     serial: Option<u64>,
+    /// Mark of the last successful write.
+    stored: Option<Mark>,
 }
 
 impl MarkFile {
     pub(super) const fn new(path: PathBuf) -> Self {
-        Self { path, serial: None }
+        Self { path, serial: None, stored: None }
+    }
+
+    /// Returns the mark of the last successful [`store`](Self::store). Does not block.
+    pub(super) const fn stored(&self) -> Option<Mark> {
+        self.stored
     }
 
     /// Returns the newest intact mark, or `None` if the file does not exist.
@@ -54,6 +61,7 @@ impl MarkFile {
     /// Stores `mark` durably.
     pub(super) fn store(&mut self, mark: Mark) -> io::Result<()> {
         self.serial = Some(self.write(mark).map_err(|error| self.with_path(&error))?);
+        self.stored = Some(mark);
         Ok(())
     }
 

@@ -15,7 +15,7 @@ const TERMS_MAX: usize = 64;
 /// Progress of the cluster's data. Both numbers only grow, unless the state is rolled back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
-    /// Number of the newest segment of the task log.
+    /// Number of segments that were written to the task log.
     pub(super) log: u64,
     /// Id of the transaction that last wrote the cluster's configuration.
     pub(super) config: i64,
@@ -88,6 +88,8 @@ pub(super) struct Incident {
     epoch: Epoch,
     /// Longest time that any node has reported for earlier attempts to end, in milliseconds.
     wait_ms: u64,
+    /// Epoch to which the transaction that stopped the cluster raised it.
+    pub(super) blocked_in: Epoch,
     /// True once an operator has accepted the loss.
     pub(super) accepted: bool,
 }

@@ -9,10 +9,18 @@ use clock::Instant;
 use coord::SessionId;
 use proto::{ClusterId, Epoch, FencingToken};
 use tokio::sync::watch;
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
 
 use super::Rollback;
 use super::file::MarkFile;
 use super::history::{History, Incident, Mark, Point, millis};
+
+/// Deadline for a read or write of the mark, including the wait for an earlier one.
+const DISK_WITHIN: Duration = Duration::from_secs(3);
+
+/// Reason that is reported when [`DISK_WITHIN`] has passed.
+pub(super) const DISK_HANGS: &str = "the disk does not respond";
 
 /// A node's record of what it has seen of its cluster, by which it detects a rollback. The default is kept in memory only.
 #[derive(Debug, Default)]
@@ -33,7 +41,7 @@ pub struct Marks {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) rollback: Option<Rollback>,
-    /// Reason why the newest epoch is not on disk.
+    /// Reason why the newest epoch is not on disk, or why the next one would not be.
     pub(crate) unrecorded: Option<String>,
     /// Newest term of this node whose start is recorded.
     pub(crate) opened: Option<Epoch>,
@@ -59,6 +67,8 @@ struct State {
     blocked: Option<(Blockade, Instant)>,
     /// True if the last write failed.
     failing: bool,
+    /// True if the last write timed out.
+    hung: bool,
 }
 
 impl State {
@@ -121,9 +131,18 @@ impl Marks {
     }
 
     /// Loads the mark of `cluster`, unless it is loaded. A node whose mark is missing or unreadable starts without evidence.
-    pub(super) async fn load(&self, cluster: ClusterId, now: Instant) {
+    /// Fails if the disk does not respond, because the evidence may then still exist.
+    pub(super) async fn load(&self, cluster: ClusterId, now: Instant) -> Result<(), Elapsed> {
+        if self.is_loaded(cluster) { Ok(()) } else { timeout(DISK_WITHIN, self.read(cluster, now)).await }
+    }
+
+    fn is_loaded(&self, cluster: ClusterId) -> bool {
+        self.state().mark.is_some_and(|mark| mark.cluster == cluster)
+    }
+
+    async fn read(&self, cluster: ClusterId, now: Instant) {
         let mut file = Arc::clone(&self.file).lock_owned().await;
-        if self.state().mark.is_some_and(|mark| mark.cluster == cluster) {
+        if self.is_loaded(cluster) {
             return;
         }
         let loaded = blocking(move || file.as_mut().map_or(Ok(None), MarkFile::load)).await;
@@ -151,27 +170,53 @@ impl Marks {
     }
 
     async fn write(&self) -> io::Result<()> {
+        // While a write hangs, further ones fail immediately, so that they do not delay heartbeats.
+        let hangs = self.state().hung && self.file.try_lock().is_err();
+        if !hangs && let Ok(stored) = timeout(DISK_WITHIN, self.store()).await {
+            return stored;
+        }
+        let stored = Err(io::Error::new(io::ErrorKind::TimedOut, DISK_HANGS));
+        self.report(&stored, true);
+        stored
+    }
+
+    async fn store(&self) -> io::Result<()> {
         let mut file = Arc::clone(&self.file).lock_owned().await;
         let changed = {
-            let state = self.state();
+            let mut state = self.state();
+            // A write whose caller has timed out may have succeeded since.
+            let late = file.as_ref().and_then(MarkFile::stored);
+            let late = late.filter(|late| state.mark.is_some_and(|mark| mark.cluster == late.cluster));
+            state.durable = late.or(state.durable);
             state.mark.filter(|_| state.mark != state.durable)
         };
-        let Some(mark) = changed else { return Ok(()) };
+        let Some(mark) = changed else {
+            self.report(&Ok(()), false);
+            return Ok(());
+        };
         // The lock comes back with the result, so that results are recorded in the order of the writes.
         let (stored, _file) =
             blocking(move || Ok((file.as_mut().map_or(Ok(()), |file| file.store(mark)), file))).await?;
-        let mut state = self.state();
-        match &stored {
-            Ok(()) => state.durable = Some(mark),
-            Err(error) if !state.failing => {
-                tracing::error!(%error, "failed to record the cluster's position")
-            }
-            Err(_) => {}
+        if stored.is_ok() {
+            self.state().durable = Some(mark);
         }
-        state.failing = stored.is_err();
-        let error = stored.as_ref().err().filter(|_| !state.is_epoch_durable(mark.epoch));
-        self.publish(|status| status.unrecorded = error.map(ToString::to_string));
+        self.report(&stored, false);
         stored
+    }
+
+    /// Logs and publishes the result of a write. `hung` means that it timed out.
+    fn report(&self, stored: &io::Result<()>, hung: bool) {
+        let mut state = self.state();
+        if let Some(error) = stored.as_ref().err().filter(|_| !state.failing) {
+            tracing::error!(%error, "failed to record the cluster's position");
+        }
+        (state.failing, state.hung) = (stored.is_err(), hung);
+        let epoch = state.mark.map_or(Epoch(0), |mark| mark.epoch);
+        self.publish(|status| {
+            // A node whose disk hangs would win an election and then block it. A leader needs no write to continue its term.
+            let is_barred = !state.is_epoch_durable(epoch) || (hung && status.opened != Some(epoch));
+            status.unrecorded = stored.as_ref().err().filter(|_| is_barred).map(ToString::to_string);
+        });
     }
 
     pub(super) fn mark(&self, cluster: ClusterId) -> Mark {
@@ -256,7 +301,7 @@ mod tests {
 
     async fn start(path: &std::path::Path, cluster: ClusterId) -> Marks {
         let marks = Marks::new(path.to_owned(), secs(30), secs(1));
-        marks.load(cluster, at(0)).await;
+        marks.load(cluster, at(0)).await.unwrap();
         marks
     }
 
@@ -290,6 +335,35 @@ mod tests {
         std::fs::remove_dir(&path).unwrap();
         assert!(marks.flush().await);
         assert_eq!(marks.status().borrow().unrecorded, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hung_disk_is_reported_and_a_late_write_counts() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("mark");
+        let marks = start(&path, CLUSTER).await;
+        let unrecorded = || marks.status().borrow().unrecorded.clone();
+        marks.record_grant(token(1), secs(30), at(0)).await.unwrap();
+        let mut file = marks.file.lock().await;
+        assert!(!marks.flush().await);
+        assert_eq!(unrecorded().as_deref(), Some(DISK_HANGS));
+        marks.opened(Epoch(1));
+        marks.record_grant(token(1), secs(90), at(0)).await.unwrap();
+        assert_eq!(unrecorded(), None, "a leader continues its term");
+        marks.record_grant(token(2), secs(30), at(0)).await.unwrap_err();
+        assert_eq!(unrecorded().as_deref(), Some(DISK_HANGS));
+        marks.load(CLUSTER, at(0)).await.unwrap();
+        marks.load(ClusterId::from_u128(2), at(0)).await.unwrap_err();
+
+        file.as_mut().unwrap().store(marks.mark(CLUSTER)).unwrap();
+        drop(file);
+        let before = std::fs::read(&path).unwrap();
+        marks.record_grant(token(2), secs(30), at(0)).await.unwrap();
+        assert_eq!(unrecorded(), None);
+        assert!(
+            std::fs::read(&path).unwrap() == before,
+            "a slow disk would never complete a repeated write in time"
+        );
     }
 
     #[test]

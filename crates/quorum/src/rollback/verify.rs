@@ -8,7 +8,7 @@ use proto::{ClusterId, Epoch};
 use tokio::time::sleep;
 
 use super::history::{History, Incident, Point, Position, TermStart};
-use super::marks::Blockade;
+use super::marks::{Blockade, DISK_HANGS};
 use crate::calls::{CONTENDED_MAX, Calls, epoch_of};
 use crate::config::Options;
 use crate::join::check_cluster;
@@ -39,6 +39,9 @@ pub enum VerifyError {
     /// ZooKeeper does not contain this node's cluster, or contains it in a form that this release cannot use.
     #[error("ZooKeeper does not contain this node's cluster")]
     Foreign,
+    /// The node's mark was not read in time.
+    #[error("this node cannot read its mark: {DISK_HANGS}")]
+    Disk,
     /// Other nodes kept changing the same records.
     #[error("other nodes changed the cluster's state at the same time")]
     Contended,
@@ -82,17 +85,15 @@ impl Verifier<'_> {
     /// Verifies the mark and writes it to disk, before a session is used and before it is closed.
     pub(crate) async fn checkpoint(&self) -> Result<(), VerifyError> {
         let marks = &self.options.marks;
-        marks.load(self.cluster, self.options.clock.now()).await;
+        marks.load(self.cluster, self.options.clock.now()).await.map_err(|_| VerifyError::Disk)?;
         let verified = self.verify().await;
         marks.flush().await;
         verified
     }
 
-    /// Keeps the mark up to date, and completes the recovery from an accepted rollback. Returns when the session has ended. Makes no
-    /// calls while nothing changes.
+    /// Keeps the mark up to date, and completes the recovery from an accepted rollback. Returns when the session has ended.
     pub(crate) async fn follow(&self) {
         let (link, layout, marks) = (self.link, self.layout, &self.options.marks);
-        let mut log = link.follow_children(layout.log_dir());
         let (mut history, mut config) =
             (link.follow_node(layout.history()), link.follow_node(layout.config()));
         let mut status = marks.status();
@@ -100,7 +101,7 @@ impl Verifier<'_> {
         while link.state().borrow().ended().is_none() {
             if settled {
                 tokio::select! {
-                    _ = log.next() => {}
+                    () = self.log_changed() => {}
                     _ = history.next() => {}
                     _ = config.next() => {}
                     _ = status.changed() => {}
@@ -111,6 +112,14 @@ impl Verifier<'_> {
                 tracing::debug!(%error, "verifying the cluster's history");
             }
             settled = marks.flush().await && done.is_ok() && marks.rollback().is_none();
+            sleep(FOLLOW_PAUSE).await;
+        }
+    }
+
+    /// Waits until the task log differs from the mark. Polls, because a watch on the segments would have to list them all.
+    async fn log_changed(&self) {
+        let seen = || self.options.marks.mark(self.cluster).seen.position.log;
+        while reading::written(self.link, self.layout).await.is_ok_and(|written| written == seen()) {
             sleep(FOLLOW_PAUSE).await;
         }
     }
@@ -172,6 +181,8 @@ impl Verifier<'_> {
             incident.include(mark.epoch, wait);
             let leader = self.link.exists(&self.layout.leader()).await?;
             let placeholder = leader.filter(|stat| stat.ephemeral_owner.is_none() && known.is_some());
+            // Somebody deleted the placeholder, and an earlier release has led since. The next round judges by the mark alone.
+            let is_stale = placeholder.is_none() && known.is_some() && stored.now.epoch > incident.blocked_in;
             let ops = if let Some(stat) = placeholder {
                 let (session, connection) = (self.link.session_id(), stored.connection);
                 let blockade = Blockade { session, connection, created: stat.czxid };
@@ -180,14 +191,21 @@ impl Verifier<'_> {
                     return Ok(stored);
                 }
                 Vec::new()
+            } else if is_stale {
+                tracing::warn!(
+                    evidence = incident.evidence,
+                    "discarding a rollback after which the cluster has continued"
+                );
+                Vec::new()
             } else {
                 // If another node has just completed the recovery, the commit fails and the next round clears this.
                 marks.suspect(incident.evidence.clone());
                 incident.include(stored.now.epoch, wait);
+                incident.blocked_in = Epoch(stored.now.epoch.0.saturating_add(1));
                 self.blockade(leader.is_some()).await?
             };
             let mut history = stored.history.clone();
-            history.rollback = Some(incident);
+            history.rollback = (!is_stale).then_some(incident);
             match self.commit(&stored, &history, ops).await {
                 Ok(()) | Err(VerifyError::Contended) => {}
                 Err(error) => return Err(error),
@@ -203,7 +221,7 @@ impl Verifier<'_> {
         let (config, cluster, history) = (layout.config(), layout.cluster(), layout.history());
         link.sync(layout.root()).await?;
         // The position is read before the epoch, so that it cannot belong to a later term.
-        let (log, config) = tokio::try_join!(reading::tail(link, layout), link.exists(&config))?;
+        let (log, config) = tokio::try_join!(reading::written(link, layout), link.exists(&config))?;
         let epoch = layout.epoch();
         let (epoch, record, node) =
             tokio::try_join!(link.exists(&epoch), link.get(&cluster), link.get(&history))?;

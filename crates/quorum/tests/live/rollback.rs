@@ -105,3 +105,22 @@ async fn the_longest_known_fence_counts_and_the_newest_data_resolves_a_rollback(
         node.stop().await;
     }
 }
+
+#[tokio::test]
+async fn a_rollback_after_which_an_earlier_release_has_led_is_judged_by_the_marks() {
+    let (mut keeper, backup, marks) = backed_up().await;
+    let (marks, fence) = (marks.path(), Duration::ZERO);
+    lead_once(&keeper, marks, "n2", fence).await;
+    keeper.restore(backup.path()).await;
+    start(&keeper, marks, "n2", fence).await.stop().await;
+    // An operator deletes the placeholder, and a node of an earlier release leads for one term.
+    let unblock = Op::Delete { path: "/taskd/leader".into(), version: None };
+    let claim = Op::Set { path: "/taskd/epoch".into(), data: Vec::new(), version: None };
+    vandalize(&keeper.hosts(), vec![unblock, claim]).await;
+
+    assert_eq!(lead_once(&keeper, marks, "n1", fence).await, Epoch(4), "n1 has no evidence");
+    let witness = start(&keeper, marks, "n2", fence).await;
+    let view = witness.see("the rollback", is_stopped).await;
+    assert!(view.rollback.clone().unwrap().evidence.starts_with("n2 has seen a leader in epoch 2"));
+    witness.stop().await;
+}
