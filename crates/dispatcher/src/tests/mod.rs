@@ -11,6 +11,7 @@ mod faults;
 mod gauges;
 mod memory;
 mod operations;
+mod overlaps;
 pub(crate) mod placing;
 mod released;
 mod requeue;
