@@ -19,7 +19,7 @@ const RELEASED: (&str, &str) = ("0.1.0", "1");
 /// Begins a line with the end of a check.
 const RESULT: &str = "RESULT ";
 /// Number of checks in `guest.sh`. A script that ends early fails none of them.
-const CHECKS: usize = 15;
+const CHECKS: usize = 17;
 /// Longest that all checks may take; they took three minutes on two busy cores.
 const CHECKED_WITHIN: Duration = Duration::from_secs(900);
 
