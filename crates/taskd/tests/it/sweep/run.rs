@@ -323,7 +323,8 @@ pub(crate) fn is_known(file: &str) -> bool {
             ["exit.json", "done.json", "start.json", "start.called-off", "shim.json", "ctl"].contains(&name)
                 || name.starts_with("out")
         }
-        _ if file.starts_with("runner/reserve/") => true,
+        // A stop does not wait for the probe of free space, which may be on a disk that does not respond.
+        _ if file.starts_with("runner/reserve/") || file.starts_with("runner/probe/") => true,
         _ if file.starts_with("audit/") => file.ends_with(".jsonl"),
         _ => file.starts_with("keeper/") && !file.ends_with(".tmp"),
     }
