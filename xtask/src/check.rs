@@ -1,7 +1,6 @@
 //! `cargo xtask check`: the gate that every change passes.
 
 mod linted;
-mod metrics;
 mod proofs;
 
 use std::process::Command;
@@ -43,8 +42,6 @@ enum Step {
     Alone,
     /// Programs written for a release compile with this library
     Face,
-    /// Rules, dashboard and docs name the metrics that a node exports, and Prometheus understands them
-    Metrics,
     /// Licences, banned crates, sources, advisories
     Deny,
     /// Newer time zones than those of Cargo.lock are announced; this never fails
@@ -78,7 +75,6 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
             Step::Docs => docs(workspace).map(passed),
             Step::Alone => alone(workspace, options.all || options.steps.contains(step)).map(passed),
             Step::Face => face(workspace).map(passed),
-            Step::Metrics => metrics::check(workspace),
             Step::Deny => deny(workspace),
             Step::Zones => zones(workspace),
         };

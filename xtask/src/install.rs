@@ -209,18 +209,24 @@ pub(crate) fn curator() -> Result<()> {
     apt_install(&["libcurator-recipes-java", "default-jdk-headless"])
 }
 
-/// Debian's `openssl`, which judges the certificates that taskd makes. Installs it where this process may.
-pub(crate) fn openssl() -> Result<()> {
-    if process::succeeds(Command::new("openssl").arg("version")) {
+/// Installs the Debian packages that `cargo xtask test` uses, where this process may.
+pub(crate) fn test_tools() -> Result<()> {
+    let runs = |program: &str, arg: &str| process::succeeds(Command::new(program).arg(arg));
+    let packages = [
+        ("openssl", runs("openssl", "version")),
+        ("iproute2", runs("ip", "-V")),
+        ("strace", runs("strace", "-V")),
+        ("libfaketime", harness::faketime().is_some()),
+    ];
+    let missing: Vec<&str> = packages.iter().filter(|(_, found)| !found).map(|(name, _)| *name).collect();
+    if missing.is_empty() {
         return Ok(());
     }
     if !may_install() {
-        bail!(
-            "openssl is not installed; this does it: sudo apt-get install -y --no-install-recommends openssl"
-        );
+        bail!("some tests need: sudo apt-get install -y --no-install-recommends {}", missing.join(" "));
     }
-    println!("installing Debian's openssl");
-    apt_install(&["openssl"])
+    println!("installing Debian's {}", missing.join(", "));
+    apt_install(&missing)
 }
 
 /// The one command that installs what a private Python needs.

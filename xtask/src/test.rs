@@ -1,109 +1,82 @@
-//! `cargo xtask test`: every test, on a fresh machine too.
-
-mod programs;
+//! `cargo xtask test`: installs the tests' tools and runs the tests. `.config/nextest.toml` defines which tests are long.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use clap::Args;
 
 use crate::workspace::Workspace;
-use crate::{check, install, shell};
+use crate::{install, shell};
+
+/// The tests that are left out by default, and the packages whose simulations grow with `TASKD_LONG`.
+const LONG: &str = "not default() | package(dispatcher) | package(task-store)";
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Also on real ZooKeeper ensembles, in a pass of their own; installs the package. The gate does this for a part of them
+    /// Run the long tests instead: those that need a JVM or the whole machine, and simulations at full size
+    #[arg(long, conflicts_with = "zookeeper")]
+    long: bool,
+    /// Run the tests that need a coordination service on real ZooKeeper ensembles instead of the keeper
     #[arg(long)]
     zookeeper: bool,
-    /// Run only that pass
-    #[arg(long, requires = "zookeeper")]
-    only_zookeeper: bool,
-    /// Leave out the examples in the documentation and the library face, which the gate checks beside other parts
-    #[arg(long)]
-    only_tests: bool,
-    /// Run nothing, but note where the tests' programs are. The gate then runs them without cargo, whose lock others hold
-    #[arg(long)]
-    prepare: bool,
-    /// Passed on to the test runner, such as the name of a test
+    /// Arguments for `cargo nextest run`, such as the name of a test
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<String>,
 }
 
-/// Installs what is missing, then runs the doctests, compares the library face with those of the releases, runs the pass on real
-/// ensembles if it is wanted, and last, so that its summary closes the run, everything on the keeper, which needs neither Java
-/// nor ZooKeeper.
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
-    if options.prepare {
-        let nextest = nextest(workspace)?.context("cargo-nextest is missing")?;
-        return programs::note(workspace, &nextest);
+    optional(install::test_tools())?;
+    let promtool = optional(install::promtool(workspace))?;
+    let nextest = optional(install::NEXTEST.ensure(workspace))?;
+    if options.long || options.zookeeper {
+        install::zookeeper()?;
+        install::curator()?;
     }
-    install::openssl().context("the tests of certificates need it")?;
-    let on_ensembles = options.zookeeper || shell::require_all();
-    if on_ensembles {
-        install::zookeeper().context("the tests need ZooKeeper here")?;
-        install::curator().context("the tests need Curator here")?;
-    } else if harness::missing().is_some() {
-        // They look for it themselves, and say that they are skipped.
-        println!(
-            "skipped: the tests about ZooKeeper itself, which is not installed; `cargo xtask test --zookeeper`"
-        );
+    shell::run("the build", &mut workspace.cargo(&["build", "--workspace", "--all-targets"]))?;
+    if options.args.is_empty() && !options.long && !options.zookeeper {
+        shell::run("the doctests", &mut workspace.cargo(&["test", "--quiet", "--workspace", "--doc"]))?;
     }
-    let nextest = nextest(workspace)?;
-    if options.args.is_empty() && !options.only_zookeeper && !options.only_tests {
-        shell::run("doctests", &mut workspace.cargo(&["test", "--quiet", "--workspace", "--doc"]))?;
-        check::face(workspace)?;
-    }
-    let on_zookeeper = if on_ensembles {
-        let nextest = nextest.as_ref().context("the pass on real ensembles needs cargo-nextest")?;
-        // What fails here is no reason to know nothing of the rest.
-        shell::run("the tests on ZooKeeper", &mut ensembles(workspace, nextest, options)?)
-    } else {
-        Ok(())
-    };
-    if options.only_zookeeper {
-        return on_zookeeper;
-    }
+    // While the kernel writes a fresh build to disk, a node's fsync can take longer than its session timeout.
+    shell::run("sync", Command::new("sync").arg("--file-system").arg(&workspace.target))?;
     let mut command = match nextest {
-        Some(program) => {
-            let mut command = Command::new(program);
-            command.current_dir(&workspace.root).args(["nextest", "run"]).args(programs::choice(workspace));
-            command.args(["--profile", if shell::require_all() { "ci" } else { "default" }]);
-            command
+        None if !options.long && !options.zookeeper => {
+            println!("using cargo test, without time limits; {}", install::NEXTEST.remedy());
+            workspace.cargo(&["test", "--workspace", "--lib", "--bins", "--tests"])
         }
-        None => workspace.cargo(&["test", "--workspace", "--lib", "--bins", "--tests"]),
+        nextest => with_nextest(workspace, &nextest.context("these tests need cargo-nextest")?, options),
     };
-    let on_the_keeper = shell::run("the tests", command.args(&options.args));
-    match (on_zookeeper, on_the_keeper) {
-        (Err(first), Err(second)) => bail!("{first}; {second}"),
-        (first, second) => first.and(second),
-    }
+    command.envs(promtool.map(|path: PathBuf| ("TASKD_PROMTOOL", path)));
+    shell::run("the tests", command.args(&options.args))
 }
 
-/// The tests that need a coordination service, on one real ensemble that they share and on ensembles of their own.
-fn ensembles(workspace: &Workspace, nextest: &Path, options: &Options) -> Result<Command> {
-    let Options { zookeeper: all, args, .. } = options;
-    println!("the tests on real ZooKeeper ensembles");
-    let mut command = workspace.program("harness", Some("ensemble"))?;
-    // Which ones is the profile's to say. Named as packages, they would be built with other features than the whole
-    // workspace, and everything below them once more for the next pass.
-    command.arg(nextest).args(["nextest", "run"]).args(programs::choice(workspace)).arg("--profile");
-    command.arg(if *all { "zookeeper-all" } else { "zookeeper" });
-    if !args.is_empty() {
-        // What was asked for may be among the others.
-        command.arg("--no-tests=pass").args(args);
+fn with_nextest(workspace: &Workspace, nextest: &Path, options: &Options) -> Command {
+    let mut command = Command::new(nextest);
+    if options.zookeeper {
+        // The example starts one ensemble for all tests that do not need their own.
+        command = Command::new(workspace.target.join("debug/examples/ensemble"));
+        command.arg(nextest);
     }
-    Ok(command)
+    // Always the whole workspace: a selection of packages has other features, and would be compiled again.
+    command.current_dir(&workspace.root).args(["nextest", "run", "--workspace"]);
+    if options.zookeeper {
+        command.args(["--profile", "zookeeper"]);
+    } else if options.long {
+        command.args(["--ignore-default-filter", "--filterset", LONG]).env("TASKD_LONG", "1");
+    } else if !options.args.is_empty() {
+        // A test that is asked for by name runs even if it is long.
+        command.arg("--ignore-default-filter");
+    }
+    command
 }
 
-/// cargo-nextest, which gives each test a process and a time limit. Without it `cargo test` has to do.
-fn nextest(workspace: &Workspace) -> Result<Option<PathBuf>> {
-    match install::NEXTEST.ensure(workspace) {
-        Ok(program) => Ok(Some(program)),
-        Err(error) if shell::require_all() => Err(error.context("the tests need cargo-nextest here")),
-        Err(error) => {
-            println!("using cargo test, without time limits: {error:#}; {}", install::NEXTEST.remedy());
+/// Turns a tool that cannot be installed into a warning, except in CI. The tests that need it are then skipped.
+fn optional<T>(installed: Result<T>) -> Result<Option<T>> {
+    match installed {
+        Err(error) if !shell::require_all() => {
+            eprintln!("warning: {error:#}");
             Ok(None)
         }
+        installed => installed.map(Some),
     }
 }

@@ -22,7 +22,7 @@ type Hook = Box<dyn FnMut() -> io::Result<()> + Send>;
 
 fn options(dir: &Path) -> Options {
     let mut options = Options::new(dir, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-    options.stop_timeout = Duration::from_millis(300);
+    options.stop_timeout = common::PATIENCE;
     options
 }
 
@@ -189,7 +189,7 @@ async fn a_panic_is_a_failure_of_the_server() {
 async fn a_hanging_disk_does_not_delay_the_end() {
     for abort in [false, true] {
         let (permits, hook) = gate();
-        let (_dir, server) = start(|_| {}, hook).await;
+        let (_dir, server) = start(|options| options.stop_timeout = Duration::from_millis(300), hook).await;
         permits.send(()).expect("the log thread waits");
         let mut client = Client::connect(server.address()).await;
         client.send(&create("/never", b"")).await;
@@ -207,7 +207,7 @@ async fn a_hanging_disk_does_not_delay_the_end() {
 #[tokio::test]
 async fn a_stop_answers_what_it_has_read() {
     let (permits, hook) = gate();
-    let (_dir, server) = start(|options| options.stop_timeout = common::PATIENCE, hook).await;
+    let (_dir, server) = start(|_| {}, hook).await;
     permits.send(()).expect("the log thread waits");
     let mut client = Client::connect(server.address()).await;
     client.send_all(&[create("/one", b""), create("/two", b"")]).await;

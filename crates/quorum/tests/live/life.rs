@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 const STOP: Duration = Duration::from_secs(3);
 
 #[tokio::test]
-async fn a_restarted_node_removes_what_its_killed_life_left_and_leads_within_a_second() {
+async fn a_restarted_node_removes_its_old_session_nodes_and_leads_without_their_expiry() {
     let coordinator = harness::coordinator().await;
     let nodes = [Node::start(&coordinator.hosts(), "n1").await];
     let (_, epoch) = leader(&nodes).await;
@@ -25,14 +25,12 @@ async fn a_restarted_node_removes_what_its_killed_life_left_and_leads_within_a_s
     // As by kill -9, only worse: its session goes on pinging and would never expire.
     drop(quorum);
 
-    let started = Instant::now();
     let again = Node::start_in(options(&coordinator.hosts(), "n1", dir.path()), dir).await;
     again.handle.set_ready(Readiness::Ready);
     let nodes = [again];
     let (_, later) = leader(&nodes).await;
-    let took = started.elapsed();
-    println!("restarted and leading after {took:?}");
-    assert!(later > epoch && took < Duration::from_secs(1), "took {took:?}");
+    assert!(later > epoch, "{later:?} after {epoch:?}");
+    assert!(control.sync("/").await.is_ok(), "the old session is still open");
     nodes[0].see("itself alone", |view| view.members.len() == 1 && view.candidates.len() == 1).await;
     let control = nodes[0].view().control.clone().expect("it has a session");
     assert!(!held(&control, &vips).await, "it may take over from its own earlier life");

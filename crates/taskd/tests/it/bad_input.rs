@@ -181,10 +181,15 @@ async fn strangers_on_the_port(cluster: &Cluster) {
     for stream in half_open.iter_mut().step_by(2) {
         stream.write_all(&[0, 0, 0]).unwrap();
     }
-    let asked = Instant::now();
     let status = run_at(&node.address, &["cluster", "status"]).await;
     assert_eq!(status.code, 0, "{status:?}");
-    assert!(asked.elapsed() < Duration::from_secs(1), "strangers hold others up for {:?}", asked.elapsed());
+    let is_open = |mut stream: &TcpStream| {
+        stream.set_nonblocking(true).unwrap();
+        let read = stream.read_to_end(&mut Vec::new());
+        stream.set_nonblocking(false).unwrap();
+        read.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+    };
+    assert!(half_open.iter().any(is_open), "the response waited for the silent connections to time out");
 
     let garbage: [&[u8]; 5] = [
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",

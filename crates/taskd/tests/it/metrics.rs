@@ -1,5 +1,7 @@
 //! With a fault made, the metrics take the values that the alerts look for (`etc/prometheus/taskd.rules.yml`).
 
+mod documented;
+
 use std::path::PathBuf;
 use std::time::Duration;
 

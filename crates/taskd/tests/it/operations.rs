@@ -309,11 +309,14 @@ async fn a_full_log_refuses_new_tasks_and_ends_those_that_it_has() {
     assert_eq!(cluster.cli(&["task", "cancel", id]).await.code, 0);
     cluster.reaches(id, &["cancelled"]).await;
     assert_eq!(cluster.cli(&["cluster", "resume"]).await.code, 0);
-    let last = accepted.last().unwrap()["id"].as_str().unwrap();
-    cluster.reaches(last, &["succeeded"]).await;
-    until("all have ended", SOON, async || {
-        let open = done(&cluster, &["task", "list", "--state", "queued,running", "--limit", "1"]).await;
-        (open["total"] == 0).then_some(())
-    })
-    .await;
+    // The deadline is for progress, so that the machine's throughput does not matter.
+    let mut open = u64::MAX;
+    while open > 0 {
+        open = until("fifty more tasks finish", SOON, async || {
+            let page = done(&cluster, &["task", "list", "--state", "queued,running", "--limit", "1"]).await;
+            page["total"].as_u64().filter(|total| *total < open.saturating_sub(50).max(1))
+        })
+        .await;
+    }
+    cluster.reaches(accepted.last().unwrap()["id"].as_str().unwrap(), &["succeeded"]).await;
 }

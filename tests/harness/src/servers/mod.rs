@@ -64,18 +64,22 @@ fn skipped() -> bool {
     true
 }
 
-/// Asks again and again until there is an answer.
+/// Polls until `ask` returns a value. The pause grows with the cost of a poll: most polls start a process, and several tests
+/// that did so continuously would leave no CPU to the nodes.
 ///
 /// # Panics
 /// There was none `within`.
 pub async fn until<T>(what: &str, within: Duration, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = tokio::time::Instant::now() + within;
     loop {
+        let began = tokio::time::Instant::now();
         let asked = tokio::time::timeout_at(deadline, ask()).await;
         match asked {
             Ok(Some(answer)) => return answer,
             Ok(None) if tokio::time::Instant::now() < deadline => {
-                tokio::time::sleep(Duration::from_millis(10)).await;
+                let pause =
+                    (began.elapsed() * 6).clamp(Duration::from_millis(10), Duration::from_millis(200));
+                tokio::time::sleep(pause).await;
             }
             Ok(None) | Err(_) => panic!("not within {within:?}: {what}"),
         }

@@ -51,11 +51,11 @@ async fn the_released_command_line_is_refused_in_the_same_words() {
     for release in Release::all() {
         let taskd = Program::copied(&release.program(), dir.path());
         assert_eq!(taskd.run(ROOT, &address, &["task", "submit", "--wait", "--", "true"]).code, 0);
-        let ran = taskd.run(NOBODY, &address, &["task", "submit", "--", "id"]);
+        // A client that retried the rejected request would not return.
+        let ran = taskd.run(NOBODY, &address, &["task", "submit", "--submit-timeout", "1h", "--", "id"]);
         let code = if release.name() == "1" { 2 } else { 77 };
         assert_eq!(ran.code, code, "the first release knows no better code: {ran:?}");
         assert!(ran.stderr.contains("user:nobody may only look"), "{ran:?}");
-        assert!(ran.took < Duration::from_secs(2), "it does not try again and again: {ran:?}");
         assert_eq!(taskd.run(NOBODY, &address, &["task", "list"]).code, 0);
     }
     node.stop().await;

@@ -1,0 +1,30 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.head_ref || github.run_id }}
+  cancel-in-progress: true
+
+jobs:
+  ci:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container:
+      # The tests use Debian's ZooKeeper and Chromium. Keep the version equal to rust-toolchain.toml.
+      image: rust:1.95.0-bookworm
+      # The tests create network namespaces and mounts, and need an init process that reaps orphans.
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      # With pip, cargo-nextest and cargo-deny are installed as binaries instead of being compiled.
+      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends python3-pip
+      - run: .ci/run
