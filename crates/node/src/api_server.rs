@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use access::Caller;
+use audit::Audit;
 use client::net::Peers;
 use clock::SharedClock;
 use proto::api::{Api, ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Via, Why};
@@ -36,7 +37,6 @@ use tarpc::context::Context;
 
 use self::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done, relay};
 use self::leadership::priority_failed;
-use crate::audit::Audit;
 use crate::config::Coordination;
 use crate::settler::SettlerHandle;
 use crate::supervisor::node_state::StateWatch;

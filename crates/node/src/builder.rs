@@ -12,7 +12,6 @@ use proto::Incarnation;
 use proto::placing::NODE_LABEL;
 use rand::RngExt;
 
-use crate::audit;
 use crate::config::{Config, Problem};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::encryption::Encryption;

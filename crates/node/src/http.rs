@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::{BadToken, Caller, Opener};
+use audit::Recorded;
 use client::net::{Acceptor, Duplex, Origin, SharedNetwork, Unread};
 use futures::future::BoxFuture;
 use proto::api::{Api, ApiClient};
@@ -15,7 +16,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use web::{Backend, Calls, Check, Session};
 
-use crate::audit::{self, Recorded};
 use crate::builder::StartError;
 use crate::config::Http;
 use crate::guard::{Bearer, Guard, Hop};

@@ -27,7 +27,6 @@
 //! | `wiring` | the composition root: builds every component |
 //! | `http` | the HTTP port, and the node behind the crate `web` |
 //! | `api_server`, `links` | calls of clients, and between leader and runners |
-//! | `audit` | who changed what, and who was refused |
 //! | `metrics` | what Prometheus reads |
 //! | `status` | the sentences of `cluster status` |
 
@@ -36,7 +35,6 @@ pub mod service;
 pub mod telemetry;
 
 mod api_server;
-mod audit;
 mod builder;
 mod coordination;
 mod data_dir;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::{Opener, Role};
+use audit::Recorded;
 use client::net::{Arrival, Incoming, Origin, Unread, Visitor, serve, serve_metered};
 use clock::SharedClock;
 use failpoints::Failpoints;
@@ -15,7 +16,6 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::api_server::ApiServer;
-use crate::audit::{self, Recorded};
 use crate::data_dir::DataDir;
 use crate::encryption::Encryption;
 use crate::guard::{self, Gate, Guard};

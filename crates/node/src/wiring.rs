@@ -17,7 +17,6 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::api_server::{self, ApiServer};
-use crate::audit;
 use crate::config::{Config, PidNamespace};
 use crate::data_dir::DataDir;
 use crate::encryption::Encryption;

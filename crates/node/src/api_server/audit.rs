@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use audit::Pages;
 use client::net::VERSION;
 use futures::StreamExt as _;
 use futures::stream;
@@ -11,7 +12,6 @@ use proto::audit::{AuditFilter, AuditPage};
 use proto::level::is_older;
 
 use super::ApiServer;
-use crate::audit::Pages;
 
 /// First release that keeps an audit log.
 const SINCE: &str = "0.2.0";

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use access::{Caller, OVERFLOW_USER, Role};
+use audit::Audit;
 use client::net::Origin;
 use clock::SharedClock;
 use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Submission, Via};
@@ -18,7 +19,6 @@ use web::{Intent, Permits, Right};
 use super::gate::{Gate, Mode};
 use super::redact::{self, owns, redact};
 use super::requests::{Need, failure, need, refusal};
-use crate::audit::{self, Audit};
 
 /// Upper bound on the part of a request that an error message quotes, in bytes.
 const QUOTED_BYTES_MAX: usize = 256;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::{Caller, Role, Rules, User};
+use audit::{Limits, Writer};
 use clock::{BootClock, ManualClock};
 use proto::api::{ApiRequest, ApiResponse, Via};
 use proto::task::TaskView;
@@ -12,7 +13,6 @@ use tarpc::server::Serve;
 use tempfile::TempDir;
 
 use super::{Bearer, Gate, Guard, Hop, Mode};
-use crate::audit::{self, Limits, Writer};
 use crate::config::Config;
 
 const TASK: &str = "0123456789abcdef0123456789abcdef";

@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use audit::Audit;
 use client::net::{ConnectError, Peers, SharedNetwork};
 use clock::{Instant, SharedClock};
 use coord::LinkState;
@@ -39,7 +40,6 @@ use self::input::StatusInput;
 pub(crate) use self::machine::Machine;
 pub(crate) use self::members::leader;
 pub(crate) use self::peer_history::PeerHistory;
-use crate::audit::Audit;
 use crate::config::Config;
 use crate::coordination;
 use crate::encryption::Encryption;

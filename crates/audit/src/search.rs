@@ -11,9 +11,9 @@ use proto::NodeId;
 use proto::audit::{AuditAnswer, AuditEntry, AuditFilter, AuditGap, AuditPage, ENTRIES_MAX};
 use tokio_util::sync::CancellationToken;
 
-use super::Audit;
-use super::files::{self, Series};
-use super::writer::date;
+use crate::Audit;
+use crate::files::{self, Series};
+use crate::writer::date;
 
 /// Number of bytes that are read at a time.
 const BLOCK_BYTES: usize = 64 * 1024;
@@ -38,14 +38,14 @@ const ENTRIES: u32 = 100;
 const SEARCH_WITHIN: Duration = Duration::from_secs(2);
 
 /// Returns the number of entries that `filter` asks for.
-pub(crate) fn limit(filter: &AuditFilter) -> usize {
+fn limit(filter: &AuditFilter) -> usize {
     filter.limit.unwrap_or(ENTRIES).min(ENTRIES_MAX) as usize
 }
 
 impl Audit {
     /// Returns this node's entries that match `filter`, newest first. Reads on a blocking thread, which ends soon after the future is
     /// dropped.
-    pub(crate) async fn search(&self, filter: AuditFilter) -> AuditPage {
+    pub async fn search(&self, filter: AuditFilter) -> AuditPage {
         let gap = |why: String| AuditPage {
             missing: vec![AuditGap { node: self.node().clone(), why }],
             ..AuditPage::default()
@@ -188,7 +188,7 @@ fn is_hexadecimal(text: &str) -> bool {
 
 /// Merges pages of several logs into one.
 #[derive(Debug)]
-pub(crate) struct Pages {
+pub struct Pages {
     limit: usize,
     page: AuditPage,
     /// Time of the oldest entry on the page that ends latest. Before it, entries are missing.
@@ -197,12 +197,12 @@ pub(crate) struct Pages {
 
 impl Pages {
     /// Creates an empty page for the entries that `filter` asks for.
-    pub(crate) fn new(filter: &AuditFilter) -> Self {
+    pub fn new(filter: &AuditFilter) -> Self {
         Self { limit: limit(filter), page: AuditPage::default(), complete_from_ms: 0 }
     }
 
     /// Adds the entries of another log.
-    pub(crate) fn add(&mut self, page: AuditPage) {
+    pub fn add(&mut self, page: AuditPage) {
         if let Some(last) = page.entries.last().filter(|_| page.more) {
             self.complete_from_ms = self.complete_from_ms.max(last.at_ms);
         }
@@ -215,12 +215,12 @@ impl Pages {
     }
 
     /// Adds a member whose entries are missing.
-    pub(crate) fn miss(&mut self, node: NodeId, why: impl Into<String>) {
+    pub fn miss(&mut self, node: NodeId, why: impl Into<String>) {
         self.page.missing.push(AuditGap { node, why: why.into() });
     }
 
     /// Returns the merged page, without entries that may have missing ones in between.
-    pub(crate) fn finish(mut self) -> AuditPage {
+    pub fn finish(mut self) -> AuditPage {
         self.page.entries.retain(|entry| entry.at_ms >= self.complete_from_ms);
         self.page.missing.sort_by(|one, other| one.node.cmp(&other.node));
         self.page.missing.dedup_by(|one, other| one.node == other.node);

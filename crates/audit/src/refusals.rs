@@ -11,7 +11,7 @@ const PERIOD: Duration = Duration::from_secs(60);
 
 /// Number of refusals of one caller that are recorded one by one in a [`PERIOD`]. After them, only every refusal is recorded whose
 /// number is a power of two.
-pub(super) const EACH_MAX: u64 = 60;
+pub(crate) const EACH_MAX: u64 = 60;
 
 /// Upper bound on the number of callers that are counted one by one. Further callers are counted together.
 const CALLERS_MAX: usize = 1_000;
@@ -21,7 +21,7 @@ const LOG_PERIOD: Duration = Duration::from_secs(10);
 
 /// Counts refused calls.
 #[derive(Debug, Default)]
-pub(super) struct Refusals {
+pub(crate) struct Refusals {
     began: Instant,
     by_caller: BTreeMap<String, u64>,
     logged: Option<Instant>,
@@ -30,7 +30,7 @@ pub(super) struct Refusals {
 
 impl Refusals {
     /// Counts a refusal of the caller `who`. Returns the caller's number of refusals in this period if this one is to be recorded.
-    pub(super) fn count(&mut self, who: &str, now: Instant) -> Option<u64> {
+    pub(crate) fn count(&mut self, who: &str, now: Instant) -> Option<u64> {
         if now.since(self.began) >= PERIOD {
             (self.began, self.by_caller) = (now, BTreeMap::new());
         }
@@ -41,7 +41,7 @@ impl Refusals {
     }
 
     /// Returns the number of refusals that were kept out of the process's log since the last one, if this one is to be logged.
-    pub(super) fn log(&mut self, now: Instant) -> Option<u64> {
+    pub(crate) fn log(&mut self, now: Instant) -> Option<u64> {
         if self.logged.is_some_and(|logged| now.since(logged) < LOG_PERIOD) {
             self.withheld += 1;
             return None;

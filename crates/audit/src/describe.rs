@@ -137,7 +137,7 @@ pub(crate) fn describe_refused(request: &ApiRequest) -> Description {
 }
 
 /// Returns whether a client sent the request, or a node that forwards it.
-pub(crate) fn via(request: &ApiRequest) -> Via {
+pub fn via(request: &ApiRequest) -> Via {
     match request {
         ApiRequest::Submit { via, .. }
         | ApiRequest::Show { via, .. }

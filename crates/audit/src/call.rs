@@ -9,16 +9,16 @@ use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
 
-use super::describe::{Outcome, describe, describe_refused, outcome, via};
-use super::{Audit, Entry};
+use crate::describe::{Outcome, describe, describe_refused, outcome, via};
+use crate::{Audit, Entry};
 
 /// The other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Caller {
+pub struct Caller {
     /// The caller's identity, such as `user:ada`; `unknown` if it cannot be told.
-    pub(crate) who: String,
+    pub who: String,
     /// Origin of the connection: `unix`, or an address such as `127.0.0.1:41234`.
-    pub(crate) from: String,
+    pub from: String,
 }
 
 /// An order that is being executed. If it is dropped before its [`end`](Self::end), because the caller has disconnected, its result
@@ -42,7 +42,7 @@ impl Audit {
     }
 
     /// Records a request that was refused because of who sent it. `message` is the text that the caller gets.
-    pub(crate) fn refused(&self, caller: &Caller, request: &ApiRequest, message: &str) {
+    pub fn refused(&self, caller: &Caller, request: &ApiRequest, message: &str) {
         // `taskd task show --timeline` asks for the task's entries on behalf of every user, and does without them.
         if let ApiRequest::Audit { filter, .. } = request
             && filter.on.as_ref().is_some_and(|on| on.parse::<TaskId>().is_ok())
@@ -76,7 +76,7 @@ impl Drop for Call {
 }
 
 impl Entry {
-    fn new(caller: &Caller, description: super::describe::Description, answer: AuditAnswer) -> Self {
+    fn new(caller: &Caller, description: crate::describe::Description, answer: AuditAnswer) -> Self {
         let (Caller { who, from }, call) = (caller.clone(), description.call);
         Self { who, from, call, on: description.on, detail: description.detail, answer, message: None }
     }
@@ -93,7 +93,7 @@ impl Entry {
 
 /// A server of the API that records the orders which it executes.
 #[derive(Clone, Debug)]
-pub(crate) struct Recorded<S> {
+pub struct Recorded<S> {
     inner: S,
     audit: Audit,
     caller: Arc<Caller>,
@@ -101,7 +101,7 @@ pub(crate) struct Recorded<S> {
 
 impl<S> Recorded<S> {
     /// Wraps the server of a connection from `caller`.
-    pub(crate) fn new(inner: S, audit: Audit, caller: Caller) -> Self {
+    pub fn new(inner: S, audit: Audit, caller: Caller) -> Self {
         Self { inner, audit, caller: Arc::new(caller) }
     }
 }
@@ -129,8 +129,8 @@ mod tests {
     use proto::api::{ApiError, ApiErrorKind};
     use proto::audit::{AuditEntry, AuditFilter};
 
-    use super::super::{Limits, Writer};
     use super::*;
+    use crate::{Limits, Writer};
 
     fn start(directory: &Path) -> Writer {
         let node = "n1".parse().unwrap();

@@ -12,7 +12,7 @@ const EXTENSION: &str = "jsonl";
 /// Error of a change to the audit log's files.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to {action} {}: {source}", path.display())]
-pub(super) struct FileError {
+pub(crate) struct FileError {
     action: &'static str,
     path: PathBuf,
     source: io::Error,
@@ -21,7 +21,7 @@ pub(super) struct FileError {
 /// Files that are written one after the other. Each series has its own share of the disk, so that many submissions do not push the
 /// operators' orders out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Series {
+pub(crate) enum Series {
     /// Operators' orders, and everything that was refused.
     Orders,
     /// Submissions of tasks.
@@ -39,7 +39,7 @@ impl Series {
 
 /// Writes lines to the newest file of a series, and deletes the oldest file when there are too many.
 #[derive(Debug)]
-pub(super) struct Files {
+pub(crate) struct Files {
     series: Series,
     directory: PathBuf,
     files_max: usize,
@@ -58,13 +58,13 @@ struct Newest {
 
 impl Files {
     /// Describes the files of a series in `directory`. Creates nothing before the first line.
-    pub(super) fn new(series: Series, directory: PathBuf, files_max: usize, file_bytes_max: u64) -> Self {
+    pub(crate) fn new(series: Series, directory: PathBuf, files_max: usize, file_bytes_max: u64) -> Self {
         Self { series, directory, files_max: files_max.max(1), file_bytes_max, newest: None }
     }
 
     /// Appends a line, which has to end with a newline character. After an error, none of it is in the file, and the next call
     /// opens the file again.
-    pub(super) fn append(&mut self, line: &[u8]) -> Result<(), FileError> {
+    pub(crate) fn append(&mut self, line: &[u8]) -> Result<(), FileError> {
         let mut newest = match self.newest.take() {
             // Somebody may have deleted the file.
             Some(newest) if newest.file.metadata().is_ok_and(|file| file.nlink() > 0) => newest,
@@ -134,7 +134,7 @@ impl Files {
 }
 
 /// Returns the number and path of each file of a series in `directory`, the oldest first.
-pub(super) fn list(directory: &Path, series: Series) -> io::Result<Vec<(u64, PathBuf)>> {
+pub(crate) fn list(directory: &Path, series: Series) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();

@@ -11,9 +11,12 @@ use proto::NodeId;
 use proto::audit::{AuditAnswer, AuditEntry};
 use tokio::sync::{Semaphore, oneshot};
 
-use super::Entry;
-use super::files::{Files, Series};
-use super::refusals::{self, Refusals};
+use crate::Entry;
+use crate::files::{Files, Series};
+use crate::refusals::{self, Refusals};
+
+/// Log target of messages about the writer itself. Operators name it in `log.level`, where `audit` selects only the entries.
+const LOG_TARGET: &str = "node::audit::writer";
 
 /// Upper bound on the length of each text in an entry, in bytes. The sender of a request chooses some of them.
 const TEXT_BYTES_MAX: usize = 512;
@@ -26,15 +29,15 @@ const SEARCHES_MAX: usize = 2;
 
 /// Limits of the audit log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub struct Limits {
     /// Number of files that are kept of each series, including the one that is being written.
-    pub(crate) files_max: usize,
+    pub files_max: usize,
     /// Size at which another file is begun, in bytes.
-    pub(crate) file_bytes_max: u64,
+    pub file_bytes_max: u64,
     /// Number of entries that can wait for the disk. Further entries are lost.
-    pub(crate) queue_max: usize,
+    pub queue_max: usize,
     /// Pause after the disk has refused an entry.
-    pub(crate) retry: Duration,
+    pub retry: Duration,
 }
 
 impl Default for Limits {
@@ -50,7 +53,7 @@ impl Default for Limits {
 
 /// Handle to a node's audit log. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Audit(Arc<Shared>);
+pub struct Audit(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
@@ -85,20 +88,20 @@ struct Lost {
 }
 
 impl Audit {
-    pub(super) fn node(&self) -> &NodeId {
+    pub(crate) fn node(&self) -> &NodeId {
         &self.0.node
     }
 
-    pub(super) fn directory(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         &self.0.directory
     }
 
-    pub(super) fn searches(&self) -> &Arc<Semaphore> {
+    pub(crate) fn searches(&self) -> &Arc<Semaphore> {
         &self.0.searches
     }
 
     /// Records a call in the audit log. Never waits for the disk, and never fails: see [`trouble`](Self::trouble).
-    pub(crate) fn record(&self, entry: Entry) {
+    pub fn record(&self, entry: Entry) {
         let mut entry = self.0.complete(entry);
         let unread = is_submission(&entry) && !tracing::enabled!(target: "audit", tracing::Level::DEBUG);
         let mut state = self.0.state();
@@ -133,7 +136,7 @@ impl Audit {
     }
 
     /// Returns the reason why entries are not being written, and how many were lost since when. `None` if all is well.
-    pub(crate) fn trouble(&self) -> Option<String> {
+    pub fn trouble(&self) -> Option<String> {
         let state = self.0.state();
         let lost = state.lost.map(|lost| {
             let entries = if lost.count == 1 { "entry was" } else { "entries were" };
@@ -150,7 +153,7 @@ impl Audit {
 
 /// Owner of the thread that writes the audit log. Dropping it ends the thread after the entries that wait, without waiting for it.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub struct Writer {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
     /// Closed by the end of the thread.
@@ -162,7 +165,7 @@ impl Writer {
     ///
     /// # Errors
     /// The operating system starts no thread.
-    pub(crate) fn start(
+    pub fn start(
         node: NodeId,
         directory: PathBuf,
         clock: SharedClock,
@@ -183,16 +186,16 @@ impl Writer {
     }
 
     /// Returns a handle that records entries.
-    pub(crate) fn audit(&self) -> Audit {
+    pub fn audit(&self) -> Audit {
         Audit(Arc::clone(&self.shared))
     }
 
     /// Writes the entries that wait, and ends the thread. Returns false if that takes longer than `within`, because the disk hangs;
     /// the thread then ends with the process.
-    pub(crate) async fn stop(mut self, within: Duration) -> bool {
+    pub async fn stop(mut self, within: Duration) -> bool {
         self.close();
         if tokio::time::timeout(within, &mut self.ended).await.is_err() {
-            tracing::warn!("the audit log could not be ended within {within:?}: its disk hangs");
+            tracing::warn!(target: LOG_TARGET, "the audit log could not be ended within {within:?}: its disk hangs");
             return false;
         }
         // The thread has nothing left to do.
@@ -250,7 +253,7 @@ impl Shared {
         }
         state.lost = state.lost.filter(|lost| lost.count > 0);
         if state.failure.take().is_some() {
-            tracing::info!("the audit log of this node is written again");
+            tracing::info!(target: LOG_TARGET, "the audit log of this node is written again");
         }
     }
 
@@ -274,7 +277,7 @@ impl Shared {
         let mut state = self.state();
         if state.failure.is_none() {
             tracing::warn!(
-                "the audit log of this node cannot be written: {why}. Up to {} entries wait until it can; further \
+                target: LOG_TARGET, "the audit log of this node cannot be written: {why}. Up to {} entries wait until it can; further \
                  ones are lost. Make room in {}, or see that taskd may write there",
                 self.limits.queue_max,
                 self.directory.display()
@@ -299,7 +302,7 @@ fn write_out(shared: &Shared, mut orders: Files, mut submissions: Files) {
                 if files.append(&line).is_ok() {
                     break;
                 }
-                tracing::warn!("the last entries of the audit log were lost: {error}");
+                tracing::warn!(target: LOG_TARGET, "the last entries of the audit log were lost: {error}");
                 return;
             }
         }
@@ -343,7 +346,7 @@ fn shorten(mut text: String) -> String {
 }
 
 /// Formats a Unix time in milliseconds as a date and time in UTC.
-pub(super) fn date(at_ms: u64) -> String {
+pub(crate) fn date(at_ms: u64) -> String {
     // The library panics after the year 9999.
     let at = UNIX_EPOCH + Duration::from_millis(at_ms.min(253_402_300_799_000));
     humantime::format_rfc3339_seconds(at).to_string()
@@ -356,8 +359,8 @@ mod tests {
 
     use clock::ManualClock;
 
-    use super::super::files;
     use super::*;
+    use crate::files;
 
     const SMALL: Limits =
         Limits { files_max: 2, file_bytes_max: 100_000, queue_max: 4, retry: Duration::from_millis(10) };

@@ -1,0 +1,39 @@
+//! The audit log of one node: records API requests that change something or are denied, and searches these records.
+//!
+//! ```text
+//!  guard ── record ──► queue (bounded) ──► thread ──► DATA_DIR/audit/orders-00000001.jsonl, submissions-00000001.jsonl …
+//!             └──────► the process's log, target `audit`
+//! ```
+//!
+//! A server in front of the API calls [`Audit::refused`] for requests that it denies, and passes the others to a [`Recorded`]
+//! server.
+//!
+//! **Invariant:** no caller waits for the disk, and no request fails because of it. While writes fail, entries wait in the queue.
+//! Entries that do not fit are counted, and the count is recorded as an entry once writes succeed again.
+//!
+//! **Invariant:** every RPC has a description, or the crate does not compile. Descriptions omit the arguments, environment
+//! variables and payloads of tasks.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `entry` | [`Entry`]: the input of the log |
+//! | `call` | [`Recorded`]: records the requests of one connection |
+//! | `describe` | the description of each request and response |
+//! | `writer` | [`Writer`] owns the thread that writes; [`Audit`] is the handle to its queue |
+//! | `refusals` | the rate limit on entries about denied requests |
+//! | `files` | numbered files and their rotation |
+//! | `search` | reads the files backwards; [`Pages`] merges the results of several nodes |
+
+mod call;
+mod describe;
+mod entry;
+mod files;
+mod refusals;
+mod search;
+mod writer;
+
+pub use call::{Caller, Recorded};
+pub use describe::via;
+pub use entry::Entry;
+pub use search::Pages;
+pub use writer::{Audit, Limits, Writer};
