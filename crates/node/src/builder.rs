@@ -297,7 +297,7 @@ impl Builder {
         } else {
             tracing::info!("access: {access}");
         }
-        let protection = config.coordination.protection();
+        let protection = node_config::protection(&config.coordination);
         let resources = Resources {
             counters: Counters::new(&services.kinds(), log_lines_dropped),
             gate,

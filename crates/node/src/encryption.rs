@@ -7,6 +7,7 @@ use std::time::Duration;
 use access::{Caller, Opener};
 use client::net::{Dialing, Door, Duplex, Encrypted, Origin, SharedNetwork, Visitor, first_byte};
 use clock::SharedClock;
+use node_config::{exposed_ports, http_certificate, tls_credentials, tls_name};
 use proto::NodeId;
 use proto::status::EncryptionStatus;
 use tls::{Certificate, Credentials, Site};
@@ -69,8 +70,8 @@ type Read = (Result<Option<Credentials>, Problem>, Result<Option<Site>, Problem>
 
 impl Settings {
     fn read(&self) -> Read {
-        let credentials = self.node.as_ref().map_or(Ok(None), |node| self.tls.credentials(node));
-        (credentials, self.http.site())
+        let credentials = self.node.as_ref().map_or(Ok(None), |node| tls_credentials(&self.tls, node));
+        (credentials, http_certificate(&self.http))
     }
 }
 
@@ -93,7 +94,7 @@ impl Encryption {
     /// # Errors
     /// A certificate cannot be used, or other machines could do without encryption. Nothing has changed then.
     pub(crate) fn apply(&self, config: &Config) -> Result<(), Problem> {
-        if let Some(problem) = config.exposed().into_iter().next() {
+        if let Some(problem) = exposed_ports(config).into_iter().next() {
             return Err(problem);
         }
         let settings = Settings {
@@ -212,7 +213,7 @@ impl Encryption {
     /// Returns true if a certificate is that of a node of this cluster.
     pub(crate) fn is_node(&self, certificate: &Certificate) -> bool {
         let settings = self.settings.borrow();
-        certificate.names().iter().any(|name| name.eq_ignore_ascii_case(settings.tls.name()))
+        certificate.names().iter().any(|name| name.eq_ignore_ascii_case(tls_name(&settings.tls)))
     }
 
     /// Returns the caller who has shown a certificate.
@@ -220,7 +221,7 @@ impl Encryption {
         let settings = self.settings.borrow();
         let mut names = certificate.names().to_vec();
         // What all nodes have in common tells nobody apart.
-        names.sort_by_key(|name| name.eq_ignore_ascii_case(settings.tls.name()));
+        names.sort_by_key(|name| name.eq_ignore_ascii_case(tls_name(&settings.tls)));
         Caller::Certificate(names)
     }
 

@@ -48,7 +48,7 @@ impl Tunnel {
     /// # Errors
     /// The certificate cannot be used, or the system has no thread or no port left.
     pub async fn of(config: &Config) -> Result<Option<Self>, Problem> {
-        let credentials = config.tls.credentials(&config.node.id)?;
+        let credentials = node_config::tls_credentials(&config.tls, &config.node.id)?;
         Self::with(config, credentials.map(Tls::new).unwrap_or_default()).await
     }
 

@@ -315,7 +315,7 @@ impl Resources {
         let tasks = &self.config.tasks;
         runner::Options {
             slots: self.config.node.slots(),
-            labels: self.config.node.all_labels(),
+            labels: node_config::all_labels(&self.config.node),
             output_bytes_max: tasks.output_bytes_max,
             retention: runner::Retention {
                 attempts_max: tasks.output_retention_count,
@@ -395,7 +395,7 @@ impl Resources {
         let election = &self.config.election;
         let identity_file = self.data_dir.path().join("identity.json");
         quorum::Options {
-            labels: self.config.node.all_labels(),
+            labels: node_config::all_labels(&self.config.node),
             version: client::net::VERSION.to_owned(),
             eligible: self.config.node.eligible,
             eligible_max: election.eligible_max,

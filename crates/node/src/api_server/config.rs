@@ -275,7 +275,7 @@ impl ApiServer {
         let coordination = &self.options.coordination;
         let timeout =
             self.node_state.view().map_or(coordination.session_timeout, |view| view.session_timeout);
-        coordination.lease(timeout)
+        LeaseTiming::granted(timeout, coordination.session_timeout, coordination.margin(), coordination.tick)
     }
 }
 

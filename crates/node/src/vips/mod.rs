@@ -41,7 +41,7 @@ pub(crate) struct AddressAccess {
 pub(crate) fn facts(config: &Config) -> vip::Facts {
     vip::Facts {
         interfaces: config.vip.interfaces.clone(),
-        labels: config.node.all_labels(),
+        labels: node_config::all_labels(&config.node),
         hooks: vip::config::Hooks {
             on_take: config.vip.on_take.clone(),
             on_release: config.vip.on_release.clone(),

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use figment::value::Value;
 use proto::NodeId;
 
-use super::extract::{extract, reference};
-use super::file::File;
-use super::layers::{Given, Layers};
-use super::{Config, ConfigError};
+use crate::config::DATA_DIR;
+use crate::extract::{extract, reference};
+use crate::file::File;
+use crate::layers::{Given, Layers};
+use crate::{Config, ConfigError};
 
 /// Command-line flags of `taskd serve`. They override the configuration file and the environment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,7 +67,7 @@ pub fn load_for(file: Option<&Path>, flags: &Flags, exec_user: Option<&str>) -> 
 /// Returns the default data directory: `/var/lib/taskd` if this user can write there, otherwise a directory under their
 /// home. So trying taskd needs no root, and a service keeps its data in the usual place.
 pub fn data_dir() -> PathBuf {
-    let system = Path::new(super::DATA_DIR);
+    let system = Path::new(DATA_DIR);
     let theirs = nix::unistd::Uid::effective().is_root()
         || nix::unistd::access(system, nix::unistd::AccessFlags::W_OK).is_ok();
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
@@ -78,7 +79,7 @@ fn data_dir_of(system_is_theirs: bool, state: Option<PathBuf>, home: Option<Path
     let whole = |path: &PathBuf| path.is_absolute();
     let state = || state.filter(whole).or_else(|| Some(home.filter(whole)?.join(".local/state")));
     let own = if system_is_theirs { None } else { state() };
-    own.map_or_else(|| PathBuf::from(super::DATA_DIR), |state| state.join("taskd"))
+    own.map_or_else(|| PathBuf::from(DATA_DIR), |state| state.join("taskd"))
 }
 
 /// Returns the defaults as figment values. Keys without a default are left out.

@@ -10,7 +10,7 @@ use text::{Lines, Unreadable};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::{ConfigError, Problem};
+use crate::{ConfigError, Problem};
 
 /// Upper bound on the size of a configuration file, in bytes.
 const BYTES_MAX: usize = 1 << 20;
@@ -31,7 +31,7 @@ const RECOVERED_BYTES_MAX: usize = 64 << 10;
 
 /// A parsed configuration file.
 #[derive(Clone, Debug)]
-pub(super) struct File {
+pub(crate) struct File {
     path: PathBuf,
     values: Dict,
     lines: BTreeMap<String, usize>,
@@ -39,7 +39,7 @@ pub(super) struct File {
 
 impl File {
     /// Reads the file at `path`.
-    pub(super) fn read(path: &Path) -> Result<Self, ConfigError> {
+    pub(crate) fn read(path: &Path) -> Result<Self, ConfigError> {
         let text = text::read_utf8(path, BYTES_MAX).map_err(|error| {
             let said = match error {
                 Unreadable::Io(error) if error.kind() == ErrorKind::NotFound => {
@@ -90,7 +90,7 @@ impl File {
     }
 
     /// Returns the line that sets `key`, such as `node.listen`, counted from 1.
-    pub(super) fn line(&self, key: &str) -> Option<usize> {
+    pub(crate) fn line(&self, key: &str) -> Option<usize> {
         self.lines.get(key).copied()
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::Problem;
+use crate::Problem;
 
 /// Port on which a node that was started by flags alone serves HTTP.
 pub const HTTP_PORT: u16 = 10680;
@@ -28,19 +28,6 @@ pub struct Http {
 }
 
 impl Http {
-    /// Reads the certificate. `None` if there is none.
-    ///
-    /// # Errors
-    /// A file cannot be used.
-    pub(crate) fn site(&self) -> Result<Option<tls::Site>, Problem> {
-        let Some(cert) = &self.cert else {
-            let message = "it has no effect without http.cert";
-            return if self.key.is_some() { Err(Problem::at("http.key", message)) } else { Ok(None) };
-        };
-        let loaded = tls::Site::load(cert, self.key.as_deref());
-        loaded.map(Some).map_err(|error| Problem::at("http.cert", error.to_string()))
-    }
-
     /// Returns the address to listen on.
     ///
     /// # Errors
@@ -57,4 +44,17 @@ impl Http {
         });
         address.transpose()
     }
+}
+
+/// Reads the HTTP server's certificate. `None` if there is none.
+///
+/// # Errors
+/// A file cannot be used.
+pub fn http_certificate(http: &Http) -> Result<Option<tls::Site>, Problem> {
+    let Some(cert) = &http.cert else {
+        let message = "it has no effect without http.cert";
+        return if http.key.is_some() { Err(Problem::at("http.key", message)) } else { Ok(None) };
+    };
+    let loaded = tls::Site::load(cert, http.key.as_deref());
+    loaded.map(Some).map_err(|error| Problem::at("http.cert", error.to_string()))
 }

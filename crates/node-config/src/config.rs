@@ -1,43 +1,17 @@
-//! A node's configuration: plain data, parsed and checked once.
-//!
-//! Sources, from lowest to highest priority: built-in defaults, the TOML file, the environment (`TASKD_<SECTION>__<KEY>`,
-//! for example `TASKD_COORDINATION__HOSTS`), flags of `taskd serve`. Required are `coordination.hosts` or
-//! `coordination.embedded`, and `node.id` if the machine's host name is not a valid node id. Every error names the key and
-//! the source of its value.
-
-mod access;
-mod check;
-mod coordination;
-mod error;
-mod extract;
-mod file;
-mod http;
-mod layers;
-mod load;
-mod tls;
-mod vip;
+//! The whole configuration with its defaults, and the sections that are only data.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::num::NonZero;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use client::net::parse_address;
-use proto::placing::NODE_LABEL;
 use proto::{DEFAULT_PORT, NodeId};
 use serde::{Deserialize, Serialize};
 
-pub use access::Access;
-pub use coordination::{Acl, COORDINATION_PORT, Coordination};
-pub use error::{ConfigError, Problem};
-pub use http::{HTTP_PORT, Http};
-pub use load::{Flags, data_dir, load, load_for};
-pub use tls::{Tls, TlsPeers};
-pub use vip::{Vip, VipBackend};
+use crate::{Access, Coordination, Http, Log, LogFormat, Node, Tls, Vip, VipBackend};
 
 /// Data directory of a system service.
-const DATA_DIR: &str = "/var/lib/taskd";
+pub(crate) const DATA_DIR: &str = "/var/lib/taskd";
 
 /// The whole configuration of a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -64,37 +38,6 @@ pub struct Config {
     pub stop: Stop,
     /// Settings of the log. Only the `taskd` program uses them.
     pub log: Log,
-}
-
-/// Settings of one node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Node {
-    /// The node's name, unique in the cluster.
-    pub id: NodeId,
-    /// Address on which the node listens for RPC.
-    #[serde(with = "socket_address")]
-    pub listen: SocketAddr,
-    /// `HOST:PORT` at which other nodes reach this one. Default: the listening address.
-    pub advertise: Option<String>,
-    /// Path of a Unix socket on which the node listens as well, for clients on its machine. Empty for none. `None`, the default
-    /// of a node's file, means [`client::net::DEFAULT_SOCKET`] if the node runs as root and listens on the default port,
-    /// otherwise none.
-    pub socket: Option<PathBuf>,
-    /// Directory for the node's identity, the output of tasks, and results that the leader has not received yet.
-    pub data_dir: PathBuf,
-    /// Labels that tasks can require.
-    pub labels: BTreeMap<String, String>,
-    /// Number of tasks that this node runs at the same time. Default: one per processor.
-    pub slots: Option<u32>,
-    /// Permits unencrypted connections with other machines. Whoever can open one can pose as a node.
-    pub insecure: bool,
-    /// Permits this node to lead.
-    pub eligible: bool,
-    /// Priority in the leader election, set when the node first joins the cluster. The candidate with the highest priority leads.
-    /// `None` keeps the priority that is stored in the cluster.
-    pub priority: Option<i32>,
-    /// Number of connections that other processes may open to the node at a time, through its port and through its socket each.
-    pub connections_max: usize,
 }
 
 /// Settings of the leader election.
@@ -252,32 +195,13 @@ pub struct Stop {
     pub deadline: Duration,
 }
 
-/// Settings of the log.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Log {
-    /// Format of log lines.
-    pub format: LogFormat,
-    /// Levels to log: `error`, `warn`, `info`, `debug` or `trace`, or a list such as `info,quorum=debug` with a level per crate.
-    pub level: String,
-}
-
-/// Format of log lines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum LogFormat {
-    /// Text for people.
-    Human,
-    /// One JSON object per line.
-    Json,
-}
-
 impl Config {
     /// Returns the configuration of node `id` in the cluster behind `hosts` (`HOST:PORT,HOST:PORT[/ROOT]`), with defaults
     /// for everything else.
     ///
-    /// Virtual IPs are off, unlike in the result of [`load()`], where they are [`VipBackend::Auto`]: a process that embeds a
-    /// node must not change its machine's addresses unasked. To switch them on, set [`vip`](Self::vip) and pass the [guard's
-    /// program](crate::Builder::vip_guard). For the same reason there is no Unix socket and no HTTP port.
+    /// Virtual IPs are off, unlike in the result of [`load`](crate::load()), where they are [`VipBackend::Auto`]: a process that embeds a
+    /// node must not change its machine's addresses unasked. To switch them on, set [`vip`](Self::vip) and pass the guard's
+    /// program to `Builder::vip_guard`. For the same reason there is no Unix socket and no HTTP port.
     pub fn new(id: NodeId, hosts: impl Into<String>) -> Self {
         Self {
             node: Node {
@@ -358,48 +282,3 @@ impl Config {
         config
     }
 }
-
-impl Node {
-    /// `HOST:PORT` at which other nodes reach this one.
-    pub fn address(&self) -> String {
-        self.advertise.clone().unwrap_or_else(|| self.listen.to_string())
-    }
-
-    /// Returns the labels that decide which tasks and virtual IPs this node may get: those of the configuration file, and
-    /// `node=ID`, which the file cannot override.
-    pub(crate) fn all_labels(&self) -> BTreeMap<String, String> {
-        let mut labels = self.labels.clone();
-        labels.insert(NODE_LABEL.to_owned(), self.id.to_string());
-        labels
-    }
-
-    /// Returns the number of tasks that this node runs at the same time.
-    pub fn slots(&self) -> u32 {
-        self.slots.unwrap_or_else(|| {
-            let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
-            u32::try_from(processors).unwrap_or(u32::MAX)
-        })
-    }
-}
-
-mod socket_address {
-    use std::net::SocketAddr;
-
-    use serde::{Deserialize, Deserializer, Serializer, de};
-
-    pub(super) fn serialize<S: Serializer>(address: &SocketAddr, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(address)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<SocketAddr, D::Error> {
-        let text = String::deserialize(from)?;
-        text.parse().map_err(|_| {
-            de::Error::custom(format!(
-                "{text:?} is not an address to listen on: use IP:PORT, for example 127.0.0.1:10601"
-            ))
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests;

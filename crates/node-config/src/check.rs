@@ -4,26 +4,27 @@ use std::os::unix::net::SocketAddr;
 use std::time::Duration;
 
 use access::Rules;
+use client::net::parse_address;
 use nix::unistd::geteuid;
 use proto::task;
 
-use super::{Config, Coordination, Problem, TlsPeers, parse_address};
+use crate::{Config, Coordination, Problem, TlsPeers, directives, http_certificate, tls_credentials};
 
 impl Config {
     /// Checks every value, alone and in combination with others. Needed only for a configuration that was built in code, because
-    /// [`load`](super::load()) has checked its result.
+    /// [`load`](crate::load()) has checked its result.
     ///
     /// # Errors
     /// Every problem found, each with its key and a remedy.
     pub fn check(&self) -> Result<(), Vec<Problem>> {
-        let mut problems = self.exposed();
+        let mut problems = exposed_ports(self);
         let mut unless = |ok: bool, key: &str, message: String| {
             if !ok {
                 problems.push(Problem::at(key, message));
             }
         };
         let (node, coordination, tasks) = (&self.node, &self.coordination, &self.tasks);
-        if let Err(problem) = self.tls.credentials(&node.id) {
+        if let Err(problem) = tls_credentials(&self.tls, &node.id) {
             unless(false, &problem.key, problem.message);
         }
         match &node.advertise {
@@ -67,7 +68,7 @@ impl Config {
         if let Err(problem) = self.http.address() {
             unless(false, &problem.key, problem.message);
         }
-        if let Err(problem) = self.http.site() {
+        if let Err(problem) = http_certificate(&self.http) {
             unless(false, &problem.key, problem.message);
         }
         unless(node.slots != Some(0), "node.slots", "0 would run nothing: use 1 or more".to_owned());
@@ -185,45 +186,45 @@ impl Config {
                 tasks.kill_grace + Duration::from_secs(1)
             ),
         );
-        super::vip::check(&self.vip, &mut unless);
-        if let Err(error) = crate::telemetry::directives(&self.log.level) {
+        crate::vip::check(&self.vip, &mut unless);
+        if let Err(error) = directives(&self.log.level) {
             unless(false, "log.level", error);
         }
         if problems.is_empty() { Ok(()) } else { Err(problems) }
     }
+}
 
-    /// Returns the ports that other machines reach without encryption, although [`Node::insecure`](super::Node::insecure) does not permit it.
-    pub(crate) fn exposed(&self) -> Vec<Problem> {
-        let node = &self.node;
-        if node.insecure {
-            return Vec::new();
-        }
-        let mut problems = Vec::new();
-        let step = self.tls.step(node);
-        if !node.listen.ip().is_loopback() && step != Some(TlsPeers::Require) {
-            let message = match step {
-                None => format!(
-                    "{} is reachable from other machines: give the node a certificate (taskd cert node, then tls.cert), or set \
-                     node.insecure = true if the network is trusted",
-                    node.listen
-                ),
-                Some(step) => format!(
-                    "with tls.peers = {:?}, other machines reach {} without encryption too: set node.insecure = true until it is \
-                     \"require\"",
-                    step.name(),
-                    node.listen
-                ),
-            };
-            problems.push(Problem::at("node.listen", message));
-        }
-        let http = self.http.address().ok().flatten();
-        if http.is_some_and(|address| !address.ip().is_loopback()) && self.http.cert.is_none() {
-            let message = "it is reachable from other machines, and nothing is encrypted, bearer tokens neither: give it a \
-                certificate, http.cert, or listen on 127.0.0.1, behind a proxy that speaks TLS";
-            problems.push(Problem::at("http.listen", message));
-        }
-        problems
+/// Returns the ports that other machines reach without encryption, although [`Node::insecure`](crate::Node::insecure) does not permit it.
+pub fn exposed_ports(config: &Config) -> Vec<Problem> {
+    let node = &config.node;
+    if node.insecure {
+        return Vec::new();
     }
+    let mut problems = Vec::new();
+    let step = config.tls.step(node);
+    if !node.listen.ip().is_loopback() && step != Some(TlsPeers::Require) {
+        let message = match step {
+            None => format!(
+                "{} is reachable from other machines: give the node a certificate (taskd cert node, then tls.cert), or set \
+                 node.insecure = true if the network is trusted",
+                node.listen
+            ),
+            Some(step) => format!(
+                "with tls.peers = {:?}, other machines reach {} without encryption too: set node.insecure = true until it is \
+                 \"require\"",
+                step.name(),
+                node.listen
+            ),
+        };
+        problems.push(Problem::at("node.listen", message));
+    }
+    let http = config.http.address().ok().flatten();
+    if http.is_some_and(|address| !address.ip().is_loopback()) && config.http.cert.is_none() {
+        let message = "it is reachable from other machines, and nothing is encrypted, bearer tokens neither: give it a \
+            certificate, http.cert, or listen on 127.0.0.1, behind a proxy that speaks TLS";
+        problems.push(Problem::at("http.listen", message));
+    }
+    problems
 }
 
 /// Checks the settings of an embedded coordination service.

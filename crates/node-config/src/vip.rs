@@ -79,7 +79,7 @@ impl Vip {
 }
 
 /// Checks the settings for virtual IPs, and reports each problem through `unless`.
-pub(super) fn check(vip: &Vip, unless: &mut impl FnMut(bool, &str, String)) {
+pub(crate) fn check(vip: &Vip, unless: &mut impl FnMut(bool, &str, String)) {
     for (role, interface) in &vip.interfaces {
         let named = !interface.is_empty()
             && interface.len() <= INTERFACE_BYTES_MAX

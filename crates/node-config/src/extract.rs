@@ -7,14 +7,14 @@ use figment::value::{Dict, Value};
 use figment::{Error, Figment};
 use proto::NodeId;
 
-use super::layers::{Given, Layers};
-use super::{Config, ConfigError, Problem, VipBackend};
+use crate::layers::{Given, Layers};
+use crate::{Config, ConfigError, Problem, VipBackend};
 
 /// Tables of the configuration in which users choose the keys themselves.
 const FREE_MAPS: [&str; 2] = ["node.labels", "vip.interfaces"];
 
 /// Returns a configuration that contains every known key, so that other keys can be recognized as unknown.
-pub(super) fn reference() -> Result<Value, ConfigError> {
+pub(crate) fn reference() -> Result<Value, ConfigError> {
     let impossible = |error: String| ConfigError(vec![Problem::at("the built-in defaults", error)]);
     let id = "x".parse::<NodeId>().map_err(|error| impossible(error.to_string()))?;
     let mut config = Config::new(id, "x:1");
@@ -24,7 +24,7 @@ pub(super) fn reference() -> Result<Value, ConfigError> {
 }
 
 /// Reads the configuration from its layers (defaults, file, environment and flags). Replaces `~` in paths with `home`.
-pub(super) fn extract(layers: &Layers, home: Option<&Path>) -> Result<Config, ConfigError> {
+pub(crate) fn extract(layers: &Layers, home: Option<&Path>) -> Result<Config, ConfigError> {
     let found: Dict = layers.figment.extract().map_err(|error| explain(layers, error))?;
     let known = reference()?.into_dict().unwrap_or_default();
     let mut problems = Vec::new();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Problem, socket_address};
+use crate::{Problem, socket_address};
 
 /// ZooKeeper's default client port.
 pub const COORDINATION_PORT: u16 = coord::DEFAULT_PORT;
@@ -95,22 +95,9 @@ impl Coordination {
             tick: self.tick,
             margin: self.margin(),
             call_deadline: self.call_deadline,
-            protection: self.protection(),
+            protection: protection(self),
             ..coord::Options::new(hosts, root)
         }
-    }
-
-    /// Returns what decides about the access to nodes that are created with credentials.
-    pub(crate) fn protection(&self) -> coord::Protection {
-        match self.acl {
-            Some(Acl::Open) => coord::Protection::kept_open(),
-            None => coord::Protection::default(),
-        }
-    }
-
-    /// Returns the timing of leases in a ZooKeeper session whose timeout is `granted`.
-    pub(crate) fn lease(&self, granted: Duration) -> coord::LeaseTiming {
-        coord::LeaseTiming::granted(granted, self.session_timeout, self.margin(), self.tick)
     }
 
     /// Reads scheme and credentials from [`auth_file`](Self::auth_file).
@@ -146,7 +133,7 @@ impl Coordination {
 
     /// Normalizes `hosts`, and moves a path at its end to `root`. Changes nothing if `root` was set to a different path, which
     /// [`check_hosts`](Self::check_hosts) reports.
-    pub(super) fn settled(mut self, root_given: bool) -> Self {
+    pub(crate) fn settled(mut self, root_given: bool) -> Self {
         let Some(Ok(hosts)) = self.hosts.as_ref().map(|hosts| hosts.parse::<coord::Hosts>()) else {
             return self;
         };
@@ -161,7 +148,7 @@ impl Coordination {
     }
 
     /// Checks the syntax of `hosts`, and that a path at its end is the same as `root`.
-    pub(super) fn check_hosts(&self, hosts: &str) -> Result<(), String> {
+    pub(crate) fn check_hosts(&self, hosts: &str) -> Result<(), String> {
         let root = &self.root;
         match hosts.parse::<coord::Hosts>() {
             Err(error) => Err(error.to_string()),
@@ -172,5 +159,13 @@ impl Coordination {
             )),
             Ok(_) => Ok(()),
         }
+    }
+}
+
+/// Returns the access policy for ZooKeeper nodes that are created with credentials.
+pub fn protection(coordination: &Coordination) -> coord::Protection {
+    match coordination.acl {
+        Some(Acl::Open) => coord::Protection::kept_open(),
+        None => coord::Protection::default(),
     }
 }

@@ -1,9 +1,11 @@
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use client::net::parse_address;
 use figment::Jail;
 
-use super::*;
+use crate::*;
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../etc/taskd.toml");
 

@@ -4,49 +4,49 @@ use figment::providers::Env;
 use figment::value::{Dict, Map, Tag, Value};
 use figment::{Error, Figment, Metadata, Profile, Provider, Source};
 
-use super::file::File;
+use crate::file::File;
 
 /// Prefix of environment variables that configure a node.
 const PREFIX: &str = "TASKD_";
 
 /// All sources of the configuration, from the lowest to the highest precedence: defaults, file, environment and flags.
-pub(super) struct Layers {
-    pub(super) figment: Figment,
+pub(crate) struct Layers {
+    pub(crate) figment: Figment,
     file: Option<File>,
 }
 
 impl Layers {
     /// Creates the layers with only the defaults.
-    pub(super) fn new(defaults: Value) -> Self {
+    pub(crate) fn new(defaults: Value) -> Self {
         let defaults = defaults.into_dict().unwrap_or_default();
         Self { figment: Figment::from(Defaults(defaults)), file: None }
     }
 
-    pub(super) fn add(&mut self, layer: impl Provider) {
+    pub(crate) fn add(&mut self, layer: impl Provider) {
         self.figment = std::mem::take(&mut self.figment).merge(layer);
     }
 
-    pub(super) fn add_file(&mut self, file: File) {
+    pub(crate) fn add_file(&mut self, file: File) {
         self.add(&file);
         self.file = Some(file);
     }
 
-    pub(super) fn add_environment(&mut self) {
+    pub(crate) fn add_environment(&mut self) {
         self.add(environment());
     }
 
     /// True if `key` was set in the file, the environment or a flag.
-    pub(super) fn is_given(&self, key: &str) -> bool {
+    pub(crate) fn is_given(&self, key: &str) -> bool {
         self.origin(key) != DEFAULTS
     }
 
     /// Describes where `key` was set, for example `in /etc/taskd.toml, line 3`. Empty if it has no value.
-    pub(super) fn origin(&self, key: &str) -> String {
+    pub(crate) fn origin(&self, key: &str) -> String {
         self.figment.find_value(key).map(|value| self.origin_of(value.tag(), key)).unwrap_or_default()
     }
 
     /// Describes where `key` was set. `tag` is figment's mark on the value, which identifies the layer.
-    pub(super) fn origin_of(&self, tag: Tag, key: &str) -> String {
+    pub(crate) fn origin_of(&self, tag: Tag, key: &str) -> String {
         let Some(metadata) = self.figment.get_metadata(tag) else { return String::new() };
         if let Some(path) = metadata.source.as_ref().and_then(Source::file_path) {
             let line = self.line(key).map(|line| format!(", line {line}")).unwrap_or_default();
@@ -62,13 +62,13 @@ impl Layers {
     }
 
     /// Returns the line of the configuration file that sets `key`, counted from 1.
-    pub(super) fn line(&self, key: &str) -> Option<usize> {
+    pub(crate) fn line(&self, key: &str) -> Option<usize> {
         self.file.as_ref()?.line(key)
     }
 
     /// Returns the exact text of the environment variable that sets `key`, because figment may have parsed it as a number. `None`
     /// if the value with this `tag` is not from the environment.
-    pub(super) fn raw(&self, tag: Tag, key: &str) -> Option<String> {
+    pub(crate) fn raw(&self, tag: Tag, key: &str) -> Option<String> {
         let from_there = self.figment.get_metadata(tag)?.name.contains("environment");
         let found =
             environment().iter().find(|(name, _)| from_there && name.as_str().eq_ignore_ascii_case(key));
@@ -98,7 +98,7 @@ impl Provider for Defaults {
 }
 
 /// A configuration layer with a single value, for example that of a flag.
-pub(super) struct Given {
+pub(crate) struct Given {
     origin: &'static str,
     path: Vec<String>,
     value: Value,
@@ -106,12 +106,12 @@ pub(super) struct Given {
 
 impl Given {
     /// Creates a layer that sets `key`, such as `node.id`. Error messages show `origin` as the place where it was set.
-    pub(super) fn new(origin: &'static str, key: &str, value: impl Into<Value>) -> Self {
+    pub(crate) fn new(origin: &'static str, key: &str, value: impl Into<Value>) -> Self {
         Self { origin, path: key.split('.').map(ToOwned::to_owned).collect(), value: value.into() }
     }
 
     /// Creates a layer that sets the value at `path`. Needed for keys that contain dots themselves, such as names of labels.
-    pub(super) fn at(path: &[String], value: Value) -> Self {
+    pub(crate) fn at(path: &[String], value: Value) -> Self {
         Self { origin: DEFAULTS, path: path.to_owned(), value }
     }
 }

@@ -1,0 +1,53 @@
+//! A node's configuration: plain data, parsed and validated once.
+//!
+//! ```text
+//!  defaults ◄─ TOML file ◄─ environment ◄─ flags      (each overrides those to its left)
+//!      └──────────┴─────┬──────┴────────────┘
+//!                       └──► extract ──► check ──► Config, or every Problem
+//! ```
+//!
+//! **Invariant:** [`load()`] reports every problem at once, each with its key and the source of its value.
+//!
+//! **Invariant:** `taskd::config` re-exports the types of this crate, so their public fields and methods are permanent API.
+//! Operations that only other crates of the workspace need are free functions, which `taskd::config` does not list.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `config` | [`Config`], its defaults, and the sections that are only data |
+//! | `node`, `access`, `tls`, `http`, `coordination`, `vip`, `log` | one section each, and the values derived from it |
+//! | `load` | [`load()`] and [`Flags`]: combines the sources |
+//! | `file` | parses the TOML file within size limits |
+//! | `layers` | the precedence of the sources, and the source of each value |
+//! | `extract` | converts the layers to a [`Config`], and explains invalid keys and values |
+//! | `check` | [`Config::check`]: ranges, and conditions on several keys |
+//! | `error` | [`Problem`] and [`ConfigError`] |
+
+mod access;
+mod check;
+mod config;
+mod coordination;
+mod error;
+mod extract;
+mod file;
+mod http;
+mod layers;
+mod load;
+mod log;
+mod node;
+mod socket_address;
+#[cfg(test)]
+mod tests;
+mod tls;
+mod vip;
+
+pub use self::access::Access;
+pub use self::check::exposed_ports;
+pub use self::config::{Config, Election, Exec, OnStop, PidNamespace, Stop, Tasks};
+pub use self::coordination::{Acl, COORDINATION_PORT, Coordination, protection};
+pub use self::error::{ConfigError, Problem};
+pub use self::http::{HTTP_PORT, Http, http_certificate};
+pub use self::load::{Flags, data_dir, load, load_for};
+pub use self::log::{Log, LogFormat, directives};
+pub use self::node::{Node, all_labels};
+pub use self::tls::{Tls, TlsPeers, tls_credentials, tls_name};
+pub use self::vip::{Vip, VipBackend};
