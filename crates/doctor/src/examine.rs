@@ -7,9 +7,9 @@ use std::time::Duration;
 use ::clock::Clock as _;
 use client::{CallError, Client};
 use nix::unistd::{Uid, User};
-use node::Tunnel;
-use node::config::Tls;
+use node_config::Tls;
 use proto::status::ClusterStatus;
+use tunnel::Tunnel;
 
 use crate::coordination;
 use crate::facts::daemon::Daemon;

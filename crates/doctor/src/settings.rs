@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use node::config::{self, Config, ConfigError, Flags, Problem};
+use node_config::{Config, ConfigError, Flags, Problem};
 
 use crate::facts::unit::{self, Unit};
 
@@ -40,7 +40,7 @@ impl Settings {
         let defaults = || {
             // Only `serve` is told by flags what a file may leave out.
             let known = Flags { node_id: Some("unnamed".to_owned()), embedded: true, ..Flags::default() };
-            config::load(None, &known)
+            node_config::load(None, &known)
         };
         let path = match found {
             Ok(path) => path,
@@ -106,7 +106,7 @@ fn is_closed_key(problem: &Problem) -> bool {
 fn load_incomplete(file: &Path) -> Result<Config, ConfigError> {
     let mut flags = Flags::default();
     let mut exec_user = None;
-    if let Err(ConfigError(problems)) = config::load(Some(file), &flags) {
+    if let Err(ConfigError(problems)) = node_config::load(Some(file), &flags) {
         for problem in &problems {
             match problem.key.as_str() {
                 "node.id" if problem.origin.is_empty() => {
@@ -120,7 +120,7 @@ fn load_incomplete(file: &Path) -> Result<Config, ConfigError> {
             }
         }
     }
-    config::load_for(Some(file), &flags, exec_user.as_deref())
+    node_config::load_for(Some(file), &flags, exec_user.as_deref())
 }
 
 /// Returns the id that the unit of the node with this file gives it.

@@ -24,7 +24,6 @@ use crate::service::{Service, Typed};
 use crate::supervisor::stall_detectors::StallDetectors;
 use crate::supervisor::watchdog::{HangPolicy, Limits, Watchdog, Wedge};
 use crate::telemetry;
-use crate::tunnel::Tunnel;
 use crate::vips;
 use crate::wiring::Resources;
 use client::net::{Identity, SharedNetwork, Tcp};
@@ -269,7 +268,7 @@ impl Builder {
         let watchdog = Watchdog::start(Arc::clone(&clock), Limits::default(), stalls.clone(), on_hang)
             .map_err(|source| StartError::System { action: "start the watchdog's thread", source })?;
 
-        let tunnel = Tunnel::with(&config, encryption.tls()).await;
+        let tunnel = tunnel::open(&config, encryption.tls()).await;
         let tunnel = tunnel.map_err(|problem| StartError::Config(vec![problem]))?;
         let incarnation = Incarnation::from_u128(rand::rng().random());
         let owner = Owner {

@@ -53,7 +53,6 @@ mod standby;
 mod status;
 mod summary;
 mod supervisor;
-mod tunnel;
 mod vips;
 mod wiring;
 

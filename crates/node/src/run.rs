@@ -14,6 +14,7 @@ use proto::leader::LeaderRpc;
 use proto::runner::RunnerRpc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tunnel::Tunnel;
 
 use crate::api_server::ApiServer;
 use crate::data_dir::DataDir;
@@ -30,7 +31,6 @@ use crate::supervisor::node_state::StateWatch;
 use crate::supervisor::stall_detectors::StallDetectors;
 use crate::supervisor::watchdog::Watchdog;
 use crate::supervisor::{StopReport, Supervisor};
-use crate::tunnel::Tunnel;
 use crate::vips::AddressAccess;
 use crate::wiring::{self, Components};
 

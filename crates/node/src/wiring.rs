@@ -15,6 +15,7 @@ use rand::RngExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tunnel::Tunnel;
 
 use crate::api_server::{self, ApiServer};
 use crate::config::{Config, PidNamespace};
@@ -35,7 +36,6 @@ use crate::supervisor::node_state::{NodeState, StateWatch};
 use crate::supervisor::stall_detectors::StallDetectors;
 use crate::supervisor::watchdog::Watchdog;
 use crate::supervisor::{self, Supervisor};
-use crate::tunnel::Tunnel;
 use crate::vips::{self, AddressAccess};
 
 /// Largest payload that is stored inside of the task log, in bytes. Larger payloads are stored separately, which schedules cannot
@@ -248,7 +248,7 @@ impl Resources {
             node_state: node_state.clone(),
             gate: self.gate.clone(),
             encryption: self.encryption.clone(),
-            ways: self.tunnel.as_ref().map(Tunnel::names).unwrap_or_default().into(),
+            ways: self.tunnel.as_ref().map(tunnel::routes).unwrap_or_default().into(),
             audit: self.audit.audit(),
             machine: status::Machine::default(),
         };

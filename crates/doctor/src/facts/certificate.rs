@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use certificates::{Bundle, Facts};
-use node::config::Tls;
+use node_config::Tls;
 
 /// A node's certificate with the files that it is in.
 #[derive(Clone, Debug)]

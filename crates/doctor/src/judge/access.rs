@@ -59,7 +59,7 @@ pub(crate) fn credentials(found: &Credentials, user: Option<&str>) -> Report {
 
 #[cfg(test)]
 mod tests {
-    use node::config::Config;
+    use node_config::Config;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use node::config::{Vip, VipBackend};
+use node_config::{Vip, VipBackend};
 
 use crate::facts::network::Network;
 use crate::facts::unit::Unit;

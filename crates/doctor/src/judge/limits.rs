@@ -1,6 +1,6 @@
 //! Whether the running node may open enough files, and start enough processes.
 
-use node::config::{Config, PidNamespace};
+use node_config::{Config, PidNamespace};
 
 use crate::facts::daemon::Daemon;
 use crate::report::{Finding, Report};

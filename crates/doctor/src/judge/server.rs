@@ -1,7 +1,7 @@
 //! Whether a ZooKeeper server on this machine has the memory and the disk for taskd's log, and whether strangers can change it.
 
 use ensemble::Plan;
-use node::config::{Config, Coordination};
+use node_config::{Config, Coordination};
 
 use super::zookeeper::RESTART;
 use crate::facts::volume::{Keeps, Volume};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use node::config::{Config, OnStop, VipBackend};
+use node_config::{Config, OnStop, VipBackend};
 
 use crate::facts::unit::Unit;
 use crate::report::{Finding, Report};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ensemble::{Mode, PEERS_MAX, Silence, Srvr};
-use node::config::Config;
+use node_config::Config;
 
 use crate::facts::zookeeper::Server;
 use crate::report::{Finding, Report};

@@ -1,7 +1,15 @@
-//! TLS to ZooKeeper. The ZooKeeper client speaks none that takes renewed certificates, so it connects to loopback ports of this process,
-//! which pass everything on, encrypted.
+//! TLS to ZooKeeper. The ZooKeeper client cannot use renewed certificates, so it connects to loopback ports of this process, which
+//! forward its connections over TLS.
 //!
-//! The tunnel has a thread of its own, like the client: neither may wait for the rest of the node.
+//! ```text
+//!  ZooKeeper client ──TCP──► 127.0.0.1:PORT, one for each server ──TLS──► the server's secure port
+//! ```
+//!
+//! **Invariant:** only connections of root and of this process's user are forwarded, because they use the node's certificate.
+//!
+//! **Invariant:** the tunnel has its own thread, like the client, so that neither waits for the rest of the node.
+//!
+//! `taskd::node` re-exports [`Tunnel`], so its public methods are permanent API. The free functions are for the node.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -10,16 +18,17 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use access::Opener;
-use client::net::{Acceptor, Duplex, Network as _, Tcp};
+use client::net::{Acceptor, Duplex, Network as _, Origin, Tcp};
 use coord::{Hosts, InvalidHosts, Server};
+use node_config::{Config, Problem};
 use tls::Tls;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{Config, Problem};
-use crate::guard::opener;
+/// Log target of this crate, as operators name it in `log.level`.
+const LOG_TARGET: &str = "node::tunnel";
 
 /// Time for reaching a server, encryption included.
 const REACH_WITHIN: Duration = Duration::from_secs(2);
@@ -49,19 +58,7 @@ impl Tunnel {
     /// The certificate cannot be used, or the system has no thread or no port left.
     pub async fn of(config: &Config) -> Result<Option<Self>, Problem> {
         let credentials = node_config::tls_credentials(&config.tls, &config.node.id)?;
-        Self::with(config, credentials.map(Tls::new).unwrap_or_default()).await
-    }
-
-    /// Opens the ways that a configuration asks for, with the certificates of `tls`. `None` if it asks for none.
-    pub(crate) async fn with(config: &Config, tls: Tls) -> Result<Option<Self>, Problem> {
-        if !config.coordination.tls {
-            return Ok(None);
-        }
-        let failed = |error: String| Problem::at("coordination.tls", error);
-        let hosts: Hosts =
-            config.coordination.servers().parse().map_err(|error: InvalidHosts| failed(error.to_string()))?;
-        let opened = Self::open(&hosts, tls).await;
-        opened.map(Some).map_err(|error| failed(format!("no way to ZooKeeper can be opened: {error}")))
+        open(config, credentials.map(Tls::new).unwrap_or_default()).await
     }
 
     /// Opens a way to each of `hosts`, with the certificates of `tls`.
@@ -87,11 +84,6 @@ impl Tunnel {
     pub fn hosts(&self) -> String {
         self.ways.iter().map(|(_, near)| near.to_string()).collect::<Vec<_>>().join(",")
     }
-
-    /// Returns each address of [`hosts`](Self::hosts) with the server that is reached there.
-    pub(crate) fn names(&self) -> Vec<(String, String)> {
-        self.ways.iter().map(|(server, near)| (near.to_string(), server.to_string())).collect()
-    }
 }
 
 impl Drop for Tunnel {
@@ -102,6 +94,26 @@ impl Drop for Tunnel {
             let _ = thread.join();
         }
     }
+}
+
+/// Opens the ways that a configuration asks for, with the certificates of `tls`. `None` if it asks for none.
+///
+/// # Errors
+/// The system has no thread or no port left.
+pub async fn open(config: &Config, tls: Tls) -> Result<Option<Tunnel>, Problem> {
+    if !config.coordination.tls {
+        return Ok(None);
+    }
+    let failed = |error: String| Problem::at("coordination.tls", error);
+    let hosts: Hosts =
+        config.coordination.servers().parse().map_err(|error: InvalidHosts| failed(error.to_string()))?;
+    let opened = Tunnel::open(&hosts, tls).await;
+    opened.map(Some).map_err(|error| failed(format!("no way to ZooKeeper can be opened: {error}")))
+}
+
+/// Returns each address of [`Tunnel::hosts`] with the server that is reached there.
+pub fn routes(tunnel: &Tunnel) -> Vec<(String, String)> {
+    tunnel.ways.iter().map(|(server, near)| (near.to_string(), server.to_string())).collect()
 }
 
 async fn serve(
@@ -144,7 +156,7 @@ async fn accept(server: Server, mut port: Box<dyn Acceptor>, tls: Tls) {
             {
                 warned = Some(Instant::now());
                 let why = tls::objection(&error).unwrap_or_else(|| error.to_string());
-                tracing::warn!(%server, "an encrypted connection to ZooKeeper has failed: {why}");
+                tracing::warn!(target: LOG_TARGET, %server, "an encrypted connection to ZooKeeper has failed: {why}");
             }
         }
         let Ok((stream, _, origin)) = port.accept_with_origin().await else {
@@ -152,7 +164,9 @@ async fn accept(server: Server, mut port: Box<dyn Acceptor>, tls: Tls) {
             continue;
         };
         // Others could use this node's certificate for what they do there.
-        let is_ours = matches!(opener(origin), Ok(Opener::User(user)) if user == 0 || Some(user) == own_user);
+        let Origin::Tcp { local, remote, inode } = origin else { continue };
+        let opener = access::opener(local, remote, inode);
+        let is_ours = matches!(opener, Ok(Opener::User(user)) if user == 0 || Some(user) == own_user);
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
         if is_ours {
             let (server, tls) = (server.clone(), tls.clone());
