@@ -28,7 +28,7 @@
 //! | `http` | the HTTP port, and the node behind the crate `web` |
 //! | `api_server`, `links` | calls of clients, and between leader and runners |
 //! | `metrics` | what Prometheus reads |
-//! | `status` | the sentences of `cluster status` |
+//! | `status` | collects the facts for `cluster status` |
 
 pub mod config;
 pub mod service;

@@ -1,27 +1,15 @@
-//! The rows of the members, completed by the answers of other nodes.
+//! Rows of the members and facts that only the leader knows, from the quorum's view and from the dispatcher.
 
 use std::collections::BTreeMap;
 
+use diagnosis::TWINS;
+use diagnosis::input::StatusInput;
 use dispatcher::RunnerSeen;
 use proto::operate::Operations;
-use proto::status::{ClusterStatus, Condition, ConditionKind, Health, LeaderStatus, MemberStatus};
+use proto::status::{LeaderStatus, MemberStatus};
 use quorum::View;
 
 use super::Identity;
-use super::input::StatusInput;
-use super::phrases::{apart, clock_of};
-
-/// Phase shown for a member that does not answer.
-pub(super) const UNREACHABLE: &str = "unreachable";
-
-/// Note in the list of members for a node that runs no tasks because of a problem on its machine.
-pub(super) const UNFIT: &str = "takes no tasks";
-
-/// Name of the access rules of a node that lets everybody in.
-pub(super) const OPEN: &str = "open";
-
-/// Note in the list of members for nodes that have the same id by mistake.
-pub(super) const TWINS: &str = "shares its id with another member";
 
 /// Returns a row of `taskd cluster status` for each member that this node knows.
 pub(super) fn list(identity: &Identity, view: &View) -> Vec<MemberStatus> {
@@ -88,101 +76,6 @@ pub(crate) fn leader(view: &View) -> Option<LeaderStatus> {
     })
 }
 
-/// True if the node that gave this answer leads and serves now.
-pub(super) fn leads(theirs: &ClusterStatus) -> bool {
-    theirs.health != Health::NoLeader
-        && theirs.leader.as_ref().is_some_and(|leader| leader.node == theirs.answered_by)
-}
-
-/// Replaces the list of members by the leader's list, which is more recent. Keeps what this node, at `address`, knows about
-/// itself.
-pub(super) fn adopt(input: &mut StatusInput, address: &str, theirs: &ClusterStatus) {
-    if !leads(theirs) {
-        return;
-    }
-    let mut members = theirs.members.clone();
-    // A leader of release 0.1.0 does not report levels.
-    for member in members.iter_mut().filter(|member| member.level.is_none()) {
-        let known = input.members.iter().find(|known| known.sequence == member.sequence);
-        member.level = known.and_then(|known| known.level);
-    }
-    let ours = input.members.iter().find(|member| member.address == address);
-    if let (Some(ours), Some(me)) = (ours, members.iter_mut().find(|member| member.address == address)) {
-        me.phase.clone_from(&ours.phase);
-        me.condition.clone_from(&ours.condition);
-        me.clock_off_ms = ours.clock_off_ms;
-        me.access.clone_from(&ours.access);
-        me.encryption.clone_from(&ours.encryption);
-        me.audit_trouble.clone_from(&ours.audit_trouble);
-        me.machine.clone_from(&ours.machine);
-    }
-    input.members = members;
-}
-
-/// Adds the answer of the member at `address` to the status: the member's own state and, if it leads, everything that only a
-/// leader knows. Without an answer, marks the member as unreachable, for the given reason if there is one.
-pub(super) fn merge(
-    input: &mut StatusInput,
-    status: &mut ClusterStatus,
-    address: &str,
-    answer: Result<ClusterStatus, Option<String>>,
-) {
-    let theirs = match answer {
-        Ok(theirs) => theirs,
-        Err(why) => {
-            input.refusals.extend(why.map(|why| (address.to_owned(), why)));
-            for member in input.members.iter_mut().filter(|member| member.address == address) {
-                UNREACHABLE.clone_into(&mut member.phase);
-                member.condition = None;
-            }
-            return;
-        }
-    };
-    let there = |member: &&mut MemberStatus| member.address == address && member.node == theirs.answered_by;
-    for member in input.members.iter_mut().filter(there) {
-        member.condition.clone_from(&theirs.condition);
-        let own = theirs.members.iter().find(|own| own.address == address);
-        // A restarted node is still listed with its former session, and has no list of its own yet.
-        member.phase = own.map_or_else(|| "Initializing".to_owned(), |own| own.phase.clone());
-        member.level = own.and_then(|own| own.level).or(member.level);
-        member.clock_off_ms = own.and_then(|own| own.clock_off_ms);
-        // Releases before 0.2.0 know no rules and let everybody in.
-        let rules = theirs.access.as_ref().map_or(OPEN, |access| access.rules.as_str());
-        member.access = Some(rules.to_owned());
-        // Releases that know no encryption have none.
-        member.encryption = Some(own.and_then(|own| own.encryption.clone()).unwrap_or_default());
-        member.audit_trouble = own.and_then(|own| own.audit_trouble.clone());
-        member.machine = own.and_then(|own| own.machine.clone());
-    }
-    if !leads(&theirs) {
-        return;
-    }
-    if let Some(leader) = &theirs.leader
-        && input.serving.as_ref().is_none_or(|(_, epoch)| *epoch <= leader.epoch)
-    {
-        input.serving = Some((leader.node.clone(), leader.epoch));
-        let known = status.leader.take().filter(|known| known.epoch == leader.epoch);
-        let sequence = known.and_then(|known| known.sequence).or(leader.sequence);
-        status.leader = Some(LeaderStatus { sequence, ..leader.clone() });
-    }
-    input.absent.clone_from(&theirs.absent);
-    if theirs.log.is_some() {
-        input.log = theirs.log;
-        input.fences.clone_from(&theirs.fences);
-        input.paused.clone_from(&theirs.paused);
-        input.drained.clone_from(&theirs.drained);
-        input.schedules_ahead.clone_from(&theirs.schedules_ahead);
-        status.tasks = theirs.tasks;
-    }
-    for theirs in theirs.members {
-        if let Some(member) = input.members.iter_mut().find(|member| member.node == theirs.node) {
-            member.slots = theirs.slots.or(member.slots);
-            member.heard_ms = theirs.heard_ms.or(member.heard_ms);
-            member.fault = theirs.fault;
-        }
-    }
-}
-
 /// Adds the settings that operators have made, such as drained nodes. Used when this node leads and therefore knows them itself.
 pub(super) fn merge_operator_settings(input: &mut StatusInput, operations: Operations) {
     (input.paused, input.schedules_ahead) = (operations.paused, operations.schedules_ahead);
@@ -196,28 +89,5 @@ pub(super) fn merge_runner(input: &mut StatusInput, seen: RunnerSeen) {
         member.slots = Some(seen.slots);
         member.heard_ms = seen.heard.map(super::millis);
         member.fault.clone_from(&seen.fault);
-    }
-}
-
-/// Completes the members' roles and notes, after all answers have arrived.
-pub(super) fn finish(input: &mut StatusInput) {
-    let serving = input.serving.clone();
-    let service = format!("{}'s", clock_of(&input.service));
-    for member in &mut input.members {
-        let kind = member.condition.as_ref().map(|condition| condition.kind);
-        let serves = serving.as_ref().is_some_and(|(node, _)| *node == member.node);
-        // A member that does not answer may still lead.
-        if member.role == "leader" && !serves && input.asked && member.phase != UNREACHABLE {
-            let elected = kind == Some(ConditionKind::Recovering);
-            if elected { "elected" } else { "was leader" }.clone_into(&mut member.role);
-        }
-        let was = (member.role == "was leader").then(|| "lease gone".to_owned());
-        let silent = (member.phase == UNREACHABLE).then(|| "does not answer on its address".to_owned());
-        let says = member.condition.as_ref().map(|condition: &Condition| condition.words.clone());
-        let clock = member.clock_off_ms.map(|off_ms| format!("its clock is {}", apart(off_ms, &service)));
-        let unfit = member.fault.as_ref().map(|_| UNFIT.to_owned());
-        let parts: Vec<_> =
-            [member.note.take(), was, silent, says, clock, unfit].into_iter().flatten().collect();
-        member.note = (!parts.is_empty()).then(|| parts.join("; "));
     }
 }

@@ -1,24 +1,13 @@
-//! `cluster status`: the problem, its duration, the next automatic step, and the remedy, as sentences.
+//! Collects the facts for `cluster status`, which the crate [`diagnosis`] explains.
 //!
-//! Every node can answer. It collects its own state ([`input`]), asks the other members for theirs ([`members`]), gets task
-//! figures from the leader, queries the coordination service's servers if it has no connection, and then decides
-//! ([`diagnosis`]). Only this file does IO. The sentences are pure functions ([`condition`], [`diagnosis`], [`leaderless`]),
-//! and `snapshots/` shows all of them.
+//! Every node can respond. It collects its own state ([`collect`]), queries the other members for theirs, gets task figures from
+//! the leader, and queries the coordination service's servers if it has no connection.
 
-mod condition;
-mod diagnosis;
-mod encryption;
+mod collect;
 mod health;
-mod input;
-mod leaderless;
-mod log_space;
 mod machine;
 mod members;
 mod peer_history;
-mod phrases;
-mod remedy;
-#[cfg(test)]
-mod tests;
 mod unit;
 
 use std::collections::BTreeMap;
@@ -29,14 +18,13 @@ use audit::Audit;
 use client::net::{ConnectError, Peers, SharedNetwork};
 use clock::{Instant, SharedClock};
 use coord::LinkState;
+use diagnosis::input::StatusInput;
 use futures::StreamExt;
 use futures::stream;
 use proto::NodeId;
 use proto::api::Via;
 use proto::status::{ClusterStatus, CoordinationStatus, Health, ServerStatus};
 
-use self::diagnosis::diagnose;
-use self::input::StatusInput;
 pub(crate) use self::machine::Machine;
 pub(crate) use self::members::leader;
 pub(crate) use self::peer_history::PeerHistory;
@@ -113,7 +101,7 @@ impl Reporter {
     pub(crate) async fn report(&self, via: Via) -> ClusterStatus {
         let published = self.node_state.snapshot();
         let now = self.clock.now();
-        let mut input = StatusInput::of(&self.identity, &published, now);
+        let mut input = collect::input(&self.identity, &published, now);
         input.wall_ms = self.clock.wall().0;
         let mut status = frame(&self.identity, &published, now);
         let access = self.gate.status();
@@ -159,7 +147,7 @@ impl Reporter {
                 tokio::join!(self.ask_members(&mut input, &mut status), self.ask_servers(&published));
             input.service.servers = servers;
         }
-        let mut status = complete(status, input);
+        let mut status = diagnosis::complete(status, input);
         self.name_servers(&mut status);
         status
     }
@@ -187,9 +175,9 @@ impl Reporter {
         if let Some(address) = &leader {
             let answer = self.ask(address).await;
             if let Ok(theirs) = &answer {
-                members::adopt(input, &self.address, theirs);
+                diagnosis::adopt_members(input, &self.address, theirs);
             }
-            members::merge(input, status, address, answer);
+            diagnosis::merge_response(input, status, address, answer);
         }
         let mut others: Vec<_> = input
             .members
@@ -209,7 +197,7 @@ impl Reporter {
             .collect()
             .await;
         for (address, answer) in answers {
-            members::merge(input, status, &address, answer);
+            diagnosis::merge_response(input, status, &address, answer);
         }
         input.asked = true;
     }
@@ -245,13 +233,11 @@ impl Reporter {
 
     /// Explains why the cluster has no leader, as far as this node knows without asking other nodes.
     pub(crate) fn why_no_leader(&self) -> String {
-        let diagnosis =
-            diagnose(&StatusInput::of(&self.identity, &self.node_state.snapshot(), self.clock.now()));
-        match diagnosis.health {
-            Health::NoLeader => diagnosis.summary,
-            // The leader has started to serve at this moment.
-            Health::Healthy | Health::Degraded => "a leader has just appeared".to_owned(),
-        }
+        diagnosis::why_no_leader(&collect::input(
+            &self.identity,
+            &self.node_state.snapshot(),
+            self.clock.now(),
+        ))
     }
 }
 
@@ -262,29 +248,6 @@ fn refusal(error: ConnectError) -> Option<String> {
         ConnectError::Unreachable { source, .. } => Some(source.get_ref()?.to_string()),
         _ => None,
     }
-}
-
-/// Diagnoses the cluster and completes the status with the result.
-fn complete(mut status: ClusterStatus, mut input: StatusInput) -> ClusterStatus {
-    status.condition = condition::own_condition(&input);
-    if let Some(me) = input.members.iter_mut().find(|member| member.node == input.node) {
-        me.condition.clone_from(&status.condition);
-    }
-    let diagnosis = diagnose(&input);
-    members::finish(&mut input);
-    (status.health, status.summary) = (diagnosis.health, diagnosis.summary);
-    (status.remedy, status.command) =
-        diagnosis.remedy.map_or((None, None), |remedy| (Some(remedy.words), remedy.command));
-    status.notes = diagnosis.notes;
-    if let Some(leader) = &mut status.leader {
-        leader.serving = diagnosis.health != Health::NoLeader
-            && input.serving.as_ref().is_none_or(|(node, _)| *node == leader.node);
-    }
-    status.coordination.servers = input.service.servers;
-    (status.members, status.fences, status.log) = (input.members, input.fences, input.log);
-    status.schedules_ahead = input.schedules_ahead;
-    (status.paused, status.drained, status.absent) = (input.paused, input.drained, input.absent);
-    status
 }
 
 /// Returns the part of the status that needs no diagnosis.

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use clock::Instant;
+use diagnosis::input::Flapping;
 use proto::NodeId;
 
 /// Time for which the joins of a node are remembered.
@@ -37,15 +38,6 @@ struct Joins {
     at: VecDeque<Instant>,
     /// Highest sequence number that the node has had as a member. It gets a higher number each time that it joins.
     last: Option<u64>,
-}
-
-/// A node that has joined the cluster several times within a short time.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Flapping {
-    pub(super) node: NodeId,
-    /// Number of joins within `span`, not counting the first.
-    pub(super) again: usize,
-    pub(super) span: Duration,
 }
 
 impl PeerHistory {

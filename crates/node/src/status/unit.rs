@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::remedy::is_plain;
+use diagnosis::is_plain;
 
 /// Returns the name of the unit as `systemctl` takes it, such as `taskd`. None if systemd has not started this process itself.
 pub(super) fn own() -> Option<String> {

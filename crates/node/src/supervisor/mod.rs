@@ -43,6 +43,7 @@ use std::time::Duration;
 
 use client::net::{Peers, SharedNetwork};
 use clock::{Instant, SharedClock};
+use diagnosis::input::Work;
 use failpoints::{Bug, Failpoints};
 use proto::status::CoordinationService;
 use proto::{Epoch, NodeId};
@@ -52,7 +53,7 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use self::follow::MembershipFeed;
-use self::node_state::{Ending, StateSender, Wedged, Work};
+use self::node_state::{Ending, StateSender, Wedged};
 use self::slot::Slot;
 use self::stall_detectors::StallDetectors;
 use self::transitions::QuorumFailure;

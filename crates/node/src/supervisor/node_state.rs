@@ -3,44 +3,12 @@
 use std::sync::Arc;
 
 use clock::Instant;
+use diagnosis::input::Work;
 use proto::Epoch;
 use proto::status::CoordinationService;
 use tokio::sync::watch;
 
 use crate::status::PeerHistory;
-
-/// An activity that a node has to finish before it can lead, such as joining the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Work {
-    StartKeeper,
-    BootRunner,
-    CleanVips,
-    Join,
-    Recover,
-    EndDispatcher,
-    DrainRunner,
-    ReleaseVips,
-    LeaveQuorum,
-    StopKeeper,
-}
-
-impl Work {
-    /// Describes the activity in words that can follow "the node is".
-    pub(crate) const fn doing(self) -> &'static str {
-        match self {
-            Self::StartKeeper => "starting the embedded keeper",
-            Self::BootRunner => "booting the runner",
-            Self::CleanVips => "removing leftover addresses",
-            Self::Join => "joining the cluster",
-            Self::Recover => "recovering the task database",
-            Self::EndDispatcher => "ending the dispatcher",
-            Self::DrainRunner => "draining the runner",
-            Self::ReleaseVips => "releasing its virtual IPs",
-            Self::LeaveQuorum => "leaving the quorum",
-            Self::StopKeeper => "stopping the embedded keeper",
-        }
-    }
-}
 
 /// An activity that is in progress, with its start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

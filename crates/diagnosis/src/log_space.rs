@@ -2,16 +2,16 @@
 
 use proto::status::LogLimit;
 
-use super::diagnosis::Finding;
-use super::input::StatusInput;
-use super::phrases::name;
-use super::remedy::Remedy;
+use crate::finding::Finding;
+use crate::input::StatusInput;
+use crate::phrases::name;
+use crate::remedy::Remedy;
 
 /// Use of the task log's space, in percent, at which the status starts to warn.
 const BUDGET_ALARM: u64 = 80;
 
 /// Reports that the task log is full or nearly full, so that new tasks are refused now or soon.
-pub(super) fn finding(input: &StatusInput) -> Option<Finding> {
+pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
     let log = input.log.as_ref()?;
     let percent = log.live_bytes.saturating_mul(100) / log.budget_bytes.max(1);
     let (service, root) = (name(&input.service), &input.service.root);

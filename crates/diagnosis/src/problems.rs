@@ -1,110 +1,28 @@
-//! Diagnosis of the cluster: one sentence with the problem, its duration, and the next automatic step; and one line with the
-//! remedy. Pure: a [`StatusInput`] in, a [`Diagnosis`] out.
+//! Problems of a cluster that has a leader.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use proto::NodeId;
-use proto::level::{FIRST, Levels, MemberLevel, names};
-use proto::operate::Said;
+use proto::level::{FIRST, names};
 use proto::schedule::SchedulesAhead;
-use proto::status::{Condition, ConditionKind, Health, MemberStatus, RemedyCommand};
+use proto::status::{ConditionKind, MemberStatus, RemedyCommand};
 use text::and;
 
-use super::condition::own_condition;
-use super::encryption;
-use super::input::StatusInput;
-use super::leaderless::{EXPIRY_SLACK, leaderless};
-use super::log_space;
-use super::members::{OPEN, TWINS, UNFIT, UNREACHABLE};
-use super::phrases::{about, apart, clock_of, failed_terms, name, plural, problem_and_remedy, span};
-use super::remedy::Remedy;
+use crate::condition::own_condition;
+use crate::finding::{Finding, of_member};
+use crate::input::StatusInput;
+use crate::members::{OPEN, TWINS, UNFIT, UNREACHABLE};
+use crate::phrases::{about, apart, clock_of, problem_and_remedy, span};
+use crate::remedy::Remedy;
+use crate::{encryption, log_space};
 
 /// Largest difference between the errors of all nodes' clocks, in milliseconds, at which the coordination service's own clock is
 /// reported as wrong.
 const CLOCKS_ALIKE_MS: u64 = 5_000;
 
-/// Largest difference between the requested and the granted session timeout that is not reported, because servers round to
-/// milliseconds.
-const TIMEOUT_SLACK: Duration = Duration::from_millis(1);
-
-/// The cluster's health in words, as `taskd cluster status` shows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Diagnosis {
-    pub(super) health: Health,
-    pub(super) summary: String,
-    pub(super) remedy: Option<Remedy>,
-    pub(super) notes: Vec<String>,
-}
-
-/// A problem of the cluster, and the way to solve it.
-pub(super) struct Finding {
-    pub(super) words: String,
-    pub(super) remedy: Option<Remedy>,
-}
-
-impl Finding {
-    pub(super) fn new(words: impl Into<String>, remedy: impl Into<Remedy>) -> Self {
-        Self { words: words.into(), remedy: Some(remedy.into()) }
-    }
-}
-
-/// Describes the cluster's health, its most urgent problems, and how to solve them.
-pub(super) fn diagnose(input: &StatusInput) -> Diagnosis {
-    let mut settings = operator_settings(input);
-    let Some((leader, epoch)) = leads(input) else {
-        let Finding { words, remedy } = leaderless(input);
-        let known_here = if input.is_connected() || is_own(input) { "" } else { " known here" };
-        let span = match input.leaderless_for {
-            Some(since) if input.leader.is_none() => format!(" for {}", span(since)),
-            _ => String::new(),
-        };
-        let summary = format!("NO LEADER{known_here}{span}: {words}");
-        return Diagnosis { health: Health::NoLeader, summary, remedy, notes: notes(input, settings) };
-    };
-    let count = input.members.len();
-    let base = format!("{leader} leads (epoch {epoch}), {count} member{}", plural(count));
-    let mut findings = findings(input).into_iter();
-    let Some(first) = findings.next() else {
-        // Otherwise whoever wonders why nothing starts reads only that all is well.
-        let setting = (!settings.is_empty()).then(|| settings.remove(0));
-        let (but, remedy) =
-            setting.map_or_else(Default::default, |Finding { words, remedy }| (format!("; {words}"), remedy));
-        let summary = format!("HEALTHY: {base}{but}");
-        return Diagnosis { health: Health::Healthy, summary, remedy, notes: notes(input, settings) };
-    };
-    let mut words = first.words;
-    let mut remedy = first.remedy;
-    for trouble in findings {
-        words = format!("{words}; {}", trouble.words);
-        remedy = remedy.or(trouble.remedy);
-    }
-    let summary = format!("DEGRADED: {base}; but {words}");
-    Diagnosis { health: Health::Degraded, summary, remedy, notes: notes(input, settings) }
-}
-
-/// True if this node itself was elected and its term has not ended. It knows that even without a connection.
-fn is_own(input: &StatusInput) -> bool {
-    input.own.term.is_some()
-}
-
-/// Returns the leader and its epoch if a leader serves, as far as this node knows.
-fn leads(input: &StatusInput) -> Option<(&NodeId, proto::Epoch)> {
-    // A leader may not have noticed yet that a rollback has deposed it.
-    if input.rollback.is_some() && input.is_connected() {
-        return None;
-    }
-    if let Some((node, epoch)) = &input.serving {
-        return Some((node, *epoch));
-    }
-    // If the members were not asked, the recorded leader has to do.
-    let leader = input.leader.as_ref()?;
-    let told = !input.asked && input.is_connected() && leader.serving && leader.node != input.node;
-    told.then_some((&leader.node, leader.epoch))
-}
-
 /// Returns the problems of a cluster that has a leader, the most urgent first.
-fn findings(input: &StatusInput) -> Vec<Finding> {
+pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let mut findings = Vec::new();
     if input.serving.as_ref().is_some_and(|(node, _)| *node != input.node)
         && let Some(condition) = own_condition(input)
@@ -264,14 +182,6 @@ fn schedules(ahead: &SchedulesAhead) -> Finding {
     )
 }
 
-/// Converts the description that a member has given of itself into a problem with its remedy.
-pub(super) fn of_member(node: &NodeId, condition: &Condition) -> Finding {
-    Finding {
-        words: about(node.as_str(), &condition.words),
-        remedy: condition.remedy.as_ref().map(|remedy| on(node, remedy).into()),
-    }
-}
-
 /// Reports a member that runs no tasks because of a problem on its machine. `None` for a member that does not answer.
 fn unfit(input: &StatusInput, member: &MemberStatus) -> Option<Finding> {
     let fault = member.fault.as_ref().filter(|_| member.phase != UNREACHABLE)?;
@@ -293,11 +203,6 @@ fn unrecorded(member: &MemberStatus) -> Option<Finding> {
             "on {node}: free space in its data directory, and check that taskd may write there; it goes on by itself"
         ),
     ))
-}
-
-/// Adds "on NODE:" to advice that has to be followed on that machine. Advice to wait stays as it is.
-pub(super) fn on(node: &NodeId, remedy: &str) -> String {
-    if remedy.starts_with("wait") { remedy.to_owned() } else { format!("on {node}: {remedy}") }
 }
 
 /// Reports nodes that let in other callers than the rest. The laxest node decides, because the others trust what it forwards.
@@ -359,91 +264,4 @@ fn twins(members: &[MemberStatus]) -> Option<Finding> {
         format!("{} ({first} shares its id with another member)", and(&words)),
         "start one of them with its own --node-id and data directory; until then one of them gets no work",
     ))
-}
-
-/// Returns facts that are worth knowing but no problems, such as an operator's `settings`.
-fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> {
-    let note = |Finding { words, remedy }| match remedy {
-        Some(Remedy { words: remedy, .. }) => format!("{words}; {remedy}"),
-        None => words,
-    };
-    let mut notes: Vec<_> = settings.into_iter().map(note).collect();
-    notes.extend(upgrade(input));
-    notes.extend(encryption::next_step(input));
-    notes.extend(input.vips.notes.iter().cloned());
-    let (granted, asked) = (input.timing.session, input.timing.session_asked);
-    let apart = granted.abs_diff(asked);
-    if apart > TIMEOUT_SLACK {
-        // By default an ensemble grants at least two of its ticks.
-        let least = if granted > asked { granted / 2 } else { Duration::ZERO };
-        let tick = input.timing.tick.max(least);
-        notes.push(format!(
-            "{} grants a session timeout of {} instead of {}, so a lost leader is replaced within {}; change its \
-             minSessionTimeout or maxSessionTimeout, or set coordination.session_timeout to the granted value",
-            name(&input.service),
-            span(granted),
-            span(asked),
-            span(granted + tick + EXPIRY_SLACK)
-        ));
-    }
-    let stopped: Vec<_> = input.absent.iter().filter(|absent| absent.stopped).collect();
-    if !stopped.is_empty() {
-        let was = if stopped.len() == 1 { "was" } else { "were" };
-        notes.push(format!("{} {was} stopped in order", names(stopped.iter().map(|absent| &absent.node))));
-    }
-    for flaps in &input.flapping {
-        notes.push(format!(
-            "{} has joined again {} times within {}: it loses its session or restarts; look at its log",
-            flaps.node,
-            flaps.again,
-            span(flaps.span)
-        ));
-    }
-    for place in &input.line {
-        if let (Some(held), Some((count, reason))) = (place.held_down, &place.failed)
-            && leads(input).is_some()
-        {
-            notes.push(format!(
-                "{} may not lead for {}: {}",
-                place.node,
-                span(held),
-                failed_terms(*count, reason)
-            ));
-        }
-    }
-    notes
-}
-
-/// Describes the progress of an upgrade and the next step. `None` without an upgrade.
-fn upgrade(input: &StatusInput) -> Option<String> {
-    let members = input.members.iter().map(|member| MemberLevel {
-        node: member.node.clone(),
-        release: member.version.clone(),
-        level: member.level.unwrap_or(FIRST),
-    });
-    Levels { cluster: input.level, members: members.collect() }.upgrade()
-}
-
-/// Describes settings that an operator has made, such as a pause, and how to undo them.
-fn operator_settings(input: &StatusInput) -> Vec<Finding> {
-    let said = |said: &Said| {
-        let by = said.by.as_deref().map(|by| format!(" by {by}")).unwrap_or_default();
-        let reason = said.reason.as_deref().map(|reason| format!(" ({reason})")).unwrap_or_default();
-        by + &reason
-    };
-    let paused = input.paused.iter().map(|pause| {
-        Finding::new(
-            format!("tasks are paused{}: no new task starts, running ones go on", said(pause)),
-            Remedy::typed("taskd cluster resume", |resume| format!("{resume} ends the pause")),
-        )
-    });
-    let drained = input.drained.iter().map(|(node, drain)| {
-        Finding::new(
-            format!("{node} is drained{} and gets no new tasks", said(&drain.said)),
-            Remedy::typed(format!("taskd node undrain {node}"), |undrain| {
-                format!("{undrain} ends the drain; taskd node list shows the tasks that still run there")
-            }),
-        )
-    });
-    paused.chain(drained).collect()
 }

@@ -6,9 +6,9 @@ use proto::status::RemedyCommand;
 
 /// A remedy in words, and its command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Remedy {
-    pub(super) words: String,
-    pub(super) command: Option<RemedyCommand>,
+pub(crate) struct Remedy {
+    pub(crate) words: String,
+    pub(crate) command: Option<RemedyCommand>,
 }
 
 impl<W: Into<String>> From<W> for Remedy {
@@ -19,12 +19,12 @@ impl<W: Into<String>> From<W> for Remedy {
 
 impl Remedy {
     /// Returns a remedy whose command works wherever `taskd` reaches the cluster. `words` puts the command into a sentence.
-    pub(super) fn typed(line: impl Into<String>, words: impl FnOnce(&str) -> String) -> Self {
+    pub(crate) fn typed(line: impl Into<String>, words: impl FnOnce(&str) -> String) -> Self {
         Self::command(None, line.into(), words)
     }
 
     /// Returns a remedy whose command has to be typed on the machine of `node`.
-    pub(super) fn typed_on(
+    pub(crate) fn typed_on(
         node: &NodeId,
         line: impl Into<String>,
         words: impl FnOnce(&str) -> String,
@@ -33,7 +33,7 @@ impl Remedy {
     }
 
     /// Returns the advice to start taskd on `node` again. `words` puts that into a sentence. `unit` is the daemon's unit.
-    pub(super) fn start(node: &NodeId, unit: Option<&str>, words: impl FnOnce(&str) -> String) -> Self {
+    pub(crate) fn start(node: &NodeId, unit: Option<&str>, words: impl FnOnce(&str) -> String) -> Self {
         let start = format!("start taskd on {node} again");
         match unit {
             Some(unit) => Self::typed_on(node, format!("systemctl start {unit}"), |line| {
@@ -50,6 +50,6 @@ impl Remedy {
 }
 
 /// True if a shell takes the text as it is. Commands are pasted there, and contain what other nodes have said, such as addresses.
-pub(super) fn is_plain(text: &str) -> bool {
+pub fn is_plain(text: &str) -> bool {
     text.chars().all(|letter| letter.is_ascii_alphanumeric() || " -_.,:@/[]".contains(letter))
 }

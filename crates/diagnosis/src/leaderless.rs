@@ -6,19 +6,18 @@ use proto::NodeId;
 use proto::status::{ConditionKind, MemberStatus};
 use text::and;
 
-use super::condition::own_condition;
-use super::diagnosis::{Finding, of_member, on};
-use super::input::{Holder, InLine, Link, StatusInput, TermState};
-use super::members::UNREACHABLE;
-use super::phrases::{about, failed_terms, name, problem_and_remedy, span};
-use super::remedy::Remedy;
-use crate::supervisor::node_state::Work;
+use crate::condition::own_condition;
+use crate::finding::{Finding, of_member, on};
+use crate::input::{Holder, InLine, Link, StatusInput, TermState, Work};
+use crate::members::UNREACHABLE;
+use crate::phrases::{about, failed_terms, name, problem_and_remedy, span};
+use crate::remedy::Remedy;
 
 /// Additional time, besides session timeout and tick, that it can take to replace a lost leader.
-pub(super) const EXPIRY_SLACK: Duration = Duration::from_millis(500);
+pub(crate) const EXPIRY_SLACK: Duration = Duration::from_millis(500);
 
 /// Explains why the cluster has no leader, what happens next by itself, and what to do.
-pub(super) fn leaderless(input: &StatusInput) -> Finding {
+pub(crate) fn leaderless(input: &StatusInput) -> Finding {
     if let Some((problem, resumes_in)) = input.rollback.as_ref().filter(|_| input.is_connected()) {
         return rolled_back(problem, *resumes_in);
     }

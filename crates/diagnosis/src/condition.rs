@@ -3,12 +3,11 @@
 use proto::status::{Condition, ConditionKind, CoordinationKind, ServerState, ServerStatus};
 use text::and;
 
-use super::input::{Link, Own, Service, StatusInput, TermState};
-use super::phrases::{in_brackets, name, problem_and_remedy, servers, span};
-use crate::supervisor::node_state::Work;
+use crate::input::{Link, Own, Service, StatusInput, TermState, Work};
+use crate::phrases::{in_brackets, name, problem_and_remedy, servers, span};
 
 /// Returns advice for a coordination service that cannot be reached.
-pub(super) fn coordination_remedy(service: &Service) -> String {
+pub(crate) fn coordination_remedy(service: &Service) -> String {
     let states = || service.servers.iter().map(|server| server.state);
     if service.embedded {
         return "look at this node's log: it runs the coordination service itself".to_owned();
@@ -51,7 +50,7 @@ pub(super) fn coordination_remedy(service: &Service) -> String {
 }
 
 /// Describes what this node is busy with or suffers from. `None` if it simply runs.
-pub(super) fn own_condition(input: &StatusInput) -> Option<Condition> {
+pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
     let own = &input.own;
     let condition = |kind, words: String, remedy: Option<String>| Some(Condition { kind, words, remedy });
     if let Some(wedged) = &own.wedged {

@@ -7,15 +7,13 @@ use proto::NodeId;
 use proto::level::names;
 use proto::status::{EncryptionStatus, MemberStatus};
 
-use super::diagnosis::Finding;
-use super::input::StatusInput;
-use super::members::UNREACHABLE;
-use super::phrases::span;
-use crate::config::TlsPeers;
-use crate::encryption::ENDS_SOON;
+use crate::finding::Finding;
+use crate::input::StatusInput;
+use crate::members::UNREACHABLE;
+use crate::phrases::span;
 
-/// Steps of `tls.peers` in their order.
-const STEPS: [TlsPeers; 3] = [TlsPeers::Accept, TlsPeers::Dial, TlsPeers::Require];
+/// Values of `tls.peers` as members report them, in the order in which an operator sets them.
+const STEPS: [&str; 3] = ["accept", "dial", "require"];
 
 fn answering(members: &[MemberStatus]) -> impl Iterator<Item = (&MemberStatus, &EncryptionStatus)> {
     let answering = members.iter().filter(|member| member.phase != UNREACHABLE);
@@ -23,7 +21,7 @@ fn answering(members: &[MemberStatus]) -> impl Iterator<Item = (&MemberStatus, &
 }
 
 /// Reports members whose connections are not encrypted although those of others are, and certificates that expire.
-pub(super) fn findings(input: &StatusInput) -> Vec<Finding> {
+pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let mut found = Vec::new();
     let (with, without): (Vec<_>, Vec<_>) =
         answering(&input.members).partition(|(_, encryption)| encryption.step.is_some());
@@ -53,7 +51,7 @@ pub(super) fn findings(input: &StatusInput) -> Vec<Finding> {
         let left = encryption.expires_ms.map(|at| at.checked_sub(input.wall_ms).map(Duration::from_millis));
         let words = match left {
             Some(None) => format!("the certificate of {node} has expired: others do not accept it any more"),
-            Some(Some(left)) if left < ENDS_SOON => {
+            Some(Some(left)) if left < input.timing.certificate_warning => {
                 format!("the certificate of {node} expires in {}", span(left))
             }
             _ => continue,
@@ -71,25 +69,24 @@ pub(super) fn findings(input: &StatusInput) -> Vec<Finding> {
 
 /// Describes the next step of a cluster that is on its way to encrypted connections. `None` if it has arrived, or if somebody lacks
 /// a certificate.
-pub(super) fn next_step(input: &StatusInput) -> Option<String> {
-    let mut at: BTreeMap<TlsPeers, Vec<&NodeId>> = BTreeMap::new();
+pub(crate) fn next_step(input: &StatusInput) -> Option<String> {
+    let mut at: BTreeMap<usize, Vec<&NodeId>> = BTreeMap::new();
     let is_member = |address: &String| input.members.iter().any(|member| member.address == *address);
     for (member, encryption) in answering(&input.members) {
-        let step = STEPS.into_iter().find(|step| encryption.step.as_deref() == Some(step.name()))?;
+        let step = STEPS.into_iter().position(|step| encryption.step.as_deref() == Some(step))?;
         if encryption.unencrypted.keys().any(is_member) {
             return None;
         }
         at.entry(step).or_default().push(&member.node);
     }
     let (least, behind) = at.first_key_value()?;
-    let next = *STEPS.iter().find(|step| *step > least)?;
+    let next = *STEPS.get(least + 1)?;
     let (says, also) = match next {
-        TlsPeers::Require => ("every connection can be encrypted", ", without node.insecure,"),
+        "require" => ("every connection can be encrypted", ", without node.insecure,"),
         _ => ("every node accepts encrypted connections", ""),
     };
     Some(format!(
-        "{says}; next, set tls.peers = \"{}\"{also} on {} and reload taskd there",
-        next.name(),
+        "{says}; next, set tls.peers = \"{next}\"{also} on {} and reload taskd there",
         names(behind.iter().copied())
     ))
 }

@@ -12,15 +12,14 @@ use proto::status::{
 };
 use proto::{Epoch, NodeId};
 
-use super::condition;
-use super::diagnosis::diagnose;
-use super::input::{
-    EndingFor, Holder, InLine, Link, Own, OwnTerm, Service, StatusInput, TermState, Timing, Vips, WedgedFor,
+use crate::condition;
+use crate::input::{
+    EndingFor, Flapping, Holder, InLine, Link, Own, OwnTerm, Service, StatusInput, TermState, Timing,
+    VipProblem, Vips, WedgedFor, Work,
 };
-use super::members::{self, TWINS, UNREACHABLE};
-use super::peer_history::Flapping;
-use super::remedy::Remedy;
-use crate::supervisor::node_state::Work;
+use crate::members::{self, TWINS, UNREACHABLE};
+use crate::remedy::Remedy;
+use crate::summary::diagnose;
 
 fn node(name: &str) -> NodeId {
     name.parse().unwrap()
@@ -99,7 +98,13 @@ fn healthy() -> StatusInput {
         }),
         flapping: Vec::new(),
         vips: Vips::default(),
-        timing: Timing { session: s(4.0), session_asked: s(4.0), tick: s(2.0), serve: s(10.0) },
+        timing: Timing {
+            session: s(4.0),
+            session_asked: s(4.0),
+            tick: s(2.0),
+            serve: s(10.0),
+            certificate_warning: Duration::from_hours(14 * 24),
+        },
         service: Service {
             embedded: false,
             kind: Some(CoordinationKind::Ensemble),
@@ -213,7 +218,7 @@ fn texts() {
     let mut input = healthy();
     input.vips.notes = vec!["DRY RUN on n1 and n2: no address is put on an interface there".to_owned()];
     row("all is well, but virtual IPs are nowhere", &input);
-    input.vips.findings = vec![vip::Trouble {
+    input.vips.findings = vec![VipProblem {
         words: "service iscsi: BLOCKED: n1 does not put its addresses, since 52:54:00:12:34:56 answers for 172.0.20.241 on eth1"
             .to_owned(),
         remedy: Some("find the machine with 52:54:00:12:34:56 and take the address off it".to_owned()),

@@ -5,10 +5,10 @@ use std::time::Duration;
 use proto::status::{CoordinationKind, ServerState};
 use text::and;
 
-use super::input::Service;
+use crate::input::Service;
 
 /// Formats a duration for people: as seconds with one decimal or, if it is long, as minutes or hours.
-pub(super) fn span(span: Duration) -> String {
+pub(crate) fn span(span: Duration) -> String {
     match span.as_secs() {
         0..100 => text::seconds(span),
         100..6_000 => format!("{} min", (span.as_secs() + 30) / 60),
@@ -17,18 +17,18 @@ pub(super) fn span(span: Duration) -> String {
 }
 
 /// Describes by how much a clock is wrong: "60 min ahead of ZooKeeper's", "12.0 s behind ZooKeeper's".
-pub(super) fn apart(off_ms: i64, whose: &str) -> String {
+pub(crate) fn apart(off_ms: i64, whose: &str) -> String {
     let direction = if off_ms < 0 { "behind" } else { "ahead of" };
     format!("{} {direction} {whose}", span(Duration::from_millis(off_ms.unsigned_abs())))
 }
 
 /// Returns the name of the coordination service for sentences about its clock.
-pub(super) const fn clock_of(service: &Service) -> &'static str {
+pub(crate) const fn clock_of(service: &Service) -> &'static str {
     // "Its own keeper" would be read as that of the node in question; it is the answering node's.
     if service.embedded { "the keeper" } else { name(service) }
 }
 
-pub(super) const fn plural(count: usize) -> &'static str {
+pub(crate) const fn plural(count: usize) -> &'static str {
     if count == 1 { "" } else { "s" }
 }
 
@@ -38,12 +38,12 @@ fn times(count: u32, what: &str) -> String {
 }
 
 /// Formats "its last 3 terms failed (why)".
-pub(super) fn failed_terms(count: u32, reason: &str) -> String {
+pub(crate) fn failed_terms(count: u32, reason: &str) -> String {
     format!("{} failed ({reason})", times(count, "term"))
 }
 
 /// Returns the name of the coordination service as it appears in sentences.
-pub(super) const fn name(service: &Service) -> &'static str {
+pub(crate) const fn name(service: &Service) -> &'static str {
     match (service.embedded, service.kind) {
         (true, _) => "its own keeper",
         (false, Some(CoordinationKind::Keeper | CoordinationKind::EmbeddedKeeper)) => "the keeper",
@@ -52,7 +52,7 @@ pub(super) const fn name(service: &Service) -> &'static str {
 }
 
 /// Replaces "it" or "its" at the start of a clause by the node's name: "its runner boots" becomes "n2's runner boots".
-pub(super) fn about(node: &str, clause: &str) -> String {
+pub(crate) fn about(node: &str, clause: &str) -> String {
     if let Some(rest) = clause.strip_prefix("it ") {
         format!("{node} {rest}")
     } else if let Some(rest) = clause.strip_prefix("its ") {
@@ -63,7 +63,7 @@ pub(super) fn about(node: &str, clause: &str) -> String {
 }
 
 /// Formats the servers' states: "10.0.0.1:2181 refuses connections, …". Empty if none was asked.
-pub(super) fn servers(service: &Service) -> String {
+pub(crate) fn servers(service: &Service) -> String {
     let mut groups: Vec<(ServerState, Vec<String>)> = Vec::new();
     for server in &service.servers {
         match groups.iter_mut().find(|(state, _)| *state == server.state) {
@@ -96,10 +96,10 @@ const fn many(state: ServerState) -> &'static str {
 }
 
 /// Splits "PROBLEM: REMEDY" into both.
-pub(super) fn problem_and_remedy(text: &str) -> (&str, &str) {
+pub(crate) fn problem_and_remedy(text: &str) -> (&str, &str) {
     text.split_once(": ").unwrap_or((text, "look at this node's log"))
 }
 
-pub(super) fn in_brackets(text: &str) -> String {
+pub(crate) fn in_brackets(text: &str) -> String {
     if text.is_empty() { String::new() } else { format!(" ({text})") }
 }

@@ -1,0 +1,44 @@
+//! Health checks of one node. Each returns a sentence: `Ok` if the check passes, `Err` if it fails.
+
+use crate::condition::own_condition;
+use crate::input::{Link, StatusInput, TermState};
+
+/// Checks that no component blocks its thread.
+pub fn is_live(input: &StatusInput) -> Result<String, String> {
+    match (&input.own.wedged, own_condition(input)) {
+        (Some(_), Some(condition)) => Err(format!("{} is wedged: {}", input.node, condition.words)),
+        (Some(_), None) => Err(format!("{} is wedged", input.node)),
+        (None, _) => Ok(format!("{} works", input.node)),
+    }
+}
+
+/// Checks that this node has joined the cluster and is neither stopping nor blocked.
+///
+/// A node that has lost its connection for a moment stays ready: it is still a member, and clients learn from it what is wrong.
+pub fn is_ready(input: &StatusInput) -> Result<String, String> {
+    let has_joined = matches!(input.link, Link::Connected | Link::Lost(_));
+    if has_joined && input.own.ending.is_none() && input.own.wedged.is_none() {
+        return Ok(format!("{} has joined the cluster", input.node));
+    }
+    let why = own_condition(input).map(|condition| condition.words);
+    Err(format!(
+        "{} is not ready: {}",
+        input.node,
+        why.as_deref().unwrap_or("it has not joined the cluster yet")
+    ))
+}
+
+/// Checks that this node serves as the leader.
+pub fn leads(input: &StatusInput) -> Result<String, String> {
+    match &input.own.term {
+        Some(term) if matches!(term.state, TermState::Serving) => {
+            Ok(format!("{} leads (epoch {})", input.node, term.epoch))
+        }
+        _ => Err(match &input.leader {
+            Some(leader) if leader.node != input.node => {
+                format!("{} does not lead: {} does", input.node, leader.node)
+            }
+            _ => format!("{} does not lead, and knows no other leader", input.node),
+        }),
+    }
+}

@@ -1,0 +1,335 @@
+//! A node's knowledge at one moment, as plain data: the only input of the status sentences.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::operate::{Drain, Said};
+use proto::schedule::SchedulesAhead;
+use proto::status::{AbsentNode, CoordinationKind, FenceStatus, LogStatus, MemberStatus, ServerStatus};
+use proto::{Epoch, NodeId};
+
+/// Everything that this node knows about the cluster when it is asked for the status. Durations count from that moment.
+#[derive(Clone, Debug)]
+pub struct StatusInput {
+    /// The node that responds.
+    pub node: NodeId,
+    /// This node's wall clock, in milliseconds since 1970.
+    pub wall_ms: u64,
+    /// True if the other members were asked for their state too.
+    pub asked: bool,
+    /// State of this node.
+    pub own: Own,
+    /// State of this node's connection to the coordination service.
+    pub link: Link,
+    /// The node that is recorded as the leader in ZooKeeper.
+    pub leader: Option<Holder>,
+    /// The member that itself reports to serve as the leader, and its epoch.
+    pub serving: Option<(NodeId, Epoch)>,
+    /// Time for which no leader has been recorded.
+    pub leaderless_for: Option<Duration>,
+    /// The candidates, in the order in which they would lead.
+    pub line: Vec<InLine>,
+    /// Reason why no node can become the leader until a person acts.
+    pub obstacle: Option<String>,
+    /// Unresolved rollback of the cluster's state: its description, and the time until the cluster resumes if it is accepted.
+    pub rollback: Option<(String, Option<Duration>)>,
+    /// Reason why this node cannot write the present epoch to its disk.
+    pub unrecorded: Option<String>,
+    /// One row for each member.
+    pub members: Vec<MemberStatus>,
+    /// What members that do not answer have said against it, by their addresses.
+    pub refusals: BTreeMap<String, String>,
+    /// Reason why everybody can use the cluster's data in ZooKeeper although nodes have credentials, and what to do:
+    /// "PROBLEM: REMEDY".
+    pub exposed: Option<String>,
+    /// Number that stands for the newest features which the cluster may use. It rises when an upgrade is finished.
+    pub level: u32,
+    /// Attempts on lost nodes that wait for their fence to expire.
+    pub fences: Vec<FenceStatus>,
+    /// Set while an operator has paused the cluster, so that no new task starts.
+    pub paused: Option<Said>,
+    /// Nodes that get no new tasks because an operator has drained them.
+    pub drained: BTreeMap<NodeId, Drain>,
+    /// Schedules that wait because a former leader's clock was ahead.
+    pub schedules_ahead: Option<SchedulesAhead>,
+    /// Nodes that were members and are absent now. Empty if the leader did not answer.
+    pub absent: Vec<AbsentNode>,
+    /// Size and limits of the task log, as the leader reports them.
+    pub log: Option<LogStatus>,
+    /// Nodes that have joined repeatedly.
+    pub flapping: Vec<Flapping>,
+    /// State of the virtual IPs.
+    pub vips: Vips,
+    /// Timeouts of this node.
+    pub timing: Timing,
+    /// The coordination service.
+    pub service: Service,
+    /// Systemd unit of the daemon, if this one has been started by systemd.
+    pub unit: Option<String>,
+}
+
+/// State of virtual IPs, as sentences ready to be shown.
+#[derive(Clone, Debug, Default)]
+pub struct Vips {
+    /// Virtual IP services that are down or blocked, each with a remedy.
+    pub findings: Vec<VipProblem>,
+    /// Remarks that are not problems.
+    pub notes: Vec<String>,
+    /// Nodes that hold a virtual IP service, each with the service's name.
+    pub holders: Vec<(NodeId, String)>,
+}
+
+/// A problem of a virtual IP service.
+#[derive(Clone, Debug)]
+pub struct VipProblem {
+    /// Description of the problem.
+    pub words: String,
+    /// Advice for the operator.
+    pub remedy: Option<String>,
+    /// The command in `remedy`, if it can be run on any machine.
+    pub command: Option<String>,
+}
+
+/// State of the answering node itself.
+#[derive(Clone, Debug, Default)]
+pub struct Own {
+    /// True if this node may lead.
+    pub eligible: bool,
+    /// Activities in progress, each with its duration so far.
+    pub busy: Vec<(Work, Duration)>,
+    /// Number of failed attempts to join the cluster since this node last joined it.
+    pub joins_failed: u32,
+    /// Reason why this node cannot join or lead at the moment.
+    pub trouble: Option<String>,
+    /// Problem that a person has to solve before this node can join, and what to do: "PROBLEM: REMEDY".
+    pub barrier: Option<String>,
+    /// The stop of this node, once it has begun.
+    pub ending: Option<EndingFor>,
+    /// The component that blocks its thread, if any.
+    pub wedged: Option<WedgedFor>,
+    /// This node's term, if it was elected.
+    pub term: Option<OwnTerm>,
+}
+
+/// An activity that a node has to finish before it can lead, such as joining the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Work {
+    /// Starting the embedded keeper.
+    StartKeeper,
+    /// Starting the runner.
+    BootRunner,
+    /// Removing addresses that an earlier daemon left.
+    CleanVips,
+    /// Joining the cluster.
+    Join,
+    /// Recovering the task database.
+    Recover,
+    /// Stopping the dispatcher.
+    EndDispatcher,
+    /// Stopping the runner.
+    DrainRunner,
+    /// Releasing virtual IPs.
+    ReleaseVips,
+    /// Leaving the cluster.
+    LeaveQuorum,
+    /// Stopping the embedded keeper.
+    StopKeeper,
+}
+
+impl Work {
+    /// Describes the activity in words that can follow "the node is".
+    pub const fn doing(self) -> &'static str {
+        match self {
+            Self::StartKeeper => "starting the embedded keeper",
+            Self::BootRunner => "booting the runner",
+            Self::CleanVips => "removing leftover addresses",
+            Self::Join => "joining the cluster",
+            Self::Recover => "recovering the task database",
+            Self::EndDispatcher => "ending the dispatcher",
+            Self::DrainRunner => "draining the runner",
+            Self::ReleaseVips => "releasing its virtual IPs",
+            Self::LeaveQuorum => "leaving the quorum",
+            Self::StopKeeper => "stopping the embedded keeper",
+        }
+    }
+}
+
+/// A stop of this node that has begun.
+#[derive(Clone, Debug)]
+pub struct EndingFor {
+    /// Time since the stop began.
+    pub since: Duration,
+    /// Time until the process exits at the latest.
+    pub left: Duration,
+    /// The failure that caused the stop; `None` if it was requested.
+    pub failure: Option<String>,
+}
+
+/// A component that blocks its thread.
+#[derive(Clone, Debug)]
+pub struct WedgedFor {
+    /// Name of the component.
+    pub component: String,
+    /// Phase in which the component is blocked.
+    pub phase: String,
+    /// Time for which the component has been blocked.
+    pub since: Duration,
+    /// Time until the watchdog terminates the process.
+    pub left: Duration,
+}
+
+/// This node's own term as the elected leader, while it lasts.
+#[derive(Clone, Debug)]
+pub struct OwnTerm {
+    /// Epoch of the term.
+    pub epoch: Epoch,
+    /// State of the term.
+    pub state: TermState,
+}
+
+/// State of this node's term as the leader.
+#[derive(Clone, Debug)]
+pub enum TermState {
+    /// The leader serves requests.
+    Serving,
+    /// The new leader reads the task log. If that takes longer than `left`, it resigns.
+    Recovering {
+        /// Time until the deadline of this state.
+        left: Duration,
+    },
+    /// The lease has expired, and the leader waits to renew it.
+    Suspended {
+        /// Time since the suspension began.
+        since: Duration,
+        /// Time until the deadline of this state.
+        left: Duration,
+    },
+    /// The leader resigns.
+    Resigning {
+        /// Reason for the resignation.
+        why: String,
+        /// The successor, if this is a handover.
+        to: Option<NodeId>,
+        /// Time until the deadline of this state.
+        left: Duration,
+        /// True if the term's work has not stopped by its deadline.
+        overdue: bool,
+    },
+}
+
+/// State of the connection to the coordination service.
+#[derive(Clone, Debug)]
+pub enum Link {
+    /// This node has not joined the cluster since it started.
+    Never,
+    /// The session is connected.
+    Connected,
+    /// The connection has been lost for this time.
+    Lost(Duration),
+    /// The session has expired or was closed, and this node is joining the cluster again.
+    Over {
+        /// Reason why the session is over.
+        why: String,
+        /// Time since the session was lost.
+        since: Duration,
+        /// Number of attempts to join again.
+        tries: u64,
+    },
+}
+
+/// The node that is recorded as the leader in ZooKeeper.
+#[derive(Clone, Debug)]
+pub struct Holder {
+    /// Id of the node.
+    pub node: NodeId,
+    /// `HOST:PORT` of the node.
+    pub address: String,
+    /// Epoch of the node's term.
+    pub epoch: Epoch,
+    /// True if the node serves as the leader, as far as is known without asking it.
+    pub serving: bool,
+    /// Time since this node learned of the election.
+    pub known_for: Duration,
+    /// Time for which the recorded leader has not answered this node.
+    pub silent_for: Option<Duration>,
+}
+
+/// A candidate for the leadership. Candidates are listed in the order in which they would lead.
+#[derive(Clone, Debug)]
+pub struct InLine {
+    /// Id of the candidate.
+    pub node: NodeId,
+    /// Remaining time for which the candidate may not lead, after it failed as the leader.
+    pub held_down: Option<Duration>,
+    /// Time until the candidate may claim the leadership.
+    pub claims_in: Option<Duration>,
+    /// Number of consecutive failures as the leader, and the reason of the newest.
+    pub failed: Option<(u32, String)>,
+}
+
+/// A node that has joined the cluster several times within a short time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Flapping {
+    /// Id of the node.
+    pub node: NodeId,
+    /// Number of joins within `span`, not counting the first.
+    pub again: usize,
+    /// Time since the first of these joins.
+    pub span: Duration,
+}
+
+/// Timeouts and intervals that the sentences refer to.
+#[derive(Clone, Debug)]
+pub struct Timing {
+    /// The granted session timeout; before a session exists, the requested one.
+    pub session: Duration,
+    /// The requested session timeout.
+    pub session_asked: Duration,
+    /// `tickTime` of the coordination service, as configured on this node.
+    pub tick: Duration,
+    /// Time within which a new leader has to start serving.
+    pub serve: Duration,
+    /// Remaining validity below which a certificate is reported.
+    pub certificate_warning: Duration,
+}
+
+/// The coordination service: ZooKeeper, or the embedded service.
+#[derive(Clone, Debug)]
+pub struct Service {
+    /// True if the service runs inside this node.
+    pub embedded: bool,
+    /// Kind of the service, once known.
+    pub kind: Option<CoordinationKind>,
+    /// Addresses of the servers, `HOST:PORT,…`.
+    pub hosts: String,
+    /// ZooKeeper path under which the cluster keeps its data.
+    pub root: String,
+    /// State of each server. Empty if the servers were not asked.
+    pub servers: Vec<ServerStatus>,
+}
+
+impl StatusInput {
+    /// Returns the status of the member `node`.
+    pub(crate) fn member(&self, node: &NodeId) -> Option<&MemberStatus> {
+        self.members.iter().find(|member| member.node == *node)
+    }
+
+    /// Returns the leader and its epoch if a leader serves, as far as this node knows.
+    pub(crate) fn serving_leader(&self) -> Option<(&NodeId, Epoch)> {
+        // A leader may not have noticed yet that a rollback has deposed it.
+        if self.rollback.is_some() && self.is_connected() {
+            return None;
+        }
+        if let Some((node, epoch)) = &self.serving {
+            return Some((node, *epoch));
+        }
+        // If the members were not asked, the recorded leader has to do.
+        let leader = self.leader.as_ref()?;
+        let told = !self.asked && self.is_connected() && leader.serving && leader.node != self.node;
+        told.then_some((&leader.node, leader.epoch))
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        matches!(self.link, Link::Connected)
+    }
+}

@@ -1,0 +1,45 @@
+//! Explains the health of a cluster for `taskd cluster status`: the problem, its duration, the next automatic step, and the remedy.
+//!
+//! ```text
+//!  this node's state ──────────────────────────────► StatusInput ──► complete ──► ClusterStatus
+//!  responses of members ──► adopt_members, merge_response ──┘   └──► why_no_leader, health checks
+//! ```
+//!
+//! **Invariant:** every function is pure. The node collects the facts, including the time, and passes them as plain data.
+//!
+//! **Invariant:** a cluster that is not healthy always has a remedy. A remedy has a command only if a shell takes it literally.
+//!
+//! `snapshots/` shows the sentences for each situation.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`input`] | the facts |
+//! | `members` | merges the responses of other members into the facts, and completes the members' rows |
+//! | `summary` | [`complete`]: the cluster's health, summary and remedy |
+//! | `condition` | this node's description of its own state |
+//! | `leaderless` | the reason why a cluster has no leader |
+//! | `problems`, `encryption`, `log_space` | problems of a cluster that has a leader |
+//! | `notes` | facts that are not problems |
+//! | [`health`] | liveness, readiness and leadership checks |
+//! | `finding`, `remedy`, `phrases` | the parts of which sentences are built |
+
+pub mod health;
+pub mod input;
+
+mod condition;
+mod encryption;
+mod finding;
+mod leaderless;
+mod log_space;
+mod members;
+mod notes;
+mod phrases;
+mod problems;
+mod remedy;
+mod summary;
+#[cfg(test)]
+mod tests;
+
+pub use members::{TWINS, adopt_members, merge_response};
+pub use remedy::is_plain;
+pub use summary::{complete, why_no_leader};

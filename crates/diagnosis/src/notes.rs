@@ -1,0 +1,104 @@
+//! Notes: facts that an operator should know although they are not problems.
+
+use std::time::Duration;
+
+use proto::level::{FIRST, Levels, MemberLevel, names};
+use proto::operate::Said;
+
+use crate::encryption;
+use crate::finding::Finding;
+use crate::input::StatusInput;
+use crate::leaderless::EXPIRY_SLACK;
+use crate::phrases::{failed_terms, name, span};
+use crate::remedy::Remedy;
+
+/// Largest difference between the requested and the granted session timeout that is not reported, because servers round to
+/// milliseconds.
+const TIMEOUT_SLACK: Duration = Duration::from_millis(1);
+
+/// Returns facts that are worth knowing but no problems, such as an operator's `settings`.
+pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> {
+    let note = |Finding { words, remedy }| match remedy {
+        Some(Remedy { words: remedy, .. }) => format!("{words}; {remedy}"),
+        None => words,
+    };
+    let mut notes: Vec<_> = settings.into_iter().map(note).collect();
+    notes.extend(upgrade(input));
+    notes.extend(encryption::next_step(input));
+    notes.extend(input.vips.notes.iter().cloned());
+    let (granted, asked) = (input.timing.session, input.timing.session_asked);
+    let apart = granted.abs_diff(asked);
+    if apart > TIMEOUT_SLACK {
+        // By default an ensemble grants at least two of its ticks.
+        let least = if granted > asked { granted / 2 } else { Duration::ZERO };
+        let tick = input.timing.tick.max(least);
+        notes.push(format!(
+            "{} grants a session timeout of {} instead of {}, so a lost leader is replaced within {}; change its \
+             minSessionTimeout or maxSessionTimeout, or set coordination.session_timeout to the granted value",
+            name(&input.service),
+            span(granted),
+            span(asked),
+            span(granted + tick + EXPIRY_SLACK)
+        ));
+    }
+    let stopped: Vec<_> = input.absent.iter().filter(|absent| absent.stopped).collect();
+    if !stopped.is_empty() {
+        let was = if stopped.len() == 1 { "was" } else { "were" };
+        notes.push(format!("{} {was} stopped in order", names(stopped.iter().map(|absent| &absent.node))));
+    }
+    for flaps in &input.flapping {
+        notes.push(format!(
+            "{} has joined again {} times within {}: it loses its session or restarts; look at its log",
+            flaps.node,
+            flaps.again,
+            span(flaps.span)
+        ));
+    }
+    for place in &input.line {
+        if let (Some(held), Some((count, reason))) = (place.held_down, &place.failed)
+            && input.serving_leader().is_some()
+        {
+            notes.push(format!(
+                "{} may not lead for {}: {}",
+                place.node,
+                span(held),
+                failed_terms(*count, reason)
+            ));
+        }
+    }
+    notes
+}
+
+/// Describes the progress of an upgrade and the next step. `None` without an upgrade.
+fn upgrade(input: &StatusInput) -> Option<String> {
+    let members = input.members.iter().map(|member| MemberLevel {
+        node: member.node.clone(),
+        release: member.version.clone(),
+        level: member.level.unwrap_or(FIRST),
+    });
+    Levels { cluster: input.level, members: members.collect() }.upgrade()
+}
+
+/// Describes settings that an operator has made, such as a pause, and how to undo them.
+pub(crate) fn operator_settings(input: &StatusInput) -> Vec<Finding> {
+    let said = |said: &Said| {
+        let by = said.by.as_deref().map(|by| format!(" by {by}")).unwrap_or_default();
+        let reason = said.reason.as_deref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+        by + &reason
+    };
+    let paused = input.paused.iter().map(|pause| {
+        Finding::new(
+            format!("tasks are paused{}: no new task starts, running ones go on", said(pause)),
+            Remedy::typed("taskd cluster resume", |resume| format!("{resume} ends the pause")),
+        )
+    });
+    let drained = input.drained.iter().map(|(node, drain)| {
+        Finding::new(
+            format!("{node} is drained{} and gets no new tasks", said(&drain.said)),
+            Remedy::typed(format!("taskd node undrain {node}"), |undrain| {
+                format!("{undrain} ends the drain; taskd node list shows the tasks that still run there")
+            }),
+        )
+    });
+    paused.chain(drained).collect()
+}

@@ -1,0 +1,94 @@
+//! The cluster's health: one sentence with the problem, its duration and the next automatic step, and one with the remedy.
+
+use proto::status::{ClusterStatus, Health};
+
+use crate::condition::own_condition;
+use crate::finding::Finding;
+use crate::input::StatusInput;
+use crate::leaderless::leaderless;
+use crate::members;
+use crate::notes::{notes, operator_settings};
+use crate::phrases::{plural, span};
+use crate::problems::findings;
+use crate::remedy::Remedy;
+
+/// Diagnoses the cluster and completes the status with the result.
+pub fn complete(mut status: ClusterStatus, mut input: StatusInput) -> ClusterStatus {
+    status.condition = own_condition(&input);
+    if let Some(me) = input.members.iter_mut().find(|member| member.node == input.node) {
+        me.condition.clone_from(&status.condition);
+    }
+    let diagnosis = diagnose(&input);
+    members::finish(&mut input);
+    (status.health, status.summary) = (diagnosis.health, diagnosis.summary);
+    (status.remedy, status.command) =
+        diagnosis.remedy.map_or((None, None), |remedy| (Some(remedy.words), remedy.command));
+    status.notes = diagnosis.notes;
+    if let Some(leader) = &mut status.leader {
+        leader.serving = diagnosis.health != Health::NoLeader
+            && input.serving.as_ref().is_none_or(|(node, _)| *node == leader.node);
+    }
+    status.coordination.servers = input.service.servers;
+    (status.members, status.fences, status.log) = (input.members, input.fences, input.log);
+    status.schedules_ahead = input.schedules_ahead;
+    (status.paused, status.drained, status.absent) = (input.paused, input.drained, input.absent);
+    status
+}
+
+/// Explains why the cluster has no leader, for the response to a request that has waited for one.
+pub fn why_no_leader(input: &StatusInput) -> String {
+    let diagnosis = diagnose(input);
+    match diagnosis.health {
+        Health::NoLeader => diagnosis.summary,
+        // The leader has started to serve at this moment.
+        Health::Healthy | Health::Degraded => "a leader has just appeared".to_owned(),
+    }
+}
+
+/// The cluster's health in words, as `taskd cluster status` shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Diagnosis {
+    pub(crate) health: Health,
+    pub(crate) summary: String,
+    pub(crate) remedy: Option<Remedy>,
+    pub(crate) notes: Vec<String>,
+}
+
+/// Describes the cluster's health, its most urgent problems, and how to solve them.
+pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
+    let mut settings = operator_settings(input);
+    let Some((leader, epoch)) = input.serving_leader() else {
+        let Finding { words, remedy } = leaderless(input);
+        let known_here = if input.is_connected() || is_own(input) { "" } else { " known here" };
+        let span = match input.leaderless_for {
+            Some(since) if input.leader.is_none() => format!(" for {}", span(since)),
+            _ => String::new(),
+        };
+        let summary = format!("NO LEADER{known_here}{span}: {words}");
+        return Diagnosis { health: Health::NoLeader, summary, remedy, notes: notes(input, settings) };
+    };
+    let count = input.members.len();
+    let base = format!("{leader} leads (epoch {epoch}), {count} member{}", plural(count));
+    let mut findings = findings(input).into_iter();
+    let Some(first) = findings.next() else {
+        // Otherwise whoever wonders why nothing starts reads only that all is well.
+        let setting = (!settings.is_empty()).then(|| settings.remove(0));
+        let (but, remedy) =
+            setting.map_or_else(Default::default, |Finding { words, remedy }| (format!("; {words}"), remedy));
+        let summary = format!("HEALTHY: {base}{but}");
+        return Diagnosis { health: Health::Healthy, summary, remedy, notes: notes(input, settings) };
+    };
+    let mut words = first.words;
+    let mut remedy = first.remedy;
+    for trouble in findings {
+        words = format!("{words}; {}", trouble.words);
+        remedy = remedy.or(trouble.remedy);
+    }
+    let summary = format!("DEGRADED: {base}; but {words}");
+    Diagnosis { health: Health::Degraded, summary, remedy, notes: notes(input, settings) }
+}
+
+/// True if this node itself was elected and its term has not ended. It knows that even without a connection.
+fn is_own(input: &StatusInput) -> bool {
+    input.own.term.is_some()
+}

@@ -1,0 +1,172 @@
+//! Converts the state that this node's supervisor publishes to the input of the diagnosis.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clock::Instant;
+use coord::LinkState;
+use diagnosis::input::{
+    EndingFor, Holder, InLine, Link, Own, OwnTerm, Service, StatusInput, TermState, Timing, VipProblem, Vips,
+    WedgedFor,
+};
+use quorum::{Pause, Role, View};
+
+use super::Identity;
+use crate::encryption::ENDS_SOON;
+use crate::supervisor::node_state::NodeState;
+
+/// Collects what this node knows itself, without asking other nodes.
+pub(super) fn input(identity: &Identity, published: &NodeState, now: Instant) -> StatusInput {
+    let view = published.view.as_deref();
+    let leader = view.and_then(|view| {
+        let leader = view.leader.as_ref()?;
+        Some(Holder {
+            node: leader.node.clone(),
+            address: leader.address.clone(),
+            epoch: leader.epoch,
+            serving: leader.serving,
+            known_for: view.leader_since.map(|since| now.since(since)).unwrap_or_default(),
+            silent_for: published.peer_history.silent_for(&leader.address, now),
+        })
+    });
+    let own = own(identity, published, now);
+    let serves = |term: &OwnTerm| matches!(term.state, TermState::Serving).then_some(term.epoch);
+    StatusInput {
+        node: identity.node.clone(),
+        wall_ms: 0,
+        asked: false,
+        serving: own.term.as_ref().and_then(serves).map(|epoch| (identity.node.clone(), epoch)),
+        own,
+        link: view.map_or(Link::Never, |view| link(view, now)),
+        leader,
+        leaderless_for: view.and_then(|view| view.leaderless_since).map(|since| now.since(since)),
+        line: view.map_or_else(Vec::new, |view| line(view, now)),
+        obstacle: view.and_then(|view| view.obstacle.clone()),
+        rollback: view
+            .and_then(|view| view.rollback.as_ref())
+            .map(|rollback| (rollback.problem(), rollback.resumes_at.map(|at| at.since(now)))),
+        unrecorded: view.and_then(|view| view.unrecorded.clone()),
+        refusals: BTreeMap::new(),
+        members: view.map_or_else(Vec::new, |view| super::members::list(identity, view)),
+        exposed: view.and_then(|view| view.exposed.clone()),
+        level: view.map_or(proto::level::FIRST, |view| view.level),
+        fences: Vec::new(),
+        paused: None,
+        drained: BTreeMap::new(),
+        schedules_ahead: None,
+        absent: view.map_or_else(Vec::new, |view| view.absent.clone()),
+        log: None,
+        flapping: published.peer_history.flapping(now),
+        vips: vips(published),
+        timing: Timing {
+            session: view.map_or(identity.session_timeout, |view| view.session_timeout),
+            session_asked: identity.session_timeout,
+            tick: identity.tick,
+            serve: identity.serve_deadline,
+            certificate_warning: ENDS_SOON,
+        },
+        service: Service {
+            embedded: identity.embedded,
+            kind: published.service.as_ref().map(|service| service.kind),
+            hosts: published.hosts.clone(),
+            root: identity.root.clone(),
+            servers: Vec::new(),
+        },
+        unit: identity.unit.clone(),
+    }
+}
+
+fn vips(published: &NodeState) -> Vips {
+    let Some(handle) = &published.vips else { return Vips::default() };
+    let view = Arc::clone(&handle.view().borrow());
+    if !view.connected {
+        // Without a session the knowledge of services is outdated. The missing session is reported anyway.
+        return Vips::default();
+    }
+    let leader = published.view.as_ref().and_then(|view| view.leader.as_ref()).map(|leader| &leader.node);
+    let (findings, notes) = vip::findings(&view, leader);
+    let holder = |documents: &vip::Documents| documents.holder.as_ref().map(|holder| holder.node.clone());
+    let holders =
+        view.services.iter().filter_map(|(name, service)| Some((holder(service)?, name.to_string())));
+    let findings = findings.into_iter().map(|vip::Trouble { words, remedy, command }| VipProblem {
+        words,
+        remedy,
+        command,
+    });
+    Vips { findings: findings.collect(), notes, holders: holders.collect() }
+}
+
+fn own(identity: &Identity, published: &NodeState, now: Instant) -> Own {
+    let view = published.view.as_deref();
+    let ending = published.ending.as_ref().map(|ending| EndingFor {
+        since: now.since(ending.since),
+        left: ending.by.since(now),
+        failure: ending.failure.clone(),
+    });
+    let wedged = published.wedged.as_ref().map(|wedged| WedgedFor {
+        component: wedged.component.to_string(),
+        phase: wedged.phase.to_string(),
+        since: now.since(wedged.since),
+        left: wedged.ends_at.since(now),
+    });
+    Own {
+        eligible: identity.eligible,
+        busy: published.busy.iter().map(|busy| (busy.with, now.since(busy.since))).collect(),
+        joins_failed: published.joins_failed,
+        trouble: view.and_then(|view| view.trouble.clone()).or_else(|| published.trouble.clone()),
+        barrier: view.map_or_else(|| published.barrier.clone(), |view| view.barrier.clone()),
+        ending,
+        wedged,
+        term: view.and_then(|view| term(view, now)),
+    }
+}
+
+fn term(view: &View, now: Instant) -> Option<OwnTerm> {
+    let epoch = view.role.term()?.token.epoch;
+    let state = match (&view.pause, &view.role) {
+        (Some(Pause::Recovering { by }), _) => TermState::Recovering { left: by.since(now) },
+        (Some(Pause::Suspended { since, until }), _) => {
+            TermState::Suspended { since: now.since(*since), left: until.since(now) }
+        }
+        (Some(Pause::Resigning { why, to, until, overdue }), _) => TermState::Resigning {
+            why: why.clone(),
+            to: to.clone(),
+            left: until.since(now),
+            overdue: *overdue,
+        },
+        (None, Role::Elected(term)) if term.lease.holds() => TermState::Serving,
+        // The lease has just expired, and the election is about to notice.
+        (None, Role::Elected(_) | Role::Suspended(_)) => {
+            TermState::Suspended { since: Duration::ZERO, left: view.session_timeout }
+        }
+        // The term's effects have ended.
+        (None, Role::Resigning(_) | Role::Follower) => return None,
+    };
+    Some(OwnTerm { epoch, state })
+}
+
+fn link(view: &View, now: Instant) -> Link {
+    let over = |why: String| {
+        let (since, tries) =
+            view.sessionless.map_or((Duration::ZERO, 1), |gap| (now.since(gap.since), gap.tries));
+        Link::Over { why, since, tries }
+    };
+    match &view.link {
+        LinkState::Ended(why) => over(why.to_string()),
+        _ if view.sessionless.is_some() => over("the session was given up".to_owned()),
+        LinkState::Connected { .. } => Link::Connected,
+        LinkState::Disconnected { since } => Link::Lost(now.since(*since)),
+    }
+}
+
+fn line(view: &View, now: Instant) -> Vec<InLine> {
+    let passed = now.since(view.as_of);
+    let places = view.line.iter().map(|place| InLine {
+        node: place.node.clone(),
+        held_down: place.held_down.map(|held| held.saturating_sub(passed)).filter(|held| !held.is_zero()),
+        claims_in: place.claims_in.map(|wait| wait.saturating_sub(passed)),
+        failed: view.terms.failed.get(&place.node).map(|failed| (failed.count, failed.reason.clone())),
+    });
+    places.collect()
+}
