@@ -38,8 +38,8 @@ use tarpc::context::Context;
 use self::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done, relay};
 use self::leadership::priority_failed;
 use crate::config::Coordination;
+use crate::node_state::StateWatch;
 use crate::settler::SettlerHandle;
-use crate::supervisor::node_state::StateWatch;
 use crate::{guard, status};
 
 /// Serves clients and peers of one node. Cheap to clone: tarpc clones it for each request.

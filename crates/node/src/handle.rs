@@ -3,17 +3,15 @@
 use std::time::Duration;
 
 use proto::status::LeaderStatus;
-use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 use crate::config::OnStop;
 use crate::metrics::Metrics;
+use crate::node_state::StateWatch;
 use crate::reload::Reloader;
 use crate::status;
 use crate::summary::Summaries;
-use crate::supervisor::node_state::StateWatch;
-use crate::supervisor::{StopCause, StopReport};
+use crate::supervisor::{StopCause, StopReport, StopRequester};
 
 /// Time by which a stop may exceed its deadline, so that the watchdog can call the [`HangPolicy`](crate::HangPolicy) first.
 const WATCHDOG_ENDS_IT: Duration = Duration::from_millis(500);
@@ -30,27 +28,6 @@ pub struct NodeHandle {
     pub(crate) reloader: Reloader,
     pub(crate) metrics: Metrics,
     pub(crate) reporter: status::Reporter,
-}
-
-/// Requests the stop of a node. To wait until the node has ended, use its [`NodeHandle`].
-#[derive(Clone, Debug)]
-pub struct StopRequester {
-    pub(crate) stop: CancellationToken,
-    pub(crate) on_stop: watch::Sender<OnStop>,
-}
-
-impl StopRequester {
-    /// Requests the stop and returns at once.
-    pub fn request(&self) {
-        self.stop.cancel();
-    }
-
-    /// Requests the stop, with `on_stop` in place of the configured `tasks.on_stop`. While a stop waits for running tasks,
-    /// another call can shorten the wait.
-    pub fn request_as(&self, on_stop: OnStop) {
-        self.on_stop.send_replace(on_stop);
-        self.stop.cancel();
-    }
 }
 
 impl NodeHandle {

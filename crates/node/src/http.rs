@@ -1,25 +1,17 @@
-//! The HTTP side of the node: its port, and what the server may ask of the node for one connection.
+//! The node's HTTP port, and the limits on its connections.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::{BadToken, Caller, Opener};
-use audit::Recorded;
-use client::net::{Acceptor, Duplex, Origin, SharedNetwork, Unread};
-use futures::future::BoxFuture;
-use proto::api::{Api, ApiClient};
-use tarpc::server::Serve;
+use client::net::{Acceptor, Duplex, SharedNetwork, Unread};
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use web::{Backend, Calls, Check, Session};
 
-use crate::builder::StartError;
 use crate::config::Http;
-use crate::guard::{Bearer, Guard, Hop};
-use crate::run::Servers;
+use crate::error::StartError;
 
 /// Upper bound on open connections. They are counted apart from those of nodes, so that neither can shut out the other.
 const CONNECTIONS_MAX: usize = 256;
@@ -122,80 +114,4 @@ impl HttpPort {
 /// Tells a client that there are too many. The answer fits into the socket's buffer, so that this does not wait.
 async fn refuse(mut stream: Box<dyn Duplex>) {
     let _ = tokio::time::timeout(ACCEPT_PAUSE, stream.write_all(FULL)).await;
-}
-
-/// The node as one HTTP connection sees it.
-#[derive(Debug)]
-pub(crate) struct HttpConnection {
-    servers: Servers,
-    opener: Opener,
-    origin: Origin,
-    encrypted: bool,
-    /// Origin of the connection, for records.
-    from: String,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl HttpConnection {
-    pub(crate) fn new(
-        servers: Servers,
-        opener: Opener,
-        origin: Origin,
-        encrypted: bool,
-        permit: OwnedSemaphorePermit,
-    ) -> Self {
-        let from = match origin {
-            Origin::Tcp { remote, .. } => format!("http {remote}"),
-            Origin::Unix { .. } => "http unix".to_owned(),
-            Origin::Other => "http".to_owned(),
-        };
-        Self { servers, opener, origin, encrypted, from, _permit: permit }
-    }
-}
-
-impl Backend for HttpConnection {
-    fn check(&self, check: Check<'_>) -> Result<String, String> {
-        self.servers.api.options.status.check(check)
-    }
-
-    fn metrics(&self) -> BoxFuture<'_, String> {
-        Box::pin(self.servers.metrics.text())
-    }
-
-    fn is_encrypted(&self) -> bool {
-        self.encrypted
-    }
-
-    fn enter(&self, token: Option<String>) -> BoxFuture<'_, Result<Session, BadToken>> {
-        Box::pin(async move {
-            let Servers { api, gate, encryption, .. } = &self.servers;
-            let now_ms = api.options.clock.wall().0;
-            let proven = token.as_ref().map(|token| gate.bearer(token, now_ms)).transpose()?.flatten();
-            let (caller, hop) = match (proven, token) {
-                (Some(caller), Some(secret)) => {
-                    (caller, Hop::Token(Bearer { secret, clock: Arc::clone(&api.options.clock) }))
-                }
-                _ => {
-                    let caller = gate.caller(self.opener, self.origin).await;
-                    let is_known = matches!(caller, Caller::User(_)) || encryption.trusts_http_callers();
-                    let hop = if is_known { Hop::of(self.origin) } else { Hop::Stranger };
-                    (caller, hop)
-                }
-            };
-            let named = audit::Caller { who: caller.to_string(), from: self.from.clone() };
-            let audit = api.options.audit.clone();
-            let recorded = Recorded::new(api.clone().of(&caller).serve(), audit.clone(), named.clone());
-            let guard = Guard::new(recorded, gate.clone(), audit, (caller, named.clone()), false).over(hop);
-            let role = guard.role();
-            let permits = Arc::new(guard.clone());
-            let calls = Calls::new(move |context, request| Box::pin(guard.clone().serve(context, request)));
-            Ok(Session {
-                who: named.who,
-                role,
-                node: api.options.node.to_string(),
-                api: ApiClient::from(calls),
-                permits,
-            })
-        })
-    }
 }

@@ -18,6 +18,8 @@
 //! The library installs no signal handler and no log subscriber, and never exits the process. A node that hangs needs its
 //! process ended: the caller's [`HangPolicy`] does that.
 //!
+//! **Invariant:** the modules import each other without cycles, and only `builder` imports `wiring`.
+//!
 //! | module | contents |
 //! |---|---|
 //! | [`config`] | the configuration, and its sources |
@@ -25,8 +27,11 @@
 //! | [`telemetry`] | the program's log |
 //! | `supervisor` | one owner loop that starts, watches and stops every component |
 //! | `wiring` | the composition root: builds every component |
-//! | `http` | the HTTP port, and the node behind the crate `web` |
-//! | `api_server`, `links` | calls of clients, and between leader and runners |
+//! | `node_state` | the state that the supervisor publishes, and that all other parts read |
+//! | `dispatchers`, `standby` | builds the dispatcher of each term; reads the task log before a handover |
+//! | `guard` | access control in front of the API |
+//! | `http`, `http_backend` | the HTTP port, and the node behind the crate `web` |
+//! | `api_server`, `links` | calls of clients, and of runners to the leader |
 //! | `metrics` | what Prometheus reads |
 //! | `status` | collects the facts for `cluster status` |
 
@@ -38,14 +43,19 @@ mod api_server;
 mod builder;
 mod coordination;
 mod data_dir;
+mod dispatchers;
 mod encryption;
+mod error;
 mod guard;
 mod handle;
 mod http;
+mod http_backend;
 mod links;
 mod listeners;
 mod metrics;
+mod node_state;
 mod owner;
+mod peer_history;
 mod reload;
 mod run;
 mod settler;
@@ -56,12 +66,13 @@ mod supervisor;
 mod vips;
 mod wiring;
 
-pub use builder::{Builder, LogOnly, Node, StartError};
+pub use builder::{Builder, LogOnly, Node};
 pub use config::Config;
 pub use data_dir::DataDirError;
-pub use handle::{NodeHandle, StopRequester};
+pub use error::StartError;
+pub use handle::NodeHandle;
 pub use reload::{Reloaded, Reloader};
 pub use summary::Summaries;
 pub use supervisor::watchdog::{HangPolicy, Wedge};
-pub use supervisor::{StopCause, StopReport};
+pub use supervisor::{StopCause, StopReport, StopRequester};
 pub use tunnel::Tunnel;

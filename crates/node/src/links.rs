@@ -1,25 +1,20 @@
-//! Connections between components: the traits that runner and dispatcher define, implemented over tarpc.
+//! Calls to the leader and to its successor, over tarpc: the runner's link, and the server of these calls.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clock::SharedClock;
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use proto::leader::{Heartbeat, HeartbeatReply, LeaderRpc, LeaderRpcClient, NotLeading, OutcomeReport};
 use proto::placing::NODE_LABEL;
-use proto::runner::{RunnerRpc, RunnerRpcClient};
 use proto::{AttemptId, NodeId};
 use quorum::{Marks, View};
 use runner::LinkError;
 use tarpc::client::RpcError;
 use tarpc::context::Context;
-use tarpc::server::{BaseChannel, Channel};
-use tokio::sync::Mutex;
-use tokio::task::JoinSet;
 
+use crate::node_state::StateWatch;
 use crate::standby::{self, StandbyHandle};
-use crate::supervisor::node_state::StateWatch;
 use client::net::Peers;
 
 /// Timeout of a runner's heartbeat to the leader, and of its report of finished attempts. Long enough for the leader to write to
@@ -29,9 +24,6 @@ const REPORT_WITHIN: Duration = Duration::from_secs(3);
 /// Upper bound on the time that a newly elected leader delays its answer to a heartbeat until it is ready. With an answer of "not
 /// leading yet", the runner would start no task before its next heartbeat.
 const SERVES_SOON: Duration = Duration::from_secs(1);
-
-/// Number of requests that may be in flight on a connection inside of the process.
-const LOCAL_BUFFER: usize = 256;
 
 fn context_for(within: Duration) -> Context {
     let mut context = tarpc::context::current();
@@ -248,54 +240,5 @@ impl LeaderRpc for LeaderServer {
 
     async fn outcomes(self, _: Context, report: OutcomeReport) -> Result<Vec<AttemptId>, NotLeading> {
         self.dispatcher()?.outcomes(report).await
-    }
-}
-
-/// The dispatcher's connections to runners: over the network, or inside of the process for this node's own runner.
-#[derive(Clone, Debug)]
-pub(crate) struct ToRunners {
-    peers: Peers,
-    node_state: StateWatch,
-    node: NodeId,
-    /// Tokio tasks that drive the connections inside of the process.
-    local: Arc<Mutex<JoinSet<()>>>,
-}
-
-impl ToRunners {
-    pub(crate) fn new(peers: Peers, node_state: StateWatch, node: NodeId) -> Self {
-        Self { peers, node_state, node, local: Arc::default() }
-    }
-
-    async fn here(&self) -> Result<RunnerRpcClient, dispatcher::ConnectError> {
-        let runner = self
-            .node_state
-            .runner()
-            .ok_or_else(|| dispatcher::ConnectError("this node's own runner does not run".to_owned()))?;
-        let (near, far) = tarpc::transport::channel::bounded(LOCAL_BUFFER);
-        let tarpc::client::NewClient { client, dispatch } =
-            RunnerRpcClient::new(tarpc::client::Config::default(), near);
-        let requests = BaseChannel::with_defaults(far).execute(runner.server().serve());
-        let mut tasks = self.local.lock().await;
-        while tasks.try_join_next().is_some() {}
-        // Both tasks end when the client or the set is dropped.
-        tasks.spawn(async move { drop(dispatch.await) });
-        tasks.spawn(requests.for_each_concurrent(LOCAL_BUFFER, |request| request));
-        Ok(client)
-    }
-}
-
-impl dispatcher::Runners for ToRunners {
-    fn connect(
-        &self,
-        node: &NodeId,
-        address: &str,
-    ) -> BoxFuture<'static, Result<RunnerRpcClient, dispatcher::ConnectError>> {
-        let (this, address, local) = (self.clone(), address.to_owned(), *node == self.node);
-        Box::pin(async move {
-            if local {
-                return this.here().await;
-            }
-            this.peers.runner(&address).await.map_err(|error| dispatcher::ConnectError(error.to_string()))
-        })
     }
 }

@@ -8,8 +8,8 @@ use nix::unistd::Uid;
 use proto::DEFAULT_PORT;
 use rustix::process::{Resource, getrlimit};
 
-use crate::builder::StartError;
 use crate::config::{self, Config};
+use crate::error::StartError;
 use crate::http::{HttpPort, Offer};
 
 /// The node's listeners. Each has its own limits, so that whoever floods the port shuts out nobody on this machine.

@@ -20,19 +20,18 @@ use crate::api_server::ApiServer;
 use crate::data_dir::DataDir;
 use crate::encryption::Encryption;
 use crate::guard::{self, Gate, Guard};
-use crate::handle::StopRequester;
-use crate::http::{HttpConnection, Offer};
+use crate::http::Offer;
+use crate::http_backend::{HttpConnection, NodeParts};
 use crate::links::LeaderServer;
 use crate::listeners::Listeners;
 use crate::metrics::{Connections, Entrance, Metrics};
+use crate::node_state::StateWatch;
 use crate::settler::Settler;
 use crate::standby::Reader;
-use crate::supervisor::node_state::StateWatch;
 use crate::supervisor::stall_detectors::StallDetectors;
 use crate::supervisor::watchdog::Watchdog;
-use crate::supervisor::{StopReport, Supervisor};
+use crate::supervisor::{self, Components, StopReport, StopRequester, Supervisor};
 use crate::vips::AddressAccess;
-use crate::wiring::{self, Components};
 
 /// Upper bound on waiting for the reader of the task log to end, once the rest of the node has ended.
 const READER_ENDS_WITHIN: Duration = Duration::from_millis(200);
@@ -82,7 +81,7 @@ impl NodeTask {
         reading.spawn(stalls.dispatcher.watch("its standby", reader.run(ending.clone())));
         reading.spawn(stalls.dispatcher.watch("its configuration", settler.run(ending.clone())));
         reading.spawn(servers.encryption.clone().keep(Arc::clone(&clock), ending.clone()));
-        wiring::record(&failpoints, &clock, "open", "listener");
+        supervisor::record(&failpoints, &clock, "open", "listener");
         stalls.listener.phase("Listening", clock.now());
         let supervise = supervisor.run(components, stop);
         tokio::pin!(supervise);
@@ -121,7 +120,7 @@ impl NodeTask {
         // After the connections, whose last calls are recorded as they end.
         audit.stop(AUDIT_ENDS_WITHIN).await;
         drop(listeners);
-        wiring::record(&failpoints, &clock, "close", "listener");
+        supervisor::record(&failpoints, &clock, "close", "listener");
         // The watchdog guards the stop until here.
         drop(watchdog);
         drop(exclusive);
@@ -153,7 +152,9 @@ impl Servers {
             Origin::Unix { .. } => self.http.clone().for_unix_socket(),
             Origin::Tcp { .. } | Origin::Other => self.http.clone(),
         };
-        let node = Arc::new(HttpConnection::new(self, opener, origin, encrypted, permit));
+        let parts =
+            NodeParts { api: self.api, gate: self.gate, encryption: self.encryption, metrics: self.metrics };
+        let node = Arc::new(HttpConnection::new(parts, opener, origin, encrypted, permit));
         match offer {
             Offer::Everything => server.serve(stream, node).await,
             Offer::Checks => server.serve_check(stream, node).await,

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use vip::store::{OwnedConfig, Store};
 
-use crate::supervisor::node_state::StateWatch;
+use crate::node_state::StateWatch;
 
 /// Pause after something could not be done, for example because the task log was full.
 const TRY_AGAIN: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ use dispatcher::Standby;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use crate::wiring::Dispatchers;
+use crate::dispatchers::Dispatchers;
 
 /// Timeout of reading the whole task log. A log with a million tasks takes some seconds.
 pub(crate) const READ_WITHIN: Duration = Duration::from_secs(20);

@@ -5,8 +5,8 @@ use std::time::Duration;
 use proto::api::Via;
 use proto::status::Health;
 
+use crate::node_state::StateWatch;
 use crate::status::Reporter;
-use crate::supervisor::node_state::StateWatch;
 
 /// Interval between two reports of a healthy cluster. Each report asks all members, so that 60 nodes cause one call a second on
 /// each of them.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use client::net::{Identity as NetIdentity, Peers, SharedNetwork};
 use clock::SharedClock;
-use coord::Term;
 use failpoints::Failpoints;
 use lifecycle::StallDetector;
 use proto::Incarnation;
@@ -20,22 +19,23 @@ use tunnel::Tunnel;
 use crate::api_server::{self, ApiServer};
 use crate::config::{Config, PidNamespace};
 use crate::data_dir::DataDir;
+use crate::dispatchers::Dispatchers;
 use crate::encryption::Encryption;
 use crate::guard::{Gate, Mode};
-use crate::handle::{NodeHandle, StopRequester};
-use crate::links::{LeaderServer, ToLeader, ToRunners};
+use crate::handle::NodeHandle;
+use crate::links::{LeaderServer, ToLeader};
 use crate::listeners::Listeners;
 use crate::metrics::{self, Counters, Metrics};
+use crate::node_state::{NodeState, StateWatch};
 use crate::reload::Reloader;
 use crate::run::{Exclusive, NodeTask, Servers};
 use crate::settler::{self, SettlerHandle};
 use crate::standby::{self, StandbyHandle};
 use crate::status;
 use crate::supervisor::follow::MembershipFeed;
-use crate::supervisor::node_state::{NodeState, StateWatch};
 use crate::supervisor::stall_detectors::StallDetectors;
 use crate::supervisor::watchdog::Watchdog;
-use crate::supervisor::{self, Supervisor};
+use crate::supervisor::{self, Components, KeeperStart, StopRequester, Supervisor};
 use crate::vips::{self, AddressAccess};
 
 /// Largest payload that is stored inside of the task log, in bytes. Larger payloads are stored separately, which schedules cannot
@@ -77,58 +77,6 @@ pub(crate) struct Resources {
     pub(crate) failpoints: Failpoints,
 }
 
-/// Components that are built and that the supervisor has yet to start.
-#[derive(Debug)]
-pub(crate) struct Components {
-    /// The embedded coordination service. `None` if the node uses ZooKeeper.
-    pub(crate) keeper: Option<KeeperStart>,
-    pub(crate) runner: runner::Runner<runner::Booting>,
-    /// The component for virtual IPs. `None` if `vip.backend` is `off`.
-    pub(crate) vips: Option<vip::Vip<vip::Cleaning>>,
-}
-
-/// Arguments for starting the embedded coordination service.
-#[derive(Debug)]
-pub(crate) struct KeeperStart {
-    pub(crate) options: keeper::server::Options,
-    pub(crate) seed: [u8; 32],
-}
-
-/// Builds a dispatcher each time that this node becomes the leader.
-#[derive(Clone, Debug)]
-pub(crate) struct Dispatchers {
-    options: dispatcher::Options,
-    members: watch::Receiver<Arc<Vec<dispatcher::MemberInfo>>>,
-    peers: Peers,
-    node_state: StateWatch,
-}
-
-impl Dispatchers {
-    /// Returns the options for a new dispatcher, with the address at which the coordination service can be reached now. An
-    /// embedded service has no address until it listens.
-    pub(crate) fn options(&self) -> dispatcher::Options {
-        let mut options = self.options.clone();
-        options.coord.hosts = self.node_state.hosts();
-        options
-    }
-
-    /// Builds the dispatcher for a term of leadership. With `standby`, it continues from the task log that this node has read
-    /// ahead instead of reading the whole log.
-    pub(crate) fn build(
-        &self,
-        term: Term,
-        standby: Option<dispatcher::Standby>,
-    ) -> dispatcher::Dispatcher<dispatcher::Recovering> {
-        let runners = ToRunners::new(self.peers.clone(), self.node_state.clone(), self.options.node.clone());
-        dispatcher::Dispatcher::new(self.options(), term, self.members.clone(), Arc::new(runners), standby)
-    }
-}
-
-/// Writes to the history that tests evaluate: the node opens or closes a resource. Does nothing outside of tests.
-pub(crate) fn record(failpoints: &Failpoints, clock: &SharedClock, what: &str, resource: &str) {
-    failpoints.record(clock.now(), || format!("{what} {resource} id=1"));
-}
-
 impl Resources {
     /// Builds every part and starts the node's task.
     pub(crate) fn assemble(self) -> NodeHandle {
@@ -162,12 +110,12 @@ impl Resources {
             marks: Arc::clone(&marks),
             ..self.quorum_options(rng_seed, vips_gone.subscribe())
         };
-        let dispatchers = Dispatchers {
-            options: self.dispatcher_options(rng_seed, &membership),
-            members: membership.members(),
-            peers: peers.clone(),
-            node_state: node_state.clone(),
-        };
+        let dispatchers = Dispatchers::new(
+            self.dispatcher_options(rng_seed, &membership),
+            membership.members(),
+            peers.clone(),
+            node_state.clone(),
+        );
         let (standby, reader) = standby::new(dispatchers.clone(), Arc::clone(clock));
         let layout = coord::Layout::new(config.coordination.root.clone());
         let (settles, settler) =

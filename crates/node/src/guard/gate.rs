@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::directory::Directory;
+use super::metrics::Requests;
 use crate::config::{Access, Config};
-use crate::metrics::Requests;
 
 /// Upper bound on looking up a user whose rights depend on its name and groups.
 const RIGHTS_WITHIN: Duration = Duration::from_secs(2);

@@ -16,9 +16,11 @@
 //! | `requests` | the right that each call needs |
 //! | `server` | [`Guard`]: checks, calls, records |
 //! | `redact` | what others than its owner see of a task |
+//! | `metrics` | counters of the calls, by method and result |
 
 mod directory;
 mod gate;
+mod metrics;
 mod redact;
 mod requests;
 mod server;

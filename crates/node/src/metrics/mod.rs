@@ -7,11 +7,9 @@
 //! | module | contents |
 //! |---|---|
 //! | `snapshot` | [`Snapshot`]: the gauges, taken at one moment |
-//! | `requests` | calls of the API, by method and result |
 //! | `connections` | open connections, by listener |
 
 mod connections;
-mod requests;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -23,11 +21,10 @@ use instruments::{Counter, Registry};
 use prometheus_client::encoding::prometheus_text;
 
 pub(crate) use self::connections::{Connections, Entrance};
-pub(crate) use self::requests::Requests;
 use self::snapshot::Snapshot;
 use crate::encryption::Encryption;
 use crate::guard::Gate;
-use crate::supervisor::node_state::StateWatch;
+use crate::node_state::StateWatch;
 use crate::supervisor::stall_detectors::StallDetectors;
 
 /// Start of every name.

@@ -19,7 +19,7 @@ use quorum::Role;
 
 use super::{Entrance, Sources};
 use crate::guard::Mode;
-use crate::supervisor::node_state::NodeState;
+use crate::node_state::NodeState;
 
 /// Upper bound on waiting for the dispatcher. A scrape usually has ten seconds.
 const DISPATCHER_WITHIN: Duration = Duration::from_secs(1);

@@ -14,7 +14,7 @@ use quorum::{Pause, Role, View};
 
 use super::Identity;
 use crate::encryption::ENDS_SOON;
-use crate::supervisor::node_state::NodeState;
+use crate::node_state::NodeState;
 
 /// Collects what this node knows itself, without asking other nodes.
 pub(super) fn input(identity: &Identity, published: &NodeState, now: Instant) -> StatusInput {

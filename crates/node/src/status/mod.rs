@@ -7,7 +7,6 @@ mod collect;
 mod health;
 mod machine;
 mod members;
-mod peer_history;
 mod unit;
 
 use std::collections::BTreeMap;
@@ -27,12 +26,11 @@ use proto::status::{ClusterStatus, CoordinationStatus, Health, ServerStatus};
 
 pub(crate) use self::machine::Machine;
 pub(crate) use self::members::leader;
-pub(crate) use self::peer_history::PeerHistory;
 use crate::config::Config;
 use crate::coordination;
 use crate::encryption::Encryption;
 use crate::guard::Gate;
-use crate::supervisor::node_state::{NodeState, StateWatch};
+use crate::node_state::{NodeState, StateWatch};
 
 /// Timeout of asking one member for its state.
 const MEMBER_WITHIN: Duration = Duration::from_millis(700);

@@ -29,10 +29,10 @@
 
 pub(crate) mod decide;
 pub(crate) mod follow;
-pub(crate) mod node_state;
 pub(crate) mod slot;
 pub(crate) mod stall_detectors;
 mod stop;
+mod stop_request;
 mod transitions;
 mod vip_moves;
 mod vips;
@@ -53,17 +53,17 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use self::follow::MembershipFeed;
-use self::node_state::{Ending, StateSender, Wedged};
 use self::slot::Slot;
 use self::stall_detectors::StallDetectors;
+pub use self::stop_request::{StopCause, StopReport, StopRequester};
 use self::transitions::QuorumFailure;
 use self::vip_moves::VipMoves;
 use self::vips::VipSession;
 use self::watchdog::{Hang, Limits, WatchdogHandle};
 use crate::config::{Config, OnStop};
-use crate::handle::StopRequester;
+use crate::dispatchers::Dispatchers;
+use crate::node_state::{Ending, StateSender, Wedged};
 use crate::standby::StandbyHandle;
-use crate::wiring::{Components, Dispatchers};
 
 type RunningRunner = runner::Runner<runner::Running>;
 type RunningQuorum = quorum::Quorum<quorum::Running>;
@@ -95,40 +95,6 @@ const KEEPER_BY: u32 = 97;
 /// Part of the time until a component is aborted, in percent, that its own stop may take. The rest is a reserve, so that the stop
 /// can return first.
 const GRACEFUL_SHARE: u32 = 85;
-
-/// Result of a node's stop.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StopReport {
-    /// Reason of the stop: a request, or a failure.
-    pub cause: StopCause,
-    /// Duration of the stop.
-    pub took: Duration,
-    /// Components that died, or were aborted because they missed their deadline. Parts of them may still run, so the node's
-    /// ZooKeeper session was left to expire instead of being closed.
-    pub abandoned: Vec<&'static str>,
-}
-
-impl StopReport {
-    pub(crate) fn crashed(why: String) -> Self {
-        Self { cause: StopCause::Failed(why), took: Duration::ZERO, abandoned: vec!["node"] }
-    }
-
-    /// True if the stop was requested and every component ended in time.
-    pub fn is_clean(&self) -> bool {
-        self.cause == StopCause::Requested && self.abandoned.is_empty()
-    }
-}
-
-/// Reasons why a node stopped.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StopCause {
-    /// The program requested the stop.
-    Requested,
-    /// A component could not start, or died.
-    Failed(String),
-    /// The node cannot be part of this cluster. Restarting does not help until a person changes something.
-    Refused(String),
-}
 
 /// Result of a finished background task of the supervisor, such as the start or stop of a component.
 enum Returned {
@@ -239,6 +205,23 @@ pub(crate) struct Options {
     pub(crate) vips_gone: watch::Sender<bool>,
     /// This node's settings for virtual IPs. They change when the configuration file is reloaded.
     pub(crate) facts: watch::Receiver<vip::Facts>,
+}
+
+/// Components that are built and that the supervisor has yet to start.
+#[derive(Debug)]
+pub(crate) struct Components {
+    /// The embedded coordination service. `None` if the node uses ZooKeeper.
+    pub(crate) keeper: Option<KeeperStart>,
+    pub(crate) runner: runner::Runner<runner::Booting>,
+    /// The component for virtual IPs. `None` if `vip.backend` is `off`.
+    pub(crate) vips: Option<vip::Vip<vip::Cleaning>>,
+}
+
+/// Arguments for starting the embedded coordination service.
+#[derive(Debug)]
+pub(crate) struct KeeperStart {
+    pub(crate) options: keeper::server::Options,
+    pub(crate) seed: [u8; 32],
 }
 
 /// Starts, watches and stops the components of a node.
@@ -434,6 +417,11 @@ impl Supervisor {
             },
         })
     }
+}
+
+/// Writes to the history that tests evaluate: the node opens or closes a resource. Does nothing outside of tests.
+pub(crate) fn record(failpoints: &Failpoints, clock: &SharedClock, what: &str, resource: &str) {
+    failpoints.record(clock.now(), || format!("{what} {resource} id=1"));
 }
 
 /// Returns the reason why a dispatcher cannot continue. `None` if it can.

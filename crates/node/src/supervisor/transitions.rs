@@ -15,11 +15,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::slot::Slot;
 use super::{
-    BARRED_PAUSE, DISPATCHER_BY, KEEPER_BY, Part, QUORUM_BY, RECONNECT_PAUSE, RUNNER_BY, Returned,
-    RunningQuorum, StopCause, Supervisor,
+    BARRED_PAUSE, DISPATCHER_BY, KEEPER_BY, KeeperStart, Part, QUORUM_BY, RECONNECT_PAUSE, RUNNER_BY,
+    Returned, RunningQuorum, StopCause, Supervisor,
 };
 use crate::coordination;
-use crate::wiring::{self, KeeperStart};
 use client::net;
 
 /// Interval at which the progress of the dispatcher's recovery is reported.
@@ -96,7 +95,7 @@ fn reach(mut address: SocketAddr) -> SocketAddr {
 impl Supervisor {
     /// Writes to the history that tests evaluate: the node opens or closes a resource. Does nothing outside of tests.
     pub(super) fn record(&self, what: &str, resource: &str) {
-        wiring::record(&self.options.failpoints, &self.clock, what, resource);
+        super::record(&self.options.failpoints, &self.clock, what, resource);
     }
 
     /// Starts a background task for a component. The component's stall detector watches whether the task blocks a thread.

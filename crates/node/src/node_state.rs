@@ -8,7 +8,7 @@ use proto::Epoch;
 use proto::status::CoordinationService;
 use tokio::sync::watch;
 
-use crate::status::PeerHistory;
+use crate::peer_history::PeerHistory;
 
 /// An activity that is in progress, with its start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -60,7 +60,7 @@ impl PeerHistory {
     }
 
     /// Returns the time for which the leader at `address` has not answered; `None` if it answered the last call.
-    pub(super) fn silent_for(&self, address: &str, now: Instant) -> Option<Duration> {
+    pub(crate) fn silent_for(&self, address: &str, now: Instant) -> Option<Duration> {
         let remembered = self.lock();
         let (_, since) = remembered.silent.as_ref().filter(|(known, _)| known == address)?;
         Some(now.since(*since))
@@ -85,7 +85,7 @@ impl PeerHistory {
         }
     }
 
-    pub(super) fn flapping(&self, now: Instant) -> Vec<Flapping> {
+    pub(crate) fn flapping(&self, now: Instant) -> Vec<Flapping> {
         let remembered = self.lock();
         let flaps = remembered.joins.iter().filter_map(|(node, joins)| {
             let count = joins.recent(now);

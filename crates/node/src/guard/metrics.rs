@@ -58,7 +58,7 @@ impl Default for Requests {
 pub(crate) struct Call(ByValue<CallResult>);
 
 impl Requests {
-    pub(super) fn register(&self, registry: &mut Registry) {
+    pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register("api_requests", "Calls of clients that this node has answered", self.0.clone());
     }
 

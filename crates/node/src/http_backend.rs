@@ -1,0 +1,102 @@
+//! The node behind the crate `web`: health checks, metrics and the guarded API, for one HTTP connection.
+
+use std::sync::Arc;
+
+use access::{BadToken, Caller, Opener};
+use audit::Recorded;
+use client::net::Origin;
+use futures::future::BoxFuture;
+use proto::api::{Api, ApiClient};
+use tarpc::server::Serve;
+use tokio::sync::OwnedSemaphorePermit;
+use web::{Backend, Calls, Check, Session};
+
+use crate::api_server::ApiServer;
+use crate::encryption::Encryption;
+use crate::guard::{Bearer, Gate, Guard, Hop};
+use crate::metrics::Metrics;
+
+/// Parts of the node that serve HTTP requests.
+#[derive(Debug)]
+pub(crate) struct NodeParts {
+    pub(crate) api: ApiServer,
+    pub(crate) gate: Gate,
+    pub(crate) encryption: Encryption,
+    pub(crate) metrics: Metrics,
+}
+
+/// The node as one HTTP connection sees it.
+#[derive(Debug)]
+pub(crate) struct HttpConnection {
+    node: NodeParts,
+    opener: Opener,
+    origin: Origin,
+    encrypted: bool,
+    /// Origin of the connection, for records.
+    from: String,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl HttpConnection {
+    pub(crate) fn new(
+        node: NodeParts,
+        opener: Opener,
+        origin: Origin,
+        encrypted: bool,
+        permit: OwnedSemaphorePermit,
+    ) -> Self {
+        let from = match origin {
+            Origin::Tcp { remote, .. } => format!("http {remote}"),
+            Origin::Unix { .. } => "http unix".to_owned(),
+            Origin::Other => "http".to_owned(),
+        };
+        Self { node, opener, origin, encrypted, from, _permit: permit }
+    }
+}
+
+impl Backend for HttpConnection {
+    fn check(&self, check: Check<'_>) -> Result<String, String> {
+        self.node.api.options.status.check(check)
+    }
+
+    fn metrics(&self) -> BoxFuture<'_, String> {
+        Box::pin(self.node.metrics.text())
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.encrypted
+    }
+
+    fn enter(&self, token: Option<String>) -> BoxFuture<'_, Result<Session, BadToken>> {
+        Box::pin(async move {
+            let NodeParts { api, gate, encryption, .. } = &self.node;
+            let now_ms = api.options.clock.wall().0;
+            let proven = token.as_ref().map(|token| gate.bearer(token, now_ms)).transpose()?.flatten();
+            let (caller, hop) = match (proven, token) {
+                (Some(caller), Some(secret)) => {
+                    (caller, Hop::Token(Bearer { secret, clock: Arc::clone(&api.options.clock) }))
+                }
+                _ => {
+                    let caller = gate.caller(self.opener, self.origin).await;
+                    let is_known = matches!(caller, Caller::User(_)) || encryption.trusts_http_callers();
+                    let hop = if is_known { Hop::of(self.origin) } else { Hop::Stranger };
+                    (caller, hop)
+                }
+            };
+            let named = audit::Caller { who: caller.to_string(), from: self.from.clone() };
+            let audit = api.options.audit.clone();
+            let recorded = Recorded::new(api.clone().of(&caller).serve(), audit.clone(), named.clone());
+            let guard = Guard::new(recorded, gate.clone(), audit, (caller, named.clone()), false).over(hop);
+            let role = guard.role();
+            let permits = Arc::new(guard.clone());
+            let calls = Calls::new(move |context, request| Box::pin(guard.clone().serve(context, request)));
+            Ok(Session {
+                who: named.who,
+                role,
+                node: api.options.node.to_string(),
+                api: ApiClient::from(calls),
+                permits,
+            })
+        })
+    }
+}
