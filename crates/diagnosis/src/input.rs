@@ -31,8 +31,8 @@ pub struct StatusInput {
     pub line: Vec<InLine>,
     /// Reason why no node can become the leader until a person acts.
     pub obstacle: Option<String>,
-    /// Unresolved rollback of the cluster's state: its description, and the time until the cluster resumes if it is accepted.
-    pub rollback: Option<(String, Option<Duration>)>,
+    /// Unresolved rollback of the cluster's state.
+    pub rollback: Option<Rollback>,
     /// Reason why this node cannot write the present epoch to its disk.
     pub unrecorded: Option<String>,
     /// One row for each member.
@@ -66,6 +66,17 @@ pub struct StatusInput {
     pub service: Service,
     /// Systemd unit of the daemon, if this one has been started by systemd.
     pub unit: Option<String>,
+}
+
+/// A rollback of the cluster's state, from which the cluster has not resumed yet.
+#[derive(Clone, Debug)]
+pub struct Rollback {
+    /// Description of the rollback.
+    pub problem: String,
+    /// The command that accepts the loss.
+    pub command: &'static str,
+    /// Time until the cluster resumes. `None` until an operator has accepted the loss.
+    pub resumes_in: Option<Duration>,
 }
 
 /// State of virtual IPs, as sentences ready to be shown.

@@ -8,7 +8,7 @@ use text::and;
 
 use crate::condition::own_condition;
 use crate::finding::{Finding, of_member, on};
-use crate::input::{Holder, InLine, Link, StatusInput, TermState, Work};
+use crate::input::{Holder, InLine, Link, Rollback, StatusInput, TermState, Work};
 use crate::members::UNREACHABLE;
 use crate::phrases::{about, failed_terms, name, problem_and_remedy, span};
 use crate::remedy::Remedy;
@@ -18,8 +18,8 @@ pub(crate) const EXPIRY_SLACK: Duration = Duration::from_millis(500);
 
 /// Explains why the cluster has no leader, what happens next by itself, and what to do.
 pub(crate) fn leaderless(input: &StatusInput) -> Finding {
-    if let Some((problem, resumes_in)) = input.rollback.as_ref().filter(|_| input.is_connected()) {
-        return rolled_back(problem, *resumes_in);
+    if let Some(rollback) = input.rollback.as_ref().filter(|_| input.is_connected()) {
+        return rolled_back(rollback);
     }
     if let Some(obstacle) = input.obstacle.as_ref().filter(|_| input.is_connected()) {
         return obstructed(obstacle);
@@ -38,12 +38,13 @@ pub(crate) fn leaderless(input: &StatusInput) -> Finding {
     }
 }
 
-/// Reports a rollback of the cluster's state. `resumes_in` is `None` until an operator has accepted the loss.
-fn rolled_back(problem: &str, resumes_in: Option<Duration>) -> Finding {
-    match resumes_in {
+/// Reports a rollback of the cluster's state.
+fn rolled_back(rollback: &Rollback) -> Finding {
+    let Rollback { problem, command, resumes_in } = rollback;
+    match *resumes_in {
         None => Finding::new(
             format!("{problem}; no task starts until an operator acts"),
-            Remedy::typed(quorum::Rollback::COMMAND, |accept| {
+            Remedy::typed(*command, |accept| {
                 format!("restore the newest data of the coordination service, or accept the loss: {accept}")
             }),
         ),

@@ -14,8 +14,8 @@ use proto::{Epoch, NodeId};
 
 use crate::condition;
 use crate::input::{
-    EndingFor, Flapping, Holder, InLine, Link, Own, OwnTerm, Service, StatusInput, TermState, Timing,
-    VipProblem, Vips, WedgedFor, Work,
+    EndingFor, Flapping, Holder, InLine, Link, Own, OwnTerm, Rollback, Service, StatusInput, TermState,
+    Timing, VipProblem, Vips, WedgedFor, Work,
 };
 use crate::members::{self, TWINS, UNREACHABLE};
 use crate::remedy::Remedy;
@@ -474,11 +474,12 @@ fn texts() {
     let mut input = vacant(3.0);
     let evidence = "n2 has seen epoch 5, but the stored epoch is 4".to_owned();
     let problem = quorum::Rollback { evidence, resumes_at: None }.problem();
-    input.rollback = Some((problem.clone(), None));
+    let rollback = Rollback { problem, command: quorum::Rollback::COMMAND, resumes_in: None };
+    input.rollback = Some(rollback.clone());
     row("a restored ensemble", &input);
     let deposed = StatusInput { serving: Some((node("n1"), Epoch(4))), ..input.clone() };
     assert_eq!(diagnose(&deposed).health, proto::status::Health::NoLeader);
-    input.rollback = Some((problem, Some(Duration::from_secs(42))));
+    input.rollback = Some(Rollback { resumes_in: Some(Duration::from_secs(42)), ..rollback });
     row("an accepted rollback", &input);
     input.rollback = None;
     input.obstacle = Some(

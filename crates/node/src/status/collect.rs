@@ -7,8 +7,8 @@ use std::time::Duration;
 use clock::Instant;
 use coord::LinkState;
 use diagnosis::input::{
-    EndingFor, Holder, InLine, Link, Own, OwnTerm, Service, StatusInput, TermState, Timing, VipProblem, Vips,
-    WedgedFor,
+    EndingFor, Holder, InLine, Link, Own, OwnTerm, Rollback, Service, StatusInput, TermState, Timing,
+    VipProblem, Vips, WedgedFor,
 };
 use quorum::{Pause, Role, View};
 
@@ -43,9 +43,11 @@ pub(super) fn input(identity: &Identity, published: &NodeState, now: Instant) ->
         leaderless_for: view.and_then(|view| view.leaderless_since).map(|since| now.since(since)),
         line: view.map_or_else(Vec::new, |view| line(view, now)),
         obstacle: view.and_then(|view| view.obstacle.clone()),
-        rollback: view
-            .and_then(|view| view.rollback.as_ref())
-            .map(|rollback| (rollback.problem(), rollback.resumes_at.map(|at| at.since(now)))),
+        rollback: view.and_then(|view| view.rollback.as_ref()).map(|rollback| Rollback {
+            problem: rollback.problem(),
+            command: quorum::Rollback::COMMAND,
+            resumes_in: rollback.resumes_at.map(|at| at.since(now)),
+        }),
         unrecorded: view.and_then(|view| view.unrecorded.clone()),
         refusals: BTreeMap::new(),
         members: view.map_or_else(Vec::new, |view| super::members::list(identity, view)),

@@ -1,5 +1,5 @@
 //! What `taskd cluster status` says during faults, by real nodes: the words, with their figures masked, and that what
-//! it says will happen does. Every sentence stands in `src/status/snapshots`; here are those of cheap faults.
+//! it says will happen does. Every sentence stands in `crates/diagnosis/src/snapshots`; here are those of cheap faults.
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
