@@ -194,7 +194,7 @@ impl Config {
     }
 }
 
-/// Returns the ports that other machines reach without encryption, although [`Node::insecure`](crate::Node::insecure) does not permit it.
+/// Returns a problem for each port that other machines reach without encryption, unless `node.insecure` permits that.
 pub fn exposed_ports(config: &Config) -> Vec<Problem> {
     let node = &config.node;
     if node.insecure {

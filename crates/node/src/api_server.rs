@@ -15,8 +15,8 @@ mod vips;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ::audit::Audit;
 use access::Caller;
-use audit::Audit;
 use client::net::Peers;
 use clock::SharedClock;
 use proto::api::{Api, ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Via, Why};
