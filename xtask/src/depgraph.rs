@@ -1,5 +1,8 @@
 //! The workspace's own dependency graph: a snapshot that has to be changed on purpose, and the rules it keeps.
 
+mod modules;
+mod tokens;
+
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
@@ -22,7 +25,8 @@ const ZOOKEEPER: &str = "zookeeper-client";
 
 /// Compares the graph with its snapshot, or writes the snapshot, and checks the rules.
 pub(crate) fn check(workspace: &Workspace, bless: bool) -> Result<()> {
-    let broken = violations(&workspace.packages);
+    let mut broken = violations(&workspace.packages);
+    broken.extend(modules::violations(&workspace.packages)?);
     if !broken.is_empty() {
         bail!("the dependency rules are broken:\n  {}", broken.join("\n  "));
     }
@@ -104,8 +108,17 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "the election is without IO"
             } else if to == "taskd" && from != "xtask" && !proof && !EXAMPLES.contains(&from) {
                 "taskd is the program: no crate builds on it"
-            } else if to == "node" && !["cli", "doctor", "taskd"].contains(&from) && !proof {
+            } else if to == "node" && !["cli", "taskd"].contains(&from) && !proof {
                 "node is the composition root: only the program and its commands build on it"
+            } else if from == "audit" && own.contains(to) && !dev && !["clock", "proto", "text"].contains(&to)
+            {
+                "the audit log depends on requests and responses, not on the components that serve them"
+            } else if from == "diagnosis" && own.contains(to) && !dev && !["proto", "text"].contains(&to) {
+                "the diagnosis is without IO: the node passes it plain data"
+            } else if ["node-config", "tunnel"].contains(&from) && SIBLINGS.contains(&to) {
+                "the doctor uses this crate without building the node's components"
+            } else if to == "node-config" && !["cli", "doctor", "node", "tunnel"].contains(&from) && !proof {
+                "components get their own options from the node, not its configuration"
             } else if to == "cli" && from != "taskd" {
                 "the command line belongs to the program"
             } else if from == "client" && own.contains(to) && !["proto", "tls"].contains(&to) {
@@ -174,7 +187,7 @@ mod tests {
 
     #[test]
     fn forbidden_edges_are_named() {
-        let rows: [(&str, &str, Option<&str>, &str); 37] = [
+        let rows: [(&str, &str, Option<&str>, &str); _] = [
             ("quorum", "harness", None, "nothing depends on tests/"),
             ("quorum", "harness", Some("dev"), ""),
             ("xtask", "harness", None, ""),
@@ -187,7 +200,14 @@ mod tests {
             ("coord", "taskd", None, "is the program"),
             ("vip", "node", None, "composition root"),
             ("taskd", "node", None, ""),
-            ("doctor", "node", None, ""),
+            ("doctor", "node", None, "composition root"),
+            ("doctor", "node-config", None, ""),
+            ("runner", "node-config", None, "their own options"),
+            ("node-config", "vip", None, "without building"),
+            ("audit", "node", None, "composition root"),
+            ("audit", "dispatcher", None, "requests and responses"),
+            ("diagnosis", "quorum", None, "plain data"),
+            ("diagnosis", "quorum", Some("dev"), ""),
             ("node", "cli", None, "belongs to the program"),
             ("client", "node", None, "composition root"),
             ("client", "runner", None, "submits tasks"),
