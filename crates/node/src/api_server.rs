@@ -15,6 +15,7 @@ mod vips;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ::audit::Audit;
 use access::Caller;
 use client::net::Peers;
 use clock::SharedClock;
@@ -36,10 +37,9 @@ use tarpc::context::Context;
 
 use self::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done, relay};
 use self::leadership::priority_failed;
-use crate::audit::Audit;
 use crate::config::Coordination;
+use crate::node_state::StateWatch;
 use crate::settler::SettlerHandle;
-use crate::supervisor::node_state::StateWatch;
 use crate::{guard, status};
 
 /// Serves clients and peers of one node. Cheap to clone: tarpc clones it for each request.

@@ -12,10 +12,10 @@ use proto::Incarnation;
 use proto::placing::NODE_LABEL;
 use rand::RngExt;
 
-use crate::audit;
 use crate::config::{Config, Problem};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::encryption::Encryption;
+use crate::error::StartError;
 use crate::guard::{self, Gate};
 use crate::handle::NodeHandle;
 use crate::listeners::Listeners;
@@ -25,7 +25,6 @@ use crate::service::{Service, Typed};
 use crate::supervisor::stall_detectors::StallDetectors;
 use crate::supervisor::watchdog::{HangPolicy, Limits, Watchdog, Wedge};
 use crate::telemetry;
-use crate::tunnel::Tunnel;
 use crate::vips;
 use crate::wiring::Resources;
 use client::net::{Identity, SharedNetwork, Tcp};
@@ -35,39 +34,6 @@ const LOCK_WITHIN: Duration = Duration::from_millis(500);
 
 /// Pause between two attempts to lock the data directory.
 const LOCK_RETRY: Duration = Duration::from_millis(20);
-
-/// Reasons why a node could not be started. Nothing is left running.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The configuration is invalid.
-    #[error("the configuration is wrong: {}", list(.0))]
-    Config(Vec<Problem>),
-    /// The data directory cannot be used.
-    #[error("the data directory cannot be used")]
-    DataDir(#[source] DataDirError),
-    /// The node cannot listen on its address.
-    #[error("failed to listen on {address}: choose another --listen, or stop what uses it")]
-    Listen {
-        /// The address.
-        address: std::net::SocketAddr,
-        /// The operating system's error.
-        #[source]
-        source: std::io::Error,
-    },
-    /// The operating system did not start a thread, or did not tell the path of this program.
-    #[error("failed to {action}")]
-    System {
-        /// The action that failed, to be read after "failed to".
-        action: &'static str,
-        /// The operating system's error.
-        #[source]
-        source: std::io::Error,
-    },
-}
-
-fn list(problems: &[Problem]) -> String {
-    problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
-}
 
 /// A [`HangPolicy`] that only logs: the embedding process decides what to do about a node that hangs.
 #[derive(Clone, Copy, Debug)]
@@ -270,7 +236,7 @@ impl Builder {
         let watchdog = Watchdog::start(Arc::clone(&clock), Limits::default(), stalls.clone(), on_hang)
             .map_err(|source| StartError::System { action: "start the watchdog's thread", source })?;
 
-        let tunnel = Tunnel::with(&config, encryption.tls()).await;
+        let tunnel = tunnel::open(&config, encryption.tls()).await;
         let tunnel = tunnel.map_err(|problem| StartError::Config(vec![problem]))?;
         let incarnation = Incarnation::from_u128(rand::rng().random());
         let owner = Owner {
@@ -298,7 +264,7 @@ impl Builder {
         } else {
             tracing::info!("access: {access}");
         }
-        let protection = config.coordination.protection();
+        let protection = node_config::protection(&config.coordination);
         let resources = Resources {
             counters: Counters::new(&services.kinds(), log_lines_dropped),
             gate,

@@ -1,0 +1,356 @@
+//! Explains why no node leads: the next candidate, the time until it takes over, and the remedy.
+
+use std::time::Duration;
+
+use proto::NodeId;
+use proto::status::{ConditionKind, MemberStatus};
+use text::and;
+
+use crate::condition::own_condition;
+use crate::finding::{Finding, of_member, on};
+use crate::input::{Holder, InLine, Link, Rollback, StatusInput, TermState, Work};
+use crate::members::UNREACHABLE;
+use crate::phrases::{about, failed_terms, name, problem_and_remedy, span};
+use crate::remedy::Remedy;
+
+/// Additional time, besides session timeout and tick, that it can take to replace a lost leader.
+pub(crate) const EXPIRY_SLACK: Duration = Duration::from_millis(500);
+
+/// Explains why the cluster has no leader, what happens next by itself, and what to do.
+pub(crate) fn leaderless(input: &StatusInput) -> Finding {
+    if let Some(rollback) = input.rollback.as_ref().filter(|_| input.is_connected()) {
+        return rolled_back(rollback);
+    }
+    if let Some(obstacle) = input.obstacle.as_ref().filter(|_| input.is_connected()) {
+        return obstructed(obstacle);
+    }
+    if let Some(term) = &input.own.term
+        && !matches!(term.state, TermState::Serving)
+    {
+        return holder_says(input, &input.node);
+    }
+    if !input.is_connected() {
+        return cut_off(input);
+    }
+    match &input.leader {
+        Some(leader) => held(input, leader),
+        None => no_holder(input),
+    }
+}
+
+/// Reports a rollback of the cluster's state.
+fn rolled_back(rollback: &Rollback) -> Finding {
+    let Rollback { problem, command, resumes_in } = rollback;
+    match *resumes_in {
+        None => Finding::new(
+            format!("{problem}; no task starts until an operator acts"),
+            Remedy::typed(*command, |accept| {
+                format!("restore the newest data of the coordination service, or accept the loss: {accept}")
+            }),
+        ),
+        Some(left) => Finding::new(
+            format!(
+                "{problem}; the loss is accepted, and earlier attempts have ended in {} at the latest",
+                span(left)
+            ),
+            "wait: the cluster then resumes automatically",
+        ),
+    }
+}
+
+/// Reports an obstacle that only a person can remove. Splits its text into the problem and the remedy.
+fn obstructed(obstacle: &str) -> Finding {
+    const RESTORE: &str = "; restore ";
+    let (what, remedy) = match obstacle.find(RESTORE) {
+        Some(at) => (&obstacle[..at], &obstacle[at + 2..]),
+        None => problem_and_remedy(obstacle),
+    };
+    Finding::new(format!("{what}; nothing changes by itself"), remedy)
+}
+
+/// Reports why the elected leader does not serve, in its own words.
+fn holder_says(input: &StatusInput, leader: &NodeId) -> Finding {
+    let own = (*leader == input.node).then(|| own_condition(input)).flatten();
+    let told = input.member(leader).and_then(|member| member.condition.clone());
+    let Some(condition) = own.or(told) else {
+        return Finding::new(
+            format!("{leader} was the leader and has lost its lease; {}", successor(input, leader)),
+            "wait: a node takes over by itself",
+        );
+    };
+    let next = match condition.kind {
+        ConditionKind::HandingOver => String::new(),
+        ConditionKind::Recovering | ConditionKind::Suspended => {
+            format!("; {}", after(input, leader, "is next"))
+        }
+        _ => format!("; {}", successor(input, leader)),
+    };
+    let Finding { words, remedy } = of_member(leader, &condition);
+    Finding { words: format!("{words}{next}"), remedy }
+}
+
+/// Reports that this node is not connected to the cluster and therefore does not know the leader.
+fn cut_off(input: &StatusInput) -> Finding {
+    let service = name(&input.service);
+    let what = match own_condition(input) {
+        Some(condition) => condition.words,
+        None => "it has not joined the cluster yet".to_owned(),
+    };
+    let remedy = own_condition(input).and_then(|condition| condition.remedy);
+    if input.own.barrier.is_some()
+        && let Some(remedy) = &remedy
+    {
+        let words = format!("{}; nothing changes by itself", about(input.node.as_str(), &what));
+        return Finding::new(words, remedy.clone());
+    }
+    let others: Vec<_> = input.members.iter().filter(|member| member.node != input.node).collect();
+    let silent: Vec<_> = others.iter().filter(|member| member.phase == UNREACHABLE).collect();
+    let names = |list: &[&&MemberStatus]| and(&list.iter().map(|m| m.node.to_string()).collect::<Vec<_>>());
+    let unjoined = matches!(input.link, Link::Never) && others.is_empty();
+    let boots = input
+        .own
+        .busy
+        .iter()
+        .any(|(work, _)| matches!(work, Work::StartKeeper | Work::BootRunner | Work::CleanVips));
+    let next = if unjoined && boots {
+        "; then it joins the cluster by itself".to_owned()
+    } else if !input.asked || unjoined {
+        "; it goes on trying by itself; the other nodes may have a leader".to_owned()
+    } else if others.is_empty() {
+        format!("; it leads again by itself once {service} is back")
+    } else if silent.is_empty() {
+        format!(
+            "; no other node leads either ({} answer{}); one takes over by itself once {service} is back",
+            names(&others.iter().collect::<Vec<_>>()),
+            if others.len() == 1 { "s" } else { "" }
+        )
+    } else {
+        format!("; {} may have a leader: no answer from there", names(&silent))
+    };
+    let ask = others.first().filter(|_| !silent.is_empty()).map(|_| {
+        let addresses: Vec<_> = silent.iter().map(|member| member.address.clone()).collect();
+        Remedy::typed(format!("taskd cluster status --addr {}", addresses.join(",")), |ask| {
+            format!("ask another node: {ask}")
+        })
+    });
+    let ask = ask.or_else(|| {
+        let alone = input.service.embedded || boots || !unjoined;
+        (!alone).then(|| "ask another node: taskd cluster status --addr HOST:PORT".into())
+    });
+    let remedy = match (ask, remedy) {
+        (Some(Remedy { words, command }), Some(remedy)) => {
+            Some(Remedy { words: format!("{words}; here, {remedy}"), command })
+        }
+        (ask, remedy) => ask.or(remedy.map(Remedy::from)),
+    };
+    Finding { words: format!("{}{next}", about(input.node.as_str(), &what)), remedy }
+}
+
+/// Reports a node that is recorded as the leader but does not serve.
+fn held(input: &StatusInput, leader: &Holder) -> Finding {
+    let Holder { node, epoch, .. } = leader;
+    let member = input.member(node);
+    if *node == input.node {
+        return holder_says(input, node);
+    }
+    if !input.asked {
+        return Finding::new(
+            format!(
+                "{node} was elected (epoch {epoch}) {} ago and does not serve yet; it resigns if it gets no further for {}",
+                span(leader.known_for),
+                span(input.timing.serve)
+            ),
+            "wait: it serves, or a node takes over by itself",
+        );
+    }
+    // A node that is not listed was not asked.
+    if member.is_none_or(|member| member.phase == UNREACHABLE) {
+        return silent(input, leader);
+    }
+    let whole = input.timing.session + input.timing.tick + EXPIRY_SLACK;
+    match member.and_then(|member| member.condition.as_ref()) {
+        Some(condition) if condition.kind == ConditionKind::Starting => Finding::new(
+            format!(
+                "{node} led (epoch {epoch}) and was started again: {}; {} within {} of its end",
+                condition.words,
+                successor(input, node),
+                span(whole)
+            ),
+            "wait: a node takes over by itself",
+        ),
+        Some(_) => holder_says(input, node),
+        None if leader.known_for < input.timing.serve && !leader.serving => Finding::new(
+            format!(
+                "{node} was elected (epoch {epoch}) {} ago and does not serve yet; it resigns in {} at the latest; {}",
+                span(leader.known_for),
+                span(input.timing.serve.saturating_sub(leader.known_for)),
+                after(input, node, "is next")
+            ),
+            "wait: it serves, or a node takes over by itself",
+        ),
+        None => Finding::new(
+            format!(
+                "{node} led (epoch {epoch}); it answers, but no longer leads; {} within {}",
+                successor(input, node),
+                span(whole)
+            ),
+            "wait: a node takes over by itself",
+        ),
+    }
+}
+
+/// Reports a leader that does not answer. Another node takes over when the leader's ZooKeeper session expires.
+fn silent(input: &StatusInput, leader: &Holder) -> Finding {
+    let Holder { node, address, epoch, .. } = leader;
+    if let Some(why) = input.refusals.get(address) {
+        return Finding::new(
+            format!(
+                "{} cannot ask {node} (epoch {epoch}): {why}; another node takes over only if {node} ends",
+                input.node
+            ),
+            format!("type taskd doctor on {node} and on {}: it says what is wrong there", input.node),
+        );
+    }
+    let whole = input.timing.session + input.timing.tick + EXPIRY_SLACK;
+    let silent_for = leader.silent_for.unwrap_or_default();
+    let says_nothing = match leader.silent_for {
+        Some(since) => format!("{node} (epoch {epoch}) has not answered for {}", span(since)),
+        None => format!("{node} (epoch {epoch}) does not answer"),
+    };
+    let left = whole.saturating_sub(silent_for);
+    if left.is_zero() {
+        return Finding::new(
+            format!(
+                "{says_nothing}, but its session is alive: it is cut off from {} but not from {}, or it hangs; no \
+                 node takes over while the session is alive",
+                input.node,
+                name(&input.service)
+            ),
+            format!(
+                "check the network between {} and {address}; if {node} hangs, end its process: another takes over within {}",
+                input.node,
+                span(whole)
+            ),
+        );
+    }
+    if !input.line.iter().any(|place| place.node != *node) {
+        return Finding::new(
+            format!("{says_nothing}; no other node is ready to lead, so no node takes over by itself"),
+            Remedy::start(node, input.unit.as_deref(), |start| {
+                format!("{start} (it is at {address}), or look at the logs of the other nodes")
+            }),
+        );
+    }
+    Finding::new(
+        format!("{says_nothing}; in {} at the latest, {}", span(left), successor(input, node)),
+        format!("wait; then see what became of {node} at {address}"),
+    )
+}
+
+/// Says who leads after `leader`, for example "n2 takes over".
+fn successor(input: &StatusInput, leader: &NodeId) -> String {
+    after(input, leader, "takes over")
+}
+
+fn after(input: &StatusInput, leader: &NodeId, does: &str) -> String {
+    let next = input.line.iter().find(|place| place.node != *leader && place.held_down.is_none());
+    match next {
+        Some(place) => match reason_not_to_claim(input, &place.node) {
+            Some(but) => format!("{} {does}, but {but}", place.node),
+            None => format!("{} {does}", place.node),
+        },
+        None => "no other node is ready to lead".to_owned(),
+    }
+}
+
+/// Returns the reason why a candidate does not take over the leadership: its own explanation, or that it does not answer.
+fn reason_not_to_claim(input: &StatusInput, node: &NodeId) -> Option<String> {
+    if *node == input.node {
+        return own_condition(input).map(|condition| condition.words);
+    }
+    let member = input.member(node)?;
+    if member.phase == UNREACHABLE {
+        return Some("it does not answer".to_owned());
+    }
+    member.condition.as_ref().map(|condition| condition.words.clone())
+}
+
+/// Reports that no node is recorded as the leader.
+fn no_holder(input: &StatusInput) -> Finding {
+    let Some(first) = input.line.first() else { return no_candidate(input) };
+    let node = &first.node;
+    let takes_over = |place: &InLine| {
+        let but =
+            reason_not_to_claim(input, &place.node).map(|but| format!(", but {but}")).unwrap_or_default();
+        match place.claims_in {
+            Some(wait) if !wait.is_zero() => format!("; {} takes over in {}{but}", place.node, span(wait)),
+            _ => format!("; {} may claim by now, too{but}", place.node),
+        }
+    };
+    let next = input.line.get(1).map(takes_over).unwrap_or_default();
+    if let Some(held) = first.held_down {
+        let why = first.failed.as_ref().map(|(count, reason)| failed_terms(*count, reason));
+        let why = why.unwrap_or_else(|| "its last term failed".to_owned());
+        return Finding::new(
+            format!("{node} is first in line, but {why}; it may claim in {}{next}", span(held)),
+            format!("look at the log of {node}: why its term failed; it tries again by itself"),
+        );
+    }
+    if let Some(but) = reason_not_to_claim(input, node) {
+        let silent = input.member(node).is_some_and(|member| member.phase == UNREACHABLE);
+        let told = input.member(node).and_then(|member| member.condition.clone());
+        let remedy = match (silent, told.and_then(|condition| condition.remedy)) {
+            (false, Some(remedy)) => on(node, &remedy),
+            _ => format!("wait; then look at {node}: its process, its machine, its network"),
+        };
+        return Finding::new(format!("{node} is first in line but {but}{next}"), remedy);
+    }
+    Finding::new(
+        format!("{node} is first in line and is about to claim{next}"),
+        "wait: a node takes over by itself",
+    )
+}
+
+/// Reports that no node is a candidate for the leadership, with the reason of each member.
+fn no_candidate(input: &StatusInput) -> Finding {
+    if input.members.is_empty() {
+        return Finding::new(
+            "no node is a member yet",
+            "wait, or start more nodes: taskd serve --config FILE",
+        );
+    }
+    let reasons: Vec<_> = input
+        .members
+        .iter()
+        .map(|member| {
+            let why = reason_not_to_claim(input, &member.node);
+            let why = why.unwrap_or_else(|| "it is about to become a candidate".to_owned());
+            about(member.node.as_str(), &why)
+        })
+        .collect();
+    let helps = input.members.iter().filter_map(|member| {
+        let node = &member.node;
+        let own = (*node == input.node).then(|| own_condition(input)).flatten();
+        let condition = own.or_else(|| member.condition.clone());
+        match condition.map(|condition| (condition.kind, condition.remedy)) {
+            _ if member.phase == UNREACHABLE => {
+                Some(format!("look at {node}, its machine and its network").into())
+            }
+            None | Some((ConditionKind::Starting | ConditionKind::Rejoining, _)) => None,
+            Some((ConditionKind::Stopping, _)) => {
+                Some(Remedy::start(node, input.unit.as_deref(), str::to_owned))
+            }
+            Some((_, remedy)) => remedy.map(|remedy| on(node, &remedy).into()),
+        }
+    });
+    let (helps, commands): (Vec<String>, Vec<_>) =
+        helps.map(|Remedy { words, command }| (words, command)).unzip();
+    let comes_up = helps.len() < input.members.len();
+    let words = match (comes_up, helps.is_empty()) {
+        (true, true) => "wait: a node takes over by itself".to_owned(),
+        (true, false) => format!("wait, or {}", helps.join(", or ")),
+        (false, _) => helps.join(", or "),
+    };
+    let remedy = Remedy { words, command: commands.into_iter().flatten().next() };
+    Finding::new(format!("no node is ready to lead: {}", reasons.join("; ")), remedy)
+}

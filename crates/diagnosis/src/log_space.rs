@@ -1,0 +1,60 @@
+//! Space in the task log, limited by its budget or by a setting of ZooKeeper.
+
+use proto::status::LogLimit;
+
+use crate::finding::Finding;
+use crate::input::StatusInput;
+use crate::phrases::name;
+use crate::remedy::Remedy;
+
+/// Use of the task log's space, in percent, at which the status starts to warn.
+const BUDGET_ALARM: u64 = 80;
+
+/// Reports that the task log is full or nearly full, so that new tasks are refused now or soon.
+pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
+    let log = input.log.as_ref()?;
+    let percent = log.live_bytes.saturating_mul(100) / log.budget_bytes.max(1);
+    let (service, root) = (name(&input.service), &input.service.root);
+    let raise_quota = format!(
+        "raise {service}'s quota: in zkCli.sh, listquota {root} shows it, and setquota -B BYTES -N NODES {root} sets it"
+    );
+    let stopped = |limit| {
+        format!(
+            "{limit}; running tasks go on, but nothing new starts or is recorded until writes succeed again"
+        )
+    };
+    let (of, raise) = match log.limit {
+        Some(limit @ LogLimit::RequestBytes) => {
+            let raise =
+                "raise jute.maxbuffer on every server of ZooKeeper, to its default of 1048575 or more";
+            return Some(Finding::new(stopped(limit), raise));
+        }
+        Some(limit @ LogLimit::QuotaExceeded) => return Some(Finding::new(stopped(limit), raise_quota)),
+        Some(limit @ LogLimit::QuotaNodes) => {
+            return Some(Finding::new(format!("{limit}; new tasks are refused"), raise_quota));
+        }
+        Some(LogLimit::Quota) => (format!("what {service}'s quota leaves it"), raise_quota),
+        None => ("its budget".to_owned(), "raise tasks.log_bytes_budget".to_owned()),
+    };
+    if percent < BUDGET_ALARM {
+        return None;
+    }
+    if let Some(key_bytes) = log.dominant_key_bytes() {
+        let keys = key_bytes.saturating_mul(100) / log.budget_bytes.max(1);
+        // Outdated records count too, so submissions fail somewhat before the live records fill the budget.
+        return Some(Finding::new(
+            format!(
+                "the task log holds {percent} % of {of}, and the idempotency keys of finished tasks alone hold {keys} %; new \
+                 tasks that do not fit are rejected"
+            ),
+            format!("lower tasks.idempotency_count or tasks.idempotency_retention, or {raise}"),
+        ));
+    }
+    let next = if percent >= 100 { "new tasks are refused" } else { "at 100 % new tasks are refused" };
+    Some(Finding::new(
+        format!("the task log holds {percent} % of {of}; {next}"),
+        Remedy::typed("taskd task list --state queued", |list| {
+            format!("let tasks end or cancel some ({list}), or {raise}")
+        }),
+    ))
+}

@@ -1,0 +1,105 @@
+//! Phrases of the sentences in `cluster status`: durations, lists, names. Pure.
+
+use std::time::Duration;
+
+use proto::status::{CoordinationKind, ServerState};
+use text::and;
+
+use crate::input::Service;
+
+/// Formats a duration for people: as seconds with one decimal or, if it is long, as minutes or hours.
+pub(crate) fn span(span: Duration) -> String {
+    match span.as_secs() {
+        0..100 => text::seconds(span),
+        100..6_000 => format!("{} min", (span.as_secs() + 30) / 60),
+        _ => format!("{} h", (span.as_secs() + 1_800) / 3_600),
+    }
+}
+
+/// Describes by how much a clock is wrong: "60 min ahead of ZooKeeper's", "12.0 s behind ZooKeeper's".
+pub(crate) fn apart(off_ms: i64, whose: &str) -> String {
+    let direction = if off_ms < 0 { "behind" } else { "ahead of" };
+    format!("{} {direction} {whose}", span(Duration::from_millis(off_ms.unsigned_abs())))
+}
+
+/// Returns the name of the coordination service for sentences about its clock.
+pub(crate) const fn clock_of(service: &Service) -> &'static str {
+    // "Its own keeper" would be read as that of the node in question; it is the answering node's.
+    if service.embedded { "the keeper" } else { name(service) }
+}
+
+pub(crate) const fn plural(count: usize) -> &'static str {
+    if count == 1 { "" } else { "s" }
+}
+
+/// Formats a number of past events: "its last term" or, for example, "its last 3 terms".
+fn times(count: u32, what: &str) -> String {
+    if count == 1 { format!("its last {what}") } else { format!("its last {count} {what}s") }
+}
+
+/// Formats "its last 3 terms failed (why)".
+pub(crate) fn failed_terms(count: u32, reason: &str) -> String {
+    format!("{} failed ({reason})", times(count, "term"))
+}
+
+/// Returns the name of the coordination service as it appears in sentences.
+pub(crate) const fn name(service: &Service) -> &'static str {
+    match (service.embedded, service.kind) {
+        (true, _) => "its own keeper",
+        (false, Some(CoordinationKind::Keeper | CoordinationKind::EmbeddedKeeper)) => "the keeper",
+        _ => "ZooKeeper",
+    }
+}
+
+/// Replaces "it" or "its" at the start of a clause by the node's name: "its runner boots" becomes "n2's runner boots".
+pub(crate) fn about(node: &str, clause: &str) -> String {
+    if let Some(rest) = clause.strip_prefix("it ") {
+        format!("{node} {rest}")
+    } else if let Some(rest) = clause.strip_prefix("its ") {
+        format!("{node}'s {rest}")
+    } else {
+        format!("{node}: {clause}")
+    }
+}
+
+/// Formats the servers' states: "10.0.0.1:2181 refuses connections, …". Empty if none was asked.
+pub(crate) fn servers(service: &Service) -> String {
+    let mut groups: Vec<(ServerState, Vec<String>)> = Vec::new();
+    for server in &service.servers {
+        match groups.iter_mut().find(|(state, _)| *state == server.state) {
+            Some((_, addresses)) => addresses.push(server.address.clone()),
+            None => groups.push((server.state, vec![server.address.clone()])),
+        }
+    }
+    let each: Vec<_> = groups
+        .iter()
+        .map(|(state, addresses)| match addresses.as_slice() {
+            [one] => format!("{one} {state}"),
+            several => format!("{} {}", and(several), many(*state)),
+        })
+        .collect();
+    each.join("; ")
+}
+
+/// Describes a state that several servers have in common.
+const fn many(state: ServerState) -> &'static str {
+    match state {
+        ServerState::Serves => "answer",
+        ServerState::NoQuorum => "run but have no quorum",
+        ServerState::Refuses => "refuse connections",
+        ServerState::Closes => "close connections at once",
+        ServerState::Silent => "take connections and stay silent",
+        ServerState::NoAnswer => "do not answer",
+        ServerState::NoRoute => "cannot be reached: no route",
+        ServerState::UnknownName => "have names that cannot be resolved",
+    }
+}
+
+/// Splits "PROBLEM: REMEDY" into both.
+pub(crate) fn problem_and_remedy(text: &str) -> (&str, &str) {
+    text.split_once(": ").unwrap_or((text, "look at this node's log"))
+}
+
+pub(crate) fn in_brackets(text: &str) -> String {
+    if text.is_empty() { String::new() } else { format!(" ({text})") }
+}

@@ -1,0 +1,171 @@
+//! `[coordination]`: where ZooKeeper is, and the timing of sessions with it.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Problem, socket_address};
+
+/// ZooKeeper's default client port.
+pub const COORDINATION_PORT: u16 = coord::DEFAULT_PORT;
+
+/// Upper bound on the credentials file, in bytes.
+const AUTH_BYTES_MAX: usize = 64 * 1024;
+
+/// Settings of the coordination service.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Coordination {
+    /// Addresses of the ZooKeeper servers, `HOST:PORT,HOST:PORT,…`. A path after the last address sets [`root`](Self::root).
+    /// `None` if the coordination service is embedded.
+    pub hosts: Option<String>,
+    /// Runs the coordination service inside this node: for one machine, not highly available.
+    pub embedded: bool,
+    /// Address at which the embedded service listens.
+    #[serde(with = "socket_address")]
+    pub embedded_listen: SocketAddr,
+    /// Path of the ZooKeeper node under which the cluster keeps its data.
+    pub root: String,
+    /// Session timeout that this node requests. The coordination service may grant a different timeout.
+    #[serde(with = "humantime_serde")]
+    pub session_timeout: Duration,
+    /// `tickTime` of the ZooKeeper servers, repeated here because a client cannot query it. An embedded service uses this value
+    /// as its own.
+    #[serde(with = "humantime_serde")]
+    pub tick: Duration,
+    /// Safety margin between the end of a lease and the earliest expiry of the ZooKeeper session behind it, so that the holder
+    /// stops before another node takes over. Default: `tick` + 100 ms.
+    #[serde(with = "humantime_serde")]
+    pub margin: Option<Duration>,
+    /// Timeout of one call to the coordination service.
+    #[serde(with = "humantime_serde")]
+    pub call_deadline: Duration,
+    /// Timeout of joining the cluster.
+    #[serde(with = "humantime_serde")]
+    pub join_deadline: Duration,
+    /// File with the credentials for ZooKeeper on one line, as `SCHEME:CREDENTIALS`, for example `digest:user:password`. If set,
+    /// only clients with these credentials can access the cluster's data, as soon as every node has them.
+    pub auth_file: Option<PathBuf>,
+    /// Encrypts the connections to ZooKeeper, with the node's certificate (`tls.cert`). [`hosts`](Self::hosts) then names the servers'
+    /// secure ports.
+    pub tls: bool,
+    /// Set to keep the cluster's data open to every client of ZooKeeper although there is an [`auth_file`](Self::auth_file).
+    pub acl: Option<Acl>,
+}
+
+/// Access to the cluster's data in ZooKeeper.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Acl {
+    /// Every client of the ensemble may use the data.
+    Open,
+}
+
+impl Default for Coordination {
+    /// Returns the defaults. They are incomplete: `hosts` or `embedded` has to be set.
+    fn default() -> Self {
+        Self {
+            hosts: None,
+            embedded: false,
+            embedded_listen: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), COORDINATION_PORT),
+            root: "/taskd".to_owned(),
+            session_timeout: Duration::from_secs(4),
+            tick: Duration::from_secs(2),
+            margin: None,
+            call_deadline: Duration::from_secs(2),
+            join_deadline: Duration::from_secs(60),
+            auth_file: None,
+            tls: false,
+            acl: None,
+        }
+    }
+}
+
+impl Coordination {
+    /// Returns the safety margin between the end of a lease and the earliest expiry of the ZooKeeper session behind it.
+    pub fn margin(&self) -> Duration {
+        self.margin.unwrap_or(self.tick + Duration::from_millis(100))
+    }
+
+    /// Returns the options of a ZooKeeper session with `hosts`, without credentials.
+    pub fn options(&self, hosts: String, root: String) -> coord::Options {
+        coord::Options {
+            session_timeout: self.session_timeout,
+            tick: self.tick,
+            margin: self.margin(),
+            call_deadline: self.call_deadline,
+            protection: protection(self),
+            ..coord::Options::new(hosts, root)
+        }
+    }
+
+    /// Reads scheme and credentials from [`auth_file`](Self::auth_file).
+    ///
+    /// # Errors
+    /// The file cannot be read or does not say `SCHEME:CREDENTIALS`.
+    pub fn auth(&self) -> Result<Option<(String, Vec<u8>)>, Problem> {
+        let key = "coordination.auth_file";
+        let Some(path) = &self.auth_file else { return Ok(None) };
+        let text = text::read_utf8(path, AUTH_BYTES_MAX)
+            .map_err(|error| Problem::at(key, format!("{}: {error}", path.display())))?;
+        let wrong = || Problem::at(key, format!("{} does not contain SCHEME:CREDENTIALS", path.display()));
+        // A node's bundle has them beside its certificate.
+        let bundled = text.contains("-----BEGIN").then(|| certificates::read_credentials(text.as_bytes()));
+        let text = bundled.unwrap_or(Some(text)).ok_or_else(wrong)?;
+        let (scheme, credentials) = text.trim().split_once(':').ok_or_else(wrong)?;
+        if scheme.is_empty() || credentials.is_empty() || !scheme.chars().all(|c| c.is_ascii_alphanumeric()) {
+            return Err(wrong());
+        }
+        Ok(Some((scheme.to_owned(), credentials.as_bytes().to_vec())))
+    }
+
+    /// Returns the addresses of the coordination service as `HOST:PORT,HOST:PORT`, with every port written out.
+    pub fn servers(&self) -> String {
+        match &self.hosts {
+            // `check` has refused hosts that cannot be parsed.
+            Some(hosts) => {
+                hosts.parse().map_or_else(|_| hosts.clone(), |hosts: coord::Hosts| hosts.ensemble())
+            }
+            None => self.embedded_listen.to_string(),
+        }
+    }
+
+    /// Normalizes `hosts`, and moves a path at its end to `root`. Changes nothing if `root` was set to a different path, which
+    /// [`check_hosts`](Self::check_hosts) reports.
+    pub(crate) fn settled(mut self, root_given: bool) -> Self {
+        let Some(Ok(hosts)) = self.hosts.as_ref().map(|hosts| hosts.parse::<coord::Hosts>()) else {
+            return self;
+        };
+        match &hosts.path {
+            // Two roots were given: `check` refuses that.
+            Some(path) if root_given && *path != self.root => return self,
+            Some(path) => self.root.clone_from(path),
+            None => {}
+        }
+        self.hosts = Some(hosts.ensemble());
+        self
+    }
+
+    /// Checks the syntax of `hosts`, and that a path at its end is the same as `root`.
+    pub(crate) fn check_hosts(&self, hosts: &str) -> Result<(), String> {
+        let root = &self.root;
+        match hosts.parse::<coord::Hosts>() {
+            Err(error) => Err(error.to_string()),
+            Ok(coord::Hosts { path: Some(path), .. }) if path != *root => Err(format!(
+                "it ends with {path}, and coordination.root is {root}: both set the path of the cluster's data. Leave \
+                 the path out of one of them; for nodes below {path}, leave it out here and set root = \
+                 \"{path}{root}\""
+            )),
+            Ok(_) => Ok(()),
+        }
+    }
+}
+
+/// Returns the access policy for ZooKeeper nodes that are created with credentials.
+pub fn protection(coordination: &Coordination) -> coord::Protection {
+    match coordination.acl {
+        Some(Acl::Open) => coord::Protection::kept_open(),
+        None => coord::Protection::default(),
+    }
+}
