@@ -102,6 +102,8 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 && !["clock", "failpoints", "proto"].contains(&to)
             {
                 "the election is without IO"
+            } else if from == "task-store" && own.contains(to) && !["coord", "proto", "text"].contains(&to) {
+                "the task database is without IO, and does not know its users"
             } else if to == "taskd" && from != "xtask" && !proof && !EXAMPLES.contains(&from) {
                 "taskd is the program: no crate builds on it"
             } else if to == "node" && !["cli", "doctor", "taskd"].contains(&from) && !proof {
@@ -174,7 +176,7 @@ mod tests {
 
     #[test]
     fn forbidden_edges_are_named() {
-        let rows: [(&str, &str, Option<&str>, &str); 37] = [
+        let rows: [(&str, &str, Option<&str>, &str); 39] = [
             ("quorum", "harness", None, "nothing depends on tests/"),
             ("quorum", "harness", Some("dev"), ""),
             ("xtask", "harness", None, ""),
@@ -184,6 +186,8 @@ mod tests {
             ("runner", "coord", None, "knows no ZooKeeper"),
             ("quorum", ZOOKEEPER, Some("dev"), "only coord"),
             ("proto", "clock", None, "leaf"),
+            ("task-store", "dispatcher", Some("dev"), "does not know its users"),
+            ("task-store", "proto", None, ""),
             ("coord", "taskd", None, "is the program"),
             ("vip", "node", None, "composition root"),
             ("taskd", "node", None, ""),

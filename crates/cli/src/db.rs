@@ -183,7 +183,7 @@ fn dump_all(found: &Found, args: &DumpArgs) -> Result<Exit, Failure> {
             let mut value = json!({
                 "segment": sequence, "key": format!("{:032x}", entry.key), "revision": entry.revision, "live": live,
             });
-            match entry.body.as_ref().map(|body| dispatcher::inspect(entry.key, body)) {
+            match entry.body.as_ref().map(|body| task_store::inspect(entry.key, body)) {
                 None => value["kind"] = "gone".into(),
                 Some(Ok(record)) => {
                     value["kind"] = record.kind().into();

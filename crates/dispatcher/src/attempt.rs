@@ -4,10 +4,13 @@ use clock::Instant;
 use coord::log::BodyRef;
 use proto::runner::{Inventory, NODE_STOPPED, Outcome, Presence, Refusal, Start, StartReply};
 use proto::task::AttemptEnd;
-use proto::{AttemptId, Grant, Incarnation, NodeId};
+use proto::{AttemptId, Grant, Incarnation, NodeId, TaskId};
+use task_store::NEVER_STARTED;
 
-/// Prefix of the recorded end of an attempt that no runner ever started.
-pub(crate) const NEVER_STARTED: &str = "never started: ";
+/// Returns the id of the attempt with this number.
+pub(crate) const fn attempt_id(task: TaskId, number: u32) -> AttemptId {
+    AttemptId { task, number }
+}
 
 /// How far the leader has come with sending an attempt to its runner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +135,6 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::database::attempt_id;
 
     #[test]
     fn the_end_that_a_runner_reports_says_what_it_costs() {
@@ -170,7 +172,7 @@ mod tests {
             (AttemptEnd::Cancelled, false, true, Budget::Counts, "cancelled"),
         ];
         for (end, node_failed, began, budget, says) in rows {
-            let attempt = attempt_id(proto::TaskId::from_u128(1), 1);
+            let attempt = attempt_id(TaskId::from_u128(1), 1);
             let started_ms = began.then_some(1);
             let outcome = Outcome {
                 attempt,

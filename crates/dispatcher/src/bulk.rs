@@ -9,12 +9,11 @@ use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, ListFilter};
 use proto::bulk::{BulkAction, BulkDone, BulkOrder, BulkRefused, REFUSED_MAX};
 use proto::task::TaskState;
+use task_store::{Cursor, Task};
 use text::count;
 
 use crate::core::Core;
-use crate::database::Cursor;
 use crate::effect::Now;
-use crate::record::Task;
 use crate::requeue::Unmet;
 
 /// Number of tasks that one slice changes. This takes a few milliseconds, in which the leader does nothing else.
@@ -122,7 +121,7 @@ impl Core {
             if bulk.matches(task) {
                 matched += 1;
                 if keeps {
-                    found.insert(task.order, task.id);
+                    found.insert(task.order(), task.id());
                 }
             }
         });

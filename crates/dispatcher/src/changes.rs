@@ -15,7 +15,7 @@ use proto::Epoch;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::change::CHANGES_MAX;
 
-pub(crate) use self::news::{Entry, Moved, News};
+pub(crate) use self::news::{Entry, News};
 pub(crate) use self::nodes::NodesSeen;
 pub(crate) use self::words::by;
 
@@ -222,13 +222,19 @@ impl<R> Journal<R> {
 #[cfg(test)]
 mod tests {
     use proto::TaskId;
-    use proto::task::TaskState;
+    use proto::task::{TaskSpec, TaskState};
+    use task_store::{Moved, Task};
 
     use super::*;
 
     fn moved(id: u128, to: TaskState) -> Entry {
-        let mut task = crate::database::tests::task(id, to, None);
-        task.spec.name = Some(format!("scrub-{id}"));
+        named(id, format!("scrub-{id}"), to)
+    }
+
+    fn named(id: u128, name: String, to: TaskState) -> Entry {
+        let spec = TaskSpec { name: Some(name), ..TaskSpec::new("noop", vec![]) };
+        let mut task = Task::new(TaskId::from_u128(id), spec, None, 1);
+        task.state = to;
         Entry { at_ms: 1, news: News::Moved(Moved::of(&task, None)) }
     }
 
@@ -291,9 +297,7 @@ mod tests {
         let mut journal: Journal<&'static str> = Journal::new(Epoch(1), []);
         let unlike = |number: usize| {
             let name = format!("{}-", char::from_u32(0x4e00 + number as u32).unwrap());
-            let mut task = crate::database::tests::task(number as u128, TaskState::Queued, None);
-            task.spec.name = Some(name);
-            Entry { at_ms: 1, news: News::Moved(Moved::of(&task, None)) }
+            named(number as u128, name, TaskState::Queued)
         };
         journal.add((0..CHANGES_MAX).map(unlike));
         journal.committed(journal.turn);

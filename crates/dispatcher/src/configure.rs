@@ -18,10 +18,10 @@ use proto::operate::{Quota, SETTINGS_MAX};
 use proto::schedule::{SCHEDULES_MAX, ScheduleName, ScheduleOrder, ScheduleSpec};
 use proto::task::ExecPayload;
 use rand::RngExt;
+use task_store::{Schedule, schedule_key};
 
 use crate::core::Core;
 use crate::effect::Now;
-use crate::record::{Schedule, schedule_key};
 use crate::schedules::{invalid, schedule_bytes};
 
 /// Number of schedules that one turn adds or changes.
@@ -100,10 +100,10 @@ impl Core {
         }
         let wanted = |name: &ScheduleName| workload.schedules.contains_key(name);
         let schedules = self.db.schedules_after(None);
-        let schedules = schedules.filter(|schedule| schedule.configured || wanted(&schedule.name));
+        let schedules = schedules.filter(|schedule| schedule.configured || wanted(schedule.name()));
         let schedules = schedules.map(|schedule| {
             let (spec, paused, configured) = (schedule.spec.clone(), schedule.paused, schedule.configured);
-            (schedule.name.clone(), PresentSchedule { spec, paused, configured })
+            (schedule.name().clone(), PresentSchedule { spec, paused, configured })
         });
         let settings = self.db.settings();
         let quotas = settings.quotas().map(|(kind, quota)| {
@@ -118,7 +118,7 @@ impl Core {
         let mut refusals = Vec::new();
         let by_hand = self.db.schedules_after(None);
         let by_hand =
-            by_hand.filter(|it| !it.configured && !workload.schedules.contains_key(&it.name)).count();
+            by_hand.filter(|it| !it.configured && !workload.schedules.contains_key(it.name())).count();
         if by_hand + workload.schedules.len() > SCHEDULES_MAX {
             let (planned, max) = (workload.schedules.len(), SCHEDULES_MAX);
             refusals.push(format!(
@@ -183,7 +183,7 @@ impl Core {
     /// Removes schedules that came with the configuration and are not in it any more.
     fn remove_schedules_except(&mut self, planned: &BTreeMap<ScheduleName, PlannedSchedule>) {
         let all = self.db.schedules_after(None);
-        let gone = all.filter(|schedule| schedule.configured && !planned.contains_key(&schedule.name));
+        let gone = all.filter(|schedule| schedule.configured && !planned.contains_key(schedule.name()));
         for key in gone.map(Schedule::key).collect::<Vec<_>>() {
             self.forget_schedule(key);
             self.db.remove_schedule(key);

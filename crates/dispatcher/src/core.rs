@@ -15,19 +15,19 @@ use proto::status::LogStatus;
 use proto::task::{Attempt, TaskState};
 use proto::{AttemptId, FencingToken, NodeId, TaskId};
 use rand::rngs::StdRng;
+use task_store::{Database, Retention, Task};
 use tokio::sync::watch;
 
-use crate::attempt::{Open, Sent};
+use crate::attempt::{Open, Sent, attempt_id};
 use crate::attempts::Attempts;
 use crate::changes::{News, NodesSeen};
-use crate::config::{OnFailure, Retention};
-use crate::database::{Database, attempt_id};
+use crate::config::OnFailure;
 use crate::effect::{Effect, Now};
 use crate::fence::Fence;
 use crate::fleet::Fleet;
 use crate::members::MemberInfo;
+use crate::metrics::{Counted, Metrics};
 use crate::queue::Queue;
-use crate::record::{Task, finish};
 use crate::schedules::loaded::Schedules;
 use crate::users;
 use crate::waiting::Waiting;
@@ -46,6 +46,7 @@ pub(crate) struct Settings {
     pub(crate) priority_ageing: Duration,
     pub(crate) on_failure: OnFailure,
     pub(crate) levels: watch::Receiver<Arc<Levels>>,
+    pub(crate) metrics: Metrics,
 }
 
 /// The leader's whole state in one term of leadership. Each field protects its own data; steps that change several fields at once
@@ -67,6 +68,8 @@ pub(crate) struct Core {
     /// News for the feed of changes that the tasks' states do not tell.
     pub(crate) news: Vec<News>,
     pub(crate) nodes_seen: NodesSeen,
+    /// For each task whose first attempt was started since the last commit, the time that it had waited for a slot.
+    pub(crate) start_delays: Vec<Duration>,
     /// True if there may be a free slot for a waiting task, so that the queue has to be looked at.
     pub(crate) dispatch_due: bool,
     pub(crate) rng: StdRng,
@@ -98,6 +101,7 @@ impl Core {
             effects: Vec::new(),
             news: Vec::new(),
             nodes_seen: NodesSeen::new(now.at + fresh),
+            start_delays: Vec::new(),
             dispatch_due: true,
             rng,
         };
@@ -116,23 +120,23 @@ impl Core {
         let mut made = Vec::new();
         for task in core.db.iter() {
             progress.step();
-            if task.hook_due {
-                core.hooks_due.insert(task.id);
+            if task.hook_due() {
+                core.hooks_due.insert(task.id());
             }
             made.extend(core.db.undecided_tick(task));
             let unended = task.attempts.iter().filter(|attempt| attempt.end.is_none());
             let before = running.len();
-            running.extend(unended.map(|attempt| (attempt_id(task.id, attempt.number), attempt.clone())));
+            running.extend(unended.map(|attempt| (attempt_id(task.id(), attempt.number), attempt.clone())));
             match task.state {
-                TaskState::Queued => waiting.push((task.id, 0)),
-                TaskState::Scheduled => scheduled.push(task.id),
-                TaskState::Blocked => blocked.push(task.id),
+                TaskState::Queued => waiting.push((task.id(), 0)),
+                TaskState::Scheduled => scheduled.push(task.id()),
+                TaskState::Blocked => blocked.push(task.id()),
                 TaskState::Retrying => {
                     let left = task.not_before_ms.unwrap_or(0).saturating_sub(now.wall_ms);
                     // The wall clock may have jumped: no pause is longer than the longest that was asked for.
-                    waiting.push((task.id, left.min(task.spec.retries.backoff_ms_max)));
+                    waiting.push((task.id(), left.min(task.spec.retries.backoff_ms_max)));
                 }
-                TaskState::Running | TaskState::Cancelling if running.len() == before => bare.push(task.id),
+                TaskState::Running | TaskState::Cancelling if running.len() == before => bare.push(task.id()),
                 _ => {}
             }
         }
@@ -163,7 +167,7 @@ impl Core {
                 if requeue {
                     task.state = TaskState::Queued;
                 } else {
-                    finish(task, TaskState::Cancelled, now.wall_ms);
+                    task.finish(TaskState::Cancelled, now.wall_ms);
                 }
                 requeue
             });
@@ -261,5 +265,11 @@ impl Core {
     pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
         self.collect_failures();
         std::mem::take(&mut self.effects)
+    }
+
+    /// Returns what the metrics have to count once the newest changes have committed. None if nothing happened.
+    pub(crate) fn take_counted(&mut self) -> Option<Counted> {
+        let (tally, start_delays) = (self.db.take_tally(), std::mem::take(&mut self.start_delays));
+        (!tally.is_empty() || !start_delays.is_empty()).then_some(Counted { tally, start_delays })
     }
 }

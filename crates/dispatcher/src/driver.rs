@@ -217,7 +217,8 @@ impl Driver {
                 changed = self.parts.members.changed(), if members_open => {
                     members_open = changed.is_ok();
                     let members = self.parts.members.borrow_and_update().clone();
-                    self.core.members(self.now(), &members);
+                    let now = self.now();
+                    self.core.members(now, &members);
                 }
                 changed = self.log_failure.changed(), if failure_open => {
                     failure_open = changed.is_ok();
@@ -249,7 +250,7 @@ impl Driver {
         self.io.spawn(self.parts.stalls.watch(what, work));
     }
 
-    fn now(&self) -> Now {
+    fn now(&mut self) -> Now {
         let now = Now { at: self.parts.clock.now(), wall_ms: self.parts.clock.wall().0 };
         self.core.db.set_wall(now.wall_ms);
         now

@@ -6,13 +6,12 @@ use clock::Instant;
 use proto::task::{Attempt, AttemptEnd, LostPolicy, TaskState};
 use proto::{AttemptId, NodeId};
 use rand::RngExt;
+use task_store::{NEVER_STARTED, Spared, Task};
 
-use crate::attempt::{Budget, NEVER_STARTED, Open, Sent};
+use crate::attempt::{Budget, Open, Sent, attempt_id};
 use crate::core::Core;
-use crate::database::attempt_id;
 use crate::effect::{Effect, Now, Timer};
-use crate::record::{Task, finish};
-use crate::retry::{self, FAULTS_MAX, Next, Spared};
+use crate::retry::{self, FAULTS_MAX, Next};
 
 /// Time for which a node gets no further task after it could not run one. Within that time it reports its fault itself.
 const HOLD_UNFIT: Duration = Duration::from_secs(1);
@@ -76,7 +75,7 @@ impl Core {
             task.end_attempt(attempt.number, end, now.wall_ms);
             match next {
                 Next::Final(state) => {
-                    finish(task, state, now.wall_ms);
+                    task.finish(state, now.wall_ms);
                     if state == TaskState::Dead && matches!(budget, Budget::NodeFailed { .. }) {
                         task.note = Some(unfit_nodes(task).into());
                     }
@@ -108,7 +107,7 @@ impl Core {
     /// succeeds however the newer attempt ends.
     fn succeeded_after_all(&mut self, now: Now, attempt: AttemptId, end: AttemptEnd) {
         let Some(task) = self.db.get(attempt.task) else { return };
-        let newer = attempt_id(task.id, task.attempt_count);
+        let newer = attempt_id(task.id(), task.attempt_count);
         let runs = !task.state.is_final()
             && self.attempts.get(newer).is_some_and(|open| open.sent == Sent::Accepted);
         if runs {
@@ -120,7 +119,7 @@ impl Core {
             return;
         }
         match task.state {
-            TaskState::Queued | TaskState::Retrying => self.stop_waiting(task.id),
+            TaskState::Queued | TaskState::Retrying => self.stop_waiting(task.id()),
             _ => {
                 if self.attempts.set_ending(newer) {
                     self.effects.push(Effect::Cancel(newer));
@@ -131,7 +130,7 @@ impl Core {
             if let Some(kept) = task.attempts.iter_mut().find(|kept| kept.number == attempt.number) {
                 (kept.end, kept.ended_ms) = (Some(end), Some(now.wall_ms));
             }
-            finish(task, TaskState::Succeeded, now.wall_ms);
+            task.finish(TaskState::Succeeded, now.wall_ms);
             task.body.take()
         });
         self.effects.extend(body.flatten().map(Effect::DeleteBody));
@@ -243,10 +242,10 @@ fn next(task: &mut Task, end: &AttemptEnd, budget: Budget, overdue: bool, jitter
         {
             Next::Final(TaskState::Lost)
         }
-        _ if matches!(budget, Budget::NodeFailed { .. }) => task.spared.fault(jitter),
+        _ if matches!(budget, Budget::NodeFailed { .. }) => retry::after_fault(&mut task.spared, jitter),
         _ if budget == Budget::Moved => {
             let (retries, on_lost) = (spec.retries, spec.on_lost);
-            task.spared.stop(jitter).unwrap_or_else(|| {
+            retry::after_stop(&mut task.spared, jitter).unwrap_or_else(|| {
                 task.lost += 1;
                 retry::after_loss(retries, task.failed, task.lost, on_lost)
             })
@@ -268,20 +267,6 @@ fn next(task: &mut Task, end: &AttemptEnd, budget: Budget, overdue: bool, jitter
             let timed_out = retry::timed_out(end, overdue);
             retry::after_failure(spec.retries, task.failed, task.lost, timed_out, jitter)
         }
-    }
-}
-
-impl Task {
-    /// Returns true if no recorded attempt of the task was ever started by a runner.
-    pub(crate) fn has_not_run(&self) -> bool {
-        self.runs_first(0)
-    }
-
-    /// Returns true if no recorded attempt of the task but `number` was ever started by a runner.
-    pub(crate) fn runs_first(&self, number: u32) -> bool {
-        let never = |end: &AttemptEnd| matches!(end, AttemptEnd::Lost { reason } if reason.starts_with(NEVER_STARTED));
-        let mut others = self.attempts.iter().filter(|attempt| attempt.number != number);
-        others.all(|attempt| attempt.end.as_ref().is_some_and(never))
     }
 }
 

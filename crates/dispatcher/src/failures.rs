@@ -5,9 +5,9 @@ use std::time::Duration;
 use clock::Instant;
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
+use task_store::Task;
 
-use crate::history::why_ended;
-use crate::record::Task;
+use crate::outcome::why_ended;
 
 /// Number of failed tasks that the leader reports one by one within [`WINDOW`]. After that it only counts them.
 const NAMED_MAX: u32 = 100;
@@ -35,7 +35,7 @@ pub(crate) struct Failure {
 impl Failure {
     pub(crate) fn of(task: &Task) -> Self {
         Self {
-            task: task.id,
+            task: task.id(),
             name: task.spec.name.clone(),
             kind: task.spec.kind.clone(),
             state: task.state,
@@ -127,12 +127,13 @@ impl FailureLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::database::tests::task;
 
     #[test]
     fn ten_thousand_failures_at_once_are_a_hundred_lines_and_a_count() {
         let mut log = FailureLog::default();
-        let failure = Failure::of(&task(1, TaskState::Failed, Some(5)));
+        let mut task = Task::new(TaskId::from_u128(1), proto::task::TaskSpec::new("noop", vec![]), None, 1);
+        task.finish(TaskState::Failed, 5);
+        let failure = Failure::of(&task);
         let at = |ms| Instant::default() + Duration::from_millis(ms);
         for ms in 0..10_000 {
             log.name(at(ms), &failure);

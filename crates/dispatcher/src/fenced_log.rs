@@ -13,12 +13,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use lifecycle::Progress;
 use proto::status::LogStatus;
+use task_store::Database;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Options;
-use crate::database::Database;
 use crate::standby::{Standby, StandbyDatabase};
 use crate::storage::{
     Authority, BodyFailure, BodyRef, Change, Commit, Failure, Log, Opened, Refused, Storage,

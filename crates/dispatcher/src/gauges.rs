@@ -7,11 +7,11 @@ use proto::NodeId;
 use proto::operate::NodeState;
 use proto::status::LogStatus;
 use proto::task::TaskState;
+use task_store::{Schedule, Task};
 
 use crate::core::Core;
 use crate::effect::Now;
 use crate::metrics::SCHEDULES_MAX;
-use crate::record::{Schedule, Task};
 
 /// Number of waiting tasks that are looked at to find the oldest, so that the answer takes no time with a million of them.
 const LOOKS_MAX: usize = 1_024;
@@ -85,7 +85,7 @@ impl Core {
     fn since_success(&self) -> Vec<(Option<String>, u64)> {
         let (mut named, mut others) = (Vec::new(), None);
         for schedule in self.db.schedules_after(None).filter(|schedule| !schedule.paused) {
-            let (name, ticks) = (schedule.name.as_str(), self.ticks_since_success(schedule));
+            let (name, ticks) = (schedule.name().as_str(), self.ticks_since_success(schedule));
             if named.len() < SCHEDULES_MAX && name != OTHER {
                 named.push((Some(name.to_owned()), ticks));
             } else {
@@ -100,7 +100,7 @@ impl Core {
     /// that every leader knows it.
     fn ticks_since_success(&self, schedule: &Schedule) -> u64 {
         let progress = &schedule.progress;
-        let runs = self.db.last_runs(&schedule.name).take(RUNS_MAX);
+        let runs = self.db.last_runs(schedule.name()).take(RUNS_MAX);
         let failed = runs.take_while(|run| run.state != TaskState::Succeeded).count() as u64;
         // Ticks were skipped for a task that still runs. Once it has ended, its own end counts.
         let last = progress.last_task.and_then(|task| self.db.get(task));

@@ -7,11 +7,11 @@
 use proto::api::{ApiError, ApiErrorKind};
 use proto::task::{ExecPayload, Limit, Retries, Rules, TaskSpec};
 use proto::{TaskId, level};
+use task_store::{Task, hook_key, hook_of, hook_task, record_bytes};
 
 use crate::core::Core;
 use crate::effect::{Effect, Now};
 use crate::failures::Failure;
-use crate::record::{Task, hook_key, hook_of, hook_task, record_bytes};
 
 /// Upper bound on the number of hooks that are created at once, so that other requests do not wait for long. A hook is a task
 /// that runs a command because another task has failed.
@@ -59,7 +59,7 @@ impl Core {
     pub(crate) fn collect_failures(&mut self) {
         for id in self.db.take_failed() {
             let Some(task) = self.db.get(id).filter(|task| task.state.is_failure()) else { continue };
-            if task.hook_due {
+            if task.hook_due() {
                 self.hooks_due.insert(id);
             } else {
                 self.effects.push(Effect::LogFailure(Box::new(Failure::of(task))));
@@ -79,10 +79,10 @@ impl Core {
         for _ in 0..HOOKS_MAX {
             let Some(id) = self.hooks_due.pop_first() else { return };
             // The task may have been retried since.
-            let Some(task) = self.db.get(id).filter(|task| task.hook_due) else { continue };
+            let Some(task) = self.db.get(id).filter(|task| task.hook_due()) else { continue };
             let mut failure = Failure::of(task);
             failure.hook = self.make_hook(now, id, &failure, room).transpose();
-            self.db.change(id, |task| task.hook_due = false);
+            self.db.clear_hook_due(id);
             self.effects.push(Effect::LogFailure(Box::new(failure)));
         }
     }
@@ -148,7 +148,7 @@ impl Core {
         }
         let hook = task.state.is_failure().then(|| hook_task(&hook_key(task)));
         hook.and_then(|hook| self.db.get(hook)).map_or_else(String::new, |hook| {
-            format!("; what runs after its failure is task {}, which is {}", hook.id, hook.state)
+            format!("; what runs after its failure is task {}, which is {}", hook.id(), hook.state)
         })
     }
 }

@@ -54,7 +54,8 @@ mod lifecycle;
 pub use lifecycle::{RecoverFailure, Report};
 
 mod config;
-pub use config::{OnFailure, Options, Retention};
+pub use config::{OnFailure, Options};
+pub use task_store::Retention;
 
 mod members;
 pub use members::MemberInfo;
@@ -74,9 +75,6 @@ pub use gauges::{Gauges, NodeGauge};
 mod configure;
 pub use configure::{Configuration, Examined};
 
-mod inspect;
-pub use inspect::{Inspected, inspect};
-
 mod clients;
 pub use clients::{ConnectError, Runners};
 
@@ -89,12 +87,11 @@ mod fenced_log;
 
 mod driver;
 
-// What the modules below speak of: records, attempts, the time, and effects.
+// What the modules below speak of: attempts, the time, and effects.
 mod attempt;
 mod effect;
 mod failures;
-mod history;
-mod record;
+mod outcome;
 mod retry;
 mod users;
 pub use users::asks_for_abilities;
@@ -103,7 +100,6 @@ pub use users::asks_for_abilities;
 mod attempts;
 mod changes;
 mod checkpoints;
-mod database;
 mod fence;
 mod fleet;
 mod queue;

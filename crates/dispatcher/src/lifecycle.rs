@@ -8,13 +8,13 @@ use lifecycle::{Ended, OwnerLoop, Progress};
 use proto::{Epoch, ScheduleId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use task_store::Database;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::clients::{Clients, Runners};
 use crate::config::Config;
 use crate::core::{Core, FRESH_HEARTBEATS, Settings};
-use crate::database::Database;
 use crate::driver::{Driver, EVENTS_MAX, Parts};
 use crate::effect::Now;
 use crate::fence::Fence;
@@ -138,7 +138,6 @@ async fn begin(
             Err(_) => return Err(RecoverFailure::Log(format!("nothing committed within {FIRST_COMMIT:?}"))),
         }
     }
-    db.count_with(config.metrics.clone());
     let granted = db.meta().usual();
     let fence = Fence::new(claimed, session_timeout, granted, config.drift);
     let settings = Settings {
@@ -150,6 +149,7 @@ async fn begin(
         priority_ageing: config.priority_ageing,
         on_failure: config.on_failure.clone(),
         levels: config.levels.clone(),
+        metrics: config.metrics.clone(),
     };
     let now = Now { at: config.clock.now(), wall_ms: config.clock.wall().0 };
     let rng = StdRng::seed_from_u64(config.rng_seed ^ token.epoch.0);

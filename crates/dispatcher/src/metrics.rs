@@ -1,15 +1,13 @@
 //! What the leader counts.
 //!
-//! Decisions are ahead of the log, and a count cannot be taken back. So what was decided waits in a [`Tally`] for its
+//! Decisions are ahead of the log, and a count cannot be taken back. So what was decided waits in [`Counted`] for its
 //! commit.
 
 use std::time::Duration;
 
 use instruments::{ByName, ByValue, Counter, Durations, Registry, Value};
-use proto::schedule::TickCounts;
 use proto::task::TaskState;
-
-use crate::record::{Schedule, Task};
+use task_store::{Tally, TickTally};
 
 /// Number of kinds of tasks that are counted apart, besides those that this node runs.
 const KINDS_MAX: usize = 32;
@@ -142,82 +140,30 @@ impl Metrics {
     }
 
     /// Counts what has committed.
-    pub(crate) fn count(&self, Counted { accepted, ends, started }: Counted) {
-        self.accepted.inc_by(accepted);
-        for counter in ends {
-            counter.inc();
+    pub(crate) fn count(&self, Counted { tally, start_delays }: Counted) {
+        self.accepted.inc_by(tally.accepted);
+        for (kind, states) in tally.ended {
+            for (state, tasks) in states {
+                self.ended.of(&kind).of(Final(state)).inc_by(tasks);
+            }
         }
-        for waited in started {
+        for (schedule, TickTally { succeeded, failed, overlapped, missed }) in tally.ticks {
+            let ticks = self.ticks.of(schedule.as_str());
+            ticks.of(TickOutcome::Succeeded).inc_by(succeeded);
+            ticks.of(TickOutcome::Failed).inc_by(failed);
+            ticks.of(TickOutcome::Overlapped).inc_by(overlapped);
+            ticks.of(TickOutcome::Missed).inc_by(missed);
+        }
+        for waited in start_delays {
             self.start_delay.observe(waited);
         }
     }
 }
 
 /// What was decided since the last commit, and counts once that has committed.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Counted {
-    accepted: u64,
-    /// Counters to increase by one.
-    ends: Vec<Counter>,
-    started: Vec<Duration>,
-}
-
-/// Collects what the metrics have to count after the next commit.
-#[derive(Debug, Default)]
-pub(crate) struct Tally {
-    metrics: Metrics,
-    counted: Counted,
-}
-
-impl Tally {
-    pub(crate) fn new(metrics: Metrics) -> Self {
-        Self { metrics, counted: Counted::default() }
-    }
-
-    pub(crate) fn metrics(&self) -> &Metrics {
-        &self.metrics
-    }
-
-    pub(crate) fn accepted(&mut self, task: &Task) {
-        self.counted.accepted += 1;
-        if task.state.is_final() {
-            self.ended(task);
-        }
-    }
-
-    pub(crate) fn ended(&mut self, task: &Task) {
-        let Self { metrics, counted } = self;
-        counted.ends.push(metrics.ended.of(&task.spec.kind).of(Final(task.state)).clone());
-        if let Some(origin) = task.spec.origin.as_deref().filter(|origin| !origin.triggered) {
-            let good = task.state == TaskState::Succeeded;
-            let outcome = if good { TickOutcome::Succeeded } else { TickOutcome::Failed };
-            counted.ends.push(metrics.ticks.of(origin.schedule.as_str()).of(outcome).clone());
-        }
-    }
-
-    /// Counts that a task's first attempt was started after `waited`.
-    pub(crate) fn started(&mut self, waited: Duration) {
-        self.counted.started.push(waited);
-    }
-
-    /// Counts the ticks that a schedule has skipped since it had the counts `before`.
-    pub(crate) fn skipped(&mut self, schedule: &Schedule, before: TickCounts) {
-        let now = schedule.progress.counts;
-        for (outcome, before, now) in [
-            (TickOutcome::Overlapped, before.overlapped, now.overlapped),
-            (TickOutcome::Missed, before.missed, now.missed),
-        ] {
-            if now > before {
-                let counter = self.metrics.ticks.of(schedule.name.as_str()).of(outcome);
-                self.counted.ends.extend((before..now).map(|_| counter.clone()));
-            }
-        }
-    }
-
-    /// Returns what has to be counted after the next commit. None if nothing happened.
-    pub(crate) fn take(&mut self) -> Option<Counted> {
-        let Counted { accepted, ends, started } = &self.counted;
-        let idle = *accepted == 0 && ends.is_empty() && started.is_empty();
-        (!idle).then(|| std::mem::take(&mut self.counted))
-    }
+    pub(crate) tally: Tally,
+    /// For each task whose first attempt was started, the time that it had waited for a slot.
+    pub(crate) start_delays: Vec<Duration>,
 }

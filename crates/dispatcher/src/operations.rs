@@ -13,14 +13,13 @@ use proto::operate::{
 };
 use proto::task::{AttemptEnd, Limit};
 use proto::{AttemptId, NodeId};
+use task_store::{Settings, Used, node_key};
 
 use crate::attempt::{Open, Sent};
 use crate::changes::{News, by};
 use crate::core::Core;
-use crate::database::{Settings, Used};
 use crate::effect::{Effect, Now};
 use crate::fleet::Runner;
-use crate::record::node_key;
 
 fn invalid(error: impl ToString) -> ApiError {
     ApiError::new(ApiErrorKind::Invalid, error.to_string())

@@ -6,15 +6,13 @@ use coord::log::BodyRef;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
 use proto::task::{TaskSpec, TaskState, TaskView};
+use task_store::{FRESH, READER, Task, record_bytes};
 
-use crate::attempt::Sent;
+use crate::attempt::{Sent, attempt_id};
 use crate::core::Core;
-use crate::database::{FRESH, READER, attempt_id};
 use crate::effect::{Effect, Now};
 use crate::event::{Located, full};
 use crate::metrics::Refusal;
-use crate::record::{Task, finish, record_bytes};
-use crate::retry::Spared;
 use crate::users;
 
 impl Core {
@@ -180,7 +178,7 @@ impl Core {
         if let Some(answer) = answer {
             match &answer {
                 Submitted::Refused(error) => {
-                    self.db.metrics().refused(self.refusal(error, &submission.spec), 1)
+                    self.settings.metrics.refused(self.refusal(error, &submission.spec), 1)
                 }
                 // The client may wait for the task next.
                 Submitted::Existing { id, .. } => self.db.hold(*id, FRESH),
@@ -201,30 +199,7 @@ impl Core {
         if body.is_some() {
             spec.payload = Vec::new();
         }
-        let mut task = Task {
-            id,
-            revision: 1,
-            order: 0,
-            spec,
-            body,
-            state: TaskState::Queued,
-            submitted_ms: now.wall_ms,
-            finished_ms: None,
-            not_before_ms: None,
-            attempt_count: 0,
-            failed: 0,
-            lost: 0,
-            spared: Spared::default(),
-            attempts: Vec::new(),
-            waits_for: Vec::new(),
-            checkpoint: None,
-            left: None,
-            hook_due: false,
-            progress: None,
-            held_until_ms: 0,
-            note: None,
-            history: None,
-        };
+        let mut task = Task::new(id, spec, body, now.wall_ms);
         let standing = self.standing(now, task.start_ms(), &task.spec.rules().after);
         (task.state, task.not_before_ms) = (standing.state, standing.not_before_ms);
         (task.waits_for, task.note) = (standing.waits_for, standing.note);
@@ -238,7 +213,7 @@ impl Core {
     /// Cancels a task. If it runs, its attempt is ended first. If its node has been lost with processes that it had no permission
     /// to end, cancelling the task again declares these processes gone.
     pub(crate) fn cancel(&mut self, now: Now, prefix: &str) -> Result<TaskView, ApiError> {
-        let id = self.db.find(prefix)?.id;
+        let id = self.db.find(prefix)?.id();
         self.cancel_task(now, id)?;
         self.view(id)
     }
@@ -250,7 +225,7 @@ impl Core {
         match state {
             TaskState::Scheduled | TaskState::Blocked | TaskState::Queued | TaskState::Retrying => {
                 self.stop_waiting(id);
-                self.db.change(id, |task| finish(task, TaskState::Cancelled, now.wall_ms));
+                self.db.change(id, |task| task.finish(TaskState::Cancelled, now.wall_ms));
             }
             TaskState::Running => {
                 self.db.change(id, |task| task.state = TaskState::Cancelling);
@@ -291,18 +266,23 @@ impl Core {
     /// # Errors
     /// The task or the attempt does not exist, or its node is not known.
     pub(crate) fn locate(&mut self, prefix: &str, number: u32) -> Result<Located, ApiError> {
-        let id = self.db.find(prefix)?.id;
+        let id = self.db.find(prefix)?.id();
         self.db.hold(id, READER);
         let task = self.task(id)?;
         let number = if number == 0 { task.attempt_count } else { number };
         let missing = |message| Err(ApiError::new(ApiErrorKind::NotFound, message));
         if task.attempt_count == 0 {
-            return missing(format!("task {} has no attempt yet: see taskd task why {}", task.id, task.id));
+            return missing(format!(
+                "task {} has no attempt yet: see taskd task why {}",
+                task.id(),
+                task.id()
+            ));
         }
         let Some(attempt) = task.attempt(number) else {
             return missing(format!(
                 "task {} has no attempt {number} that is still remembered; the newest is {}",
-                task.id, task.attempt_count
+                task.id(),
+                task.attempt_count
             ));
         };
         // The node may have output under this id from an earlier task.
@@ -314,7 +294,7 @@ impl Core {
             Some(runner) => Ok(Located {
                 node: attempt.node.clone(),
                 address: runner.address.clone(),
-                attempt: attempt_id(task.id, number),
+                attempt: attempt_id(task.id(), number),
             }),
             None => missing(format!(
                 "node {}, which has the output of attempt {number}, is no member of the cluster at the moment",

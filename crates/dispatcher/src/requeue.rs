@@ -9,11 +9,10 @@ use coord::log::BodyRef;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
 use proto::task::{Condition, Dependency, TaskState, TaskView};
+use task_store::{Spared, Task};
 
 use crate::core::Core;
 use crate::effect::Now;
-use crate::record::Task;
-use crate::retry::Spared;
 
 /// Upper bound on the number of dependent tasks that one retry queues again, because their records are written together.
 const DEPENDENTS_MAX: usize = 10_000;
@@ -50,7 +49,7 @@ impl Core {
     /// # Errors
     /// The task does not exist or cannot be retried, a dependency is unmet, or the queue or quota is full.
     pub(crate) fn retry(&mut self, now: Now, prefix: &str) -> Result<TaskView, ApiError> {
-        let id = self.db.find(prefix)?.id;
+        let id = self.db.find(prefix)?.id();
         self.retry_task(now, id, Unmet::Reject)?;
         self.view(id)
     }
@@ -96,7 +95,7 @@ impl Core {
         with_dependents: bool,
         unmet: Unmet,
     ) -> Result<Vec<TaskId>, ApiError> {
-        let root = self.db.find(prefix)?.id;
+        let root = self.db.find(prefix)?.id();
         if !with_dependents {
             return self.retry_task(now, root, unmet).map(|()| vec![root]);
         }
@@ -165,9 +164,9 @@ impl Core {
     /// Finds the cancelled dependents of `root` in one pass, since a task is always submitted after its dependencies.
     fn dependents(&self, root: &Task) -> Dependents {
         let mut found = Dependents::default();
-        let mut reached = BTreeSet::from([root.id]);
-        let mut reopened: BTreeSet<_> = root.can_be_retried().then_some(root.id).into_iter().collect();
-        let mut cancelled = self.db.cancelled_after(root.order);
+        let mut reached = BTreeSet::from([root.id()]);
+        let mut reopened: BTreeSet<_> = root.can_be_retried().then_some(root.id()).into_iter().collect();
+        let mut cancelled = self.db.cancelled_after(root.order());
         for task in cancelled.by_ref().take(VISITS_MAX).filter(|task| task.was_cancelled_by_dependency()) {
             let after = &task.spec.rules().after;
             if !after.iter().any(|dependency| reached.contains(&dependency.task)) {
@@ -175,9 +174,9 @@ impl Core {
             }
             found.any = true;
             if after.iter().all(|it| reopened.contains(&it.task) || !self.is_unmet(task, *it)) {
-                reached.insert(task.id);
-                reopened.insert(task.id);
-                found.restorable.push(task.id);
+                reached.insert(task.id());
+                reopened.insert(task.id());
+                found.restorable.push(task.id());
             }
         }
         found.incomplete = cancelled.next().is_some();
@@ -215,13 +214,13 @@ impl Core {
         let advice = match known.filter(|_| on == Condition::Success) {
             Some(known) => format!(
                 "Retry the dependency first (taskd task retry --with-dependents {}), or use",
-                self.failed_first(known).unwrap_or(known).id
+                self.failed_first(known).unwrap_or(known).id()
             ),
             None => "Use".to_owned(),
         };
         let message = format!(
             "task {} may run only if task {other}{} {on}, but {result}. {advice} --ignore-dependencies to run it anyway",
-            task.id,
+            task.id(),
             name.unwrap_or_default(),
         );
         ApiError {
@@ -248,28 +247,5 @@ impl Core {
             (task.failed, task.lost, task.spared) = (0, 0, Spared::default());
         });
         self.await_start(now, id);
-    }
-}
-
-impl Task {
-    pub(crate) fn can_be_retried(&self) -> bool {
-        self.state.is_final() && self.state != TaskState::Succeeded
-    }
-
-    /// Returns true if the task may have left a final state: by a manual retry, or by a late report of its success.
-    pub(crate) fn was_retried(&self) -> bool {
-        let history = self.history.as_deref();
-        history.is_some_and(|it| it.forgotten > 0 || it.steps.iter().any(|step| step.state.is_final()))
-    }
-
-    /// Returns true if the task was cancelled because the condition of a dependency was not met, and not by an operator.
-    pub(crate) fn was_cancelled_by_dependency(&self) -> bool {
-        self.state == TaskState::Cancelled && self.note.is_some() && !self.spec.rules().after.is_empty()
-    }
-
-    /// Returns true if the task ended before the conditions of its dependencies were met.
-    fn ended_while_blocked(&self) -> bool {
-        let last_step = self.history.as_deref().and_then(|history| history.steps.last());
-        self.was_cancelled_by_dependency() || last_step.is_some_and(|step| step.state == TaskState::Blocked)
     }
 }

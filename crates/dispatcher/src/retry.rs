@@ -8,7 +8,7 @@
 //! counts how many there were in a row.
 
 use proto::task::{AttemptEnd, LostPolicy, Retries, TaskState};
-use serde::{Deserialize, Serialize};
+use task_store::Spared;
 
 /// Number of attempts that every task may lose together with their nodes, even if it allows no retries.
 pub(crate) const LOST_MAX: u32 = 3;
@@ -28,35 +28,21 @@ const SPARED_PAUSE_MS: u64 = 500;
 /// Upper bound on the pause after attempts that ended through no fault of the task, in milliseconds.
 const SPARED_PAUSE_MS_MAX: u64 = 30_000;
 
-/// Numbers of consecutive attempts that ended through no fault of the task. They do not use up retries. An attempt that uses up a
-/// retry sets both numbers to zero.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Spared {
-    /// Attempts that were lost to faults of their nodes.
-    #[serde(default)]
-    pub(crate) faults: u32,
-    /// Attempts that ended because their node was stopped, drained or upgraded.
-    #[serde(default)]
-    pub(crate) stops: u32,
+/// Counts an attempt that was lost to a fault of its node, and decides what happens to the task.
+pub(crate) fn after_fault(spared: &mut Spared, jitter: f64) -> Next {
+    spared.faults = spared.faults.saturating_add(1);
+    if spared.faults >= FAULTS_MAX {
+        Next::Final(TaskState::Dead)
+    } else {
+        spared_pause(spared.faults, jitter)
+    }
 }
 
-impl Spared {
-    /// Counts an attempt that was lost to a fault of its node, and decides what happens to the task.
-    pub(crate) fn fault(&mut self, jitter: f64) -> Next {
-        self.faults = self.faults.saturating_add(1);
-        if self.faults >= FAULTS_MAX {
-            Next::Final(TaskState::Dead)
-        } else {
-            spared_pause(self.faults, jitter)
-        }
-    }
-
-    /// Counts an attempt that ended because its node was stopped, and decides what happens to the task. Returns none if this has
-    /// happened so often that the attempt has to count as lost.
-    pub(crate) fn stop(&mut self, jitter: f64) -> Option<Next> {
-        self.stops = self.stops.saturating_add(1);
-        (self.stops <= STOPS_MAX).then(|| spared_pause(self.stops, jitter))
-    }
+/// Counts an attempt that ended because its node was stopped, and decides what happens to the task. Returns none if this has
+/// happened so often that the attempt has to count as lost.
+pub(crate) fn after_stop(spared: &mut Spared, jitter: f64) -> Option<Next> {
+    spared.stops = spared.stops.saturating_add(1);
+    (spared.stops <= STOPS_MAX).then(|| spared_pause(spared.stops, jitter))
 }
 
 fn spared_pause(in_a_row: u32, jitter: f64) -> Next {
@@ -145,11 +131,11 @@ mod tests {
     #[test]
     fn what_costs_nothing_backs_off_and_ends() {
         let mut spared = Spared::default();
-        let after: Vec<_> = (0..10).map(|_| spared.fault(0.0)).collect();
+        let after: Vec<_> = (0..10).map(|_| after_fault(&mut spared, 0.0)).collect();
         let pauses = [500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000].map(Next::Pause);
         let expect = [&[Next::Queue][..], &pauses, &[Next::Final(TaskState::Dead)]].concat();
         assert_eq!(after, expect);
-        let after: Vec<_> = (0..18).map(|_| spared.stop(0.0)).collect();
+        let after: Vec<_> = (0..18).map(|_| after_stop(&mut spared, 0.0)).collect();
         assert_eq!(after[..3], [Some(Next::Queue), Some(Next::Pause(500)), Some(Next::Pause(1_000))]);
         assert_eq!(after[14..], [Some(Next::Pause(30_000)), Some(Next::Pause(30_000)), None, None]);
     }

@@ -10,12 +10,10 @@
 //! | an outcome that it has yet to report | [`Core::is_unsent`] |
 
 use proto::runner::Outcome;
-use proto::task::AttemptEnd;
 use proto::{NodeId, level};
 
-use crate::attempt::{NEVER_STARTED, Sent};
+use crate::attempt::Sent;
 use crate::core::Core;
-use crate::record::{ATTEMPTS_KEPT, Task};
 
 impl Core {
     /// Returns true if the node runs a release that accepts the start of an attempt that has ended there, without running it.
@@ -41,17 +39,5 @@ impl Core {
     pub(crate) fn predates_its_task(&self, outcome: &Outcome) -> bool {
         self.attempts.get(outcome.attempt).is_some()
             && self.db.get(outcome.attempt.task).is_some_and(|task| outcome.ended_ms < task.submitted_ms)
-    }
-}
-
-impl Task {
-    /// Returns true if the record shows that no runner has started the attempt with this number.
-    pub(crate) fn never_started(&self, number: u32) -> bool {
-        match self.attempt(number).map(|attempt| &attempt.end) {
-            Some(Some(AttemptEnd::Lost { reason })) => reason.starts_with(NEVER_STARTED),
-            Some(_) => false,
-            // A record that was never full drops only attempts that never started.
-            None => number > self.attempt_count || self.attempt_count as usize <= ATTEMPTS_KEPT,
-        }
     }
 }

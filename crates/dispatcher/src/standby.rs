@@ -19,10 +19,9 @@ use std::time::Duration;
 
 use coord::log::{Changed, LogFollower};
 use coord::{Layout, Link, Session};
+use task_store::{Database, Unreadable};
 
 use crate::config::Options;
-use crate::database::Database;
-use crate::record::{self, Unreadable};
 
 /// Copy of the task database on a node that is not the leader, kept up to date so that the node can take over quickly. It
 /// includes the ZooKeeper session on which the log was read.
@@ -100,7 +99,8 @@ impl Standby {
     /// The future may be dropped. Everything that was read is kept.
     pub async fn follow(&mut self) -> Result<usize, StandbyError> {
         let count = self.ahead.follow(self.session.link()).await?;
-        learn(&mut self.database, self.ahead.take_changed())
+        self.database
+            .apply(self.ahead.take_changed())
             .map_err(|error| StandbyError::Unreadable(error.to_string()))?;
         Ok(count)
     }
@@ -152,16 +152,7 @@ impl StandbyDatabase {
     /// # Errors
     /// A record cannot be read.
     pub(crate) fn finish(mut self) -> Result<Database, Unreadable> {
-        learn(&mut self.database, self.since)?;
+        self.database.apply(self.since)?;
         Ok(self.database)
     }
-}
-
-fn learn(database: &mut Database, changed: Vec<Changed>) -> Result<(), Unreadable> {
-    let news = changed.into_iter().map(|Changed { key, state }| {
-        let Some((_, body)) = state else { return Ok((key, None)) };
-        Ok((key, Some((record::decode(key, &body)?, body.len() as u64))))
-    });
-    database.learn(news.collect::<Result<Vec<_>, _>>()?);
-    Ok(())
 }

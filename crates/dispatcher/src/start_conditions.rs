@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use proto::task::{Condition, Dependency, Limit, TaskState};
 use proto::{AttemptId, TaskId};
+use task_store::Task;
 
 use crate::core::Core;
 use crate::effect::{Completion, Now};
 use crate::queue::Place;
-use crate::record::{Task, finish};
+use crate::schedules::schedule_lock_key;
 
 /// Upper bound on the number of waiting tasks that are handled at once after other tasks have ended, so that requests do not wait
 /// for long.
@@ -26,34 +27,10 @@ pub(crate) struct Standing {
     pub(crate) note: Option<Box<str>>,
 }
 
-impl Task {
-    /// Returns the earliest time at which the task may start, in milliseconds since 1970. None if it may start at any time.
-    pub(crate) fn start_ms(&self) -> Option<u64> {
-        let rules = self.spec.rules();
-        let delayed = rules.delay_ms.map(|delay| self.submitted_ms.saturating_add(delay));
-        rules.start_at_ms.max(delayed)
-    }
-
-    /// Returns the number of slots that the task occupies on its node.
-    pub(crate) fn slots(&self) -> u32 {
-        self.spec.rules().placing.as_deref().map_or(1, |placing| placing.slots)
-    }
-
-    /// Returns the key by which the task asks to be spread: tasks with the same key go to different nodes if possible.
-    pub(crate) fn spread(&self) -> Option<&str> {
-        self.spec.rules().placing.as_deref().and_then(|placing| placing.spread.as_deref())
-    }
-
-    /// Returns when the task began to wait for a slot, in milliseconds since 1970. This does not change while it waits.
-    pub(crate) fn waits_since_ms(&self) -> u64 {
-        self.not_before_ms.unwrap_or(self.submitted_ms).max(self.start_ms().unwrap_or(0))
-    }
-}
-
 impl Core {
     /// Returns the task's position in the queue. This does not change while the task waits.
     pub(crate) fn place(&self, task: &Task) -> Place {
-        Place::new(task.spec.priority, task.waits_since_ms(), self.settings.priority_ageing, task.order)
+        Place::new(task.spec.priority, task.waits_since_ms(), self.settings.priority_ageing, task.order())
     }
 
     /// Returns the first of these tasks that does not exist; none if all exist.
@@ -133,7 +110,7 @@ impl Core {
         self.db.change(id, |task| {
             (task.state, task.waits_for, task.note) = (standing.state, standing.waits_for, standing.note);
             if standing.state.is_final() {
-                finish(task, standing.state, now.wall_ms);
+                task.finish(standing.state, now.wall_ms);
             }
         });
         self.await_start(now, id);
@@ -177,7 +154,7 @@ impl Core {
         if let Some(dependency) = unmet_one {
             self.stop_waiting(to);
             self.db.change(to, |task| {
-                finish(task, TaskState::Cancelled, now.wall_ms);
+                task.finish(TaskState::Cancelled, now.wall_ms);
                 task.note = Some(unmet(dependency, end).into());
             });
             return;
@@ -214,7 +191,7 @@ impl Core {
     pub(crate) fn hold_keys(&mut self, attempt: AttemptId) -> Vec<String> {
         let Some(task) = self.db.get(attempt.task) else { return Vec::new() };
         let limits = task.spec.rules().limits.iter().map(|limit| limit.key.clone());
-        let keys: Vec<String> = limits.chain(task.schedule_lock_key()).collect();
+        let keys: Vec<String> = limits.chain(schedule_lock_key(task)).collect();
         for key in &keys {
             self.waiting.hold(key, attempt);
         }
@@ -250,7 +227,7 @@ impl Core {
         let note = format!("it waited for a slot for {timeout:?}, its queue timeout");
         self.stop_waiting(id);
         self.db.change(id, |task| {
-            finish(task, TaskState::TimedOut, now.wall_ms);
+            task.finish(TaskState::TimedOut, now.wall_ms);
             task.note = Some(note.into());
         });
     }

@@ -164,7 +164,7 @@ impl Core {
         let known = !task.state.is_final() || task.spec.rules().after.is_empty();
         if known && task.runs_first(attempt.number) {
             let waited = now.wall_ms.saturating_sub(task.waits_since_ms());
-            self.db.count_start(Duration::from_millis(waited));
+            self.start_delays.push(Duration::from_millis(waited));
         }
     }
 

@@ -8,9 +8,8 @@ use proto::status::LogStatus;
 use proto::task::TaskState;
 use proto::{AttemptId, TaskId, level};
 
-use crate::attempt::Sent;
+use crate::attempt::{Sent, attempt_id};
 use crate::core::Core;
-use crate::database::attempt_id;
 use crate::effect::{Effect, Now, Timer};
 use crate::queue::Need;
 
@@ -110,7 +109,7 @@ impl Core {
         for task in self.db.expire(&retention, now.wall_ms, EXPIRE_MAX) {
             if task.spec.kind == EXEC_KIND {
                 let attempts = task.attempts.iter();
-                outputs.extend(attempts.map(|it| (it.node.clone(), attempt_id(task.id, it.number))));
+                outputs.extend(attempts.map(|it| (it.node.clone(), attempt_id(task.id(), it.number))));
             }
             self.effects.extend(task.body.map(Effect::DeleteBody));
         }

@@ -12,8 +12,7 @@ use proto::{NodeId, TaskId, level};
 use crate::core::Core;
 use crate::effect::Now;
 use crate::fleet::Runner;
-use crate::record::finish;
-use crate::users::{REMEMBERED_MS, asks_for_abilities};
+use crate::users::asks_for_abilities;
 
 /// Time for which a task waits although no node can run it, because a suitable node may just be joining the cluster.
 const JOINING: Duration = Duration::from_secs(2);
@@ -64,7 +63,7 @@ impl Core {
             note.truncate(note.floor_char_boundary(NOTE_BYTES_MAX));
             self.stop_waiting(id);
             self.db.change(id, |task| {
-                finish(task, TaskState::Failed, now.wall_ms);
+                task.finish(TaskState::Failed, now.wall_ms);
                 task.note = Some(note.into());
             });
         }
@@ -73,10 +72,7 @@ impl Core {
     /// Explains why no node of the cluster can run the command. Returns none if a node can, or if a node that is absent now could
     /// do so within the last week.
     fn why_unplaceable(&self, now: Now, placing: &Placing) -> Option<String> {
-        let remembered = |what: &str| {
-            let at_ms = self.db.meta().users.get(what);
-            at_ms.is_some_and(|at_ms| now.wall_ms.saturating_sub(*at_ms) < REMEMBERED_MS)
-        };
+        let remembered = |what: &str| self.db.meta().was_offered(what, now.wall_ms);
         let members = || self.fleet.iter().filter(|(_, runner)| runner.member.is_some());
         let user = placing.user.as_deref().filter(|user| {
             !remembered(user) && !self.fleet.iter().any(|(_, runner)| runner.allows_user(Some(user)))

@@ -20,15 +20,6 @@ const ASKING: [&str; 4] = ["\"user\"", "\"task_limits\"", "\"pid_namespace\"", "
 /// Maximum length of a user's name on Linux, in bytes. Runners refuse longer names.
 const NAME_BYTES_MAX: usize = 256;
 
-/// Time for which a user or ability is remembered after a node last offered it, in milliseconds.
-pub(crate) const REMEMBERED_MS: u64 = 7 * 24 * 3_600_000;
-
-/// Time after which it is recorded again that a node still offers a user or ability, in milliseconds.
-const REFRESHED_MS: u64 = 24 * 3_600_000;
-
-/// Upper bound on the number of users and abilities that are remembered.
-const USERS_MAX: usize = 256;
-
 /// Copies the user and the abilities that a command asks for from its payload to the task's rules, where the choice of a node
 /// finds them.
 pub(crate) fn take_out(spec: &mut TaskSpec) {
@@ -107,28 +98,6 @@ pub fn asks_for_abilities(spec: &TaskSpec) -> bool {
     !Asked::of(spec).abilities.is_empty()
 }
 
-/// Users and abilities that nodes have recently offered, each with the time at which this was recorded, in milliseconds since
-/// 1970.
-pub(crate) type Remembered = BTreeMap<String, u64>;
-
-/// Remembers the users and abilities that a node offers. Returns true if `known` has changed and has to be written to the log.
-pub(crate) fn remember(known: &mut Remembered, users: &[String], wall_ms: u64) -> bool {
-    let is_old = |at_ms: &u64| wall_ms.saturating_sub(*at_ms) >= REFRESHED_MS;
-    let news: Vec<_> = users.iter().filter(|user| known.get(*user).is_none_or(is_old)).cloned().collect();
-    if news.is_empty() {
-        return false;
-    }
-    known.retain(|_, at_ms| wall_ms.saturating_sub(*at_ms) < REMEMBERED_MS);
-    let mut written = false;
-    for user in news {
-        if known.len() < USERS_MAX || known.contains_key(&user) {
-            known.insert(user, wall_ms);
-            written = true;
-        }
-    }
-    written
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -180,24 +149,5 @@ mod tests {
         take_out(&mut spec);
         assert_eq!(spec.rules().placing, None);
         assert!(!asks_for_abilities(&spec));
-    }
-
-    #[test]
-    fn users_are_remembered_for_a_week_and_written_down_daily() {
-        let day = REFRESHED_MS;
-        let mut known = Remembered::new();
-        let [backup, nobody] = [["backup".to_owned()], ["nobody".to_owned()]];
-        assert!(remember(&mut known, &backup, 0));
-        assert!(!remember(&mut known, &backup, day - 1));
-        assert!(remember(&mut known, &backup, day));
-        assert!(remember(&mut known, &nobody, 8 * day));
-        assert_eq!(known.into_keys().collect::<Vec<_>>(), nobody, "a week has passed");
-        let mut known = Remembered::new();
-        let many: Vec<_> = (0..1_000).map(|n| n.to_string()).collect();
-        assert!(remember(&mut known, &many, 0));
-        assert_eq!(known.len(), USERS_MAX);
-        assert!(!remember(&mut known, &many, 1), "for those without room nothing is written again");
-        assert!(remember(&mut known, &many, day));
-        assert_eq!(known.values().filter(|at_ms| **at_ms == day).count(), USERS_MAX);
     }
 }

@@ -4,10 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clock::Instant;
 use proto::TaskId;
-use proto::task::TaskView;
-
-use crate::database::Database;
-use crate::record::{Page, purged_view};
+use task_store::Database;
 
 /// Number of calls that may wait for changes of tasks at the same time.
 pub(crate) const WATCHERS_MAX: usize = 10_000;
@@ -43,40 +40,6 @@ impl<R> Default for Watchers<R> {
     }
 }
 
-/// Returns true if the task has changed since the revision `known`, is finished, or does not exist any more.
-fn has_task_changed(db: &Database, id: TaskId, known: u64) -> bool {
-    db.get(id).is_none_or(|task| task.revision > known || task.state.is_final())
-}
-
-/// Returns true if one of the tasks has changed since the given revision, is finished, or does not exist any more.
-pub(crate) fn has_changed(db: &Database, tasks: &[(TaskId, u64)]) -> bool {
-    tasks.iter().any(|(id, known)| has_task_changed(db, *id, *known))
-}
-
-/// Returns the tasks without their payloads, and purged tasks with their final state only. Unknown tasks are left out. If the answer
-/// becomes too large, changed tasks have precedence, and the caller has to ask again for the rest.
-pub(crate) fn views(db: &Database, tasks: &[(TaskId, u64)]) -> Vec<TaskView> {
-    let mut page = Page::default();
-    let mut chosen = BTreeMap::new();
-    for news in [true, false] {
-        for (at, (id, known)) in tasks.iter().enumerate() {
-            if has_task_changed(db, *id, *known) != news {
-                continue;
-            }
-            let view = match db.get(*id) {
-                Some(task) => page.fits(task).then(|| task.view(false)),
-                None => {
-                    let Some(state) = db.state_of(*id) else { continue };
-                    page.fits_purged().then(|| purged_view(*id, state))
-                }
-            };
-            let Some(view) = view else { return chosen.into_values().collect() };
-            chosen.insert(at, view);
-        }
-    }
-    chosen.into_values().collect()
-}
-
 impl<R> Watchers<R> {
     /// Returns true if another call that waits for this number of tasks would exceed the limits.
     pub(crate) fn is_full(&self, tasks: usize) -> bool {
@@ -107,9 +70,7 @@ impl<R> Watchers<R> {
         let mut woken = BTreeSet::new();
         for id in changed {
             let waiting = self.by_task.get(&id).into_iter().flatten();
-            woken.extend(
-                waiting.filter(|(_, known)| has_task_changed(db, id, **known)).map(|(number, _)| *number),
-            );
+            woken.extend(waiting.filter(|(_, known)| db.has_changed(id, **known)).map(|(number, _)| *number));
         }
         woken.into_iter().filter_map(|number| self.take(number)).collect()
     }

@@ -8,17 +8,16 @@ use proto::runner::NodeFault;
 use proto::status::FenceStatus;
 use proto::task::{Condition, LostPolicy, TaskState};
 use proto::{AttemptId, NodeId};
+use task_store::Task;
 use text::seconds;
 
-use crate::attempt::{Open, Sent};
+use crate::attempt::{Open, Sent, attempt_id};
 use crate::core::Core;
-use crate::database::attempt_id;
 use crate::effect::Now;
 use crate::fleet::Runner;
-use crate::history::{last_end, leftovers_clause, why_ended};
 use crate::operations::{names, words};
+use crate::outcome::{last_end, leftovers_clause, why_ended};
 use crate::queue::Need;
-use crate::record::Task;
 use crate::unplaceable::why_unable;
 
 /// Upper bound on the number of tasks ahead in the queue that an explanation counts.
@@ -36,7 +35,7 @@ impl Core {
         let (mut reason, mut remedy) = match task.state {
             TaskState::Scheduled => self.why_scheduled(now, task),
             TaskState::Blocked => self.why_blocked(task),
-            TaskState::Queued | TaskState::Retrying => match self.waiting.delayed_until(task.id) {
+            TaskState::Queued | TaskState::Retrying => match self.waiting.delayed_until(task.id()) {
                 Some(until) => self.why_delayed(now, task, until),
                 None if suspended => (
                     "the leader has lost touch with the coordination service and starts nothing until it is back"
@@ -51,13 +50,13 @@ impl Core {
         reason.push_str(&leftovers_clause(task));
         reason.push_str(&self.origin_words(task));
         reason.push_str(&self.hook_words(task));
-        let cause = self.failed_first(task).filter(|_| task.state.is_final()).map(|cause| cause.id);
+        let cause = self.failed_first(task).filter(|_| task.state.is_final()).map(|cause| cause.id());
         let dependents = self.cancelled_dependents(task) as u64;
         if dependents > 0 && cause.is_none() {
             let tasks = if dependents == 1 { "task was" } else { "tasks were" };
             reason.push_str(&format!("; {dependents} dependent {tasks} cancelled because of it"));
             if task.state.is_final() || remedy.is_none() {
-                remedy = Some(format!("taskd task retry --with-dependents {}", task.id));
+                remedy = Some(format!("taskd task retry --with-dependents {}", task.id()));
             }
         }
         if task.can_be_retried() && cause.is_none() && self.unmet_dependency(task).is_some() {
@@ -65,7 +64,7 @@ impl Core {
             remedy = None;
         }
         let cancelled_dependents = (dependents > 0).then_some(dependents);
-        Why { id: task.id, state: task.state, reason, remedy, cause, cancelled_dependents }
+        Why { id: task.id(), state: task.state, reason, remedy, cause, cancelled_dependents }
     }
 
     fn why_delayed(&self, now: Now, task: &Task, until: Instant) -> Reason {
@@ -76,15 +75,15 @@ impl Core {
             format!(
                 "its last attempt ended with {end}{after}; the next one starts not before {left} from now"
             ),
-            Some(format!("taskd task cancel {} && taskd task retry {}", task.id, task.id)),
+            Some(format!("taskd task cancel {} && taskd task retry {}", task.id(), task.id())),
         )
     }
 
     fn why_scheduled(&self, now: Now, task: &Task) -> Reason {
-        let left = self.waiting.delayed_until(task.id).map_or(Duration::ZERO, |until| until.since(now.at));
+        let left = self.waiting.delayed_until(task.id()).map_or(Duration::ZERO, |until| until.since(now.at));
         (
             format!("it is to start not before {} from now", seconds(left)),
-            Some(format!("taskd task cancel {0} && taskd task retry {0}", task.id)),
+            Some(format!("taskd task cancel {0} && taskd task retry {0}", task.id())),
         )
     }
 
@@ -247,15 +246,15 @@ impl Core {
     fn why_final(&self, task: &Task) -> Reason {
         let Some(cause) = self.failed_first(task) else { return why_ended(task) };
         let (mut reason, _) = why_ended(task);
-        if !reason.contains(&cause.id.to_string()) {
-            reason.push_str(&format!("; what failed first is task {}", cause.id));
+        if !reason.contains(&cause.id().to_string()) {
+            reason.push_str(&format!("; what failed first is task {}", cause.id()));
         }
         if let Some(name) = &cause.spec.name {
             reason.push_str(&format!(" ({name})"));
         }
         let (why, _) = why_ended(cause);
         reason.push_str(&format!(": {why}"));
-        (reason, Some(format!("taskd task retry --with-dependents {}", cause.id)))
+        (reason, Some(format!("taskd task retry --with-dependents {}", cause.id())))
     }
 
     /// Returns the task that failed first and thereby kept `task` from starting, possibly through other tasks. None if there is
@@ -277,7 +276,7 @@ impl Core {
     }
 
     fn why_open(&self, now: Now, task: &Task) -> Reason {
-        let attempt = attempt_id(task.id, task.attempt_count);
+        let attempt = attempt_id(task.id(), task.attempt_count);
         let Some(open) = self.attempts.get(attempt) else {
             return ("its attempt has just ended".to_owned(), None);
         };
@@ -305,7 +304,7 @@ impl Core {
                 None,
             );
         }
-        let stop = Some(format!("taskd task cancel {}", task.id));
+        let stop = Some(format!("taskd task cancel {}", task.id()));
         match open.sent {
             Sent::Unsent | Sent::InFlight => (format!("attempt {number} is on its way to node {node}"), stop),
             Sent::Unsure => (format!("node {node} is asked whether attempt {number} has reached it"), stop),
@@ -365,7 +364,7 @@ impl Core {
         }
         let again = format!(
             "{remedy}, and start taskd there; if that node is gone for good: taskd task cancel {}",
-            task.id
+            task.id()
         );
         let twice = if task.state == TaskState::Cancelling { "" } else { ", twice" };
         (format!("{why}; that node does not answer any more"), Some(again + twice))

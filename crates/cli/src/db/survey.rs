@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use coord::log::BodyRef;
 use coord::log::reading::{Segment, Stored};
-use dispatcher::{Inspected, inspect};
 use proto::task::TaskState;
+use task_store::{Inspected, inspect};
 
 /// Upper bound on the problems of one kind that are listed one by one. The others are only counted.
 const TOLD_MAX: usize = 100;

@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 
 use proto::schedule::ScheduleName;
-use proto::task::TaskState;
 use proto::{NodeId, TaskId};
-
-use crate::record::Task;
+use task_store::Moved;
 
 /// Number of tasks that may make the same move at once and still be named one by one.
 pub(super) const ALONE_MAX: u32 = 10;
@@ -26,11 +24,11 @@ impl Entry {
     /// Adds similar tasks that made the same move a little later. Returns false if the other entry is not like this one.
     pub(super) fn take_up(&mut self, other: &Self) -> bool {
         let (News::Moved(all), News::Moved(more)) = (&mut self.news, &other.news) else { return false };
-        let alike = (all.alike, all.from, all.to) == (more.alike, more.from, more.to);
+        let alike = all.merge_key() == more.merge_key();
         let soon = other.at_ms.saturating_sub(self.at_ms) < TAKES_UP_MS;
         let takes_up = alike && soon && all.count > 1 && more.count > 1;
         if takes_up {
-            (all.last, all.count) = (more.last, all.count.saturating_add(more.count));
+            all.merge(more);
         }
         takes_up
     }
@@ -53,50 +51,11 @@ pub(crate) enum News {
     Vip(NodeId, String),
 }
 
-/// A change of a task's state, or the same change of several tasks with similar names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Moved {
-    pub(crate) task: TaskId,
-    /// The last one of several tasks.
-    pub(crate) last: TaskId,
-    pub(crate) count: u32,
-    /// The state before; none if the task is new.
-    pub(crate) from: Option<TaskState>,
-    pub(crate) to: TaskState,
-    /// Number of the task's newest attempt at that time.
-    pub(crate) attempt: u32,
-    /// Hash of the task's kind and of its name up to the first digit.
-    alike: u64,
-}
-
-impl Moved {
-    /// Describes the change that has brought a task into its present state.
-    pub(crate) fn of(task: &Task, from: Option<TaskState>) -> Self {
-        Self {
-            task: task.id,
-            last: task.id,
-            count: 1,
-            from,
-            to: task.state,
-            attempt: task.attempt_count,
-            alike: alike(task),
-        }
-    }
-}
-
-/// Returns a hash that tasks have in common whose names differ only from the first digit on (FNV-1a).
-fn alike(task: &Task) -> u64 {
-    let name = task.spec.name.as_deref().unwrap_or_default();
-    let stem = name.bytes().take_while(|byte| !byte.is_ascii_digit());
-    let bytes = task.spec.kind.bytes().chain([0]).chain(stem);
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
-}
-
 /// Merges moves of many similar tasks into one entry each, at the place of the first one. Each entry comes with the number of its
 /// turn.
 pub(super) fn merge(entries: Vec<(u64, Entry)>) -> Vec<(u64, Entry)> {
     let key = |entry: &Entry| match &entry.news {
-        News::Moved(moved) => Some((moved.alike, moved.from, moved.to)),
+        News::Moved(moved) => Some(moved.merge_key()),
         _ => None,
     };
     if entries.len() <= ALONE_MAX as usize {
@@ -119,7 +78,7 @@ pub(super) fn merge(entries: Vec<(u64, Entry)>) -> Vec<(u64, Entry)> {
                 (merged.get_mut(place), &entry.news)
             {
                 *last_turn = turn;
-                (all.last, all.count) = (moved.last, all.count.saturating_add(moved.count));
+                all.merge(moved);
                 continue;
             }
         }

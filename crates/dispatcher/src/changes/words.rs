@@ -6,11 +6,11 @@ use proto::NodeId;
 use proto::change::{Change, Subject};
 use proto::operate::Said;
 use proto::task::{AttemptEnd, ExecPayload, TaskState};
+use task_store::{Moved, Task};
 use text::count;
 
-use super::{Entry, Moved, News};
+use super::{Entry, News};
 use crate::core::Core;
-use crate::record::Task;
 
 /// Maximum length of a task's name in a sentence, in bytes.
 const NAME_BYTES_MAX: usize = 80;

@@ -50,7 +50,7 @@ impl Driver {
         self.collect_news();
         let effects = self.core.take_effects();
         self.held.extend(effects.into_iter().map(Release::Effect));
-        self.held.extend(self.core.db.take_counted().map(Release::Count));
+        self.held.extend(self.core.take_counted().map(Release::Count));
         loop {
             // While the log takes nothing, repeated changes of a record stay one change.
             if self.unwritten.is_empty() && self.core.db.is_dirty() {
@@ -114,7 +114,8 @@ impl Driver {
             Release::Reply(reply) => reply(),
             Release::Heartbeat(reply, answer, node, incarnation) => {
                 // The time of the answer is noted before it is sent, never after. The lease is checked last.
-                self.core.answered(self.now(), &node, incarnation);
+                let now = self.now();
+                self.core.answered(now, &node, incarnation);
                 let answer = if self.parts.lease.permits("answer") {
                     Ok(answer)
                 } else {
@@ -124,16 +125,23 @@ impl Driver {
             }
             Release::Count(counted) => self.parts.metrics.count(counted),
             Release::News(turn) => self.journal.committed(turn),
-            Release::Effect(Effect::Start(attempt)) => self.core.may_send(self.now(), attempt),
+            Release::Effect(Effect::Start(attempt)) => {
+                let now = self.now();
+                self.core.may_send(now, attempt);
+            }
             Release::Effect(Effect::Cancel(attempt)) => {
                 if self.parts.failpoints.injects(Bug::EarlyUnlock)
                     && let Some(keys) = self.core.attempts.get(attempt).map(|open| open.keys.clone())
                 {
                     self.core.give_back(attempt, &keys);
                 }
-                self.core.ask_cancel(self.now(), attempt);
+                let now = self.now();
+                self.core.ask_cancel(now, attempt);
             }
-            Release::Effect(Effect::LogFailure(failure)) => self.failures.name(self.now().at, &failure),
+            Release::Effect(Effect::LogFailure(failure)) => {
+                let now = self.now();
+                self.failures.name(now.at, &failure);
+            }
             Release::Effect(Effect::DeleteOutputs(outputs)) => self.core.delete_outputs(outputs),
             Release::Effect(Effect::DeleteBody(body)) => {
                 let log = Arc::clone(&self.parts.log);

@@ -11,13 +11,13 @@ use proto::leader::NotLeading;
 use proto::status::{LogLimit, Slots};
 use proto::task::{TaskState, TaskView};
 use proto::{NodeId, TaskId};
+use task_store::WAITER;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::commits::Release;
 use super::{Done, Driver};
 use crate::changes::{Entry, News};
 use crate::core::Core;
-use crate::database::WAITER;
 use crate::effect::Now;
 use crate::event::{Event, Reply, RunnerSeen, not_leading};
 use crate::metrics::{Metrics, Refusal};
@@ -47,7 +47,7 @@ impl Driver {
 
     /// Returns the state of the tasks for a call that waits for changes. If there are too many for one answer, some are left out.
     pub(super) fn views(&self, tasks: &[(TaskId, u64)]) -> Vec<TaskView> {
-        let views = crate::watch::views(&self.core.db, tasks);
+        let views = self.core.db.views(tasks);
         views.into_iter().map(|view| self.as_recorded(view)).collect()
     }
 
@@ -95,10 +95,10 @@ impl Driver {
                 self.tell(reply, view);
             }
             Event::List(filter, reply) => {
-                let page = self.core.db.list(&filter).map(|mut listed| {
-                    let tasks = std::mem::take(&mut listed.page.tasks);
-                    listed.page.tasks = tasks.into_iter().map(|view| self.as_recorded(view)).collect();
-                    listed.page
+                let page = self.core.db.list(&filter).map(|mut page| {
+                    let tasks = std::mem::take(&mut page.tasks);
+                    page.tasks = tasks.into_iter().map(|view| self.as_recorded(view)).collect();
+                    page
                 });
                 self.tell(reply, page);
             }
@@ -331,7 +331,8 @@ impl Driver {
             Err(ApiError::new(Invalid, format!("{} tasks, the limit of one call is {max}", tasks.len())))
         } else if let Some((id, _)) = tasks.iter().find(|(id, _)| self.core.db.state_of(*id).is_none()) {
             Err(ApiError::new(NotFound, format!("there is no task {id}")))
-        } else if patience.is_zero() || crate::watch::has_changed(&self.core.db, &tasks) {
+        } else if patience.is_zero() || tasks.iter().any(|(id, known)| self.core.db.has_changed(*id, *known))
+        {
             Ok(self.views(&tasks))
         } else if self.watchers.is_full(tasks.len()) {
             Err(ApiError::new(Full, "too many calls wait for tasks: ask again later"))

@@ -5,9 +5,10 @@ use std::time::Duration;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::change::Changes;
 use proto::task::TaskState;
+use task_store::Moved;
 
 use super::Driver;
-use crate::changes::{Entry, Journal, Moved, News, Place};
+use crate::changes::{Entry, Journal, News, Place};
 use crate::core::Core;
 use crate::effect::Now;
 use crate::event::{Reply, not_leading};

@@ -29,11 +29,12 @@ use proto::schedule::{
 };
 use proto::task::TaskSpec;
 use proto::{FRAME_BYTES_MAX, ScheduleId, TaskId};
+use task_store::{Schedule, Task, record_bytes, rules_bytes, schedule_key};
 
+pub(crate) use self::overlap::schedule_lock_key;
 use crate::core::Core;
 use crate::effect::Now;
 use crate::event::full;
-use crate::record::{Progress, Schedule, Task, record_bytes, rules_bytes, schedule_key};
 
 /// Number of future due times that are shown for one schedule.
 const SHOWN: usize = 5;
@@ -84,7 +85,7 @@ impl Core {
                         schedule.progress.until_ms = now.wall_ms;
                     }
                     if resumes {
-                        schedule.progress.skip_until(now);
+                        schedule.progress.skip_until(now.wall_ms);
                     }
                     resumes
                 })
@@ -189,16 +190,11 @@ impl Core {
             self.decide_now(now, key, room);
             self.db.change_schedule(key, |schedule| {
                 schedule.spec = spec;
-                schedule.progress.skip_until(now);
+                schedule.progress.skip_until(now.wall_ms);
                 schedule.progress.offset_s = ticks.offset_s(schedule.progress.until_ms);
             });
         } else {
-            let progress = Progress { until_ms: now.wall_ms, ..Progress::default() };
-            let created_ms = now.wall_ms;
-            let (name, revision) = (name.clone(), 1);
-            let (paused, configured) = (false, false);
-            let schedule = Schedule { name, id, revision, spec, created_ms, paused, configured, progress };
-            self.db.insert_schedule(schedule);
+            self.db.insert_schedule(Schedule::new(name.clone(), id, spec, now.wall_ms));
         }
         self.load_schedule(now, key);
         Ok(())
@@ -238,7 +234,7 @@ impl Core {
         let (count, until_ms) = ahead.fold((1, first.progress.until_ms), |(count, until_ms), schedule| {
             (count + 1, until_ms.max(schedule.progress.until_ms))
         });
-        Some(SchedulesAhead { first: first.name.clone(), count, until_ms })
+        Some(SchedulesAhead { first: first.name().clone(), count, until_ms })
     }
 
     /// Changes the tasks that an earlier leader with a fast clock has created for future due times, so that no leader concludes
@@ -249,10 +245,10 @@ impl Core {
         }
         let Some(schedule) = self.db.schedule_at(key) else { return };
         let is_early = |origin: &Origin| {
-            !origin.triggered && origin.schedule == schedule.name && origin.tick_ms > now.wall_ms
+            !origin.triggered && origin.schedule == *schedule.name() && origin.tick_ms > now.wall_ms
         };
         let early = self.db.iter().filter(|task| task.spec.origin.as_deref().is_some_and(is_early));
-        for id in early.map(|task| task.id).collect::<Vec<_>>() {
+        for id in early.map(|task| task.id()).collect::<Vec<_>>() {
             self.db.change(id, |task| {
                 if let Some(origin) = &mut task.spec.origin {
                     origin.triggered = true;
@@ -279,7 +275,7 @@ impl Core {
         if self.db.is_reserved(id) {
             return Err(invalid("the task id is taken by something else: draw it at random"));
         }
-        let spec = schedule.tick_spec(now.wall_ms, true);
+        let spec = tick_spec(schedule, now.wall_ms, true);
         self.check_room(&spec.kind, spec.payload.len() as u64)?;
         *room = room.checked_sub(record_bytes(&spec) + spec.payload.len() as u64).ok_or_else(full)?;
         self.create(now, id, spec, None);
@@ -335,7 +331,8 @@ impl Core {
     /// Returns a schedule as users see it, without its payload and past runs, and with only the next due time.
     fn view_of(&self, now: Now, schedule: &Schedule) -> ScheduleView {
         let key = schedule.key();
-        let Schedule { name, id, revision, spec, created_ms, paused, progress, configured } = schedule;
+        let Schedule { id, spec, created_ms, paused, progress, configured, .. } = schedule;
+        let name = schedule.name();
         let loaded = self.schedules.loaded.get(&key);
         let ahead = self.is_ahead(now, schedule).then(|| {
             format!(
@@ -351,7 +348,7 @@ impl Core {
         ScheduleView {
             name: name.clone(),
             id: *id,
-            revision: *revision,
+            revision: schedule.revision(),
             spec: without_payload(spec),
             paused: *paused,
             configured: *configured,
@@ -377,7 +374,7 @@ impl Core {
             return format!("; schedule {name} was triggered at {tick}");
         }
         let skipped = self.db.schedule(name).map(|schedule| schedule.progress);
-        let skipped = skipped.filter(|it| it.last_task == Some(task.id) && it.skipped_for_it > 0);
+        let skipped = skipped.filter(|it| it.last_task == Some(task.id()) && it.skipped_for_it > 0);
         let skipped = skipped.map_or_else(String::new, |progress| {
             format!("; the {} ticks after it were skipped, since it was not final", progress.skipped_for_it)
         });
@@ -385,23 +382,12 @@ impl Core {
     }
 }
 
-impl Schedule {
-    /// Returns the task to create for a due time of the schedule. `triggered` is true if somebody has asked for the task instead.
-    fn tick_spec(&self, tick_ms: u64, triggered: bool) -> TaskSpec {
-        let mut spec = self.spec.task.clone();
-        spec.name.get_or_insert_with(|| format!("{}@{}", self.name, cron::rfc3339(tick_ms)));
-        spec.origin = Some(Box::new(Origin { schedule: self.name.clone(), tick_ms, triggered }));
-        spec
-    }
-}
-
-impl Progress {
-    /// Skips all due times up to now that have not been handled. Those that have been handled stay so, even if the clock has been
-    /// set back.
-    fn skip_until(&mut self, now: Now) {
-        self.until_ms = self.until_ms.max(now.wall_ms);
-        self.made_good = 0;
-    }
+/// Returns the task to create for a due time of the schedule. `triggered` is true if somebody has asked for the task instead.
+fn tick_spec(schedule: &Schedule, tick_ms: u64, triggered: bool) -> TaskSpec {
+    let mut spec = schedule.spec.task.clone();
+    spec.name.get_or_insert_with(|| format!("{}@{}", schedule.name(), cron::rfc3339(tick_ms)));
+    spec.origin = Some(Box::new(Origin { schedule: schedule.name().clone(), tick_ms, triggered }));
+    spec
 }
 
 fn without_payload(spec: &ScheduleSpec) -> ScheduleSpec {

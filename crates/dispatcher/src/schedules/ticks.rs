@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use cron::Ticks;
 use proto::TaskId;
-use proto::schedule::{Misfire, Overlap, Tick, TickEnd};
+use proto::schedule::{Misfire, Overlap, TickEnd};
 use proto::task::{Condition, Dependency};
+use task_store::{ScheduleProgress, record_bytes, tick_task};
 
 use super::loaded::Loaded;
 use crate::core::Core;
 use crate::effect::{Now, Timer};
-use crate::record::{Progress, record_bytes, tick_task};
 
 /// Number of due times of one schedule that are handled at once.
 const TICKS_MAX: usize = 1_000;
@@ -86,7 +86,7 @@ impl Core {
                 self.arm(now, key);
             }
             Err(error) => {
-                tracing::error!(schedule = %schedule.name, %error, "the schedule has no ticks");
+                tracing::error!(schedule = %schedule.name(), %error, "the schedule has no ticks");
                 self.schedules.trouble.insert(key, error.to_string());
             }
         }
@@ -219,7 +219,7 @@ impl Core {
         now: Now,
         key: u128,
         loaded: &Loaded,
-        progress: &mut Progress,
+        progress: &mut ScheduleProgress,
         room: &mut u64,
         budget: &mut Budget,
     ) -> Turn {
@@ -278,7 +278,7 @@ impl Core {
         now: Now,
         key: u128,
         tick_ms: u64,
-        progress: &mut Progress,
+        progress: &mut ScheduleProgress,
         room: &mut u64,
         budget: &mut Budget,
     ) -> Option<TickEnd> {
@@ -288,7 +288,7 @@ impl Core {
         let overlap = schedule.spec.overlap;
         if overlap == Overlap::Forbid
             && !known
-            && let Some(run) = self.db.unfinished_run(&schedule.name)
+            && let Some(run) = self.db.unfinished_run(schedule.name())
         {
             return Some(TickEnd::Overlapped(run));
         }
@@ -296,7 +296,7 @@ impl Core {
         let busy = before.map(|task| self.not_over(task)).unwrap_or_default();
         let running = busy.last().copied();
         if !known {
-            let mut spec = schedule.tick_spec(tick_ms, false);
+            let mut spec = super::tick_spec(schedule, tick_ms, false);
             if !busy.is_empty() {
                 let after = busy.iter().map(|task| Dependency { task: *task, on: Condition::Always });
                 spec.rules.get_or_insert_default().after.extend(after);
@@ -340,21 +340,5 @@ impl Core {
             loaded.come_until_ms > until
         };
         self.schedules.loaded.iter().any(undecided)
-    }
-}
-
-impl Progress {
-    /// Records what was done for a due time of the schedule.
-    fn decided(&mut self, at_ms: u64, end: TickEnd) {
-        self.until_ms = at_ms;
-        self.last = Some(Tick { at_ms, end });
-        match end {
-            TickEnd::Task(_) => self.counts.tasks += 1,
-            TickEnd::Overlapped(run) => {
-                self.counts.overlapped += 1;
-                self.skipped_for_it += u64::from(self.last_task == Some(run));
-            }
-            TickEnd::Missed => self.counts.missed += 1,
-        }
     }
 }

@@ -12,10 +12,10 @@ use proto::task::{AttemptEnd, TaskSpec};
 use proto::{AttemptId, Grant, Incarnation, NodeId, TaskId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use task_store::Database;
 
 use super::bounds::settings;
 use crate::core::{Core, Settings};
-use crate::database::Database;
 use crate::effect::Now;
 use crate::fence::Fence;
 use crate::members::MemberInfo;

@@ -3,16 +3,15 @@
 use clock::Instant;
 use lifecycle::Progress;
 use proto::task::{ExecPayload, Rules};
+use task_store::Database;
 
 use super::bounds::settings;
 use super::*;
 use crate::OnFailure;
 use crate::core::{Core, Settings};
-use crate::database::Database;
 use crate::effect::{Effect, Now};
 use crate::failures::Failure;
 use crate::fence::Fence;
-use crate::record::finish;
 use crate::storage::{Change, Live};
 
 const NOW: Now = Now { at: Instant::from_nanos(1_000_000_000), wall_ms: 1_000 };
@@ -55,7 +54,7 @@ fn failed() -> (Core, Vec<Change>) {
     let mut core = leader(&[]);
     let task = Submission { id: FAILED, spec: TaskSpec::new("noop", vec![]) };
     core.submit(NOW, vec![(task, None)], &mut 1_000_000);
-    core.db.change(FAILED, |task| finish(task, TaskState::Dead, 7));
+    core.db.change(FAILED, |task| task.finish(TaskState::Dead, 7));
     let changes = core.db.take_changes();
     assert_eq!(told(&mut core), [], "what becomes of its hook is not known yet");
     (core, changes)
@@ -74,7 +73,7 @@ fn a_hook_is_one_task_wherever_its_leader_dies() {
         core.run_hooks(NOW, &mut 1_000_000);
         let told = told(&mut core);
         assert_eq!(told.len(), usize::from(survive < 2), "{told:?}");
-        let tasks: Vec<_> = core.db.iter().map(|task| task.id).collect();
+        let tasks: Vec<_> = core.db.iter().map(|task| task.id()).collect();
         assert_eq!(tasks.len(), 2, "{survive} changes survive: {tasks:?}");
         assert!(told.iter().all(|failure| matches!(failure.hook, Some(Ok(hook)) if tasks.contains(&hook))));
         log.truncate(log.len() - survive);

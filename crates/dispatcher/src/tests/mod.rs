@@ -13,7 +13,6 @@ mod memory;
 mod operations;
 mod overlaps;
 pub(crate) mod placing;
-mod released;
 mod requeue;
 mod retention;
 mod reused_ids;
@@ -34,12 +33,13 @@ use proto::api::{ApiErrorKind, ListFilter, Submission, Submitted};
 use proto::level::Levels;
 use proto::task::{AttemptEnd, TaskSpec, TaskState, TaskView};
 use proto::{ClusterId, Epoch, FencingToken, TaskId};
+use task_store::Retention;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::fake::{FakeRunner, Network};
 use self::memory::{MemoryLog, TestLease};
-use crate::config::{Config, Retention};
+use crate::config::Config;
 use crate::{Dispatcher, Dispatching, Handle, MemberInfo};
 
 const FENCE: Duration = Duration::from_secs(30);

@@ -11,12 +11,12 @@ use proto::runner::Capacity;
 use proto::schedule::Overlap;
 use proto::task::{Limit, Rules, TaskSpec, TaskState};
 use proto::{AttemptId, NodeId, TaskId};
+use task_store::Task;
 
 use super::cluster::{Cluster, capacity};
 use crate::core::Core;
 use crate::effect::Now;
 use crate::fleet::Runner;
-use crate::record::Task;
 
 type Places = BTreeMap<TaskId, NodeId>;
 
@@ -28,7 +28,7 @@ fn expected(core: &Core) -> Places {
     }
     let waits = |task: &&Task| {
         matches!(task.state, TaskState::Queued | TaskState::Retrying)
-            && core.waiting.delayed_until(task.id).is_none()
+            && core.waiting.delayed_until(task.id()).is_none()
             && !core.is_released_by_old_result(task)
     };
     let mut waiting: Vec<&Task> = core.db.iter().filter(waits).collect();
@@ -82,7 +82,7 @@ fn expected(core: &Core) -> Places {
         if let Some((node, _)) = best {
             *room.get_mut(node).expect("known") -= task.slots();
             running.push((task, node));
-            given.insert(task.id, (*node).clone());
+            given.insert(task.id(), (*node).clone());
             continue;
         }
         nowhere.push(spec);

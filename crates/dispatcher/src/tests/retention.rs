@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clock::Instant;
+use coord::log::Changed;
 use lifecycle::Progress;
 use proptest::prelude::*;
 use proto::api::{Submission, Submitted};
@@ -15,13 +15,11 @@ use proto::task::TaskState::{Blocked, Cancelled, Failed, Queued, Succeeded};
 use proto::task::{Condition, Dependency, TaskSpec, TaskState};
 use proto::{Epoch, TaskId};
 use rand::SeedableRng;
+use task_store::{Database, Retention, WAITER, hook_key, hook_task, inspect};
 
-use crate::config::Retention;
 use crate::core::Core;
-use crate::database::{Database, WAITER};
 use crate::effect::Now;
 use crate::fence::Fence;
-use crate::record::{self, hook_key, hook_task};
 use crate::requeue::Unmet;
 use crate::storage::Live;
 
@@ -74,14 +72,17 @@ impl Cluster {
         for change in self.core.db.take_changes() {
             let (key, revision) = (change.key, change.revision);
             assert!(self.log.get(&key).is_none_or(|known| known.revision < revision), "{change:?}");
-            let read =
-                change.body.as_ref().map(|it| (record::decode(key, it).expect("readable"), it.len() as u64));
-            self.standby.learn([(key, read)]);
+            let state = change.body.clone().map(|body| (revision, body));
+            self.standby.apply([Changed { key, state }]).expect("readable");
             match change.body {
                 Some(body) => self.log.insert(key, Live { key, revision, body }),
                 None => self.log.remove(&key),
             };
         }
+    }
+
+    fn records(&self, kind: &str) -> impl Iterator<Item = &Live> {
+        self.log.values().filter(move |live| inspect(live.key, &live.body).expect("readable").kind() == kind)
     }
 
     fn live_bytes(&self) -> u64 {
@@ -126,7 +127,7 @@ impl Cluster {
     fn finish(&mut self, task: TaskId, state: TaskState) {
         self.core.stop_waiting(task);
         let wall_ms = self.now.wall_ms;
-        self.core.db.change(task, |task| record::finish(task, state, wall_ms));
+        self.core.db.change(task, |task| task.finish(state, wall_ms));
         self.core.deliver_completions(self.now);
     }
 
@@ -159,7 +160,7 @@ fn a_repeated_submission_returns_the_purged_task_under_every_leader() {
         assert_eq!(cluster.shown(1), None);
         let existing = Submitted::Existing { id: id(1), state: Succeeded };
         assert_eq!(cluster.submit(1, &[], None), existing);
-        let stored = cluster.log.keys().any(|key| record::final_states_page(*key).is_some());
+        let stored = cluster.records("final-states").next().is_some();
         assert_eq!(stored, level == 3, "older releases cannot read such records");
         cluster.fail_over(warm);
         assert_eq!(cluster.submit(1, &[], None) == existing, known, "level {level}, warm: {warm}");
@@ -298,7 +299,7 @@ fn a_client_holds_its_task_also_over_a_leader_change_and_then_gets_the_final_sta
     cluster.pass(2 * WAITER);
     assert_eq!(cluster.shown(1), Some(Succeeded));
     cluster.pass(Duration::from_secs(300));
-    let views = crate::watch::views(&cluster.core.db, &[(id(1), 0), (id(3), 0)]);
+    let views = cluster.core.db.views(&[(id(1), 0), (id(3), 0)]);
     let views: Vec<_> = views.iter().map(|view| (view.id, view.state, view.is_purged())).collect();
     assert_eq!(views, [(id(1), Succeeded, true)]);
 }
@@ -344,10 +345,7 @@ fn finished_tasks_yield_to_the_budget_and_keys_do_not() {
         message.contains("by the idempotency keys") && message.contains("tasks.idempotency_count"),
         "{message}"
     );
-    let keys = cluster
-        .log
-        .values()
-        .filter(|it| matches!(record::decode(it.key, &it.body), Ok(record::Record::Key(_))));
+    let keys = cluster.records("key");
     let stored: u64 = keys.map(|live| live.body.len() as u64 + 48).sum();
     let reported = cluster.core.measured.and_then(|(log, _)| log.key_bytes).expect("measured");
     assert!(reported.abs_diff(stored) < stored / 50, "{reported} and {stored}");
@@ -395,22 +393,6 @@ impl Cluster {
 }
 
 #[test]
-fn eviction_costs_a_constant_number_of_lookups_per_task() {
-    for tasks in [300, 3_000] {
-        let mut cluster = Cluster::new(3, ten());
-        cluster.core.settings.queue_tasks_max = 10_000;
-        cluster.fail_chain(tasks);
-        (0..3).for_each(|_| cluster.flood(20));
-        cluster.core.settings.retention.bytes = 5_000;
-        cluster.core.db.lookups.store(0, Ordering::Relaxed);
-        cluster.expire(usize::MAX);
-        let lookups = cluster.core.db.lookups.load(Ordering::Relaxed);
-        assert!(cluster.core.db.finished_bytes() <= 5_000);
-        assert!(lookups < 12 * tasks, "{lookups} lookups for {tasks} tasks");
-    }
-}
-
-#[test]
 fn a_failure_is_purged_before_any_step_of_its_chain() {
     let mut cluster = Cluster::new(3, Retention { bytes: 40_000, ..ten() });
     let first = cluster.fail_chain(200);
@@ -443,9 +425,9 @@ type CancelledDependents = BTreeMap<TaskId, Vec<TaskId>>;
 fn check_dependents(db: &Database, cancelled: &mut CancelledDependents) {
     for task in db.iter() {
         if task.was_cancelled_by_dependency() {
-            cancelled.insert(task.id, task.spec.rules().after.iter().map(|it| it.task).collect());
+            cancelled.insert(task.id(), task.spec.rules().after.iter().map(|it| it.task).collect());
         } else {
-            cancelled.remove(&task.id);
+            cancelled.remove(&task.id());
         }
     }
     for (task, after) in cancelled.iter().filter(|(task, _)| db.get(**task).is_none()) {
@@ -466,7 +448,7 @@ proptest! {
         let (mut tasks, mut cancelled) = (Vec::<u64>::new(), CancelledDependents::new());
         for (action, a, b) in actions {
             let recent = |choice: u8| tasks.iter().rev().nth(usize::from(choice)).copied();
-            let open = cluster.core.db.queued().map(|task| task.id).nth(usize::from(a % 2));
+            let open = cluster.core.db.queued().map(|task| task.id()).nth(usize::from(a % 2));
             match action {
                 0..=8 => {
                     let mut after: Vec<u64> = [a % 4, b % 24].into_iter().filter_map(recent).collect();
@@ -501,14 +483,14 @@ proptest! {
         }
         // Once everything has finished, no hold escapes the limit of bytes, and none outlasts the limits of age.
         loop {
-            let Some(task) = cluster.core.db.queued().next().map(|task| task.id) else { break };
+            let Some(task) = cluster.core.db.queued().next().map(|task| task.id()) else { break };
             cluster.finish(task, Failed);
         }
         cluster.write();
         check_dependents(&cluster.core.db, &mut cancelled);
         (0..3).for_each(|_| cluster.pass(Duration::ZERO));
         check_dependents(&cluster.core.db, &mut cancelled);
-        let stored = cluster.core.db.iter().map(|task| cluster.log[&task.id.as_u128()].body.len() as u64);
+        let stored = cluster.core.db.iter().map(|task| cluster.log[&task.id().as_u128()].body.len() as u64);
         prop_assert!(stored.sum::<u64>() <= bytes);
         (0..2).for_each(|_| cluster.pass(31 * DAY));
         prop_assert_eq!(cluster.core.db.iter().count(), 0);

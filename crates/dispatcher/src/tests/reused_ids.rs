@@ -12,7 +12,7 @@ use proto::task::{AttemptEnd, TaskState};
 use super::fake::FakeRunner;
 use super::memory::MemoryLog;
 use super::{is, lead, lead_with, submit, task, until};
-use crate::database::attempt_id;
+use crate::attempt::attempt_id;
 
 /// Returns the success of an earlier task with the id of `task(1, _)`.
 fn earlier(number: u32) -> Outcome {

@@ -443,6 +443,7 @@ fn core() -> Core {
         priority_ageing: Duration::ZERO,
         on_failure: Default::default(),
         levels: tokio::sync::watch::channel(Default::default()).1,
+        metrics: Default::default(),
     };
     let fence = crate::fence::Fence::new(Instant::default(), FENCE, FENCE, Duration::from_secs(1));
     let rng = rand::SeedableRng::seed_from_u64(1);
@@ -460,7 +461,7 @@ fn a_tick_does_not_come_again_by_the_time_zones_of_another_release() {
     let spec = ScheduleSpec { zone: "Africa/Casablanca".to_owned(), ..spec };
     let mut room = u64::MAX;
     core.schedule_order(now(TWO_S - DAY_S), add(spec, false), &mut room).expect("added");
-    let key = crate::record::schedule_key(&name());
+    let key = task_store::schedule_key(&name());
     // The first release does not say which offset it had.
     for offset_s in [None, Some(3_600)] {
         core.db.change_schedule(key, |schedule| {

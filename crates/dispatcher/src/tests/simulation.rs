@@ -28,17 +28,16 @@ use proto::task::{AttemptEnd, Condition, Dependency, Limit, LostPolicy, Rules, T
 use proto::{AttemptId, ClusterId, Epoch, FencingToken, Grant, Incarnation, NodeId, TaskId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use task_store::{Database, Task, hook_of};
 
 use self::machine::{Boot, Machine, under_shim};
 use crate::attempt::{Answer, Ask, Batch, StartResult};
 use crate::bulk::Bulk;
 use crate::core::{Core, Settings};
-use crate::database::Database;
 use crate::effect::{Effect, Now};
 use crate::failures::Failure;
 use crate::fence::Fence;
 use crate::members::MemberInfo;
-use crate::record::{Task, hook_of};
 use crate::storage::{Change, Live};
 
 const FENCE_MS: u64 = 500;
@@ -123,6 +122,7 @@ fn lead(log: &BTreeMap<u128, (u64, Option<bytes::Bytes>)>, epoch: u64, now: Now)
         priority_ageing: Duration::from_secs(60),
         on_failure: crate::OnFailure { command: None, retries: 0 },
         levels: tokio::sync::watch::channel(Arc::new(Levels { cluster: 2, members: Vec::new() })).1,
+        metrics: Default::default(),
     };
     Core::recover(
         settings,

@@ -13,14 +13,14 @@ impl SimulatedCluster {
         let mut held: BTreeMap<&str, (u32, usize)> = BTreeMap::new();
         for task in running.keys().filter_map(|id| self.core.db.get(*id)) {
             for limit in &task.spec.rules().limits {
-                held.entry(&limit.key).or_insert((limit.max, 0)).1 += running[&task.id].len();
+                held.entry(&limit.key).or_insert((limit.max, 0)).1 += running[&task.id()].len();
             }
             for dependency in &task.spec.rules().after {
                 // What a person retries starts at once, and may run again itself.
-                let free = [task.id, dependency.task].iter().any(|id| self.retried.contains(id));
+                let free = [task.id(), dependency.task].iter().any(|id| self.retried.contains(id));
                 let end = self.core.db.get(dependency.task).map(|task| task.state);
                 let started =
-                    format!("{} runs at {} ms, while {} is {end:?}", task.id, self.ms, dependency.task);
+                    format!("{} runs at {} ms, while {} is {end:?}", task.id(), self.ms, dependency.task);
                 match dependency.on {
                     Condition::Success => assert!(free || end == Some(TaskState::Succeeded), "{started}"),
                     _ => assert!(free || end.is_some_and(TaskState::is_final), "{started}"),
@@ -59,11 +59,11 @@ impl SimulatedCluster {
             assert!(*count == 1 || self.retried.contains(id), "{count} hooks of {task:?}");
         }
         for task in self.core.db.iter() {
-            assert!(!task.hook_due, "{task:?} waits for its hook");
+            assert!(!task.hook_due(), "{task:?} waits for its hook");
             let failed = task.state.is_failure() && task.spec.rules().on_failure.is_some();
-            assert!(!failed || hooks.contains_key(&task.id), "{task:?} has no hook");
-            let told = self.told.iter().filter(|failure| failure.task == task.id).count();
-            assert!(told <= 1 || self.retried.contains(&task.id), "{task:?} was named {told} times");
+            assert!(!failed || hooks.contains_key(&task.id()), "{task:?} has no hook");
+            let told = self.told.iter().filter(|failure| failure.task == task.id()).count();
+            assert!(told <= 1 || self.retried.contains(&task.id()), "{task:?} was named {told} times");
         }
     }
 

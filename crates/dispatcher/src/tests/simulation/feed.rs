@@ -21,14 +21,14 @@ impl SimulatedCluster {
     /// Whoever has read the feed knows what the lists would say.
     pub(super) fn check_known(&self) {
         for task in self.core.db.iter() {
-            assert_eq!(self.known.get(&task.id), Some(&task.state), "{} moved unseen", task.id);
+            assert_eq!(self.known.get(&task.id()), Some(&task.state), "{} moved unseen", task.id());
         }
     }
 
     /// Another leader has its own feed: its readers begin with lists.
     pub(super) fn read_lists(&mut self) {
         self.core.db.take_moved();
-        self.known = self.core.db.iter().map(|task| (task.id, task.state)).collect();
+        self.known = self.core.db.iter().map(|task| (task.id(), task.state)).collect();
         self.bulk = None;
     }
 
@@ -51,7 +51,7 @@ impl SimulatedCluster {
     pub(super) fn advance_bulk(&mut self) {
         let Some(mut bulk) = self.bulk.take() else { return };
         let ended = |core: &Core| -> BTreeSet<TaskId> {
-            core.db.iter().filter(|task| task.state.is_final()).map(|task| task.id).collect()
+            core.db.iter().filter(|task| task.state.is_final()).map(|task| task.id()).collect()
         };
         let before = ended(&self.core);
         let answer = self.core.advance(self.now(), &mut bulk);

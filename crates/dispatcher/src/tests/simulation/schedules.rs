@@ -2,9 +2,9 @@
 
 use proto::ScheduleId;
 use proto::schedule::{Misfire, Overlap, ScheduleOrder, ScheduleSpec};
+use task_store::tick_task;
 
 use super::*;
-use crate::record::tick_task;
 
 pub(super) const NAMES: [(&str, Overlap); 3] =
     [("allow", Overlap::Allow), ("forbid", Overlap::Forbid), ("replace", Overlap::Replace)];
@@ -92,13 +92,13 @@ impl SimulatedCluster {
             let first = schedule.created_ms / 1_000 + 1;
             let last = schedule.progress.until_ms / 1_000;
             let ticks: BTreeSet<u64> = (first..=last).collect();
-            let of_it = |task: &&crate::record::Task| {
+            let of_it = |task: &&Task| {
                 task.spec.origin.as_ref().is_some_and(|origin| origin.schedule == name && !origin.triggered)
             };
             let mut made = BTreeSet::new();
             for task in self.core.db.iter().filter(of_it) {
                 let tick_ms = task.spec.origin.as_ref().map_or(0, |origin| origin.tick_ms);
-                assert_eq!(task.id, tick_task(schedule.id, tick_ms));
+                assert_eq!(task.id(), tick_task(schedule.id, tick_ms));
                 assert!(made.insert(tick_ms / 1_000), "{tick_ms} came twice");
             }
             let counts = schedule.progress.counts;

@@ -9,12 +9,12 @@ use sha2::{Digest, Sha256};
 use super::META_KEY;
 
 /// Returns the key under which a schedule is stored in the log. It follows from the name. No task may have it as its id.
-pub(crate) fn schedule_key(name: &ScheduleName) -> u128 {
+pub fn schedule_key(name: &ScheduleName) -> u128 {
     digest("taskd schedule", &[name.as_str().as_bytes()])
 }
 
 /// Returns the key under which the log stores that a node is drained.
-pub(crate) fn node_key(node: &NodeId) -> u128 {
+pub fn node_key(node: &NodeId) -> u128 {
     digest("taskd node", &[node.as_str().as_bytes()])
 }
 
@@ -43,13 +43,13 @@ pub(crate) fn key_key(key: &str) -> u128 {
 
 /// Returns the id of the task that a schedule creates for the due time `tick_ms`. Every leader gets the same id, so that no task
 /// is created twice.
-pub(crate) fn tick_task(schedule: ScheduleId, tick_ms: u64) -> TaskId {
+pub fn tick_task(schedule: ScheduleId, tick_ms: u64) -> TaskId {
     TaskId::from_u128(digest("taskd tick", &[&schedule.as_u128().to_be_bytes(), &tick_ms.to_be_bytes()]))
 }
 
 /// Returns the id of the task that runs a command after a failure, from its idempotency key. Every leader gets the same id, so
 /// that the command does not run twice.
-pub(crate) fn hook_task(key: &str) -> TaskId {
+pub fn hook_task(key: &str) -> TaskId {
     TaskId::from_u128(digest("taskd hook", &[key.as_bytes()]))
 }
 

@@ -20,8 +20,8 @@ use proto::TaskId;
 use proto::schedule::ScheduleName;
 
 use super::holds::Hold;
-use crate::config::Retention;
 use crate::record::Task;
+use crate::retention::Retention;
 
 /// Divisor for the bytes of finished tasks; 2 means that failed tasks and runs of schedules may occupy one half. The rest is for
 /// successful tasks, so that clients that wait for a task can still see its result.

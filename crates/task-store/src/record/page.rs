@@ -78,7 +78,7 @@ const LEFTOVERS: usize = 120;
 const DEPENDENCY: usize = 80;
 
 /// Estimates how many bytes the rules of a task need, such as its dependencies, limits and requirements.
-pub(crate) fn rules_bytes(spec: &TaskSpec) -> usize {
+pub fn rules_bytes(spec: &TaskSpec) -> usize {
     let Some(rules) = spec.rules.as_deref() else { return 0 };
     let limits = rules.limits.iter().map(|limit| 32 + limit.key.len()).sum::<usize>();
     let placing = rules.placing.as_deref().map_or(0, placing_bytes);
@@ -91,7 +91,7 @@ pub(crate) fn rules_bytes(spec: &TaskSpec) -> usize {
 }
 
 /// Returns an upper bound on the bytes that a task's record needs besides the payload.
-pub(crate) fn record_bytes(spec: &TaskSpec) -> u64 {
+pub fn record_bytes(spec: &TaskSpec) -> u64 {
     let texts = [&spec.name, &spec.idempotency_key].into_iter().flatten().map(String::len).sum::<usize>()
         + spec.labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
     // Dependencies are recorded twice: in the spec and in `waits_for`.

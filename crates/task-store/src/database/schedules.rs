@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::TaskId;
-use proto::schedule::{RecentRun, Run, ScheduleName};
+use proto::schedule::ScheduleName;
 
 use super::Database;
 use crate::record::{self, Schedule, Task, schedule_key};
@@ -29,66 +29,40 @@ impl UnfinishedRuns {
     }
 }
 
-impl Task {
-    /// Returns a summary for the history of the schedule that created the task. None if no schedule did, or if the task has not
-    /// finished.
-    pub(crate) fn as_run(&self) -> Option<Run> {
-        let origin = self.spec.origin.as_deref()?;
-        let last = self.attempts.last();
-        let end = last.and_then(|attempt| attempt.end.as_ref()).map(ToString::to_string);
-        Some(Run {
-            task: self.id,
-            tick_ms: origin.tick_ms,
-            triggered: origin.triggered,
-            state: self.state,
-            ended_ms: self.finished_ms?,
-            node: last.map(|attempt| attempt.node.clone()),
-            detail: self.note.as_deref().map(str::to_owned).or(end),
-        })
-    }
-
-    /// Returns state and duration of a finished task. None if it has not finished.
-    pub(crate) fn as_recent_run(&self) -> Option<RecentRun> {
-        let ended_ms = self.finished_ms?;
-        let last = self.attempts.last().map(|last| (last.assigned_ms, last.ended_ms.unwrap_or(ended_ms)));
-        Some(RecentRun {
-            state: self.state,
-            at_ms: last.map_or(ended_ms, |(from, _)| from),
-            took_ms: last.map(|(from, until)| until.saturating_sub(from)),
-        })
-    }
-}
-
 impl Database {
-    pub(crate) fn schedule(&self, name: &ScheduleName) -> Option<&Schedule> {
+    /// Returns the schedule with this name.
+    pub fn schedule(&self, name: &ScheduleName) -> Option<&Schedule> {
         self.schedule_names.get(name).and_then(|key| self.schedules.get(key))
     }
 
-    pub(crate) fn schedule_at(&self, key: u128) -> Option<&Schedule> {
+    /// Returns the schedule whose record has this key.
+    pub fn schedule_at(&self, key: u128) -> Option<&Schedule> {
         self.schedules.get(&key)
     }
 
-    pub(crate) fn schedule_keys(&self) -> Vec<u128> {
+    /// Returns the keys of all schedules' records.
+    pub fn schedule_keys(&self) -> Vec<u128> {
         self.schedules.keys().copied().collect()
     }
 
-    pub(crate) fn schedules_len(&self) -> usize {
+    /// Returns the number of schedules.
+    pub fn schedules_len(&self) -> usize {
         self.schedules.len()
     }
 
     /// Returns the oldest unfinished task of a schedule.
-    pub(crate) fn unfinished_run(&self, schedule: &ScheduleName) -> Option<TaskId> {
+    pub fn unfinished_run(&self, schedule: &ScheduleName) -> Option<TaskId> {
         let mut runs = self.unfinished_runs.0.range((schedule.clone(), 0)..=(schedule.clone(), u64::MAX));
         runs.next().map(|(_, id)| *id)
     }
 
     /// Returns the finished tasks of a schedule that are kept, newest first.
-    pub(crate) fn last_runs(&self, schedule: &ScheduleName) -> impl Iterator<Item = &Task> {
+    pub fn last_runs(&self, schedule: &ScheduleName) -> impl Iterator<Item = &Task> {
         self.finished.runs_of(schedule).rev().filter_map(|id| self.get(id))
     }
 
     /// Returns the schedules whose names come after `after`, in the order of their names. Without `after`, returns all schedules.
-    pub(crate) fn schedules_after(&self, after: Option<&ScheduleName>) -> impl Iterator<Item = &Schedule> {
+    pub fn schedules_after(&self, after: Option<&ScheduleName>) -> impl Iterator<Item = &Schedule> {
         use std::ops::Bound::{Excluded, Unbounded};
         let from = after.map_or(Unbounded, Excluded);
         let keys = self.schedule_names.range::<ScheduleName, _>((from, Unbounded));
@@ -98,7 +72,7 @@ impl Database {
     /// Returns the key of the schedule that created `task`, and the due time for which it did. None if the schedule's record
     /// already shows this due time as handled. The record lacks it if an earlier leader failed after writing the task and before
     /// writing the schedule.
-    pub(crate) fn undecided_tick(&self, task: &Task) -> Option<(u128, u64)> {
+    pub fn undecided_tick(&self, task: &Task) -> Option<(u128, u64)> {
         let origin = task.spec.origin.as_deref().filter(|origin| !origin.triggered)?;
         let schedule = self.schedule(&origin.schedule)?;
         let undecided = origin.tick_ms > schedule.progress.until_ms;
@@ -107,7 +81,7 @@ impl Database {
     }
 
     /// Adds a new schedule, to be written to the log.
-    pub(crate) fn insert_schedule(&mut self, mut schedule: Schedule) {
+    pub fn insert_schedule(&mut self, mut schedule: Schedule) {
         let key = schedule_key(&schedule.name);
         schedule.revision = schedule.revision.max(self.revision_first);
         self.schedule_names.insert(schedule.name.clone(), key);
@@ -116,17 +90,18 @@ impl Database {
     }
 
     /// Changes a schedule, to be written to the log. Does nothing if the schedule does not exist.
-    pub(crate) fn change_schedule(&mut self, key: u128, change: impl FnOnce(&mut Schedule)) {
+    pub fn change_schedule(&mut self, key: u128, change: impl FnOnce(&mut Schedule)) {
         if let Some(schedule) = self.schedules.get_mut(&key) {
             let counts = schedule.progress.counts;
             change(schedule);
-            self.tally.skipped(schedule, counts);
+            self.tally.count_skipped(schedule, counts);
             schedule.revision += 1;
             self.schedules_dirty.insert(key);
         }
     }
 
-    pub(crate) fn remove_schedule(&mut self, key: u128) {
+    /// Removes a schedule, to be deleted from the log. Its tasks remain.
+    pub fn remove_schedule(&mut self, key: u128) {
         let Some(schedule) = self.schedules.remove(&key) else { return };
         self.schedule_names.remove(&schedule.name);
         self.finished.schedule_removed(&schedule.name);

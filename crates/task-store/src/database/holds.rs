@@ -23,13 +23,13 @@ use super::retention::{millis, purgeable};
 use crate::record::{Task, hook_key, hook_of, hook_task};
 
 /// Time for which a task is retained after it has finished. It covers the gap between a submission and the first wait for it.
-pub(crate) const FRESH: Duration = Duration::from_secs(2);
+pub const FRESH: Duration = Duration::from_secs(2);
 
 /// Time for which a task is retained after a call that waits for it. Waiting clients call again within ten seconds.
-pub(crate) const WAITER: Duration = Duration::from_secs(30);
+pub const WAITER: Duration = Duration::from_secs(30);
 
 /// Time for which a task is retained after a read of its output. It is long because a client may be blocked by its own reader.
-pub(crate) const READER: Duration = Duration::from_secs(300);
+pub const READER: Duration = Duration::from_secs(300);
 
 /// Reason to retain a task that exceeds the retention limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,13 +63,13 @@ pub(super) struct Term {
 
 impl Database {
     /// Gives the clients of the previous leader time to renew their holds.
-    pub(crate) fn begin_holds(&mut self, now_ms: u64) {
+    pub fn begin_holds(&mut self, now_ms: u64) {
         let inherited_until_ms = now_ms.saturating_add(millis(WAITER));
         self.term = Term { fresh_ms: millis(FRESH), first_order: self.order_next, inherited_until_ms };
     }
 
     /// Retains a task for at least `span` from now, because a client uses it.
-    pub(crate) fn hold(&mut self, id: TaskId, span: Duration) {
+    pub fn hold(&mut self, id: TaskId, span: Duration) {
         let until_ms = self.wall_ms().saturating_add(millis(span));
         if let Some(task) = self.tasks.get_mut(id.as_u128()) {
             task.held_until_ms = task.held_until_ms.max(until_ms);

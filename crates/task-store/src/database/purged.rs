@@ -17,7 +17,7 @@ use crate::record::{self, FinalStates, Task, final_states_key};
 const PAGE_TASKS: usize = 32;
 
 /// Bytes that one final state occupies in the log, including its share of the page.
-pub(crate) const STATE_BYTES: u64 = 22;
+pub(super) const STATE_BYTES: u64 = 22;
 
 /// Lowest number of a page that is stored in the log. Local pages have lower numbers.
 const STORED_FIRST: u64 = 1 << 32;

@@ -8,22 +8,22 @@ use crate::record::Task;
 
 /// How much of its quota a kind of task uses, or how much a single task contributes to this.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Used {
+pub struct Used {
     /// Number of tasks that wait, no matter for what.
-    pub(crate) queued: u64,
+    pub queued: u64,
     /// Number of payload bytes of all tasks that have not finished.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
 }
 
 /// How much of its quota each kind of task uses.
 #[derive(Debug, Default)]
-pub(crate) struct Usage {
+pub(super) struct Usage {
     kinds: BTreeMap<String, Used>,
 }
 
 impl Usage {
     /// Sets which kinds of tasks have a quota, and counts how much of each quota the tasks use.
-    pub(crate) fn recount<'a>(
+    pub(super) fn recount<'a>(
         &mut self,
         kinds: impl Iterator<Item = &'a str>,
         tasks: impl Iterator<Item = &'a Task>,
@@ -37,17 +37,17 @@ impl Usage {
         }
     }
 
-    pub(crate) fn of(&self, kind: &str) -> Used {
+    pub(super) fn of(&self, kind: &str) -> Used {
         self.kinds.get(kind).copied().unwrap_or_default()
     }
 
     /// Returns how much a task contributes to the use of its quota. Call this before the task is changed.
-    pub(crate) fn before(&self, task: &Task) -> Used {
+    pub(super) fn before(&self, task: &Task) -> Used {
         if self.kinds.is_empty() { Used::default() } else { weigh(task) }
     }
 
     /// Updates the use of a quota after a task has changed. `before` is what the task contributed before the change.
-    pub(crate) fn reweigh(&mut self, task: &Task, before: Used) {
+    pub(super) fn reweigh(&mut self, task: &Task, before: Used) {
         if self.kinds.is_empty() {
             return;
         }

@@ -5,7 +5,7 @@ use proto::status::LogStatus;
 
 use super::Database;
 use super::purged::STATE_BYTES;
-use crate::config::Retention;
+use crate::retention::Retention;
 
 /// Part of the budget above which finished tasks are purged early, as numerator and denominator. The rest absorbs bursts of
 /// submissions, and outdated records that have yet to be compacted.
@@ -19,7 +19,7 @@ const STATES_SHARE: u64 = 16;
 
 impl Database {
     /// Returns the retention limits that leave room for new tasks in a log of this size.
-    pub(crate) fn fit(&self, retention: Retention, log: &LogStatus) -> Retention {
+    pub fn fit(&self, retention: Retention, log: &LogStatus) -> Retention {
         if log.budget_bytes == 0 {
             return retention;
         }
@@ -34,7 +34,7 @@ impl Database {
     }
 
     /// Adds the size of the idempotency keys to the status of the log.
-    pub(crate) fn log_status(&self, log: LogStatus) -> LogStatus {
+    pub fn log_status(&self, log: LogStatus) -> LogStatus {
         LogStatus { key_bytes: Some(self.kept_bytes), ..log }
     }
 }

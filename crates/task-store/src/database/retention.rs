@@ -4,8 +4,6 @@
 //! An idempotency key is taken until its task has ended, and for [`Retention::idempotency_age`] after that, whether the task is
 //! still kept or not. Then the key is free for a new task, even while the old one can still be shown.
 
-use std::sync::atomic::Ordering;
-
 use coord::log::BodyRef;
 use proto::TaskId;
 use proto::task::TaskState;
@@ -13,17 +11,16 @@ use proto::task::TaskState;
 use super::Database;
 use super::finished::End;
 use super::holds::Step;
-use crate::config::Retention;
 use crate::record::{self, Key, Task, key_key};
+use crate::retention::Retention;
 
 /// Bytes that the record of an idempotency key occupies in the log besides the key's text.
 const KEY_BYTES: u64 = 145;
 
 impl Database {
     /// Returns the task that a new submission with this idempotency key would repeat, with its state. None if the key is free.
-    pub(crate) fn by_key(&self, key: &str, retention: &Retention) -> Option<(TaskId, TaskState)> {
-        let free_before =
-            self.wall_ms.load(Ordering::Relaxed).saturating_sub(millis(retention.idempotency_age));
+    pub fn by_key(&self, key: &str, retention: &Retention) -> Option<(TaskId, TaskState)> {
+        let free_before = self.wall_ms.saturating_sub(millis(retention.idempotency_age));
         let taken = |ended: Option<u64>| ended.is_none_or(|at| at >= free_before);
         let task = self.keys.get(key).and_then(|id| self.tasks.get(id.as_u128()));
         if let Some(task) = task {
@@ -36,7 +33,7 @@ impl Database {
     /// Returns the state of a task: from its record, or else the final state that remains after its purge. None if the task never
     /// existed, or if its final state has expired as well. A final state does not expire while a retained task that has not
     /// succeeded names the task as a prerequisite.
-    pub(crate) fn state_of(&self, id: TaskId) -> Option<TaskState> {
+    pub fn state_of(&self, id: TaskId) -> Option<TaskState> {
         let purged = || self.purged.get(id).or_else(|| self.key_of(id).map(|kept| kept.state));
         self.get(id).map(|task| task.state).or_else(purged)
     }
@@ -58,7 +55,7 @@ impl Database {
     }
 
     /// Returns true if no task may have this id, because the log uses it as the key of another kind of record.
-    pub(crate) fn is_reserved(&self, id: TaskId) -> bool {
+    pub fn is_reserved(&self, id: TaskId) -> bool {
         let key = id.as_u128();
         key == record::META_KEY
             || record::final_states_page(key).is_some()
@@ -68,20 +65,19 @@ impl Database {
     }
 
     /// Sets whether the final states of purged tasks are written to the log, which requires level 3.
-    pub(crate) fn store_final_states(&mut self, store: bool) {
+    pub fn store_final_states(&mut self, store: bool) {
         self.purged.set_durable(store);
     }
 
     /// Returns the number of bytes that finished tasks occupy in the log, including large payloads.
-    #[cfg(test)]
-    pub(crate) fn finished_bytes(&self) -> u64 {
+    pub fn finished_bytes(&self) -> u64 {
         self.finished.bytes()
     }
 
     /// Purges finished tasks, final states and idempotency keys that need not be retained any longer, at most `limit` of each.
     /// Returns the purged tasks. A task with an attempt that may still run is retained, because the next leader has to know about
     /// that attempt.
-    pub(crate) fn expire(&mut self, retention: &Retention, now_ms: u64, limit: usize) -> Vec<Task> {
+    pub fn expire(&mut self, retention: &Retention, now_ms: u64, limit: usize) -> Vec<Task> {
         let before_ms = now_ms.saturating_sub(millis(retention.age));
         // A task that seems to finish in the future has the time of a wrong clock.
         let fresh = now_ms.saturating_sub(self.term.fresh_ms) + 1..=now_ms;
@@ -381,8 +377,8 @@ mod tests {
         assert_eq!(db.by_key("nightly", &rule), None);
         keyed(&mut db, 1, "nightly", 10 * HOUR_MS);
         // By age, not by id: the newer one has the key, also after a replay.
-        let again = replayed(&mut db);
-        for db in [&db, &again] {
+        let mut again = replayed(&mut db);
+        for db in [&mut db, &mut again] {
             db.set_wall(10 * HOUR_MS);
             assert!(db.get(second).is_some());
             assert_eq!(db.by_key("nightly", &rule).map(|(id, _)| id), Some(first));

@@ -12,7 +12,7 @@ use crate::record::{self, Configured, DrainedNode, KindQuota, Pause};
 
 /// What operators have set: drained nodes, a pause, and quotas. Includes the changes that have yet to be written to the log.
 #[derive(Debug, Default)]
-pub(crate) struct Settings {
+pub struct Settings {
     nodes: BTreeMap<NodeId, DrainedNode>,
     /// Drained nodes by the key of their record in the log.
     node_keys: BTreeMap<u128, NodeId>,
@@ -30,34 +30,34 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Prepares the settings for a new term of leadership, whose records have to be newer than all earlier ones.
-    pub(crate) fn begin(&mut self, term: Epoch) {
+    pub(super) fn begin(&mut self, term: Epoch) {
         self.revision_next = self.revision_next.max(term.0 << 32);
     }
 
-    pub(crate) fn replay_node(&mut self, key: u128, node: DrainedNode) {
+    pub(super) fn replay_node(&mut self, key: u128, node: DrainedNode) {
         self.revision_next = self.revision_next.max(node.revision + 1);
         self.node_keys.insert(key, node.node.clone());
         self.nodes.insert(node.node.clone(), node);
     }
 
-    pub(crate) fn replay_pause(&mut self, pause: Pause) {
+    pub(super) fn replay_pause(&mut self, pause: Pause) {
         self.revision_next = self.revision_next.max(pause.revision + 1);
         self.pause = Some(pause);
     }
 
-    pub(crate) fn replay_quota(&mut self, key: u128, quota: KindQuota) {
+    pub(super) fn replay_quota(&mut self, key: u128, quota: KindQuota) {
         self.revision_next = self.revision_next.max(quota.revision + 1);
         self.quota_keys.insert(key, quota.kind.clone());
         self.quotas.insert(quota.kind.clone(), quota);
     }
 
-    pub(crate) fn replay_configured(&mut self, configured: Configured) {
+    pub(super) fn replay_configured(&mut self, configured: Configured) {
         self.revision_next = self.revision_next.max(configured.revision + 1);
         self.configured = Some(configured);
     }
 
     /// Removes the setting whose record was deleted from the log. Does nothing if the key belongs to something else.
-    pub(crate) fn unlearn(&mut self, key: u128) {
+    pub(super) fn unlearn(&mut self, key: u128) {
         if let Some(node) = self.node_keys.remove(&key) {
             self.nodes.remove(&node);
         }
@@ -73,51 +73,55 @@ impl Settings {
     }
 
     /// Returns who drained the node, why, and until when its attempts may run. None if the node is not drained.
-    pub(crate) fn drain(&self, node: &NodeId) -> Option<&Drain> {
+    pub fn drain(&self, node: &NodeId) -> Option<&Drain> {
         self.nodes.get(node).map(|kept| &kept.drain)
     }
 
-    pub(crate) fn drains(&self) -> impl ExactSizeIterator<Item = (&NodeId, &Drain)> {
+    /// Returns all drained nodes, in the order of their names.
+    pub fn drains(&self) -> impl ExactSizeIterator<Item = (&NodeId, &Drain)> {
         self.nodes.iter().map(|(node, kept)| (node, &kept.drain))
     }
 
     /// Returns the drained node whose record has this key in the log.
-    pub(crate) fn node_at(&self, key: u128) -> Option<&NodeId> {
+    pub fn node_at(&self, key: u128) -> Option<&NodeId> {
         self.node_keys.get(&key)
     }
 
-    pub(crate) fn paused(&self) -> Option<&Said> {
+    /// Returns who paused the cluster, and why. None if it is not paused.
+    pub fn paused(&self) -> Option<&Said> {
         self.pause.as_ref().map(|pause| &pause.said)
     }
 
-    pub(crate) fn quota(&self, kind: &str) -> Option<Quota> {
+    /// Returns the quota of a kind of task.
+    pub fn quota(&self, kind: &str) -> Option<Quota> {
         self.quotas.get(kind).map(|kept| kept.quota)
     }
 
-    pub(crate) fn quotas(&self) -> impl ExactSizeIterator<Item = (&str, Quota)> {
+    /// Returns all quotas, in the order of their kinds.
+    pub fn quotas(&self) -> impl ExactSizeIterator<Item = (&str, Quota)> {
         self.quotas.iter().map(|(kind, kept)| (kind.as_str(), kept.quota))
     }
 
     /// Returns true if the quota of this kind came with the cluster's configuration.
-    pub(crate) fn is_configured(&self, kind: &str) -> bool {
+    pub fn is_configured(&self, kind: &str) -> bool {
         self.quotas.get(kind).is_some_and(|kept| kept.configured)
     }
 
     /// Returns the revision of the cluster's configuration that schedules and quotas were last brought in line with. None if no
     /// configuration ever had any.
-    pub(crate) fn configured(&self) -> Option<ConfigRevision> {
+    pub fn configured(&self) -> Option<ConfigRevision> {
         self.configured.as_ref().map(|kept| kept.config)
     }
 
     /// Returns true if the record of a setting has this key in the log, so that no task may have it as its id.
-    pub(crate) fn has_key(&self, key: u128) -> bool {
+    pub(super) fn has_key(&self, key: u128) -> bool {
         self.node_keys.contains_key(&key)
             || self.quota_keys.contains_key(&key)
             || [record::pause_key(), record::configured_key()].contains(&key)
     }
 
     /// Drains a node or changes its drain. With none, the node is no longer drained.
-    pub(crate) fn set_drain(&mut self, node: &NodeId, drain: Option<Drain>) {
+    pub fn set_drain(&mut self, node: &NodeId, drain: Option<Drain>) {
         let key = record::node_key(node);
         let revision = self.revision();
         let body = match drain {
@@ -138,7 +142,7 @@ impl Settings {
     }
 
     /// Keeps all waiting tasks from starting. With none, they may start again.
-    pub(crate) fn set_pause(&mut self, said: Option<Said>) {
+    pub fn set_pause(&mut self, said: Option<Said>) {
         let (key, revision) = (record::pause_key(), self.revision());
         self.pause = said.map(|said| Pause { revision, said });
         let body = self.pause.as_ref().map(|pause| record::encode_kind(record::PAUSE, pause));
@@ -147,12 +151,12 @@ impl Settings {
 
     /// Sets the quota of a kind of task. With none, the kind has no quota any more. A quota that came with the cluster's
     /// configuration stays one of it.
-    pub(crate) fn set_quota(&mut self, kind: &str, quota: Option<Quota>) {
+    pub fn set_quota(&mut self, kind: &str, quota: Option<Quota>) {
         self.put_quota(kind, quota, self.is_configured(kind));
     }
 
     /// Sets the quota of a kind of task to that of the cluster's configuration.
-    pub(crate) fn configure_quota(&mut self, kind: &str, quota: Quota) {
+    pub fn configure_quota(&mut self, kind: &str, quota: Quota) {
         self.put_quota(kind, Some(quota), true);
     }
 
@@ -176,7 +180,7 @@ impl Settings {
     }
 
     /// Records that schedules and quotas are in line with this revision of the cluster's configuration.
-    pub(crate) fn set_configured(&mut self, config: ConfigRevision) {
+    pub fn set_configured(&mut self, config: ConfigRevision) {
         let (key, revision) = (record::configured_key(), self.revision());
         let configured = Configured { revision, config };
         let body = Some(record::encode_kind(record::CONFIGURED, &configured));
@@ -189,17 +193,17 @@ impl Settings {
         self.revision_next
     }
 
-    pub(crate) fn is_dirty(&self) -> bool {
+    pub(super) fn is_dirty(&self) -> bool {
         !self.unwritten.is_empty() || self.unwritten_last.is_some()
     }
 
     /// Returns the changes that have yet to be written to the log, and treats them as written.
-    pub(crate) fn take_changes(&mut self) -> impl Iterator<Item = Change> + use<> {
+    pub(super) fn take_changes(&mut self) -> impl Iterator<Item = Change> + use<> {
         std::mem::take(&mut self.unwritten).into_values()
     }
 
     /// Returns the change that has to be written after all others of the database, and treats it as written.
-    pub(crate) fn take_last_change(&mut self) -> Option<Change> {
+    pub(super) fn take_last_change(&mut self) -> Option<Change> {
         self.unwritten_last.take()
     }
 }

@@ -8,7 +8,7 @@ use super::{Task, hook_task};
 const KEY: &str = "on-failure/";
 
 /// Returns the failed task because of which this one runs a command. None if this task runs for another reason.
-pub(crate) fn hook_of(task: &Task) -> Option<TaskId> {
+pub fn hook_of(task: &Task) -> Option<TaskId> {
     let key = task.spec.idempotency_key.as_deref()?;
     let (failed, _) = key.strip_prefix(KEY)?.split_once('/')?;
     // Clients can submit such a key, but not together with the id that follows from it.
@@ -23,7 +23,7 @@ pub(crate) fn needs_hook(task: &Task, for_all: bool) -> bool {
 }
 
 /// Returns the idempotency key of the task that runs a command because of this failure.
-pub(crate) fn hook_key(task: &Task) -> String {
+pub fn hook_key(task: &Task) -> String {
     format!("{KEY}{}/{}", task.id, task.finished_ms.unwrap_or(0))
 }
 

@@ -8,7 +8,7 @@ use crate::record::{self, META_KEY, TaskEncoder};
 
 impl Database {
     /// Returns true if there are changes that have yet to be written to the log.
-    pub(crate) fn is_dirty(&self) -> bool {
+    pub fn is_dirty(&self) -> bool {
         !self.dirty.is_empty()
             || !self.buried.is_empty()
             || !self.keys_dirty.is_empty()
@@ -21,12 +21,12 @@ impl Database {
     }
 
     /// Returns the tasks that have changed since the last [`take_changes`](Self::take_changes).
-    pub(crate) fn changed(&self) -> impl Iterator<Item = TaskId> {
+    pub fn changed(&self) -> impl Iterator<Item = TaskId> {
         self.dirty.iter().copied().chain(self.buried.iter().map(|(id, _)| *id))
     }
 
     /// Makes the next [`take_changes`](Self::take_changes) return the change of this task before all other changes.
-    pub(crate) fn write_first(&mut self, id: TaskId) {
+    pub fn write_first(&mut self, id: TaskId) {
         self.first.insert(id);
     }
 
@@ -34,7 +34,7 @@ impl Database {
     /// the first of them are found again. Therefore the order is such that nothing is marked as done before the task that was
     /// created for it: commands that run after failures come first, and schedules come last. Behind them
     /// stands only that they are in line with the cluster's configuration.
-    pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+    pub fn take_changes(&mut self) -> Vec<Change> {
         // Admission was decided earlier. These changes must be written even to a full log, or tasks could not end.
         let change = |key, revision, body| Change { key, revision, body, urgent: true };
         let mut changes = Vec::with_capacity(self.dirty.len() + self.buried.len() + 1);

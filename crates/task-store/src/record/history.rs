@@ -3,7 +3,7 @@
 use proto::history::Step;
 use proto::task::{Leftovers, TaskState};
 
-use crate::record::Task;
+use super::Task;
 
 /// Number of steps from the beginning of a task's history that are never dropped, because they show how the task started.
 const FIRST: usize = 4;
@@ -62,47 +62,6 @@ impl Task {
         }
         history.steps.push(step);
     }
-}
-
-/// Explains why a finished task ended in its state. The second text is the command that queues the task again, if it did not
-/// succeed.
-pub(crate) fn why_ended(task: &Task) -> (String, Option<String>) {
-    let end = last_end(task);
-    let retry = Some(format!("taskd task retry {}", task.id));
-    if let Some(note) = &task.note {
-        return (note.to_string(), retry);
-    }
-    match task.state {
-        TaskState::Succeeded => (format!("attempt {} succeeded", task.attempt_count), None),
-        TaskState::Cancelled => ("it was cancelled, and nothing of it runs".to_owned(), retry),
-        TaskState::Dead => (
-            format!(
-                "it is out of attempts: {} failed and {} were lost; the last one ended with {end}",
-                task.failed, task.lost
-            ),
-            retry,
-        ),
-        TaskState::Lost => (format!("its node was lost and its policy is to give up: {end}"), retry),
-        TaskState::TimedOut => ("its last attempt ran longer than its run timeout".to_owned(), retry),
-        _ if task.spec.retries.max > 0 => {
-            (format!("its attempt ended with {end}, which no retry helps"), retry)
-        }
-        _ => (format!("its attempt ended with {end}, and it asked for no retry"), retry),
-    }
-}
-
-/// Returns a clause on the leftover processes of the task's newest attempt; empty if none were killed.
-pub(crate) fn leftovers_clause(task: &Task) -> String {
-    let leftovers = task.attempts.last().and_then(|attempt| attempt.leftovers.as_ref());
-    leftovers
-        .map(|leftovers| format!("; taskd {leftovers} after the main process had exited"))
-        .unwrap_or_default()
-}
-
-/// Describes the result of the newest attempt of the task that has ended.
-pub(crate) fn last_end(task: &Task) -> String {
-    let ends = task.attempts.iter().rev().filter_map(|attempt| attempt.end.as_ref());
-    ends.map(ToString::to_string).next().unwrap_or_else(|| "nothing".to_owned())
 }
 
 #[cfg(test)]

@@ -14,23 +14,23 @@ use super::Database;
 use crate::record::{Page, Task};
 
 /// Number of tasks that one page of a list may have.
-pub(crate) const PAGE_MAX: usize = 1_000;
+const PAGE_MAX: usize = 1_000;
 
 /// Number of tasks that one request for a list may examine. This takes a few milliseconds, in which the leader does nothing else.
-pub(crate) const VISITS_MAX: usize = 5_000;
+const VISITS_MAX: usize = 5_000;
 
 /// A page of a task list, with the effort that it took.
 #[derive(Debug)]
-pub(crate) struct Listed {
-    pub(crate) page: TaskPage,
+struct Listed {
+    page: TaskPage,
     /// Number of tasks that were examined.
     #[cfg_attr(not(test), expect(dead_code, reason = "tests assert what bounds a request"))]
-    pub(crate) visited: usize,
+    visited: usize,
 }
 
 /// Last task of a page. The next page starts behind it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cursor {
+pub enum Cursor {
     /// The list is sorted by submission. The value is the task's number in the order of submission.
     Order(u64),
     /// The list is sorted by the times at which tasks finished. The values are this time, in milliseconds since 1970, and the
@@ -65,7 +65,11 @@ impl Database {
     ///
     /// # Errors
     /// The filter's cursor is malformed, or comes from a list that is sorted differently.
-    pub(crate) fn list(&self, filter: &ListFilter) -> Result<Listed, ApiError> {
+    pub fn list(&self, filter: &ListFilter) -> Result<TaskPage, ApiError> {
+        self.listed(filter).map(|listed| listed.page)
+    }
+
+    fn listed(&self, filter: &ListFilter) -> Result<Listed, ApiError> {
         let by_end = filter.ended_since_ms.is_some() || filter.ended_until_ms.is_some();
         let after = filter.after.as_deref().map(|text| cursor(text, by_end)).transpose()?;
         let states: BTreeSet<TaskState> = filter.state.iter().chain(&filter.states).copied().collect();
@@ -100,9 +104,9 @@ impl Database {
     }
 
     /// Calls `found` for the tasks behind `after` that match the filter, those submitted last first, or those that ended last if the
-    /// filter names times at which tasks finished. Examines at most [`VISITS_MAX`] tasks. Returns the place from which the search
+    /// filter names times at which tasks finished. Examines at most 5,000 tasks. Returns the place from which the search
     /// goes on; none if it has come to its end.
-    pub(crate) fn search(
+    pub fn search(
         &self,
         filter: &ListFilter,
         states: &BTreeSet<TaskState>,
@@ -242,7 +246,7 @@ mod tests {
         let (mut found, mut visited, mut pages) = (Vec::new(), 0, 0);
         let mut filter = filter.clone();
         loop {
-            let listed = db.list(&filter).expect("a good filter");
+            let listed = db.listed(&filter).expect("a good filter");
             pages += 1;
             visited = visited.max(listed.visited);
             found.extend(listed.page.tasks.iter().map(|task| (task.id.as_u128() >> 64) as u64 - 1));
@@ -259,7 +263,7 @@ mod tests {
         let newest =
             |keep: &dyn Fn(u64) -> bool| (0..FINISHED).rev().filter(|n| keep(*n)).collect::<Vec<_>>();
         let filter = ListFilter { limit: Some(50), ..ListFilter::default() };
-        let first = db.list(&filter).expect("listed");
+        let first = db.listed(&filter).expect("listed");
         assert_eq!((first.visited, first.page.tasks.len(), first.page.total), (50, 50, Some(FINISHED)));
 
         let whole = all(&db, &ListFilter::default());
@@ -267,7 +271,7 @@ mod tests {
         // By state: nothing but what matches is looked at.
         let failed = ListFilter { state: Some(TaskState::Failed), limit: Some(500), ..ListFilter::default() };
         assert_eq!(all(&db, &failed), (newest(&|n| n % 10 == 0), 500, 20));
-        assert_eq!(db.list(&failed).expect("listed").page.total, Some(FINISHED / 10));
+        assert_eq!(db.listed(&failed).expect("listed").page.total, Some(FINISHED / 10));
         let both = ListFilter {
             states: vec![TaskState::Succeeded, TaskState::Failed, TaskState::Queued],
             ..ListFilter::default()
@@ -276,7 +280,7 @@ mod tests {
         // What few match costs no request more than its share, and all of them together no more than one pass.
         let named = ListFilter { name: Some("py-".to_owned()), ..ListFilter::default() };
         assert_eq!(all(&db, &named), (newest(&|n| n % 100 == 7), VISITS_MAX, 20));
-        assert_eq!(db.list(&named).expect("listed").page.total, None, "it would have to look at each");
+        assert_eq!(db.listed(&named).expect("listed").page.total, None, "it would have to look at each");
         let one = ListFilter {
             name_prefix: Some("copy-99907".to_owned()),
             kind: Some("sleep".to_owned()),
@@ -304,20 +308,21 @@ mod tests {
     fn a_cursor_outlives_what_happens_between_pages() {
         let mut db = many();
         let filter = ListFilter { limit: Some(10), ..ListFilter::default() };
-        let first = db.list(&filter).expect("listed").page;
+        let first = db.listed(&filter).expect("listed").page;
         for n in 0..20 {
             db.insert(task(u128::from(FINISHED + n + 1) << 64, TaskState::Queued, None));
         }
         // The very task that the cursor names is forgotten.
         let retention = crate::Retention { count: 5, failed_count: 0, ..crate::Retention::default() };
         db.expire(&retention, 0, usize::MAX);
-        let next = db.list(&ListFilter { after: first.next.clone(), ..filter.clone() }).expect("listed").page;
+        let next =
+            db.listed(&ListFilter { after: first.next.clone(), ..filter.clone() }).expect("listed").page;
         assert!(next.tasks.is_empty() && next.next.is_none(), "what was new is not shown again: {next:?}");
         for bad in ["", "s", "sx", "e5", "e5-", "17", "s-1"] {
             let asked = ListFilter { after: Some(bad.to_owned()), ..filter.clone() };
-            assert!(db.list(&asked).is_err_and(|error| error.kind == ApiErrorKind::Invalid), "{bad:?}");
+            assert!(db.listed(&asked).is_err_and(|error| error.kind == ApiErrorKind::Invalid), "{bad:?}");
         }
         let ends = ListFilter { after: first.next, ended_since_ms: Some(1), ..filter };
-        assert!(db.list(&ends).is_err(), "another order");
+        assert!(db.listed(&ends).is_err(), "another order");
     }
 }

@@ -1,6 +1,6 @@
 //! Builds the database from the log: all at once at the start of a term, or change by change on a standby.
 
-use coord::log::Live;
+use coord::log::{Changed, Live};
 use proto::TaskId;
 use proto::task::TaskState;
 
@@ -9,14 +9,14 @@ use crate::record::{self, Record, Task, Unreadable};
 
 /// Change of one record in the log: its key, and its new content with the number of bytes. None means that the record was
 /// deleted.
-pub(crate) type RecordUpdate = (u128, Option<(Record, u64)>);
+type RecordUpdate = (u128, Option<(Record, u64)>);
 
 impl Database {
     /// Builds the database from all records of the log.
     ///
     /// # Errors
     /// A record cannot be read.
-    pub(crate) fn replay(live: impl IntoIterator<Item = Live>) -> Result<Self, Unreadable> {
+    pub fn replay(live: impl IntoIterator<Item = Live>) -> Result<Self, Unreadable> {
         let mut unreadable = None;
         let records = live.into_iter().map_while(|Live { key, body, .. }| match record::decode(key, &body) {
             Ok(record) => Some((key, Some((record, body.len() as u64)))),
@@ -30,8 +30,20 @@ impl Database {
         unreadable.map_or(Ok(database), Err)
     }
 
-    /// Applies changes that were read from the log. They are not written again.
-    pub(crate) fn learn(&mut self, news: impl IntoIterator<Item = RecordUpdate>) {
+    /// Applies changes that were read from the log since the replay. They are not written again.
+    ///
+    /// # Errors
+    /// A record cannot be read. None of the changes is applied.
+    pub fn apply(&mut self, changed: impl IntoIterator<Item = Changed>) -> Result<(), Unreadable> {
+        let updates = changed.into_iter().map(|Changed { key, state }| {
+            let Some((_, body)) = state else { return Ok((key, None)) };
+            Ok((key, Some((record::decode(key, &body)?, body.len() as u64))))
+        });
+        self.learn(updates.collect::<Result<Vec<_>, _>>()?);
+        Ok(())
+    }
+
+    fn learn(&mut self, news: impl IntoIterator<Item = RecordUpdate>) {
         let (mut accepted, mut succeeded) = (Vec::new(), Vec::new());
         for (key, state) in news {
             let Some((record, bytes)) = state else {
@@ -125,12 +137,12 @@ impl Database {
 mod tests {
     use std::time::Duration;
 
+    use coord::log::Change;
     use proptest::prelude::*;
 
     use super::super::tests::task;
     use super::*;
-    use crate::config::Retention;
-    use crate::storage::Change;
+    use crate::retention::Retention;
 
     fn news(changes: &[Change]) -> Vec<RecordUpdate> {
         let news = changes.iter().map(|change| {

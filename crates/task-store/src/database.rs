@@ -1,0 +1,174 @@
+//! The task database in memory: tasks and schedules with their indices, and the changes that are not yet in the log.
+
+mod budget;
+mod events;
+mod finished;
+mod holds;
+mod learn;
+mod listing;
+mod meta;
+mod purged;
+mod queries;
+mod retention;
+mod schedules;
+mod settings;
+mod tasks;
+#[cfg(test)]
+pub(crate) mod tests;
+mod usage;
+mod writing;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+
+use coord::log::KeyMap;
+use proto::schedule::ScheduleName;
+use proto::task::TaskState;
+use proto::{Epoch, TaskId};
+
+use self::finished::Finished;
+use self::purged::Purged;
+use self::schedules::UnfinishedRuns;
+use self::usage::Usage;
+use crate::moved::Moved;
+use crate::record::{Key, Meta, Schedule, Task};
+use crate::tally::Tally;
+
+pub use self::holds::{FRESH, READER, WAITER};
+pub use self::listing::Cursor;
+pub use self::settings::Settings;
+pub use self::usage::Used;
+
+/// Number of tasks from which a database is freed on a separate thread, because that takes long.
+const MANY: usize = 20_000;
+
+/// All tasks, schedules and operators' settings in memory, with indices.
+#[derive(Debug, Default)]
+pub struct Database {
+    /// Tasks by id. They are boxed, because a map leaves up to half of its entries unused and tasks are large.
+    tasks: KeyMap<Box<Task>>,
+    keys: BTreeMap<String, TaskId>,
+    /// Tasks in the order of submission.
+    all: BTreeMap<u64, TaskId>,
+    by_state: BTreeMap<TaskState, BTreeMap<u64, TaskId>>,
+    finished: Finished,
+    /// Latest submission time of all tasks, in milliseconds since 1970. Because the clocks of leaders differ, a task can have an
+    /// earlier time than the task before it. `disorder_ms` is the largest such difference.
+    newest_ms: u64,
+    disorder_ms: u64,
+    /// Idempotency keys whose tasks have been forgotten, by the key of their record in the log.
+    kept_keys: BTreeMap<u128, Key>,
+    kept_by_end: BTreeSet<(u64, u128)>,
+    /// Keys of the records in `kept_keys`, by the id of their task.
+    kept_by_task: KeyMap<u128>,
+    /// Number of bytes that `kept_keys` occupy in the log.
+    kept_bytes: u64,
+    purged: Purged,
+    term: holds::Term,
+    keys_dirty: BTreeSet<u128>,
+    keys_buried: Vec<(u128, u64)>,
+    /// The present wall-clock time, in milliseconds since 1970.
+    wall_ms: u64,
+    /// Tasks that have finished since the last [`take_ended`](Self::take_ended), with their final state.
+    ended: Vec<(TaskId, TaskState)>,
+    /// Tasks that failed since the last [`take_failed`](Self::take_failed).
+    failed: BTreeSet<TaskId>,
+    /// Changes of tasks' states since the last [`take_moved`](Self::take_moved), each with its Unix time in milliseconds.
+    moved: Vec<(u64, Moved)>,
+    /// True if the configuration has a command to run after failures of tasks that name no command of their own.
+    hook_for_all: bool,
+    order_next: u64,
+    /// Smallest revision number that a new record may get. It is higher than that of all deleted records.
+    revision_first: u64,
+    dirty: BTreeSet<TaskId>,
+    /// Changed tasks whose records have to be written to the log before those of all other tasks.
+    first: BTreeSet<TaskId>,
+    buried: Vec<(TaskId, u64)>,
+    /// Schedules by the key of their record in the log.
+    schedules: BTreeMap<u128, Schedule>,
+    schedule_names: BTreeMap<ScheduleName, u128>,
+    unfinished_runs: UnfinishedRuns,
+    schedules_dirty: BTreeSet<u128>,
+    schedules_buried: Vec<(u128, u64)>,
+    /// What operators have set: drained nodes, a pause, and quotas.
+    settings: Settings,
+    /// For each kind of task with a quota, the number of waiting tasks and the payload bytes of all unfinished tasks.
+    usage: Usage,
+    meta: Meta,
+    meta_dirty: bool,
+    /// Counts of the changes since the last [`take_tally`](Self::take_tally).
+    tally: Tally,
+    /// Number of calls of [`get`](Self::get); tests use it to measure the cost.
+    #[cfg(test)]
+    lookups: std::cell::Cell<u64>,
+}
+
+impl Database {
+    /// Returns the wall-clock time that [`set_wall`](Self::set_wall) has stored, in milliseconds since 1970.
+    pub fn wall_ms(&self) -> u64 {
+        self.wall_ms
+    }
+
+    /// Sets the wall-clock time that later calls use, in milliseconds since 1970.
+    pub fn set_wall(&mut self, wall_ms: u64) {
+        self.wall_ms = wall_ms;
+    }
+
+    /// Returns the task with this id; none if it never existed or was purged.
+    pub fn get(&self, id: TaskId) -> Option<&Task> {
+        #[cfg(test)]
+        self.lookups.update(|count| count + 1);
+        self.tasks.get(id.as_u128()).map(|task| &**task)
+    }
+
+    /// Returns all tasks, in the order of their ids.
+    pub fn iter(&self) -> impl Iterator<Item = &Task> {
+        self.tasks.iter().map(|(_, task)| &**task)
+    }
+
+    /// Prepares the database for a new term of leadership. From now on, new records get higher revision numbers than all earlier
+    /// ones, because the log ignores a record with a lower number.
+    pub fn begin(&mut self, term: Epoch) {
+        self.revision_first = self.revision_first.max(term.0 << 32);
+        self.settings.begin(term);
+        self.purged.begin(term);
+    }
+
+    /// Returns what operators have set: drained nodes, a pause, and quotas.
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Changes what operators have set: drained nodes, a pause, and quotas.
+    pub fn change_settings(&mut self, change: impl FnOnce(&mut Settings)) {
+        change(&mut self.settings);
+    }
+
+    /// Counts anew how much of its quota each kind of task uses.
+    pub fn recount_usage(&mut self) {
+        self.usage.recount(
+            self.settings.quotas().map(|(kind, _)| kind),
+            self.tasks.iter().map(|(_, task)| &**task),
+        );
+    }
+
+    /// Returns how much of its quota a kind of task uses. All numbers are zero if the kind has no quota.
+    pub fn used(&self, kind: &str) -> Used {
+        self.usage.of(kind)
+    }
+}
+
+impl Drop for Database {
+    /// Frees a large database on a separate thread, because this can take more than a second.
+    fn drop(&mut self) {
+        if self.tasks.len() < MANY {
+            return;
+        }
+        let (tasks, keys, all) = (take(&mut self.tasks), take(&mut self.keys), take(&mut self.all));
+        let (by_state, finished) = (take(&mut self.by_state), take(&mut self.finished));
+        let kept = (take(&mut self.kept_keys), take(&mut self.kept_by_end));
+        let freed = move || drop((tasks, keys, all, by_state, finished, kept));
+        // The thread only frees memory, so it need not be joined. If it cannot start, the memory is freed here.
+        drop(std::thread::Builder::new().name("taskd-free".to_owned()).spawn(freed));
+    }
+}

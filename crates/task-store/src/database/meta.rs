@@ -1,0 +1,52 @@
+//! Cluster-wide values in the database: fence durations, and the users and abilities that nodes offer.
+
+use std::time::Duration;
+
+use proto::NodeId;
+
+use super::Database;
+use crate::record::Meta;
+
+impl Database {
+    /// Returns the cluster-wide values.
+    pub fn meta(&self) -> &Meta {
+        &self.meta
+    }
+
+    /// Records for how long runners may usually go on without contact to the leader. A shorter time than the recorded one is
+    /// ignored, because runners may still rely on the longer one.
+    pub fn granted(&mut self, fence_after: Duration) {
+        let ms = u64::try_from(fence_after.as_millis()).unwrap_or(u64::MAX);
+        if fence_after > self.meta.usual() {
+            self.meta.change(|usual, _| *usual = ms);
+            self.meta_dirty = true;
+        }
+    }
+
+    /// Records that the runner on `node` may go on for longer than usual without contact to the leader.
+    pub fn extend(&mut self, node: &NodeId, right: Duration) {
+        let ms = u64::try_from(right.as_millis()).unwrap_or(u64::MAX);
+        if self.meta.extended().all(|(known, granted)| known != node || granted < right) {
+            self.meta.change(|_, extended| {
+                extended.insert(node.clone(), ms);
+            });
+            self.meta_dirty = true;
+        }
+    }
+
+    /// Records that a planned restart of the node is over, so that the usual time without contact to the leader applies to it
+    /// again.
+    pub fn end_extension(&mut self, node: &NodeId) {
+        if self.meta.extended().any(|(known, _)| known == node) {
+            self.meta.change(|_, extended| {
+                extended.remove(node);
+            });
+            self.meta_dirty = true;
+        }
+    }
+
+    /// Records which users and abilities a node offers to the commands that it runs.
+    pub fn allowed(&mut self, offered: &[String], wall_ms: u64) {
+        self.meta_dirty |= self.meta.offer(offered, wall_ms);
+    }
+}

@@ -1,0 +1,135 @@
+//! Modification of tasks, with the indices that depend on them.
+
+use proto::progress::Progress;
+use proto::task::TaskState;
+use proto::{AttemptId, TaskId};
+
+use super::{Database, Used, retention};
+use crate::moved::Moved;
+use crate::record::{self, Task};
+
+impl Database {
+    /// Adds a new task behind all others in the order of submission.
+    pub fn insert(&mut self, mut task: Task) {
+        task.order = self.order_next;
+        task.revision = task.revision.max(self.revision_first);
+        task.begin_steps();
+        self.accepted(task.submitted_ms);
+        if let Some(key) = &task.spec.idempotency_key {
+            self.free_key(record::key_key(key));
+        }
+        self.record_prerequisites(&task);
+        self.dirty.insert(task.id);
+        self.tally.count_accepted(&task);
+        self.moved.push((self.wall_ms(), Moved::of(&task, None)));
+        self.index(Box::new(task));
+    }
+
+    /// Updates `newest_ms` and `disorder_ms` with the submission time of another task.
+    pub(super) fn accepted(&mut self, at_ms: u64) {
+        self.disorder_ms = self.disorder_ms.max(self.newest_ms.saturating_sub(at_ms));
+        self.newest_ms = self.newest_ms.max(at_ms);
+    }
+
+    /// Adds a task to the indices.
+    pub(super) fn index(&mut self, task: Box<Task>) {
+        self.order_next = self.order_next.max(task.order + 1);
+        self.all.insert(task.order, task.id);
+        self.by_state.entry(task.state).or_default().insert(task.order, task.id);
+        if let Some(key) = &task.spec.idempotency_key {
+            // A key that was free again may belong to a newer task, too.
+            let older =
+                |id: &TaskId| self.tasks.get(id.as_u128()).is_none_or(|other| other.order < task.order);
+            if self.keys.get(key).is_none_or(older) {
+                self.keys.insert(key.clone(), task.id);
+            }
+        }
+        self.finished.insert(&task);
+        self.unfinished_runs.update(&task);
+        if task.state != TaskState::Succeeded {
+            self.purged.protect(&task);
+        }
+        self.usage.reweigh(&task, Used::default());
+        self.tasks.insert(task.id.as_u128(), task);
+    }
+
+    /// Changes a task, updates the indices, and marks the task to be written to the log. Returns none if it does not exist.
+    ///
+    /// `change` must not alter the time of submission, or the kind, idempotency key, origin or dependencies in the spec. These
+    /// are indexed only when the task is inserted.
+    pub fn change<R>(&mut self, id: TaskId, change: impl FnOnce(&mut Task) -> R) -> Option<R> {
+        let task = self.tasks.get_mut(id.as_u128())?;
+        let (state, finished) = (task.state, task.finished_ms);
+        let used = self.usage.before(task);
+        let result = change(task);
+        self.usage.reweigh(task, used);
+        task.revision += 1;
+        if (task.state, task.finished_ms) != (state, finished) {
+            task.hook_due = record::needs_hook(task, self.hook_for_all);
+            if task.state.is_failure() {
+                self.failed.insert(id);
+            }
+        }
+        if task.state != state {
+            let wall_ms = self.wall_ms;
+            self.moved.push((task.finished_ms.unwrap_or(wall_ms), Moved::of(task, Some(state))));
+            task.step(state, finished, wall_ms);
+            self.unfinished_runs.update(task);
+            if task.state == TaskState::Succeeded {
+                self.purged.release(task);
+            }
+            if let Some(ids) = self.by_state.get_mut(&state) {
+                ids.remove(&task.order);
+            }
+            self.by_state.entry(task.state).or_default().insert(task.order, id);
+        }
+        if task.finished_ms != finished {
+            if let Some(at) = finished {
+                self.finished.remove((at, id));
+            }
+            if task.finished_ms.is_some() {
+                self.finished.insert(task);
+                self.finished.release(id);
+                self.tally.count_ended(task);
+                self.ended.push((id, task.state));
+            }
+        }
+        // The last attempt can end after its task.
+        if retention::purgeable(task).is_some() {
+            self.finished.resolve(id);
+        }
+        self.dirty.insert(id);
+        Some(result)
+    }
+
+    /// Sets whether the configuration has a command to run after failures of tasks that name no command of their own.
+    pub fn set_hook_for_all(&mut self, there_is: bool) {
+        self.hook_for_all = there_is;
+    }
+
+    /// Records that the hook of a failed task was created, or cannot be created.
+    pub fn clear_hook_due(&mut self, id: TaskId) {
+        self.change(id, |task| task.hook_due = false);
+    }
+
+    /// Stores the progress that a task's attempt reports. It is not written to the log.
+    pub fn note_progress(&mut self, id: TaskId, progress: Progress) {
+        if let Some(task) = self.tasks.get_mut(id.as_u128()) {
+            task.progress = (!progress.is_empty()).then(|| Box::new(progress));
+        }
+    }
+
+    /// Stores when an attempt's process was started. The runner reports this time only together with the attempt's end.
+    pub fn note_start(&mut self, attempt: AttemptId, started_ms: Option<u64>) {
+        if let (Some(task), Some(ms)) = (self.tasks.get_mut(attempt.task.as_u128()), started_ms) {
+            task.note_start(attempt.number, ms);
+        }
+    }
+
+    /// Stores the leftover processes that were killed at the end of an attempt. They are committed with that end.
+    pub fn note_leftovers(&mut self, attempt: AttemptId, leftovers: &proto::task::Leftovers) {
+        if let Some(task) = self.tasks.get_mut(attempt.task.as_u128()) {
+            task.note_leftovers(attempt.number, leftovers);
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! The task database and its stored records, without IO. Records from the task log go in; changes for the log come out.
+//!
+//! ```text
+//!  task log ──replay, apply──▶ Database ──take_changes──▶ task log
+//!                               ▲    │
+//!     insert, change, expire ───┘    └──▶ queries; take_ended, take_failed, take_moved, take_tally
+//! ```
+//!
+//! The leader's dispatcher modifies a [`Database`] and appends its changes to the log. A standby follows the log with
+//! [`Database::apply`], and `taskd db` decodes single records with [`inspect()`]. The crate reads no clock, and uses only the data
+//! types of `coord::log`. Placement, retries and all other scheduling decisions belong to the caller.
+//!
+//! # Invariants
+//!
+//! - A record is the absolute state of one task, schedule or setting. Applying the log change by change gives the same database as
+//!   replaying it at once.
+//! - Stored tasks and schedules are modified only through the database, which updates its indices and marks the record to be
+//!   written. The revision of a key grows with every change, also across its deletion and across terms of leadership.
+//! - Any prefix of [`Database::take_changes`] is safe to recover from: a task precedes the record that marks its cause as handled,
+//!   and the final state and idempotency key of a purged task precede its tombstone.
+//! - Retention never purges a task with an attempt that may still run, or a cancelled dependent before its prerequisites.
+//! - Every record of an earlier release is read without loss, and derived keys never change. A record of an unknown format or
+//!   kind is rejected as [`Unreadable`].
+//!
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | `record` | the stored types, their keys and their encoding |
+//! | `database` | indices, queries, purging, replay, and the order of writes |
+//! | `retention` | the limits that purging applies |
+//! | `moved`, `tally` | summaries of changes, for the change feed and the metrics |
+//! | `inspect` | single records in readable form |
+
+mod record;
+pub use record::{
+    Meta, NEVER_STARTED, Schedule, ScheduleProgress, Spared, Task, Unreadable, hook_key, hook_of, hook_task,
+    node_key, record_bytes, rules_bytes, schedule_key, tick_task,
+};
+
+mod database;
+pub use database::{Cursor, Database, FRESH, READER, Settings, Used, WAITER};
+
+mod retention;
+pub use retention::Retention;
+
+mod moved;
+pub use moved::Moved;
+
+mod tally;
+pub use tally::{Tally, TickTally};
+
+mod inspect;
+pub use inspect::{Inspected, inspect};

@@ -1,0 +1,273 @@
+//! Records of the task log and their encoding: the absolute state of each task or schedule, in MessagePack with named fields.
+
+mod compact;
+mod final_states;
+mod history;
+mod hook;
+mod keys;
+mod meta;
+mod page;
+mod queries;
+#[cfg(test)]
+mod released;
+mod schedule;
+mod settings;
+mod task;
+
+use bytes::{Bytes, BytesMut};
+use proto::TaskId;
+use proto::task::TaskState;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::final_states::{FinalStates, final_states_key, final_states_page, purged_view};
+pub(crate) use self::hook::needs_hook;
+pub use self::hook::{hook_key, hook_of};
+pub(crate) use self::keys::{configured_key, key_key, pause_key, quota_key};
+pub use self::keys::{hook_task, node_key, schedule_key, tick_task};
+pub use self::meta::Meta;
+pub(crate) use self::page::Page;
+pub use self::page::{record_bytes, rules_bytes};
+pub use self::queries::NEVER_STARTED;
+pub use self::schedule::{Schedule, ScheduleProgress};
+pub(crate) use self::settings::{Configured, DrainedNode, KindQuota, Pause};
+pub use self::task::{Spared, Task};
+
+/// Key of the [`Meta`] record in the log. No task has this id.
+pub(crate) const META_KEY: u128 = 0;
+
+/// Newest format of records that this release can read. Records with a later format are refused, because they could be misread.
+const FORMAT: u32 = 2;
+
+/// Format of records that do not name their kind: tasks and [`Meta`].
+const PLAIN: u32 = 1;
+
+/// Format of records that name their kind, such as `schedule`. The first releases, which know only tasks, refuse these records.
+const OF_A_KIND: u32 = 2;
+
+/// Name by which [`Schedule`] records are recognised in the log.
+const SCHEDULE: &str = "schedule";
+
+/// Name by which [`DrainedNode`] records are recognised in the log.
+pub(crate) const NODE: &str = "node";
+
+/// Name by which [`Pause`] records are recognised in the log.
+pub(crate) const PAUSE: &str = "pause";
+
+/// Name by which [`KindQuota`] records are recognised in the log.
+pub(crate) const QUOTA: &str = "quota";
+
+/// Name by which [`Configured`] records are recognised in the log.
+pub(crate) const CONFIGURED: &str = "configuration";
+
+/// Name by which [`Key`] records are recognised in the log.
+pub(crate) const KEY: &str = "key";
+
+/// Name by which [`FinalStates`] records are recognised in the log.
+pub(crate) const FINAL_STATES: &str = "final-states";
+
+/// Number of bytes for which memory is reserved before a record is encoded. Most records are smaller.
+const RECORD_BYTES: usize = 256;
+
+/// Number of bytes from which records no longer share their memory.
+const SHARED_BYTES_MAX: usize = 32 * 1024;
+
+/// Idempotency key of a task that has been forgotten. It is kept so that another submission with the same key is still
+/// recognised.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Key {
+    pub(crate) key: String,
+    pub(crate) task: TaskId,
+    /// Final state of the forgotten task.
+    pub(crate) state: TaskState,
+    pub(crate) finished_ms: u64,
+    /// Number that grows with every change of the record.
+    pub(crate) revision: u64,
+}
+
+/// Reason why a record cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum Unreadable {
+    /// A later release wrote the record in a newer format.
+    #[error(
+        "record {key:032x} was written in format {format}, this release reads up to {FORMAT}: upgrade this node"
+    )]
+    Newer {
+        /// Key of the record.
+        key: u128,
+        /// Format of the record.
+        format: u32,
+    },
+    /// A later release wrote a new kind of record.
+    #[error("record {key:032x} is of the kind {kind:?}, which this release does not know: upgrade this node")]
+    Unknown {
+        /// Key of the record.
+        key: u128,
+        /// Kind of the record.
+        kind: String,
+    },
+    /// The record does not decode.
+    #[error("record {key:032x} is damaged")]
+    Damaged {
+        /// Key of the record.
+        key: u128,
+        /// Error of the decoder.
+        source: rmp_serde::decode::Error,
+    },
+}
+
+impl Unreadable {
+    /// Returns true if the record was written by a later release, which could read it.
+    pub const fn is_newer(&self) -> bool {
+        matches!(self, Self::Newer { .. } | Self::Unknown { .. })
+    }
+}
+
+#[derive(Serialize)]
+struct Wrapped<'a, T> {
+    v: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    k: Option<&'a str>,
+    r: &'a T,
+}
+
+#[derive(Deserialize)]
+struct Head {
+    v: u32,
+    #[serde(default)]
+    k: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Unwrapped<T> {
+    r: T,
+}
+
+/// Content of one record of the task log.
+#[derive(Debug)]
+pub(crate) enum Record {
+    Meta(Meta),
+    Task(Box<Task>),
+    Schedule(Box<Schedule>),
+    Node(Box<DrainedNode>),
+    Pause(Box<Pause>),
+    Quota(Box<KindQuota>),
+    Configured(Box<Configured>),
+    Key(Box<Key>),
+    FinalStates(FinalStates),
+}
+
+/// Encodes a task or the [`Meta`] record for the log.
+pub(crate) fn encode<T: Serialize>(record: &T) -> Bytes {
+    wrap(&Wrapped { v: PLAIN, k: None, r: record })
+}
+
+/// Encodes a schedule for the log.
+pub(crate) fn encode_schedule(schedule: &Schedule) -> Bytes {
+    wrap(&Wrapped { v: OF_A_KIND, k: Some(SCHEDULE), r: schedule })
+}
+
+/// Encodes a record of the given kind for the log. The kind becomes part of the record.
+pub(crate) fn encode_kind<T: Serialize>(kind: &str, record: &T) -> Bytes {
+    wrap(&Wrapped { v: OF_A_KIND, k: Some(kind), r: record })
+}
+
+fn wrap<T: Serialize>(wrapped: &Wrapped<'_, T>) -> Bytes {
+    let mut bytes = Vec::with_capacity(RECORD_BYTES);
+    write(wrapped, &mut bytes);
+    Bytes::from(bytes)
+}
+
+fn write<T: Serialize>(wrapped: &Wrapped<'_, T>, to: &mut Vec<u8>) {
+    rmp_serde::encode::write_named(to, wrapped)
+        .expect("plain data with string keys always encodes into memory");
+}
+
+/// Encodes many tasks for the log. Their records share memory, which saves an allocation for each. It is freed with the last of
+/// them, so whoever keeps a record for long has to copy it.
+#[derive(Debug)]
+pub(crate) struct TaskEncoder {
+    record: Vec<u8>,
+    shared: BytesMut,
+}
+
+impl TaskEncoder {
+    /// Prepares to encode about `tasks` records.
+    pub(crate) fn new(tasks: usize) -> Self {
+        let bytes = (tasks * RECORD_BYTES).min(SHARED_BYTES_MAX);
+        Self { record: Vec::with_capacity(RECORD_BYTES), shared: BytesMut::with_capacity(bytes) }
+    }
+
+    pub(crate) fn encode(&mut self, task: &Task) -> Bytes {
+        self.record.clear();
+        write(&Wrapped { v: PLAIN, k: None, r: task }, &mut self.record);
+        if self.shared.capacity() < self.record.len() {
+            self.shared = BytesMut::with_capacity(self.record.len().max(SHARED_BYTES_MAX));
+        }
+        self.shared.extend_from_slice(&self.record);
+        self.shared.split().freeze()
+    }
+}
+
+/// Decodes the record that the log holds under `key`.
+///
+/// # Errors
+/// The record is damaged, or was written by a later release.
+pub(crate) fn decode(key: u128, bytes: &[u8]) -> Result<Record, Unreadable> {
+    let damaged = |source| Unreadable::Damaged { key, source };
+    let head: Head = rmp_serde::from_slice(bytes).map_err(damaged)?;
+    match (head.v, head.k.as_deref()) {
+        (..=PLAIN, _) if key == META_KEY => unwrap(bytes).map(Record::Meta),
+        (..=PLAIN, _) => unwrap(bytes).map(|task| Record::Task(Box::new(task))),
+        (OF_A_KIND, Some(SCHEDULE)) => unwrap(bytes).map(|schedule| Record::Schedule(Box::new(schedule))),
+        (OF_A_KIND, Some(NODE)) => unwrap(bytes).map(|node| Record::Node(Box::new(node))),
+        (OF_A_KIND, Some(PAUSE)) => unwrap(bytes).map(|pause| Record::Pause(Box::new(pause))),
+        (OF_A_KIND, Some(QUOTA)) => unwrap(bytes).map(|quota| Record::Quota(Box::new(quota))),
+        (OF_A_KIND, Some(CONFIGURED)) => {
+            unwrap(bytes).map(|configured| Record::Configured(Box::new(configured)))
+        }
+        (OF_A_KIND, Some(KEY)) => unwrap(bytes).map(|kept| Record::Key(Box::new(kept))),
+        (OF_A_KIND, Some(FINAL_STATES)) => unwrap(bytes).map(Record::FinalStates),
+        (OF_A_KIND, kind) => {
+            return Err(Unreadable::Unknown { key, kind: kind.unwrap_or("none").to_owned() });
+        }
+        (format, _) => return Err(Unreadable::Newer { key, format }),
+    }
+    .map_err(damaged)
+}
+
+fn unwrap<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
+    rmp_serde::from_slice::<Unwrapped<T>>(bytes).map(|unwrapped| unwrapped.r)
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::ScheduleId;
+    use proto::schedule::ScheduleSpec;
+    use proto::task::TaskSpec;
+
+    use super::*;
+
+    #[test]
+    fn a_schedule_is_no_task_to_a_release_that_knows_of_tasks_alone() {
+        let schedule = Schedule {
+            name: "nightly".parse().expect("valid"),
+            id: ScheduleId::from_u128(7),
+            revision: 3,
+            spec: ScheduleSpec::new("@daily", TaskSpec::new("noop", vec![1])),
+            created_ms: 5,
+            paused: false,
+            configured: false,
+            progress: ScheduleProgress::default(),
+        };
+        let bytes = encode_schedule(&schedule);
+        // What such a release looks at first.
+        assert!(rmp_serde::from_slice::<Head>(&bytes).is_ok_and(|head| head.v > PLAIN));
+        match decode(schedule.key(), &bytes).expect("this one reads it") {
+            Record::Schedule(read) => assert_eq!(*read, schedule),
+            other => panic!("{other:?}"),
+        }
+        let unknown = wrap(&Wrapped { v: OF_A_KIND, k: Some("calendar"), r: &1 });
+        let said = decode(9, &unknown).expect_err("of a later release").to_string();
+        assert!(said.contains("\"calendar\"") && said.contains("upgrade this node"), "{said}");
+    }
+}

@@ -1,0 +1,147 @@
+//! The record of cluster-wide values.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::NodeId;
+use serde::{Deserialize, Serialize};
+
+/// Time for which a user or ability is remembered after a node last offered it, in milliseconds.
+const REMEMBERED_MS: u64 = 7 * 24 * 3_600_000;
+
+/// Time after which it is recorded again that a node still offers a user or ability, in milliseconds.
+const REFRESHED_MS: u64 = 24 * 3_600_000;
+
+/// Upper bound on the number of users and abilities that are remembered.
+const USERS_MAX: usize = 256;
+
+/// Values that concern the whole cluster: how long runners may go on without contact to the leader, and the users and abilities
+/// that nodes offer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Meta {
+    /// Number that grows with every change of the record.
+    pub(crate) revision: u64,
+    /// The longest time that any runner may go on without contact to the leader, in milliseconds. It includes the values in
+    /// `extended`, because earlier releases read only this field.
+    fence_after_ms_max: u64,
+    /// The longest time that applies apart from planned restarts, in milliseconds. None if no restart is planned, because
+    /// `fence_after_ms_max` then has this value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    usual_ms: Option<u64>,
+    /// For each node that is about to be restarted, how long it may go on without contact to the leader, in milliseconds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    extended: BTreeMap<NodeId, u64>,
+    /// Users and abilities that nodes have recently offered to the commands that they run.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    users: Remembered,
+}
+
+impl Meta {
+    /// Returns the longest time that any runner may go on without contact to the leader, apart from planned restarts.
+    pub fn usual(&self) -> Duration {
+        Duration::from_millis(self.usual_ms.unwrap_or(self.fence_after_ms_max))
+    }
+
+    /// Returns the longest time that any runner may go on without contact to the leader, including planned restarts.
+    pub(crate) const fn longest(&self) -> Duration {
+        Duration::from_millis(self.fence_after_ms_max)
+    }
+
+    /// Returns the nodes with a planned restart, and how long each may go on without contact to the leader.
+    pub fn extended(&self) -> impl Iterator<Item = (&NodeId, Duration)> {
+        self.extended.iter().map(|(node, ms)| (node, Duration::from_millis(*ms)))
+    }
+
+    /// Returns true if a node has offered this user or ability within the week before `wall_ms`.
+    pub fn was_offered(&self, name: &str, wall_ms: u64) -> bool {
+        self.users.get(name).is_some_and(|at_ms| wall_ms.saturating_sub(*at_ms) < REMEMBERED_MS)
+    }
+
+    /// Records the users and abilities that a node offers. Returns true if the record has changed.
+    pub(crate) fn offer(&mut self, offered: &[String], wall_ms: u64) -> bool {
+        let changed = remember(&mut self.users, offered, wall_ms);
+        self.revision += u64::from(changed);
+        changed
+    }
+
+    /// Changes the usual time that runners may go on without contact to the leader, and the longer times for planned restarts.
+    pub(crate) fn change(&mut self, change: impl FnOnce(&mut u64, &mut BTreeMap<NodeId, u64>)) {
+        let mut usual = self.usual_ms.unwrap_or(self.fence_after_ms_max);
+        change(&mut usual, &mut self.extended);
+        let most = self.extended.values().copied().max();
+        self.fence_after_ms_max = most.map_or(usual, |most| most.max(usual));
+        self.usual_ms = most.is_some().then_some(usual);
+        self.revision += 1;
+    }
+}
+
+/// Users and abilities that nodes have recently offered, each with the time at which this was recorded, in milliseconds since
+/// 1970.
+type Remembered = BTreeMap<String, u64>;
+
+/// Remembers the users and abilities that a node offers. Returns true if `known` has changed and has to be written to the log.
+fn remember(known: &mut Remembered, users: &[String], wall_ms: u64) -> bool {
+    let is_old = |at_ms: &u64| wall_ms.saturating_sub(*at_ms) >= REFRESHED_MS;
+    let news: Vec<_> = users.iter().filter(|user| known.get(*user).is_none_or(is_old)).cloned().collect();
+    if news.is_empty() {
+        return false;
+    }
+    known.retain(|_, at_ms| wall_ms.saturating_sub(*at_ms) < REMEMBERED_MS);
+    let mut written = false;
+    for user in news {
+        if known.len() < USERS_MAX || known.contains_key(&user) {
+            known.insert(user, wall_ms);
+            written = true;
+        }
+    }
+    written
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::{META_KEY, Record, decode, encode, unwrap};
+
+    #[test]
+    fn an_extension_is_seen_by_every_release_and_leaves_no_trace() {
+        #[derive(Deserialize)]
+        struct Former {
+            fence_after_ms_max: u64,
+        }
+        let node: NodeId = "n1".parse().expect("valid");
+        let mut meta = Meta::default();
+        meta.change(|usual, _| *usual = 30_000);
+        let before = meta.clone();
+        meta.change(|_, extended| {
+            extended.insert(node.clone(), 90_000);
+        });
+        let bytes = encode(&meta);
+        let former: Former = unwrap(&bytes).expect("a former release reads it");
+        assert_eq!(former.fence_after_ms_max, 90_000, "it knows of no extension, and waits for everybody");
+        let Ok(Record::Meta(read)) = decode(META_KEY, &bytes) else { panic!("this one reads it") };
+        assert_eq!((&read, read.usual()), (&meta, Duration::from_secs(30)));
+        meta.change(|_, extended| {
+            extended.remove(&node);
+        });
+        assert_eq!(Meta { revision: before.revision, ..meta }, before);
+    }
+
+    #[test]
+    fn users_are_remembered_for_a_week_and_written_down_daily() {
+        let day = REFRESHED_MS;
+        let mut known = Remembered::new();
+        let [backup, nobody] = [["backup".to_owned()], ["nobody".to_owned()]];
+        assert!(remember(&mut known, &backup, 0));
+        assert!(!remember(&mut known, &backup, day - 1));
+        assert!(remember(&mut known, &backup, day));
+        assert!(remember(&mut known, &nobody, 8 * day));
+        assert_eq!(known.into_keys().collect::<Vec<_>>(), nobody, "a week has passed");
+        let mut known = Remembered::new();
+        let many: Vec<_> = (0..1_000).map(|n| n.to_string()).collect();
+        assert!(remember(&mut known, &many, 0));
+        assert_eq!(known.len(), USERS_MAX);
+        assert!(!remember(&mut known, &many, 1), "for those without room nothing is written again");
+        assert!(remember(&mut known, &many, day));
+        assert_eq!(known.values().filter(|at_ms| **at_ms == day).count(), USERS_MAX);
+    }
+}

@@ -1,0 +1,105 @@
+//! Properties of a task that follow from its record.
+
+use proto::schedule::{RecentRun, Run};
+use proto::task::{AttemptEnd, TaskState};
+
+use super::task::{ATTEMPTS_KEPT, Task};
+
+/// Prefix of the recorded end of an attempt that no runner ever started.
+pub const NEVER_STARTED: &str = "never started: ";
+
+impl Task {
+    /// Returns the earliest time at which the task may start, in milliseconds since 1970. None if it may start at any time.
+    pub fn start_ms(&self) -> Option<u64> {
+        let rules = self.spec.rules();
+        let delayed = rules.delay_ms.map(|delay| self.submitted_ms.saturating_add(delay));
+        rules.start_at_ms.max(delayed)
+    }
+
+    /// Returns the number of slots that the task occupies on its node.
+    pub fn slots(&self) -> u32 {
+        self.spec.rules().placing.as_deref().map_or(1, |placing| placing.slots)
+    }
+
+    /// Returns the key by which the task asks to be spread: tasks with the same key go to different nodes if possible.
+    pub fn spread(&self) -> Option<&str> {
+        self.spec.rules().placing.as_deref().and_then(|placing| placing.spread.as_deref())
+    }
+
+    /// Returns when the task began to wait for a slot, in milliseconds since 1970. This does not change while it waits.
+    pub fn waits_since_ms(&self) -> u64 {
+        self.not_before_ms.unwrap_or(self.submitted_ms).max(self.start_ms().unwrap_or(0))
+    }
+
+    /// Returns true if the task has finished without success.
+    pub fn can_be_retried(&self) -> bool {
+        self.state.is_final() && self.state != TaskState::Succeeded
+    }
+
+    /// Returns true if the task may have left a final state: by a manual retry, or by a late report of its success.
+    pub fn was_retried(&self) -> bool {
+        let history = self.history.as_deref();
+        history.is_some_and(|it| it.forgotten > 0 || it.steps.iter().any(|step| step.state.is_final()))
+    }
+
+    /// Returns true if the task was cancelled because the condition of a dependency was not met, and not by an operator.
+    pub fn was_cancelled_by_dependency(&self) -> bool {
+        self.state == TaskState::Cancelled && self.note.is_some() && !self.spec.rules().after.is_empty()
+    }
+
+    /// Returns true if the task ended before the conditions of its dependencies were met.
+    pub fn ended_while_blocked(&self) -> bool {
+        let last_step = self.history.as_deref().and_then(|history| history.steps.last());
+        self.was_cancelled_by_dependency() || last_step.is_some_and(|step| step.state == TaskState::Blocked)
+    }
+
+    /// Returns true if the record shows that no runner has started the attempt with this number.
+    pub fn never_started(&self, number: u32) -> bool {
+        match self.attempt(number).map(|attempt| &attempt.end) {
+            Some(Some(AttemptEnd::Lost { reason })) => reason.starts_with(NEVER_STARTED),
+            Some(_) => false,
+            // A record that was never full drops only attempts that never started.
+            None => number > self.attempt_count || self.attempt_count as usize <= ATTEMPTS_KEPT,
+        }
+    }
+
+    /// Returns true if no recorded attempt of the task was ever started by a runner.
+    pub fn has_not_run(&self) -> bool {
+        self.runs_first(0)
+    }
+
+    /// Returns true if no recorded attempt of the task but `number` was ever started by a runner.
+    pub fn runs_first(&self, number: u32) -> bool {
+        let never = |end: &AttemptEnd| matches!(end, AttemptEnd::Lost { reason } if reason.starts_with(NEVER_STARTED));
+        let mut others = self.attempts.iter().filter(|attempt| attempt.number != number);
+        others.all(|attempt| attempt.end.as_ref().is_some_and(never))
+    }
+
+    /// Returns a summary for the history of the schedule that created the task. None if no schedule did, or if the task has not
+    /// finished.
+    pub fn as_run(&self) -> Option<Run> {
+        let origin = self.spec.origin.as_deref()?;
+        let last = self.attempts.last();
+        let end = last.and_then(|attempt| attempt.end.as_ref()).map(ToString::to_string);
+        Some(Run {
+            task: self.id,
+            tick_ms: origin.tick_ms,
+            triggered: origin.triggered,
+            state: self.state,
+            ended_ms: self.finished_ms?,
+            node: last.map(|attempt| attempt.node.clone()),
+            detail: self.note.as_deref().map(str::to_owned).or(end),
+        })
+    }
+
+    /// Returns state and duration of a finished task. None if it has not finished.
+    pub fn as_recent_run(&self) -> Option<RecentRun> {
+        let ended_ms = self.finished_ms?;
+        let last = self.attempts.last().map(|last| (last.assigned_ms, last.ended_ms.unwrap_or(ended_ms)));
+        Some(RecentRun {
+            state: self.state,
+            at_ms: last.map_or(ended_ms, |(from, _)| from),
+            took_ms: last.map(|(from, until)| until.saturating_sub(from)),
+        })
+    }
+}

@@ -1,0 +1,101 @@
+//! The record of a schedule.
+
+use proto::schedule::{ScheduleName, ScheduleSpec, Tick, TickCounts, TickEnd};
+use proto::{ScheduleId, TaskId};
+use serde::{Deserialize, Serialize};
+
+use super::{compact, schedule_key};
+
+/// A schedule as it is stored in the log. Whenever the schedule creates tasks, its record is written after these tasks, so that
+/// none is lost if the leader fails in between.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Schedule {
+    pub(crate) name: ScheduleName,
+    /// Identity from which the ids of the schedule's tasks are derived.
+    pub id: ScheduleId,
+    /// Number that grows with every change of the record.
+    pub(crate) revision: u64,
+    /// The schedule as it was submitted.
+    pub spec: ScheduleSpec,
+    /// Time of creation, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// True while the schedule creates no tasks.
+    #[serde(default)]
+    pub paused: bool,
+    /// True if the schedule came with the cluster's configuration.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub configured: bool,
+    /// The due times that have been handled.
+    pub progress: ScheduleProgress,
+}
+
+/// How far a schedule has come: which of its due times have been handled, and with what result.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleProgress {
+    /// Time up to which all due times of the schedule have been handled, in milliseconds since 1970.
+    pub until_ms: u64,
+    /// Difference between the schedule's time zone and UTC at `until_ms`, in seconds. None in records of the first release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offset_s: Option<i32>,
+    /// The due time that was handled last, and its result.
+    #[serde(default)]
+    pub last: Option<Tick>,
+    /// Task that the schedule created last.
+    #[serde(default)]
+    pub last_task: Option<TaskId>,
+    /// Number of due times for which the schedule created no task, because `last_task` had not finished.
+    #[serde(default)]
+    pub skipped_for_it: u64,
+    /// Number of tasks that were created late, for missed due times, since the last one that was created on time.
+    #[serde(default)]
+    pub made_good: u32,
+    /// Number of handled due times, by result.
+    #[serde(default)]
+    pub counts: TickCounts,
+}
+
+impl Schedule {
+    /// Creates an active schedule whose first due time is after `created_ms`.
+    pub fn new(name: ScheduleName, id: ScheduleId, spec: ScheduleSpec, created_ms: u64) -> Self {
+        let progress = ScheduleProgress { until_ms: created_ms, ..ScheduleProgress::default() };
+        Self { name, id, revision: 1, spec, created_ms, paused: false, configured: false, progress }
+    }
+
+    /// Returns the schedule's name, from which its key in the log is derived.
+    pub const fn name(&self) -> &ScheduleName {
+        &self.name
+    }
+
+    /// Returns a number that grows with every change of the record.
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Returns the key under which the schedule is stored in the log.
+    pub fn key(&self) -> u128 {
+        schedule_key(&self.name)
+    }
+}
+
+impl ScheduleProgress {
+    /// Records what was done for a due time of the schedule.
+    pub fn decided(&mut self, at_ms: u64, end: TickEnd) {
+        self.until_ms = at_ms;
+        self.last = Some(Tick { at_ms, end });
+        match end {
+            TickEnd::Task(_) => self.counts.tasks += 1,
+            TickEnd::Overlapped(run) => {
+                self.counts.overlapped += 1;
+                self.skipped_for_it += u64::from(self.last_task == Some(run));
+            }
+            TickEnd::Missed => self.counts.missed += 1,
+        }
+    }
+
+    /// Skips all due times up to `wall_ms` that have not been handled. Those that have been handled stay so, even if the clock has been
+    /// set back.
+    pub fn skip_until(&mut self, wall_ms: u64) {
+        self.until_ms = self.until_ms.max(wall_ms);
+        self.made_good = 0;
+    }
+}

@@ -1,0 +1,239 @@
+//! The record of a task.
+
+use coord::log::BodyRef;
+use proto::TaskId;
+use proto::history::Steps;
+use proto::progress::{self, Checkpoint};
+use proto::task::{Attempt, AttemptEnd, Dependency, TaskSpec, TaskState, TaskView};
+use serde::{Deserialize, Serialize};
+
+use super::compact;
+
+/// Number of attempts that a task's record keeps, so that it fits into a segment of the log.
+pub(super) const ATTEMPTS_KEPT: usize = 8;
+
+/// Maximum length of the message with which an attempt ended, in bytes. Longer messages are cut.
+const MESSAGE_BYTES_MAX: usize = 512;
+
+/// A task as it is stored in the log.
+///
+/// The [`Database`](crate::Database) maintains the private fields, and lends a stored task for modification only within
+/// [`change`](crate::Database::change).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Task {
+    pub(crate) id: TaskId,
+    /// Number that grows with every change of the record.
+    pub(crate) revision: u64,
+    /// Number of the task in the order of submission.
+    pub(crate) order: u64,
+    /// The task as it was submitted. A large payload is stored separately, at the place that `body` names.
+    #[serde(serialize_with = "proto::task::without_defaults")]
+    pub spec: TaskSpec,
+    /// Location of the payload, if it is too large for the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body: Option<BodyRef>,
+    /// Current state.
+    pub state: TaskState,
+    /// Time of submission, in milliseconds since 1970.
+    pub submitted_ms: u64,
+    /// Time at which the task reached its final state, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finished_ms: Option<u64>,
+    /// Earliest time for the next attempt, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_before_ms: Option<u64>,
+    /// Number of the newest attempt. Numbers are never reused.
+    pub attempt_count: u32,
+    /// Number of failed attempts since the task was submitted, or since an operator last retried it.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub failed: u32,
+    /// Number of lost attempts since the task was submitted, or since an operator last retried it.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub lost: u32,
+    /// Numbers of consecutive attempts that ended through no fault of the task and did not use up a retry.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub spared: Spared,
+    /// The newest attempts, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", serialize_with = "compact::attempts")]
+    pub attempts: Vec<Attempt>,
+    /// Tasks that have yet to end before this one can start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waits_for: Vec<Dependency>,
+    /// Reason for the end of the task, if its attempts do not show it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note: Option<Box<str>>,
+    /// Last state that an attempt has saved, from which the next attempt can continue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<Box<Checkpoint>>,
+    /// Description of processes of the attempt that its node has no permission to end. None if there are no such processes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left: Option<Box<str>>,
+    /// True if the task has failed and the command that runs after a failure has yet to be created.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub(crate) hook_due: bool,
+    /// Progress that the running attempt has reported. It is kept in memory only.
+    #[serde(skip)]
+    pub(crate) progress: Option<Box<progress::Progress>>,
+    /// Time until which retention spares the task because a client uses it, in milliseconds since 1970. It is kept in memory only.
+    #[serde(skip)]
+    pub(crate) held_until_ms: u64,
+    /// Changes of the task's state that cannot be seen from the other fields.
+    #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "compact::steps")]
+    pub(crate) history: Option<Box<Steps>>,
+}
+
+impl Task {
+    /// Creates a queued task without attempts. `body` is the location of the payload if that is stored separately.
+    pub fn new(id: TaskId, spec: TaskSpec, body: Option<BodyRef>, submitted_ms: u64) -> Self {
+        Self {
+            id,
+            revision: 1,
+            order: 0,
+            spec,
+            body,
+            state: TaskState::Queued,
+            submitted_ms,
+            finished_ms: None,
+            not_before_ms: None,
+            attempt_count: 0,
+            failed: 0,
+            lost: 0,
+            spared: Spared::default(),
+            attempts: Vec::new(),
+            waits_for: Vec::new(),
+            note: None,
+            checkpoint: None,
+            left: None,
+            hook_due: false,
+            progress: None,
+            held_until_ms: 0,
+            history: None,
+        }
+    }
+
+    /// Returns the task's id, which is also the key of its record in the log.
+    pub const fn id(&self) -> TaskId {
+        self.id
+    }
+
+    /// Returns a number that grows with every change of the record.
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Returns the task's position in the order of submission.
+    pub const fn order(&self) -> u64 {
+        self.order
+    }
+
+    /// Returns true if the task has failed and its hook has yet to be created.
+    pub const fn hook_due(&self) -> bool {
+        self.hook_due
+    }
+
+    /// Puts the task into a final state, and clears the fields that only an unfinished task needs.
+    pub fn finish(&mut self, state: TaskState, wall_ms: u64) {
+        self.state = state;
+        self.finished_ms = Some(wall_ms);
+        self.not_before_ms = None;
+        self.waits_for = Vec::new();
+        if state == TaskState::Succeeded {
+            self.checkpoint = None;
+        }
+    }
+
+    /// Returns the attempt with this number. Old attempts may have been dropped from the record.
+    pub fn attempt(&self, number: u32) -> Option<&Attempt> {
+        self.attempts.iter().rev().find(|attempt| attempt.number == number)
+    }
+
+    /// Adds an attempt. If there are too many, the oldest ended attempts are dropped.
+    pub fn push_attempt(&mut self, attempt: Attempt) {
+        self.attempt_count = attempt.number;
+        (self.progress, self.left) = (None, None);
+        if self.attempts.len() >= ATTEMPTS_KEPT
+            && let Some(oldest) = self.attempts.iter().position(|attempt| attempt.end.is_some())
+        {
+            self.attempts.remove(oldest);
+        }
+        if self.attempts.is_empty() {
+            // Most tasks have one, and a list grows to four at first.
+            self.attempts.reserve_exact(1);
+        }
+        self.attempts.push(attempt);
+    }
+
+    /// Records how and when an attempt ended, unless its end is already recorded.
+    pub fn end_attempt(&mut self, number: u32, end: AttemptEnd, at_ms: u64) {
+        if let Some(attempt) =
+            self.attempts.iter_mut().find(|attempt| attempt.number == number && attempt.end.is_none())
+        {
+            attempt.end = Some(shorten(end));
+            attempt.ended_ms = Some(at_ms);
+            if number == self.attempt_count {
+                (self.progress, self.left) = (None, None);
+            }
+        }
+    }
+
+    /// Returns the task as users see it. `payload` tells whether to include the payload, the history and the checkpoint.
+    pub fn view(&self, payload: bool) -> TaskView {
+        let spec = if payload || self.spec.payload.is_empty() {
+            self.spec.clone()
+        } else {
+            TaskSpec {
+                payload: Vec::new(),
+                kind: self.spec.kind.clone(),
+                name: self.spec.name.clone(),
+                labels: self.spec.labels.clone(),
+                idempotency_key: self.spec.idempotency_key.clone(),
+                rules: self.spec.rules.clone(),
+                origin: self.spec.origin.clone(),
+                owner: self.spec.owner.clone(),
+                ..self.spec
+            }
+        };
+        TaskView {
+            id: self.id,
+            revision: self.revision,
+            spec,
+            state: self.state,
+            submitted_ms: self.submitted_ms,
+            finished_ms: self.finished_ms,
+            not_before_ms: self.not_before_ms,
+            attempt_count: self.attempt_count,
+            attempts: self.attempts.clone(),
+            waits_for: self.waits_for.clone(),
+            note: self.note.as_deref().map(str::to_owned),
+            steps: self.history.as_deref().filter(|_| payload).cloned().unwrap_or_default(),
+            progress: self.progress.as_deref().cloned(),
+            checkpoint: self.checkpoint.as_deref().filter(|_| payload).cloned(),
+        }
+    }
+}
+
+/// Shortens the message with which an attempt ended, so that a runner cannot make a record too large for the log.
+fn shorten(mut end: AttemptEnd) -> AttemptEnd {
+    if let AttemptEnd::Lost { reason: text }
+    | AttemptEnd::Failed { message: text }
+    | AttemptEnd::Refused { message: text } = &mut end
+        && text.len() > MESSAGE_BYTES_MAX
+    {
+        let cut = (0..=MESSAGE_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+        text.truncate(cut);
+        text.push('…');
+    }
+    end
+}
+
+/// Numbers of consecutive attempts that ended through no fault of the task. They do not use up retries. An attempt that uses up a
+/// retry sets both numbers to zero.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Spared {
+    /// Attempts that were lost to faults of their nodes.
+    #[serde(default)]
+    pub faults: u32,
+    /// Attempts that ended because their node was stopped, drained or upgraded.
+    #[serde(default)]
+    pub stops: u32,
+}
