@@ -4,8 +4,6 @@
 //! those who follow are woken. While much happens, this is done at most every [`PACE`], so that many alike become one.
 
 mod news;
-mod nodes;
-mod words;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,8 +14,6 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::change::CHANGES_MAX;
 
 pub(crate) use self::news::{Entry, News};
-pub(crate) use self::nodes::NodesSeen;
-pub(crate) use self::words::by;
 
 /// Shortest time between two moments at which news are shown.
 const PACE: Duration = Duration::from_millis(100);

@@ -3,11 +3,46 @@
 //!
 //! The state here is ahead of the log. The driver therefore releases nothing that is derived from it before all changes until
 //! then have committed.
+//!
+//! The fields of [`Core`] are private to this module. Its `pub(crate)` methods are the whole interface of the driver:
+//!
+//! | direction | methods |
+//! |---|---|
+//! | events in | requests such as `submit` and `cancel`; reports such as `heartbeat`, `outcomes` and `started`; `tick`, `dispatch` |
+//! | results out | `take_changes`, `take_effects`, `take_news`, `take_counted`; `next_batches` and `next_asks` for calls to runners |
+//! | queries | `db`, which is read-only; `why`, `gauges`, `runners` and other views |
+//!
+//! Log messages in submodules name their target, such as `dispatcher::heartbeats`, because `log.level` filters refer to it.
+
+mod adoption;
+mod bulk;
+mod configure;
+mod dispatch;
+mod ends;
+mod farewells;
+mod feed;
+mod gauges;
+mod heartbeats;
+mod hooks;
+mod operations;
+mod reports;
+mod requests;
+mod requeue;
+mod reused_ids;
+mod schedules;
+mod start_conditions;
+mod starts;
+#[cfg(test)]
+mod tests;
+mod timers;
+mod unplaceable;
+mod why;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coord::log::Change;
 use lifecycle::Progress;
 use proto::api::ApiError;
 use proto::level::Levels;
@@ -18,9 +53,11 @@ use rand::rngs::StdRng;
 use task_store::{Database, Retention, Task};
 use tokio::sync::watch;
 
+use self::feed::NodesSeen;
+use self::schedules::loaded::Schedules;
 use crate::attempt::{Open, Sent, attempt_id};
 use crate::attempts::Attempts;
-use crate::changes::{News, NodesSeen};
+use crate::changes::News;
 use crate::config::OnFailure;
 use crate::effect::{Effect, Now};
 use crate::fence::Fence;
@@ -28,9 +65,15 @@ use crate::fleet::Fleet;
 use crate::members::MemberInfo;
 use crate::metrics::{Counted, Metrics};
 use crate::queue::Queue;
-use crate::schedules::loaded::Schedules;
 use crate::users;
 use crate::waiting::Waiting;
+
+pub(crate) use self::bulk::Bulk;
+pub(crate) use self::configure::Step;
+pub use self::configure::{Configuration, Examined};
+pub use self::gauges::{Gauges, NodeGauge, RunnerSeen};
+pub(crate) use self::requests::Located;
+pub(crate) use self::requeue::Unmet;
 
 /// Number of heartbeat intervals after its last answered heartbeat for which a runner counts as present.
 pub(crate) const FRESH_HEARTBEATS: u32 = 3;
@@ -53,26 +96,26 @@ pub(crate) struct Settings {
 /// are methods of this type.
 #[derive(Debug)]
 pub(crate) struct Core {
-    pub(crate) settings: Settings,
-    pub(crate) db: Database,
-    pub(crate) queue: Queue,
-    pub(crate) fleet: Fleet,
-    pub(crate) attempts: Attempts,
-    pub(crate) waiting: Waiting,
-    pub(crate) schedules: Schedules,
+    settings: Settings,
+    db: Database,
+    queue: Queue,
+    fleet: Fleet,
+    attempts: Attempts,
+    waiting: Waiting,
+    schedules: Schedules,
     /// Failed tasks for which the command to run after a failure has not been created yet.
-    pub(crate) hooks_due: BTreeSet<TaskId>,
+    hooks_due: BTreeSet<TaskId>,
     /// Size of the log at the last measurement, and the retention limits that follow from it. None before the first measurement.
-    pub(crate) measured: Option<(LogStatus, Retention)>,
-    pub(crate) effects: Vec<Effect>,
+    measured: Option<(LogStatus, Retention)>,
+    effects: Vec<Effect>,
     /// News for the feed of changes that the tasks' states do not tell.
-    pub(crate) news: Vec<News>,
-    pub(crate) nodes_seen: NodesSeen,
+    news: Vec<News>,
+    nodes_seen: NodesSeen,
     /// For each task whose first attempt was started since the last commit, the time that it had waited for a slot.
-    pub(crate) start_delays: Vec<Duration>,
+    start_delays: Vec<Duration>,
     /// True if there may be a free slot for a waiting task, so that the queue has to be looked at.
-    pub(crate) dispatch_due: bool,
-    pub(crate) rng: StdRng,
+    dispatch_due: bool,
+    rng: StdRng,
 }
 
 impl Core {
@@ -189,7 +232,7 @@ impl Core {
     ///
     /// # Errors
     /// The cluster is below `level`; see [`Levels::require`].
-    pub(crate) fn require(&self, level: u32, what: &str) -> Result<(), ApiError> {
+    fn require(&self, level: u32, what: &str) -> Result<(), ApiError> {
         self.settings.levels.borrow().require(level, what)
     }
 
@@ -200,7 +243,7 @@ impl Core {
     }
 
     /// Creates an attempt of a waiting task on a node that has room for it.
-    pub(crate) fn assign(&mut self, now: Now, id: TaskId, node: NodeId) {
+    fn assign(&mut self, now: Now, id: TaskId, node: NodeId) {
         let Some(runner) = self.fleet.get(&node) else { return };
         let Some(incarnation) = runner.incarnation else { return };
         let grant = runner.grant;
@@ -259,6 +302,21 @@ impl Core {
         self.attempts.insert(id, open);
         // A new leader starts the time anew, which makes this backstop later, never earlier.
         self.set_run_deadline(now.at, id);
+    }
+
+    /// Returns the task database for queries. It includes changes that have not committed.
+    pub(crate) const fn db(&self) -> &Database {
+        &self.db
+    }
+
+    /// Sets the wall-clock time with which later changes are recorded, in milliseconds since 1970.
+    pub(crate) fn set_wall(&mut self, wall_ms: u64) {
+        self.db.set_wall(wall_ms);
+    }
+
+    /// Returns the changes that have to be appended to the log, in this order, and treats them as written.
+    pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+        self.db.take_changes()
     }
 
     /// Returns the actions that have to follow once the newest changes have committed.

@@ -138,8 +138,8 @@ impl Driver {
     pub(crate) fn new(core: Core, parts: Parts) -> Self {
         let log_failure = parts.log.failure();
         // Taken from the log as it is: changes of this term may never commit, and the next term then needs these payloads.
-        let referenced = core.db.iter().filter_map(|task| task.body.clone()).collect();
-        let journal = Self::begin_feed(&core);
+        let referenced = core.db().iter().filter_map(|task| task.body.clone()).collect();
+        let journal = Journal::new(parts.token.epoch, core.first_news());
         Self {
             core,
             parts,
@@ -252,7 +252,7 @@ impl Driver {
 
     fn now(&mut self) -> Now {
         let now = Now { at: self.parts.clock.now(), wall_ms: self.parts.clock.wall().0 };
-        self.core.db.set_wall(now.wall_ms);
+        self.core.set_wall(now.wall_ms);
         now
     }
 
@@ -329,8 +329,6 @@ impl Driver {
             }
             self.ticked_ms = now.wall_ms;
             self.core.tick(now);
-            let news = self.core.news_of_nodes(now);
-            self.core.news.extend(news);
         }
         self.expire_followers(now);
         for (tasks, reply) in self.watchers.expire(now.at) {

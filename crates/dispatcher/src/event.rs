@@ -8,16 +8,13 @@ use proto::change::Changes;
 use proto::config::Workload;
 use proto::leader::{Heartbeat, HeartbeatReply, NotLeading, OutcomeReport};
 use proto::operate::{OperateDone, OperateOrder, Operations};
-use proto::runner::NodeFault;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
-use proto::status::{FenceStatus, LogLimit, LogStatus, Slots};
+use proto::status::{FenceStatus, LogLimit, LogStatus};
 use proto::task::{TaskState, TaskView};
 use proto::{AttemptId, NodeId, TaskId};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::configure::{Configuration, Examined, Step};
-use crate::gauges::Gauges;
-use crate::requeue::Unmet;
+use crate::core::{Configuration, Examined, Gauges, Located, RunnerSeen, Step, Unmet};
 
 pub(crate) type Reply<T> = oneshot::Sender<T>;
 
@@ -63,27 +60,6 @@ pub(crate) enum Event {
     Gauges(Reply<Gauges>),
 }
 
-/// Node from which the output of an attempt can be read.
-#[derive(Debug)]
-pub(crate) struct Located {
-    pub(crate) node: NodeId,
-    pub(crate) address: String,
-    pub(crate) attempt: AttemptId,
-}
-
-/// State of a node's runner, as the leader knows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RunnerSeen {
-    /// The runner's node.
-    pub node: NodeId,
-    /// Number of slots that the node has, and how many of these are free according to the leader.
-    pub slots: Slots,
-    /// Time since the runner's last answered heartbeat. None if this leader has not answered one yet.
-    pub heard: Option<Duration>,
-    /// Fault because of which the node can run no tasks; none if it has no fault.
-    pub fault: Option<NodeFault>,
-}
-
 /// Returns the error for a request to a node that is not the leader.
 pub(crate) fn not_leading(node: &NodeId) -> ApiError {
     ApiError::new(ApiErrorKind::NoLeader, format!("node {node} does not dispatch at the moment"))
@@ -94,14 +70,5 @@ pub(crate) fn refused(limit: LogLimit) -> ApiError {
     ApiError::new(
         ApiErrorKind::Full,
         format!("{limit}: nothing was done; taskd cluster status says what to change there, then try again"),
-    )
-}
-
-/// Returns the error for a submission when the task log has no room left.
-pub(crate) fn full() -> ApiError {
-    ApiError::new(
-        ApiErrorKind::Full,
-        "the task log's budget is used up: nothing was queued; let tasks finish, cancel some or raise \
-         tasks.log_bytes_budget, then submit it again",
     )
 }

@@ -18,10 +18,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::clients::Clients;
-use crate::configure::{Configuration, Examined, Step};
-use crate::event::{Event, Located, RunnerSeen, not_leading};
-use crate::gauges::Gauges;
-use crate::requeue::Unmet;
+use crate::core::{Configuration, Examined, Gauges, Located, RunnerSeen, Step, Unmet};
+use crate::event::{Event, not_leading};
 
 /// Time limit for the dispatcher's answer to a request.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);

@@ -13,8 +13,9 @@
 //!
 //! One value is one term of leadership: [`Dispatcher::new`] takes the term, [`Dispatcher::recover`] makes it serve, and a
 //! [`Handle`] sends requests to it. The driver alone touches the core, hands it the time, and never awaits a call or a commit
-//! inline. The core's state has five owners with private fields: the task database, the queue, open attempts, waiting tasks and
-//! the fleet of runners. Each sequence that touches several of them is a method of the core, in a module of its own.
+//! inline. The core's state has five owners with private fields: the task database ([`task_store`]), the queue, open attempts,
+//! waiting tasks and the fleet of runners. Each sequence that touches several of them is a method of the core, in a file of its own
+//! under `core/`. No code outside of that module can modify them.
 //!
 //! **Invariant:** nothing is acknowledged, sent or shown before the changes that it depends on have committed. The
 //! core is ahead of the log, so the driver holds replies and calls back until the commit of the turn that decided them.
@@ -64,16 +65,9 @@ mod handle;
 pub use handle::Handle;
 
 mod event;
-pub use event::RunnerSeen;
 
 mod metrics;
 pub use crate::metrics::Metrics;
-
-mod gauges;
-pub use gauges::{Gauges, NodeGauge};
-
-mod configure;
-pub use configure::{Configuration, Examined};
 
 mod clients;
 pub use clients::{ConnectError, Runners};
@@ -107,25 +101,8 @@ mod waiting;
 mod watch;
 
 // The core, and its sequences that touch several owners.
-mod adoption;
-mod bulk;
 mod core;
-mod dispatch;
-mod ends;
-mod farewells;
-mod heartbeats;
-mod hooks;
-mod operations;
-mod reports;
-mod requests;
-mod requeue;
-mod reused_ids;
-mod schedules;
-mod start_conditions;
-mod starts;
-mod timers;
-mod unplaceable;
-mod why;
+pub use crate::core::{Configuration, Examined, Gauges, NodeGauge, RunnerSeen};
 
 #[cfg(test)]
 mod tests;

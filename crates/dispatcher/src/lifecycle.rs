@@ -20,7 +20,6 @@ use crate::effect::Now;
 use crate::fence::Fence;
 use crate::handle::{Handle, SUBMISSIONS_KIB_MAX};
 use crate::members::MemberInfo;
-use crate::phase::machine::PhaseId;
 use crate::storage::{Authority, Opened, Storage};
 
 /// Time for which a new leader waits for the members to report what they run. Later answers are handled while it already serves.
@@ -85,7 +84,6 @@ pub(crate) async fn recover(
     inputs: Inputs,
     cancel: CancellationToken,
 ) -> Result<Loop, RecoverFailure> {
-    config.report_phase(PhaseId::Recovering.as_str());
     let work = begin(config, storage, inputs, cancel.clone());
     tokio::select! {
         biased;
@@ -156,7 +154,7 @@ async fn begin(
     let fresh = config.heartbeat * FRESH_HEARTBEATS;
     tracing::debug!("the database is there");
     let core = run_blocking(move || Core::recover(settings, db, fence, fresh, rng, now, &progress)).await?;
-    let (open, queued, level) = (core.attempts.len(), core.queue.len(), config.levels.borrow().cluster);
+    let ((open, queued), level) = (core.load(), config.levels.borrow().cluster);
     tracing::info!(epoch = %token.epoch, warm, open, queued, level, "the task log is replayed");
 
     let clients = Arc::new(Clients::new(runners));
@@ -184,7 +182,6 @@ async fn begin(
     };
     let mut driver = Driver::new(core, parts);
     driver.survey(SURVEY).await;
-    config.report_phase(PhaseId::Dispatching.as_str());
     config.failpoints.record(config.clock.now(), || format!("open dispatcher id={}", token.epoch.0));
     let owner = OwnerLoop::start(config.stalls.clone(), Arc::clone(&config.clock), driver.run());
     let handle = Handle {
@@ -232,7 +229,6 @@ pub(crate) async fn stop(mut work: Loop, storage: Box<dyn Storage>, within: Dura
     if let Err(problem) = storage.close(left).await {
         problems.push(problem);
     }
-    work.config.report_phase(PhaseId::Stopped.as_str());
     let Loop { epoch, config, .. } = &work;
     config.failpoints.record(config.clock.now(), || format!("close dispatcher id={}", epoch.0));
     Report { problems }

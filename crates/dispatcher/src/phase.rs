@@ -125,8 +125,12 @@ pub(crate) mod machine {
             cancel: CancellationToken,
         ) -> Result<Dispatcher<Dispatching>, RecoverFailure> {
             let Recovering { config, mut storage, inputs } = self.phase;
+            config.report_phase(PhaseId::Recovering.as_str());
             match recover(&config, &mut *storage, inputs, cancel).await {
-                Ok(work) => Ok(Dispatcher { phase: Dispatching { storage, work } }),
+                Ok(work) => {
+                    config.report_phase(PhaseId::Dispatching.as_str());
+                    Ok(Dispatcher { phase: Dispatching { storage, work } })
+                }
                 Err(failure) => {
                     unwind(storage).await;
                     Err(failure)
@@ -156,7 +160,10 @@ pub(crate) mod machine {
         #[edge(to = Stopped)]
         pub async fn stop(self, within: Duration) -> Dispatcher<Stopped> {
             let Draining { storage, work } = self.phase;
-            Dispatcher { phase: Stopped { report: stop(work, storage, within).await } }
+            let config = work.config.clone();
+            let report = stop(work, storage, within).await;
+            config.report_phase(PhaseId::Stopped.as_str());
+            Dispatcher { phase: Stopped { report } }
         }
     }
 

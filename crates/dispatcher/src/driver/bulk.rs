@@ -6,10 +6,9 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::bulk::{BulkDone, BulkOrder};
 
 use super::Driver;
-use crate::bulk::Bulk;
+use crate::core::{Bulk, Unmet};
 use crate::effect::Now;
 use crate::event::Reply;
-use crate::requeue::Unmet;
 
 /// Number of orders that may wait at the same time.
 const ORDERS_MAX: usize = 16;

@@ -47,19 +47,19 @@ impl Driver {
             // It may take hours until a commit. Runners report again, and clients have given up by then.
             self.held.retain(|release| matches!(release, Release::Effect(_) | Release::Count(_)));
         }
-        self.collect_news();
+        self.journal.add(self.core.take_news());
         let effects = self.core.take_effects();
         self.held.extend(effects.into_iter().map(Release::Effect));
         self.held.extend(self.core.take_counted().map(Release::Count));
         loop {
             // While the log takes nothing, repeated changes of a record stay one change.
-            if self.unwritten.is_empty() && self.core.db.is_dirty() {
-                for (tasks, reply) in self.watchers.wake(&self.core.db, self.core.db.changed()) {
+            if self.unwritten.is_empty() && self.core.db().is_dirty() {
+                for (tasks, reply) in self.watchers.wake(self.core.db(), self.core.db().changed()) {
                     let views = self.views(&tasks);
                     self.reply(reply, Ok(views));
                 }
-                self.decided_ms = self.core.db.wall_ms();
-                split(self.core.db.take_changes(), self.parts.append_bytes_max, &mut self.unwritten);
+                self.decided_ms = self.core.db().wall_ms();
+                split(self.core.take_changes(), self.parts.append_bytes_max, &mut self.unwritten);
             }
             let Some(changes) = self.unwritten.front() else { break };
             // A refused append drops its changes, so it gets a copy. The records' bytes are shared.
@@ -130,10 +130,8 @@ impl Driver {
                 self.core.may_send(now, attempt);
             }
             Release::Effect(Effect::Cancel(attempt)) => {
-                if self.parts.failpoints.injects(Bug::EarlyUnlock)
-                    && let Some(keys) = self.core.attempts.get(attempt).map(|open| open.keys.clone())
-                {
-                    self.core.give_back(attempt, &keys);
+                if self.parts.failpoints.injects(Bug::EarlyUnlock) {
+                    self.core.unlock_early(attempt);
                 }
                 let now = self.now();
                 self.core.ask_cancel(now, attempt);

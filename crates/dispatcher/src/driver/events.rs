@@ -8,10 +8,9 @@ use coord::log::BodyRef;
 use failpoints::Bug;
 use proto::api::{ApiError, Submission, Submitted};
 use proto::leader::NotLeading;
-use proto::status::{LogLimit, Slots};
+use proto::status::LogLimit;
 use proto::task::{TaskState, TaskView};
 use proto::{NodeId, TaskId};
-use task_store::WAITER;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::commits::Release;
@@ -19,7 +18,7 @@ use super::{Done, Driver};
 use crate::changes::{Entry, News};
 use crate::core::Core;
 use crate::effect::Now;
-use crate::event::{Event, Reply, RunnerSeen, not_leading};
+use crate::event::{Event, Reply, not_leading};
 use crate::metrics::{Metrics, Refusal};
 
 /// Number of requests whose large payloads may be written at the same time.
@@ -47,7 +46,7 @@ impl Driver {
 
     /// Returns the state of the tasks for a call that waits for changes. If there are too many for one answer, some are left out.
     pub(super) fn views(&self, tasks: &[(TaskId, u64)]) -> Vec<TaskView> {
-        let views = self.core.db.views(tasks);
+        let views = self.core.db().views(tasks);
         views.into_iter().map(|view| self.as_recorded(view)).collect()
     }
 
@@ -91,11 +90,11 @@ impl Driver {
             Event::Heartbeat(..) | Event::Outcomes(..) if suspended => refuse(&self.parts.node, event),
             Event::Submit(tasks, room, reply) => self.submit(now, tasks, room, reply),
             Event::Show(id, reply) => {
-                let view = self.core.db.find(&id).map(|task| self.as_recorded(task.view(true)));
+                let view = self.core.db().find(&id).map(|task| self.as_recorded(task.view(true)));
                 self.tell(reply, view);
             }
             Event::List(filter, reply) => {
-                let page = self.core.db.list(&filter).map(|mut page| {
+                let page = self.core.db().list(&filter).map(|mut page| {
                     let tasks = std::mem::take(&mut page.tasks);
                     page.tasks = tasks.into_iter().map(|view| self.as_recorded(view)).collect();
                     page
@@ -103,7 +102,7 @@ impl Driver {
                 self.tell(reply, page);
             }
             Event::Why(id, reply) => {
-                let why = self.core.db.find(&id).map(|task| self.core.why(now, task, suspended));
+                let why = self.core.db().find(&id).map(|task| self.core.why(now, task, suspended));
                 self.tell(reply, why);
             }
             Event::Cancel(id, reply) => {
@@ -189,17 +188,11 @@ impl Driver {
                 self.reply(reply, Ok(ended));
             }
             Event::Stats(reply) => {
-                let _ = reply.send((self.core.db.log_status(self.parts.log.status()), self.core.db.counts()));
+                let _ =
+                    reply.send((self.core.db().log_status(self.parts.log.status()), self.core.db().counts()));
             }
             Event::Capacities(reply) => {
-                let runners = self.core.fleet.iter();
-                let seen = runners.map(|(node, runner)| RunnerSeen {
-                    node: node.clone(),
-                    slots: Slots { total: runner.capacity.slots, free: runner.free() },
-                    heard: runner.answered.map(|at| now.at.since(at)),
-                    fault: runner.capacity.fault.clone(),
-                });
-                let _ = reply.send(seen.collect());
+                let _ = reply.send(self.core.runners(now));
             }
             Event::Fences(reply) => {
                 let _ = reply.send(self.core.fences(now));
@@ -324,14 +317,15 @@ impl Driver {
     ) {
         use proto::api::ApiErrorKind::{Full, Invalid, NotFound};
         for (id, _) in tasks.iter().take(crate::watch::WATCHED_MAX) {
-            self.core.db.hold(*id, patience + WAITER);
+            self.core.hold_for_waiter(*id, patience);
         }
         let answer = if tasks.len() > crate::watch::WATCHED_MAX {
             let max = crate::watch::WATCHED_MAX;
             Err(ApiError::new(Invalid, format!("{} tasks, the limit of one call is {max}", tasks.len())))
-        } else if let Some((id, _)) = tasks.iter().find(|(id, _)| self.core.db.state_of(*id).is_none()) {
+        } else if let Some((id, _)) = tasks.iter().find(|(id, _)| self.core.db().state_of(*id).is_none()) {
             Err(ApiError::new(NotFound, format!("there is no task {id}")))
-        } else if patience.is_zero() || tasks.iter().any(|(id, known)| self.core.db.has_changed(*id, *known))
+        } else if patience.is_zero()
+            || tasks.iter().any(|(id, known)| self.core.db().has_changed(*id, *known))
         {
             Ok(self.views(&tasks))
         } else if self.watchers.is_full(tasks.len()) {

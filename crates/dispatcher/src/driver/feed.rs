@@ -4,52 +4,16 @@ use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind};
 use proto::change::Changes;
-use proto::task::TaskState;
-use task_store::Moved;
 
 use super::Driver;
-use crate::changes::{Entry, Journal, News, Place};
-use crate::core::Core;
+use crate::changes::Place;
 use crate::effect::Now;
 use crate::event::{Reply, not_leading};
 
 /// Number of changes in one answer. Making their words takes a few milliseconds, in which the leader does nothing else.
 const ANSWER_MAX: usize = 1_000;
 
-/// Number of tasks that failed, and of others, with which the feed of a new leader begins.
-const ENDED_SHOWN: usize = 50;
-
 impl Driver {
-    /// Begins the feed with what ended last before this term.
-    pub(super) fn begin_feed(core: &Core) -> Journal<Reply<Result<Changes, ApiError>>> {
-        let ended = core.db.last_ended(ENDED_SHOWN).into_iter().map(|task| Entry {
-            at_ms: task.finished_ms.unwrap_or_default(),
-            news: News::Moved(Moved::of(task, Some(TaskState::Running))),
-        });
-        let leads = Entry { at_ms: core.db.wall_ms(), news: News::Leads };
-        Journal::new(core.settings.token.epoch, ended.chain([leads]))
-    }
-
-    /// Collects what this turn has brought.
-    pub(super) fn collect_news(&mut self) {
-        let at_ms = self.core.db.wall_ms();
-        let moved = self.core.db.take_moved();
-        let others = std::mem::take(&mut self.core.news);
-        let failed = |moved: &Moved| {
-            let task = moved.to.is_failure().then(|| self.core.db.get(moved.task))??;
-            let schedule = task.spec.origin.as_deref()?.schedule.clone();
-            Some(News::ScheduleFailed(schedule, moved.task))
-        };
-        let moved = moved.into_iter().flat_map(|(at_ms, moved)| {
-            [Some(News::Moved(moved)), failed(&moved)]
-                .into_iter()
-                .flatten()
-                .map(move |news| Entry { at_ms, news })
-        });
-        let others = others.into_iter().map(|news| Entry { at_ms, news });
-        self.journal.add(moved.chain(others));
-    }
-
     /// Shows committed news, and answers those who wait for them.
     pub(super) fn show_news(&mut self, now: Now) {
         if let Some((place, woken)) = self.journal.show(now.at) {

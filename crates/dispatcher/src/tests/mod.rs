@@ -1,27 +1,19 @@
 //! The whole dispatcher over a log in memory and runners behind real tarpc channels, under paused time.
 
-mod bounds;
 mod bulk;
 mod changes;
-mod cluster;
 mod configure;
 mod failures;
 mod fake;
 mod faults;
-mod gauges;
 mod memory;
 mod operations;
 mod overlaps;
-pub(crate) mod placing;
 mod requeue;
-mod retention;
 mod reused_ids;
-mod schedules;
-mod simulation;
+pub(crate) mod schedules;
 mod sweep;
 mod waiting;
-mod waiting_cost;
-mod work;
 mod zookeeper;
 
 use std::sync::Arc;

@@ -1,0 +1,195 @@
+//! Orders for all tasks that match a filter. They are carried out in slices, between which the owner loop does everything else.
+//!
+//! An order first collects the tasks that match, and then changes them one slice after the other. Both may take many turns. A task
+//! that changes in between is looked at again when its turn comes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::TaskId;
+use proto::api::{ApiError, ApiErrorKind, ListFilter};
+use proto::bulk::{BulkAction, BulkDone, BulkOrder, BulkRefused, REFUSED_MAX};
+use proto::task::TaskState;
+use task_store::{Cursor, Task};
+use text::count;
+
+use super::Core;
+use super::requeue::Unmet;
+use crate::effect::Now;
+
+/// Number of tasks that one slice changes. This takes a few milliseconds, in which the leader does nothing else.
+const SLICE: usize = 1_000;
+
+/// An order that is being carried out.
+#[derive(Debug)]
+pub(crate) struct Bulk {
+    order: BulkOrder,
+    unmet: Unmet,
+    states: BTreeSet<TaskState>,
+    stage: Stage,
+    /// Tasks that matched and have yet to be changed, by their position in the order of submission.
+    found: BTreeMap<u64, TaskId>,
+    /// Tasks that were retried so far.
+    retried: BTreeSet<TaskId>,
+    /// Position of the oldest task that was processed so far.
+    oldest: u64,
+    done: BulkDone,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    /// Looks for tasks behind this one.
+    Search(Option<Cursor>),
+    Act,
+}
+
+impl Bulk {
+    /// Checks an order and prepares it.
+    ///
+    /// # Errors
+    /// The filter has a condition that no task can match.
+    pub(crate) fn new(core: &Core, now: Now, order: BulkOrder, unmet: Unmet) -> Result<Self, ApiError> {
+        let states = states(order.action, &order.filter)?;
+        let as_of_ms = order.as_of_ms.unwrap_or_else(|| now.wall_ms.max(core.db.newest_ms()));
+        let done = BulkDone { as_of_ms, ..BulkDone::default() };
+        let (found, retried) = (BTreeMap::new(), BTreeSet::new());
+        Ok(Self { order, unmet, states, stage: Stage::Search(None), found, retried, oldest: u64::MAX, done })
+    }
+
+    /// Returns what was requested. A repeated request is recognized by it.
+    pub(crate) const fn request(&self) -> (&BulkOrder, Unmet) {
+        (&self.order, self.unmet)
+    }
+
+    /// Returns true if the order has changed tasks, or is about to.
+    pub(crate) const fn changes(&self) -> bool {
+        self.order.expect.is_some()
+    }
+
+    /// Explains how far the order has come, for a caller who has to give it again.
+    pub(crate) fn broken_off(&self) -> String {
+        let (done, all) = (count(self.done.done), count(self.done.matched));
+        match self.stage {
+            Stage::Search(_) => "nothing was changed".to_owned(),
+            Stage::Act => format!("{done} of {all} tasks may have been changed; repeating the order is safe"),
+        }
+    }
+
+    fn matches(&self, task: &Task) -> bool {
+        let as_of = match self.order.action {
+            BulkAction::Cancel => Some(task.submitted_ms),
+            BulkAction::Retry => task.finished_ms,
+        };
+        as_of.is_some_and(|ms| ms <= self.done.as_of_ms)
+            && self.order.owner.as_deref().is_none_or(|owner| task.spec.owner.as_deref() == Some(owner))
+    }
+}
+
+impl Core {
+    /// Carries out the next slice of an order. Returns the answer once everything is done.
+    pub(crate) fn advance(&mut self, now: Now, bulk: &mut Bulk) -> Option<Result<BulkDone, ApiError>> {
+        match bulk.stage {
+            Stage::Search(after) => self.search(bulk, after),
+            Stage::Act => {
+                for _ in 0..SLICE {
+                    // A task is accepted after those that it depends on. Newest first, none starts because another is cancelled;
+                    // oldest first, those that are retried wait for each other.
+                    let next = match bulk.order.action {
+                        BulkAction::Cancel => bulk.found.pop_last(),
+                        BulkAction::Retry => bulk.found.pop_first(),
+                    };
+                    let Some((order, id)) = next else { return Some(Ok(self.conclude(bulk))) };
+                    bulk.oldest = bulk.oldest.min(order);
+                    self.apply(now, bulk, id);
+                }
+                None
+            }
+        }
+    }
+
+    fn conclude(&self, bulk: &mut Bulk) -> BulkDone {
+        if !bulk.retried.is_empty() {
+            let tasks = self.with_cancelled_dependents(&bulk.retried, bulk.oldest);
+            bulk.done.with_cancelled_dependents = tasks.into_iter().take(REFUSED_MAX).collect();
+        }
+        std::mem::take(&mut bulk.done)
+    }
+
+    fn search(&self, bulk: &mut Bulk, after: Option<Cursor>) -> Option<Result<BulkDone, ApiError>> {
+        let keeps = bulk.order.expect.is_some();
+        let (mut found, mut matched) = (std::mem::take(&mut bulk.found), bulk.done.matched);
+        let next = self.db.search(&bulk.order.filter, &bulk.states, after, |task| {
+            if bulk.matches(task) {
+                matched += 1;
+                if keeps {
+                    found.insert(task.order(), task.id());
+                }
+            }
+        });
+        (bulk.found, bulk.done.matched) = (found, matched);
+        if next.is_some() {
+            bulk.stage = Stage::Search(next);
+            return None;
+        }
+        let Some(expect) = bulk.order.expect else { return Some(Ok(bulk.done.clone())) };
+        if matched > expect {
+            let (matched, expect) = (count(matched), count(expect));
+            return Some(Err(ApiError::new(
+                ApiErrorKind::Conflict,
+                format!("{matched} tasks match, and at most {expect} were expected: nothing was changed"),
+            )));
+        }
+        bulk.stage = Stage::Act;
+        None
+    }
+
+    fn apply(&mut self, now: Now, bulk: &mut Bulk, id: TaskId) {
+        let result = match bulk.order.action {
+            // Once more would declare that nothing of it runs.
+            BulkAction::Cancel if self.db.get(id).is_some_and(|it| it.state == TaskState::Cancelling) => {
+                Ok(())
+            }
+            BulkAction::Cancel => self.cancel_task(now, id),
+            BulkAction::Retry => self.retry_task(now, id, bulk.unmet).map(|()| _ = bulk.retried.insert(id)),
+        };
+        match result {
+            Ok(()) => bulk.done.done += 1,
+            Err(error) if bulk.done.refused.len() < REFUSED_MAX => {
+                bulk.done.refused.push(BulkRefused { id, message: error.message });
+            }
+            Err(_) => bulk.done.refused_more += 1,
+        }
+    }
+}
+
+/// Returns the states in which the action finds its tasks.
+fn states(action: BulkAction, filter: &ListFilter) -> Result<BTreeSet<TaskState>, ApiError> {
+    let invalid = |message| Err(ApiError::new(ApiErrorKind::Invalid, message));
+    if filter.after.is_some() || filter.limit.is_some() {
+        return invalid(format!(
+            "{action} by a filter is for all tasks that match: leave limit and cursor out"
+        ));
+    }
+    let (fits, those): (fn(TaskState) -> bool, _) = match action {
+        BulkAction::Cancel => {
+            (|state| !state.is_final() && state != TaskState::Cancelling, "tasks that have not ended")
+        }
+        BulkAction::Retry => {
+            (|state| state.is_final() && state != TaskState::Succeeded, "tasks that ended without success")
+        }
+    };
+    let asked: BTreeSet<_> = filter.state.iter().chain(&filter.states).copied().collect();
+    if let Some(never) = asked.iter().find(|state| !fits(**state)) {
+        return invalid(match never {
+            TaskState::Cancelling => "tasks in the state cancelling are being cancelled already".to_owned(),
+            _ => format!("{action} is for {those}, so none is {never}: leave that state out"),
+        });
+    }
+    if action == BulkAction::Cancel && (filter.ended_since_ms.is_some() || filter.ended_until_ms.is_some()) {
+        return invalid(format!("{action} is for {those}: leave out when they ended"));
+    }
+    Ok(if asked.is_empty() {
+        TaskState::ALL.into_iter().filter(|state| fits(*state)).collect()
+    } else {
+        asked
+    })
+}

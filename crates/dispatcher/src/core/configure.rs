@@ -1,0 +1,274 @@
+//! The cluster's configuration: brings schedules and quotas in line with one of its revisions.
+//!
+//! A turn adds or changes a limited number of schedules, so that the leader serves others meanwhile. A record of the revision is written behind everything else, so that a leader that finds an
+//! earlier one repeats the whole. Repeating changes nothing: what is as the revision says stays as it is, with its progress.
+//!
+//! Records of schedules and quotas have a mark if they came with the configuration. Only these are removed once it lacks them.
+
+use std::collections::BTreeMap;
+
+use cron::Ticks;
+use proto::ScheduleId;
+use proto::api::ApiError;
+use proto::config::{
+    ConfigRevision, PlannedSchedule, PresentQuota, PresentSchedule, PresentWorkload, Workload,
+};
+use proto::level;
+use proto::operate::{Quota, SETTINGS_MAX};
+use proto::schedule::{SCHEDULES_MAX, ScheduleName, ScheduleOrder, ScheduleSpec};
+use proto::task::ExecPayload;
+use rand::RngExt;
+use task_store::{Schedule, schedule_key};
+
+use super::Core;
+use super::schedules::{invalid, schedule_bytes};
+use crate::effect::Now;
+
+/// Number of schedules that one turn adds or changes.
+const CHANGED_MAX: usize = 200;
+
+/// Number of schedules that could not be added or changed after which a turn gives up.
+const PROBLEMS_MAX: usize = 100;
+
+/// Schedules and quotas of a revision of the cluster's configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Configuration {
+    /// The revision that they belong to.
+    pub revision: ConfigRevision,
+    /// The caller to whom the schedules' tasks belong; none if unknown.
+    pub owner: Option<Box<str>>,
+    /// The schedules and quotas.
+    pub workload: Workload,
+    /// True if everything is compared again although it was already in line with this revision once. This reverts what was changed
+    /// by hand since.
+    pub again: bool,
+}
+
+/// The state of the cluster, compared with schedules and quotas that are to be applied.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Examined {
+    /// What exists now.
+    pub present: PresentWorkload,
+    /// Reasons why this leader would refuse the schedules and quotas, one line each.
+    pub refusals: Vec<String>,
+    /// What is allowed and perhaps not intended, one line each.
+    pub notes: Vec<String>,
+}
+
+/// What one turn has achieved.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Step {
+    /// What could not be done, one line each.
+    pub(crate) problems: Vec<String>,
+    /// True if this turn has changed as much as one may, so that another has to follow.
+    pub(crate) more: bool,
+}
+
+impl Core {
+    /// Compares schedules and quotas with what exists. Their cron expressions are valid already. `room` is the number of bytes that the log can still take.
+    ///
+    /// # Errors
+    /// The cluster's feature level does not allow a configuration with schedules or quotas.
+    pub(crate) fn examine_workload(&self, workload: &Workload, room: u64) -> Result<Examined, ApiError> {
+        if !workload.is_empty() {
+            self.require(level::WORKLOAD, level::WORKLOAD_ARE)?;
+        }
+        let mut examined = Examined::default();
+        let mut bytes = 0_u64;
+        for (name, PlannedSchedule { spec, paused }) in &workload.schedules {
+            let before = self.db.schedule(name);
+            if before.is_none_or(|before| !is_same(&before.spec, spec)) {
+                bytes = bytes.saturating_add(schedule_bytes(spec));
+                if let Err(error) = self.check_schedule_task(spec) {
+                    examined.refusals.push(format!("schedule.{name}: {}", error.message));
+                }
+            }
+            if before.is_some_and(|before| before.paused && paused.is_none()) {
+                let note = format!("schedule.{name}: is paused, and stays so: taskd schedule resume {name}");
+                examined.notes.push(note);
+            }
+        }
+        if bytes > room {
+            examined.refusals.push(super::requests::full().message);
+        }
+        examined.refusals.extend(self.too_many(workload));
+        for kind in workload.quotas.keys() {
+            if let Some(kinds) = self.fleet.kinds_without(kind) {
+                let kinds = if kinds.is_empty() { "nothing".to_owned() } else { kinds.join(", ") };
+                examined.notes.push(format!("quota.{kind}: no node runs tasks of this kind, but {kinds}"));
+            }
+        }
+        let wanted = |name: &ScheduleName| workload.schedules.contains_key(name);
+        let schedules = self.db.schedules_after(None);
+        let schedules = schedules.filter(|schedule| schedule.configured || wanted(schedule.name()));
+        let schedules = schedules.map(|schedule| {
+            let (spec, paused, configured) = (schedule.spec.clone(), schedule.paused, schedule.configured);
+            (schedule.name().clone(), PresentSchedule { spec, paused, configured })
+        });
+        let settings = self.db.settings();
+        let quotas = settings.quotas().map(|(kind, quota)| {
+            (kind.to_owned(), PresentQuota { quota, configured: settings.is_configured(kind) })
+        });
+        examined.present = PresentWorkload { schedules: schedules.collect(), quotas: quotas.collect() };
+        Ok(examined)
+    }
+
+    /// Returns which limits on the number of schedules and quotas would be exceeded, one line each.
+    fn too_many(&self, workload: &Workload) -> Vec<String> {
+        let mut refusals = Vec::new();
+        let by_hand = self.db.schedules_after(None);
+        let by_hand =
+            by_hand.filter(|it| !it.configured && !workload.schedules.contains_key(it.name())).count();
+        if by_hand + workload.schedules.len() > SCHEDULES_MAX {
+            let (planned, max) = (workload.schedules.len(), SCHEDULES_MAX);
+            refusals.push(format!(
+                "the file has {planned} schedules, and {by_hand} others were added by hand, but at most {max} are allowed"
+            ));
+        }
+        let settings = self.db.settings();
+        let by_hand = settings.quotas();
+        let by_hand = by_hand
+            .filter(|(kind, _)| !settings.is_configured(kind) && !workload.quotas.contains_key(*kind))
+            .count();
+        if by_hand + workload.quotas.len() > SETTINGS_MAX {
+            let (planned, max) = (workload.quotas.len(), SETTINGS_MAX);
+            refusals.push(format!(
+                "the file has {planned} quotas, and {by_hand} others were set by hand, but at most {max} are allowed"
+            ));
+        }
+        refusals
+    }
+
+    /// Brings schedules and quotas in line with a revision of the configuration, or comes closer to it. What could not be done is
+    /// to be tried again. `room` is the number of bytes that new records may still occupy in the log.
+    ///
+    /// # Errors
+    /// The cluster's feature level does not allow a configuration with schedules or quotas.
+    pub(crate) fn configure(
+        &mut self,
+        now: Now,
+        order: Configuration,
+        room: &mut u64,
+    ) -> Result<Step, ApiError> {
+        let Configuration { revision, owner, workload, again } = order;
+        let before = self.db.settings().configured();
+        // As long as the configuration has only virtual IPs, the log has nothing of it.
+        if before == Some(revision) && !again || before.is_none() && workload.is_empty() {
+            return Ok(Step::default());
+        }
+        self.require(level::WORKLOAD, level::WORKLOAD_ARE)?;
+        self.remove_schedules_except(&workload.schedules);
+        let (mut problems, mut changed) = (Vec::new(), 0);
+        for (name, planned) in workload.schedules {
+            if changed == CHANGED_MAX || problems.len() == PROBLEMS_MAX {
+                break;
+            }
+            match self.plan(now, &name, planned, owner.as_deref(), room) {
+                Ok(true) => changed += 1,
+                Ok(false) => {}
+                Err(error) => problems.push(format!("schedule {name}: {}", error.message)),
+            }
+        }
+        let more = changed == CHANGED_MAX;
+        problems.extend(self.configure_quotas(&workload.quotas));
+        if problems.is_empty() && !more {
+            self.db.change_settings(|settings| settings.set_configured(revision));
+        } else if before == Some(revision) {
+            // It was in line once, and changes by hand are not all reverted. Otherwise the next attempt would find nothing to do.
+            self.db.change_settings(|settings| settings.set_configured(ConfigRevision::NONE));
+        }
+        Ok(Step { problems, more })
+    }
+
+    /// Removes schedules that came with the configuration and are not in it any more.
+    fn remove_schedules_except(&mut self, planned: &BTreeMap<ScheduleName, PlannedSchedule>) {
+        let all = self.db.schedules_after(None);
+        let gone = all.filter(|schedule| schedule.configured && !planned.contains_key(schedule.name()));
+        for key in gone.map(Schedule::key).collect::<Vec<_>>() {
+            self.forget_schedule(key);
+            self.db.remove_schedule(key);
+        }
+    }
+
+    /// Sets the quotas of the configuration, and removes those that it does not have any more. Returns those for which there is no
+    /// room, one line each.
+    fn configure_quotas(&mut self, planned: &BTreeMap<String, Quota>) -> Vec<String> {
+        let settings = self.db.settings();
+        let has = |kind: &str, quota| settings.quota(kind) == Some(quota) && settings.is_configured(kind);
+        let kinds = settings.quotas().map(|(kind, _)| kind.to_owned());
+        let gone: Vec<_> =
+            kinds.filter(|kind| settings.is_configured(kind) && !planned.contains_key(kind)).collect();
+        let mut room = SETTINGS_MAX.saturating_sub(settings.quotas().len() - gone.len());
+        let (mut changed, mut full) = (Vec::new(), Vec::new());
+        for (kind, quota) in planned.iter().filter(|(kind, quota)| !has(kind, **quota)) {
+            if settings.quota(kind).is_none() {
+                if room == 0 {
+                    full.push(format!("quota {kind}: {SETTINGS_MAX} kinds have a quota already"));
+                    continue;
+                }
+                room -= 1;
+            }
+            changed.push((kind, *quota));
+        }
+        let kinds: Vec<&str> =
+            gone.iter().chain(changed.iter().map(|(kind, _)| *kind)).map(|kind| &**kind).collect();
+        if !kinds.is_empty() {
+            self.change_quotas(&kinds, |settings| {
+                gone.iter().for_each(|kind| settings.set_quota(kind, None));
+                changed.iter().for_each(|(kind, quota)| settings.configure_quota(kind, *quota));
+            });
+        }
+        full
+    }
+
+    /// Adds or changes a schedule of the configuration. One that is as planned keeps everything, its owner too. Returns true if
+    /// something has changed.
+    fn plan(
+        &mut self,
+        now: Now,
+        name: &ScheduleName,
+        planned: PlannedSchedule,
+        owner: Option<&str>,
+        room: &mut u64,
+    ) -> Result<bool, ApiError> {
+        let PlannedSchedule { mut spec, paused } = planned;
+        let key = schedule_key(name);
+        let mut changed = false;
+        if self.db.schedule_at(key).is_none_or(|before| !is_same(&before.spec, &spec)) {
+            // Whether a node runs the kind was asked before the revision was committed. It may be away now.
+            spec.check().map_err(invalid)?;
+            let ticks = Ticks::parse(&spec.cron, &spec.zone, now.wall_ms).map_err(invalid)?;
+            spec.task.owner = owner.map(Into::into);
+            let id = ScheduleId::from_u128(self.rng.random());
+            self.put_schedule(now, name, id, spec, &ticks, room)?;
+            changed = true;
+        }
+        if self.db.schedule_at(key).is_some_and(|schedule| !schedule.configured) {
+            self.db.change_schedule(key, |schedule| schedule.configured = true);
+            changed = true;
+        }
+        let is_paused = self.db.schedule_at(key).is_some_and(|schedule| schedule.paused);
+        let order = match paused.filter(|paused| *paused != is_paused) {
+            Some(true) => ScheduleOrder::Pause(name.clone()),
+            Some(false) => ScheduleOrder::Resume(name.clone()),
+            None => return Ok(changed),
+        };
+        self.schedule_order(now, order, room).map(|_| true)
+    }
+}
+
+/// Returns true if two descriptions of a schedule mean the same. Their owners do not count, nor how a command's payload is spelled:
+/// programs write its JSON in their own ways.
+fn is_same(one: &ScheduleSpec, other: &ScheduleSpec) -> bool {
+    let plain = |spec: &ScheduleSpec| {
+        let mut spec = spec.clone();
+        spec.task.owner = None;
+        let payload = std::mem::take(&mut spec.task.payload);
+        let rules = spec.task.rules().clone();
+        spec.task.rules = None;
+        let command =
+            serde_json::from_slice::<ExecPayload>(&payload).ok().filter(|_| spec.task.kind == "exec");
+        (spec, rules, command.ok_or(payload))
+    };
+    plain(one) == plain(other)
+}

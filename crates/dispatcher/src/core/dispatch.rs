@@ -1,0 +1,131 @@
+//! Assignment of free slots to waiting tasks, in their order.
+//!
+//! A pass over the queue looks at new tasks, and at those that wait for a node or a limit with possibly room again.
+//! [`Queue`](crate::queue::Queue) says which task is next.
+
+use std::ops::Bound::{Excluded, Unbounded};
+
+use proto::NodeId;
+
+use super::Core;
+use crate::effect::Now;
+use crate::queue::{Head, Next};
+
+/// Number of steps after which the assignment of waiting tasks pauses, so that other requests do not wait for long.
+const STEPS_MAX: usize = 4_096;
+
+impl Core {
+    /// Handles everything that is due, then gives free slots to waiting tasks. Call this only while this node is certainly the
+    /// leader. Returns true if work is left, so that the next call should follow at once.
+    pub(crate) fn dispatch(&mut self, now: Now) -> bool {
+        let more = self.catch_up(now);
+        self.assign_waiting(now) || more
+    }
+
+    /// Handles due timers, passes the ends of tasks on to the tasks that wait for them, and looks for nodes that have left the
+    /// cluster. Returns true if some of this is left for the next call.
+    pub(super) fn catch_up(&mut self, now: Now) -> bool {
+        self.fire_timers(now);
+        self.deliver_completions(now);
+        if self.fleet.take_gone(now.at) {
+            self.requeue_gone_members(now);
+        }
+        self.has_pending_completions() || self.waiting.is_due(now.at)
+    }
+
+    /// Gives free slots to waiting tasks, in the order of the queue. Returns true if it stopped early to let other work run.
+    pub(super) fn assign_waiting(&mut self, now: Now) -> bool {
+        let due = self.dispatch_due || self.fleet.has_opened();
+        if !due || !self.fleet.any_free() || self.db.settings().paused().is_some() {
+            return false;
+        }
+        self.dispatch_due = false;
+        let reserved = self.begin_pass();
+        for _ in 0..STEPS_MAX + reserved {
+            if !self.fleet.any_free() {
+                return false;
+            }
+            match self.queue.next() {
+                Some(Next::Task(head)) => self.try_head(now, head),
+                Some(Next::Limit(limit)) => self.queue.admit(limit),
+                Some(Next::Node(node)) => self.offer(&node),
+                None => return false,
+            }
+        }
+        self.dispatch_due = true;
+        true
+    }
+
+    /// Tells the queue which nodes have gained room or changed their offers since tasks were last assigned. Returns how many
+    /// steps more than usual the assignment may take because of reserved nodes.
+    fn begin_pass(&mut self) -> usize {
+        let Self { queue, fleet, .. } = self;
+        for node in fleet.take_renewed() {
+            if let Some(runner) = fleet.get(&node) {
+                queue.reconsider(runner.labels(), |need| runner.suits(need));
+            }
+        }
+        // Nodes are reserved anew in each pass. Tasks behind the ones that a node was reserved for are only looked at if
+        // something has changed for these.
+        let reserved = fleet.take_reserved();
+        let steps = 2 * reserved.len();
+        for (node, (place, class)) in reserved {
+            queue.due(class);
+            if let Some(runner) = fleet.get(&node) {
+                queue.open(&node, runner.labels(), Excluded(place));
+            }
+        }
+        for node in fleet.take_opened() {
+            if let Some(runner) = fleet.get(&node) {
+                queue.open(&node, runner.labels(), Unbounded);
+            }
+        }
+        steps
+    }
+
+    fn offer(&mut self, node: &NodeId) {
+        let Self { queue, fleet, .. } = self;
+        match fleet.get(node).filter(|_| fleet.is_open(node)) {
+            Some(runner) => queue.offer(node, runner.labels(), |need| fleet.can_use(node, need)),
+            None => queue.close(node),
+        }
+    }
+
+    /// Assigns the first task of a class to a node, or records what the class waits for. A class is a group of tasks with the
+    /// same requirements to their node.
+    fn try_head(&mut self, now: Now, head: Head) {
+        let Head { class, need, place, task } = head;
+        if self.db.get(task).is_some_and(|task| self.is_released_by_old_result(task)) {
+            return self.check_dependencies_again(now, task);
+        }
+        let free = self.fleet.best(&need, None).cloned();
+        let gathers = if free.is_none() { self.fleet.nearest(&need).cloned() } else { None };
+        if free.is_none() && gathers.is_none() {
+            return self.queue.park(class, self.fleet.parking(&need));
+        }
+        if let Some(limit) = self.kind_exhausted(&need.kind) {
+            return self.queue.hold(place, limit);
+        }
+        let rules = self.db.get(task).map(|task| task.spec.rules());
+        if let Some(limit) = rules.and_then(|rules| self.exhausted(&rules.limits)) {
+            return self.queue.set_aside(place, limit.clone());
+        }
+        if let Some(lock) = self.db.get(task).and_then(|task| self.overlap_lock(task)) {
+            return self.queue.set_aside(place, lock);
+        }
+        if let Some(node) = gathers {
+            self.fleet.reserve(&node, place, class);
+            return self.queue.gather(class);
+        }
+        let placing = rules.and_then(|rules| rules.placing.as_deref());
+        let wishes = placing.filter(|placing| placing.spread.is_some() || !placing.prefer.is_empty());
+        let node = if wishes.is_some() { self.fleet.best(&need, wishes).cloned() } else { free };
+        if let Some(node) = node
+            && let Some(id) = self.queue.remove(place)
+        {
+            self.assign(now, id, node);
+            // The task may have taken the last place under a key that a task with a reserved node needs.
+            self.dispatch_due |= self.fleet.is_gathering();
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! Ends of attempts: what each costs its task, and what follows.
+
+use std::time::Duration;
+
+use clock::Instant;
+use proto::task::{Attempt, AttemptEnd, LostPolicy, TaskState};
+use proto::{AttemptId, NodeId};
+use rand::RngExt;
+use task_store::{NEVER_STARTED, Spared, Task};
+
+use super::Core;
+use crate::attempt::{Budget, Open, Sent, attempt_id};
+use crate::effect::{Effect, Now, Timer};
+use crate::retry::{self, FAULTS_MAX, Next};
+
+/// Time for which a node gets no further task after it could not run one. Within that time it reports its fault itself.
+const HOLD_UNFIT: Duration = Duration::from_secs(1);
+
+/// Maximum length of the reason for an attempt's end that a task's note repeats, in bytes.
+const REASON_BYTES_MAX: usize = 400;
+
+impl Core {
+    /// Ends an attempt that certainly never ran. Its task is queued again without losing a retry. The attempt's number is not
+    /// used again.
+    pub(super) fn never_started(&mut self, now: Now, attempt: AttemptId, why: &str) {
+        self.settle(now, attempt, AttemptEnd::Lost { reason: format!("{NEVER_STARTED}{why}") }, Budget::Free);
+    }
+
+    /// Records the end of an attempt, and decides what happens to its task. Call this only if nothing of the attempt runs any
+    /// more, or if the task's policy allows two attempts to overlap.
+    pub(super) fn settle(&mut self, now: Now, attempt: AttemptId, end: AttemptEnd, budget: Budget) {
+        // Saves an unsaved checkpoint, unless the end has brought a newer one.
+        self.close_checkpoint(attempt, None);
+        let open = self.close(now, attempt);
+        let Some(task) = self.db.get(attempt.task) else { return };
+        let present = task.attempt_count == attempt.number
+            && matches!(task.state, TaskState::Running | TaskState::Cancelling);
+        if present {
+            let overdue = open.as_ref().is_some_and(|open| open.overdue);
+            let moved = open.filter(|open| budget == Budget::Counts && self.is_moved(open, &end));
+            let (end, budget) = match moved {
+                Some(open) => (ended_for_a_drain(&open.node), Budget::Moved),
+                None => (end, budget),
+            };
+            self.settle_present(now, attempt, end, budget, overdue);
+        } else if end.is_success() && task.state != TaskState::Succeeded {
+            self.succeeded_after_all(now, attempt, end);
+        } else if open.is_some() {
+            self.db.change(attempt.task, |task| task.end_attempt(attempt.number, end, now.wall_ms));
+        }
+    }
+
+    fn settle_present(
+        &mut self,
+        now: Now,
+        attempt: AttemptId,
+        end: AttemptEnd,
+        budget: Budget,
+        overdue: bool,
+    ) {
+        let jitter = self.rng.random::<f64>();
+        let next = self.db.change(attempt.task, |task| {
+            let before = (task.failed, task.lost);
+            let known = |attempt: &Attempt| attempt.end.as_ref().is_some_and(AttemptEnd::is_success);
+            let next = if task.attempts.iter().any(known) {
+                // The success of an earlier attempt was acknowledged while this one ran.
+                Next::Final(TaskState::Succeeded)
+            } else {
+                next(task, &end, budget, overdue, jitter)
+            };
+            let end = budget.recorded_end(end, (task.failed, task.lost) != before);
+            if budget == Budget::Free {
+                drop_never_started(task, attempt.number);
+            }
+            task.end_attempt(attempt.number, end, now.wall_ms);
+            match next {
+                Next::Final(state) => {
+                    task.finish(state, now.wall_ms);
+                    if state == TaskState::Dead && matches!(budget, Budget::NodeFailed { .. }) {
+                        task.note = Some(unfit_nodes(task).into());
+                    }
+                    if state == TaskState::Succeeded {
+                        return (next, task.body.take());
+                    }
+                }
+                Next::Queue => task.state = TaskState::Queued,
+                Next::Pause(ms) => {
+                    task.state = TaskState::Retrying;
+                    task.not_before_ms = Some(now.wall_ms.saturating_add(ms));
+                }
+            }
+            (next, None)
+        });
+        let Some((next, body)) = next else { return };
+        self.effects.extend(body.map(Effect::DeleteBody));
+        match next {
+            Next::Final(_) => {}
+            Next::Queue => self.enqueue(now, attempt.task),
+            Next::Pause(ms) => self.delay_start(attempt.task, now, Duration::from_millis(ms)),
+        }
+    }
+
+    /// Records the success of an attempt that had been given up as lost. The task becomes `succeeded` and never runs again,
+    /// because the runner is about to learn that its report is stored for good.
+    ///
+    /// If a newer attempt already runs, it may finish, because ending it half-way could destroy the result. The task then
+    /// succeeds however the newer attempt ends.
+    fn succeeded_after_all(&mut self, now: Now, attempt: AttemptId, end: AttemptEnd) {
+        let Some(task) = self.db.get(attempt.task) else { return };
+        let newer = attempt_id(task.id(), task.attempt_count);
+        let runs = !task.state.is_final()
+            && self.attempts.get(newer).is_some_and(|open| open.sent == Sent::Accepted);
+        if runs {
+            self.db.change(attempt.task, |task| {
+                if let Some(kept) = task.attempts.iter_mut().find(|kept| kept.number == attempt.number) {
+                    (kept.end, kept.ended_ms) = (Some(end), Some(now.wall_ms));
+                }
+            });
+            return;
+        }
+        match task.state {
+            TaskState::Queued | TaskState::Retrying => self.stop_waiting(task.id()),
+            _ => {
+                if self.attempts.set_ending(newer) {
+                    self.effects.push(Effect::Cancel(newer));
+                }
+            }
+        }
+        let body = self.db.change(attempt.task, |task| {
+            if let Some(kept) = task.attempts.iter_mut().find(|kept| kept.number == attempt.number) {
+                (kept.end, kept.ended_ms) = (Some(end), Some(now.wall_ms));
+            }
+            task.finish(TaskState::Succeeded, now.wall_ms);
+            task.body.take()
+        });
+        self.effects.extend(body.flatten().map(Effect::DeleteBody));
+    }
+
+    /// Removes an ended attempt from memory, and frees its slots, locks and limits.
+    fn close(&mut self, now: Now, attempt: AttemptId) -> Option<Open> {
+        let open = self.attempts.remove(attempt)?;
+        if let Some(at) = open.overdue_at {
+            self.waiting.clear_timer(at, Timer::Overdue(attempt));
+        }
+        self.give_back(attempt, &open.keys);
+        self.uncount(attempt, &open.node);
+        self.fleet.free_slots(attempt, &open, now.at);
+        self.dispatch_due = true;
+        Some(open)
+    }
+
+    /// Gives up the attempts of runners that have been silent for so long that they must have ended everything themselves.
+    pub(super) fn fence_silent(&mut self, now: Now) {
+        let mut over = Vec::new();
+        for (node, incarnation, attempts) in self.attempts.by_incarnation() {
+            if self.attempts.over_at(node, incarnation) > now.at {
+                continue;
+            }
+            // Processes that the node may not end go on beyond its right to run.
+            let left =
+                |attempt: &&AttemptId| self.attempts.get(**attempt).is_some_and(|open| open.left.is_some());
+            let gone: Vec<AttemptId> = attempts.iter().filter(|attempt| !left(attempt)).copied().collect();
+            if !gone.is_empty() {
+                over.push((node.clone(), incarnation, gone));
+            }
+        }
+        for (node, incarnation, attempts) in over {
+            tracing::warn!(target: "dispatcher::ends", %node, attempts = attempts.len(), "the node is lost: its right to run has ended");
+            self.fleet.revoke(&node, incarnation, now.at);
+            for attempt in attempts {
+                let reason = format!("{node} fell silent, and has surely ended it by now");
+                self.give_up(now, attempt, reason);
+            }
+        }
+    }
+
+    /// Returns true if the attempt's node has been silent for so long that it must have ended the attempt itself.
+    pub(super) fn is_over(&self, now: Instant, open: &Open) -> bool {
+        self.attempts.over_at(&open.node, open.incarnation) <= now
+    }
+
+    /// Gives up attempts on nodes that have left the cluster, if their tasks have the policy `requeue-now` and hold no locks or
+    /// limits.
+    pub(super) fn requeue_gone_members(&mut self, now: Now) {
+        let gone = self.attempts.by_incarnation().filter(|(node, incarnation, _)| {
+            self.fleet.get(node).is_none_or(|runner| runner.member != Some(*incarnation))
+                && !self.may_come_back(now, node)
+        });
+        let attempts: Vec<AttemptId> = gone.flat_map(|(_, _, attempts)| attempts.iter().copied()).collect();
+        for attempt in attempts {
+            let task = self.db.get(attempt.task);
+            if task.is_some_and(|task| {
+                task.state == TaskState::Running
+                    && task.spec.on_lost == LostPolicy::RequeueNow
+                    // Locks are free only once nothing of the attempt can run any more.
+                    && task.spec.rules().limits.is_empty()
+            }) {
+                self.give_up(now, attempt, "its node is no member any more".to_owned());
+            }
+        }
+    }
+
+    /// Gives no task to a node for a second, because it has just failed to run one.
+    pub(super) fn hold_unfit(&mut self, now: Now, node: &NodeId) {
+        self.fleet.hold(node, now.at + HOLD_UNFIT, now.at);
+    }
+
+    /// Records an attempt as lost, for the given reason.
+    pub(super) fn give_up(&mut self, now: Now, attempt: AttemptId, reason: String) {
+        if self.attempts.get(attempt).is_some_and(|open| open.sent == Sent::Unsent) {
+            self.never_started(now, attempt, &reason);
+        } else {
+            self.settle(now, attempt, AttemptEnd::Lost { reason }, Budget::Counts);
+        }
+    }
+}
+
+/// Returns the recorded end of an attempt that was stopped because its node was drained.
+fn ended_for_a_drain(node: &NodeId) -> AttemptEnd {
+    AttemptEnd::Lost { reason: format!("ended, since node {node} was drained") }
+}
+
+/// Explains that a task was given up because several nodes in a row could not run it.
+fn unfit_nodes(task: &Task) -> String {
+    let last = task.attempts.last();
+    let end = last.and_then(|attempt| Some(format!("on node {}, {}", attempt.node, attempt.end.as_ref()?)));
+    let mut last = end.unwrap_or_default();
+    last.truncate(last.floor_char_boundary(REASON_BYTES_MAX));
+    format!("{FAULTS_MAX} attempts in a row were lost to faults of their nodes; the last one: {last}")
+}
+
+/// Decides whether a task is finished, queued again or paused after its newest attempt has ended, and updates its counters.
+fn next(task: &mut Task, end: &AttemptEnd, budget: Budget, overdue: bool, jitter: f64) -> Next {
+    let spec = &task.spec;
+    match (task.state, end) {
+        _ if end.is_success() => Next::Final(TaskState::Succeeded),
+        (TaskState::Cancelling, _) => Next::Final(TaskState::Cancelled),
+        _ if budget == Budget::Free => Next::Queue,
+        // An attempt that may have had effects is not repeated against the policy.
+        _ if matches!(budget, Budget::Moved | Budget::NodeFailed { began: true })
+            && spec.on_lost == LostPolicy::Fail =>
+        {
+            Next::Final(TaskState::Lost)
+        }
+        _ if matches!(budget, Budget::NodeFailed { .. }) => retry::after_fault(&mut task.spared, jitter),
+        _ if budget == Budget::Moved => {
+            let (retries, on_lost) = (spec.retries, spec.on_lost);
+            retry::after_stop(&mut task.spared, jitter).unwrap_or_else(|| {
+                task.lost += 1;
+                retry::after_loss(retries, task.failed, task.lost, on_lost)
+            })
+        }
+        (_, AttemptEnd::Lost { .. }) => {
+            (task.spared, task.lost) = (Spared::default(), task.lost + 1);
+            retry::after_loss(spec.retries, task.failed, task.lost, spec.on_lost)
+        }
+        _ if end.exit_code().is_some_and(|code| spec.rules().permanent_exit_codes.contains(&code)) => {
+            task.failed += 1;
+            Next::Final(TaskState::Failed)
+        }
+        (_, AttemptEnd::Refused { .. }) => {
+            task.failed += 1;
+            Next::Final(TaskState::Failed)
+        }
+        _ => {
+            (task.spared, task.failed) = (Spared::default(), task.failed + 1);
+            let timed_out = retry::timed_out(end, overdue);
+            retry::after_failure(spec.retries, task.failed, task.lost, timed_out, jitter)
+        }
+    }
+}
+
+/// Removes the record of the attempt before `number` if that attempt never started. So of several such attempts in a row only the
+/// last is kept.
+fn drop_never_started(task: &mut Task, number: u32) {
+    task.attempts.retain(|attempt| {
+        attempt.number + 1 != number
+            || !matches!(&attempt.end, Some(AttemptEnd::Lost { reason }) if reason.starts_with(NEVER_STARTED))
+    });
+}

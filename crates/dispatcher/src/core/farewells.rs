@@ -1,0 +1,43 @@
+//! Farewells of nodes that are stopped in order.
+//!
+//! A start can be on its way while its node stops. Nobody answers it then, and silence alone proves nothing: the runner may have
+//! the attempt, so that only the fence could free its task. Therefore a runner accepts no start from some point on, and says
+//! farewell with a list of everything that it had and that is still open. Whatever else the leader knows of that incarnation never
+//! started there. The runner ends only after the log holds this, so that the next leader need not ask a node that is gone.
+
+use std::collections::BTreeSet;
+
+use proto::{AttemptId, Incarnation, NodeId};
+
+use super::Core;
+use crate::effect::Now;
+
+impl Core {
+    /// Handles the farewell of a runner: attempts on `incarnation` that are neither `running` nor `ended` never started there, and
+    /// their tasks are queued again. The runner still has the outcomes of the `ended` ones.
+    ///
+    /// Returns false if the farewell must not be answered yet, because the runner first has to say how attempts of its predecessors
+    /// ended. It is being asked, and repeats its farewell.
+    pub(super) fn parted(
+        &mut self,
+        now: Now,
+        node: &NodeId,
+        incarnation: Incarnation,
+        predecessors: &[Incarnation],
+        running: Vec<AttemptId>,
+        ended: Vec<AttemptId>,
+    ) -> bool {
+        self.fleet.part(node, incarnation, now.at);
+        let had: BTreeSet<AttemptId> = running.into_iter().chain(ended).collect();
+        let mut never = self.attempts.on(node, incarnation);
+        never.retain(|attempt| !had.contains(attempt));
+        if !never.is_empty() {
+            tracing::info!(target: "dispatcher::farewells", %node, attempts = never.len(), "the node stops, and had not started these: they run elsewhere");
+        }
+        for attempt in never {
+            self.unknown(now, attempt, incarnation, &[]);
+        }
+        let mut before = predecessors.iter().flat_map(|predecessor| self.attempts.on(node, *predecessor));
+        before.all(|attempt| had.contains(&attempt))
+    }
+}

@@ -1,0 +1,102 @@
+//! News of nodes, found by comparing their states from time to time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clock::Instant;
+use proto::NodeId;
+use proto::operate::NodeState;
+
+use super::words::by;
+use crate::changes::News;
+use crate::core::Core;
+use crate::effect::Now;
+
+/// Time between two comparisons.
+const PERIOD: Duration = Duration::from_millis(500);
+
+/// States of the nodes at the last comparison.
+#[derive(Debug)]
+pub(in crate::core) struct NodesSeen {
+    states: BTreeMap<NodeId, NodeState>,
+    next: Instant,
+    /// True until the first comparison, which finds nodes that were there before this leader.
+    first: bool,
+}
+
+impl NodesSeen {
+    /// Begins to compare at `from`, when the nodes have had time to report to a new leader.
+    pub(in crate::core) const fn new(from: Instant) -> Self {
+        Self { states: BTreeMap::new(), next: from, first: true }
+    }
+}
+
+impl Core {
+    /// Returns what has happened to nodes since the last call. Usually it is too early to look, and there is nothing.
+    pub(in crate::core) fn news_of_nodes(&mut self, now: Now) -> Vec<News> {
+        if now.at < self.nodes_seen.next {
+            return Vec::new();
+        }
+        self.nodes_seen.next = now.at + PERIOD;
+        let first = std::mem::replace(&mut self.nodes_seen.first, false);
+        let before = std::mem::take(&mut self.nodes_seen.states);
+        let (mut states, mut news) = (BTreeMap::new(), Vec::new());
+        for (node, runner) in self.fleet.iter() {
+            let was = before.get(node).copied();
+            let is = self.node_state(now, node, Some(runner));
+            let joins = !first && is == NodeState::Silent && matches!(was, None | Some(NodeState::Gone));
+            // The first heartbeat of a node that has just joined is on the way.
+            let is = if joins { was } else { Some(is) };
+            let Some(is) = is else { continue };
+            states.insert(node.clone(), is);
+            if was != Some(is)
+                && let Some(words) = self.node_words(node, was, is, first)
+            {
+                news.push(News::Node(node.clone(), is.as_str(), words));
+            }
+        }
+        let left =
+            before.iter().filter(|(node, state)| **state != NodeState::Gone && !states.contains_key(*node));
+        news.extend(left.map(|(node, _)| {
+            News::Node(node.clone(), NodeState::Gone.as_str(), "has left the cluster".to_owned())
+        }));
+        self.nodes_seen.states = states;
+        news
+    }
+
+    /// Describes a node's new state, as the end of a sentence that begins with its name. None if it is no news.
+    fn node_words(
+        &self,
+        node: &NodeId,
+        was: Option<NodeState>,
+        is: NodeState,
+        first: bool,
+    ) -> Option<String> {
+        let words = match (was, is) {
+            // Nodes that worked before this leader are no news.
+            (None, NodeState::Ready | NodeState::Draining | NodeState::Drained | NodeState::Stopping)
+                if first =>
+            {
+                return None;
+            }
+            (Some(NodeState::Draining), NodeState::Drained) => "is drained: nothing runs there any more",
+            (_, NodeState::Draining | NodeState::Drained) => {
+                let said = self.db.settings().drain(node).map(|drain| &drain.said);
+                return Some(format!("is drained{}", said.map(by).unwrap_or_default()));
+            }
+            (None | Some(NodeState::Gone), NodeState::Ready) => "has joined",
+            (Some(NodeState::Silent), NodeState::Ready) => "is heard of again",
+            (Some(_), NodeState::Ready) => "takes tasks again",
+            (_, NodeState::Stopping) => {
+                let runner = self.fleet.get(node);
+                match runner.and_then(|runner| runner.capacity.fault.as_ref()) {
+                    Some(_) => "can run no tasks: taskd cluster status says why",
+                    None => "is being stopped",
+                }
+            }
+            (_, NodeState::Silent) => "is not heard of",
+            (_, NodeState::Gone) => "has left the cluster",
+        };
+        Some(words.to_owned())
+    }
+}

@@ -1,0 +1,178 @@
+//! News in words that every reader may see: names and programs of tasks, never their arguments, variables or output.
+
+use std::borrow::Cow;
+
+use proto::NodeId;
+use proto::change::{Change, Subject};
+use proto::operate::Said;
+use proto::task::{AttemptEnd, ExecPayload, TaskState};
+use task_store::{Moved, Task};
+use text::count;
+
+use crate::changes::{Entry, News};
+use crate::core::Core;
+
+/// Maximum length of a task's name in a sentence, in bytes.
+const NAME_BYTES_MAX: usize = 80;
+
+/// Returns who gave an order and why, as the end of a sentence: " by ada (new disk)".
+pub(in crate::core) fn by(said: &Said) -> String {
+    let by = said.by.as_deref().map(|by| format!(" by {by}")).unwrap_or_default();
+    let reason = said.reason.as_deref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+    by + &reason
+}
+
+impl Core {
+    /// Puts news into words. `leader` is this node.
+    pub(crate) fn change(&self, id: String, entry: &Entry, leader: &NodeId) -> Change {
+        let new =
+            |what, words| Change { id, at_ms: entry.at_ms, what, task: None, node: None, state: None, words };
+        match &entry.news {
+            News::Leads => Change {
+                node: Some(leader.clone()),
+                ..new(Subject::Leader, format!("{leader} leads (epoch {})", self.settings.token.epoch))
+            },
+            News::Moved(moved) if moved.count > 1 => {
+                Change { state: Some(moved.to.to_string()), ..new(Subject::Task, self.many(moved)) }
+            }
+            News::Moved(moved) => {
+                let task = self.db.get(moved.task);
+                let attempt = task.and_then(|task| task.attempt(moved.attempt));
+                let node = attempt.map(|attempt| attempt.node.clone()).filter(|_| moved.from.is_some());
+                let end = attempt.and_then(|attempt| attempt.end.as_ref());
+                let words = one(moved, task, node.as_ref(), end);
+                Change {
+                    task: Some(moved.task),
+                    node,
+                    state: Some(moved.to.to_string()),
+                    ..new(Subject::Task, words)
+                }
+            }
+            News::ScheduleFailed(schedule, task) => Change {
+                task: Some(*task),
+                ..new(Subject::Schedule, format!("the last run of schedule {schedule} failed"))
+            },
+            News::Node(node, state, words) => Change {
+                node: Some(node.clone()),
+                state: Some((*state).to_owned()),
+                ..new(Subject::Node, format!("{node} {words}"))
+            },
+            News::Cluster(words) => new(Subject::Cluster, words.clone()),
+            News::Vip(node, words) => Change { node: Some(node.clone()), ..new(Subject::Vip, words.clone()) },
+        }
+    }
+
+    /// Describes what many similar tasks did at once.
+    fn many(&self, moved: &Moved) -> String {
+        let name = |id| self.db.get(id).map(label);
+        let (first, last) = match (name(moved.task), name(moved.last)) {
+            (Some(first), Some(last)) => (first, last),
+            // One of them has been forgotten; they have the name in common up to its first digit.
+            (Some(name), None) | (None, Some(name)) => {
+                let stem = name.split(|c: char| c.is_ascii_digit()).next().unwrap_or_default().to_owned();
+                (name, stem)
+            }
+            (None, None) => Default::default(),
+        };
+        let common = first.char_indices().zip(last.chars()).find(|((_, a), b)| a != b);
+        let common = match common {
+            Some(((at, _), _)) => first.get(..at).unwrap_or_default(),
+            None if first.len() <= last.len() => &first,
+            None => &last,
+        };
+        let whole = first == last;
+        let common = if whole {
+            common
+        } else {
+            common.trim_end_matches(|c: char| c.is_ascii_digit() || "-_./: #".contains(c))
+        };
+        let tasks = format!("{} tasks", count(u64::from(moved.count)));
+        let what = match (moved.from, moved.to) {
+            (None, TaskState::Cancelled) => "were submitted and cancelled at once",
+            (None, _) => "were submitted",
+            (_, TaskState::Scheduled) => "wait for their time",
+            (_, TaskState::Blocked) => "wait for others",
+            (Some(from), TaskState::Queued) if from.is_final() => "are queued again",
+            (_, TaskState::Queued) => "are queued",
+            (_, TaskState::Running) => "were started",
+            (_, TaskState::Retrying) => "failed and are tried again",
+            (_, TaskState::Cancelling) => "are being cancelled",
+            (_, TaskState::Succeeded) => "succeeded",
+            (_, TaskState::Cancelled) => "were cancelled",
+            (_, TaskState::Failed) => "failed",
+            (_, TaskState::TimedOut) => "timed out",
+            (_, TaskState::Lost) => "are lost with their nodes",
+            (_, TaskState::Dead) => "are out of tries",
+        };
+        if common.is_empty() { format!("{tasks} {what}") } else { format!("{common}: {tasks} {what}") }
+    }
+}
+
+/// Returns the name by which people know a task: its own, that of its schedule or of its program, or its kind.
+fn label(task: &Task) -> String {
+    let spec = &task.spec;
+    // A schedule names its tasks after itself and their time, which stands beside the sentence anyway.
+    if let Some(schedule) = spec.origin.as_ref().map(|origin| origin.schedule.as_str())
+        && spec
+            .name
+            .as_deref()
+            .and_then(|name| name.strip_prefix(schedule))
+            .is_some_and(|at| at.starts_with('@'))
+    {
+        return schedule.to_owned();
+    }
+    let name = spec.name.as_deref().filter(|name| !name.is_empty()).map(Cow::Borrowed);
+    let program = || {
+        let payload = serde_json::from_slice::<ExecPayload>(&spec.payload).ok()?;
+        let program = payload.argv.into_iter().next()?;
+        let name = program.rsplit('/').next().filter(|name| !name.is_empty())?;
+        Some(Cow::Owned(name.to_owned()))
+    };
+    let name = name.or_else(|| (spec.kind == "exec").then(program).flatten());
+    let name = name.unwrap_or(Cow::Borrowed(&spec.kind));
+    let end = name.floor_char_boundary(NAME_BYTES_MAX);
+    name.get(..end).unwrap_or_default().to_owned()
+}
+
+/// Describes what one task did. `node` and `end` belong to its newest attempt at that time.
+fn one(moved: &Moved, task: Option<&Task>, node: Option<&NodeId>, end: Option<&AttemptEnd>) -> String {
+    // It may have been forgotten since.
+    let name = task.map_or_else(|| "a task".to_owned(), label);
+    let on = node.map(|node| format!(" on {node}")).unwrap_or_default();
+    let tried = moved.attempt > 0;
+    let how = end.filter(|_| tried).map(|end| format!(": {}", reason(end))).unwrap_or_default();
+    match (moved.from, moved.to) {
+        (None, TaskState::Scheduled) => format!("{name} was submitted and waits for its time"),
+        (None, TaskState::Blocked) => format!("{name} was submitted and waits for other tasks"),
+        (None, TaskState::Cancelled) => format!("{name} was submitted and cancelled at once"),
+        (None, _) => format!("{name} was submitted"),
+        (_, TaskState::Scheduled) => format!("{name} waits for its time"),
+        (_, TaskState::Blocked) => format!("{name} waits for other tasks"),
+        (Some(TaskState::Running), TaskState::Queued) => format!("{name} is queued again{how}"),
+        (Some(from), TaskState::Queued) if from.is_final() => format!("{name} is queued again"),
+        (_, TaskState::Queued) => format!("{name} is queued"),
+        (_, TaskState::Running) if moved.attempt > 1 => format!("{name} runs{on}, try {}", moved.attempt),
+        (_, TaskState::Running) => format!("{name} runs{on}"),
+        (_, TaskState::Retrying) => format!("{name} failed{on} and is tried again{how}"),
+        (_, TaskState::Cancelling) => format!("{name} is being cancelled"),
+        (_, TaskState::Succeeded) => format!("{name} succeeded{on}"),
+        (_, TaskState::Cancelled) => format!("{name} was cancelled"),
+        (_, TaskState::Failed) => format!("{name} failed{on}{how}"),
+        (_, TaskState::TimedOut) => format!("{name} timed out{on}"),
+        (_, TaskState::Lost) => format!("{name} is lost{how}"),
+        (_, TaskState::Dead) if moved.attempt == 1 => format!("{name} is dead after 1 try{how}"),
+        (_, TaskState::Dead) => format!("{name} is dead after {} tries{how}", moved.attempt),
+    }
+}
+
+/// Describes how an attempt ended, without messages that its task may have written.
+fn reason(end: &AttemptEnd) -> Cow<'static, str> {
+    match end {
+        AttemptEnd::Exited { .. } | AttemptEnd::Signaled { .. } => end.to_string().into(),
+        AttemptEnd::TimedOut => "it timed out".into(),
+        AttemptEnd::NoProgress { .. } => "it said nothing of its progress".into(),
+        AttemptEnd::Cancelled => "it was ended".into(),
+        AttemptEnd::Lost { reason } => reason.clone().into(),
+        AttemptEnd::Failed { .. } | AttemptEnd::Refused { .. } => "taskd task why has its error".into(),
+    }
+}

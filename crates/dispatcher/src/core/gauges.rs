@@ -1,0 +1,142 @@
+//! Numbers of the leader for its metrics, read when they are asked for.
+
+use std::time::Duration;
+
+use instruments::OTHER;
+use proto::NodeId;
+use proto::operate::NodeState;
+use proto::runner::NodeFault;
+use proto::status::{LogStatus, Slots};
+use proto::task::TaskState;
+use task_store::{Schedule, Task};
+
+use super::Core;
+use crate::effect::Now;
+use crate::metrics::SCHEDULES_MAX;
+
+/// Number of waiting tasks that are looked at to find the oldest, so that the answer takes no time with a million of them.
+const LOOKS_MAX: usize = 1_024;
+
+/// Number of a schedule's runs that are looked at to find the last success.
+const RUNS_MAX: usize = 100;
+
+/// The leader's present numbers.
+#[derive(Clone, Debug)]
+pub struct Gauges {
+    /// Number of tasks in each state, states without tasks included.
+    pub tasks: Vec<(TaskState, u64)>,
+    /// Time for which the oldest of the tasks has waited that only lack a free slot. Zero if there is none.
+    pub queue_oldest: Duration,
+    /// Size and limits of the task log.
+    pub log: LogStatus,
+    /// Every node that the leader knows of.
+    pub nodes: Vec<NodeGauge>,
+    /// True while an operator has paused the cluster.
+    pub paused: bool,
+    /// For each schedule that is not paused, the ticks without a success since the last one with a success. After the first 500
+    /// names, the highest number of the others has none.
+    pub since_success: Vec<(Option<String>, u64)>,
+}
+
+/// A node in [`Gauges`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeGauge {
+    /// Name of the node.
+    pub node: NodeId,
+    /// State of the node, as `taskd node list` shows it.
+    pub state: NodeState,
+    /// True if an operator has drained the node.
+    pub drained: bool,
+    /// Number of attempts that run on the node, or may still run there.
+    pub attempts: u64,
+}
+
+/// State of a node's runner, as the leader knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RunnerSeen {
+    /// The runner's node.
+    pub node: NodeId,
+    /// Number of slots that the node has, and how many of these are free according to the leader.
+    pub slots: Slots,
+    /// Time since the runner's last answered heartbeat. None if this leader has not answered one yet.
+    pub heard: Option<Duration>,
+    /// Fault because of which the node can run no tasks; none if it has no fault.
+    pub fault: Option<NodeFault>,
+}
+
+impl Core {
+    /// Returns the state of every runner that the leader knows of.
+    pub(crate) fn runners(&self, now: Now) -> Vec<RunnerSeen> {
+        let seen = self.fleet.iter().map(|(node, runner)| RunnerSeen {
+            node: node.clone(),
+            slots: Slots { total: runner.capacity.slots, free: runner.free() },
+            heard: runner.answered.map(|at| now.at.since(at)),
+            fault: runner.capacity.fault.clone(),
+        });
+        seen.collect()
+    }
+
+    /// Returns the number of open attempts, and the number of tasks that wait for a slot.
+    pub(crate) fn load(&self) -> (usize, usize) {
+        (self.attempts.len(), self.queue.len())
+    }
+
+    /// Returns the present numbers. `log` is the state of the task log.
+    pub(crate) fn gauges(&self, now: Now, log: LogStatus) -> Gauges {
+        let counts = self.db.counts();
+        let count = |state| counts.iter().find(|(known, _)| *known == state).map_or(0, |(_, count)| *count);
+        let nodes = self.fleet.iter().map(|(node, runner)| {
+            let attempts = self.attempts.on_node(node).count() as u64;
+            let drained = self.db.settings().drain(node).is_some();
+            let state = self.node_state(now, node, Some(runner));
+            NodeGauge { node: node.clone(), state, drained, attempts }
+        });
+        Gauges {
+            tasks: TaskState::ALL.into_iter().map(|state| (state, count(state))).collect(),
+            queue_oldest: self.queue_oldest(now),
+            log,
+            nodes: nodes.collect(),
+            paused: self.db.settings().paused().is_some(),
+            since_success: self.since_success(),
+        }
+    }
+
+    /// Returns for how long the oldest of the tasks has waited that only lack a free slot.
+    ///
+    /// The result is exact unless very many tasks with different priorities wait: then an old task of low priority may be missed.
+    fn queue_oldest(&self, now: Now) -> Duration {
+        let only_lacks_a_slot = |task: &&Task| self.queue.only_lacks_a_slot(self.place(task));
+        let first = self.db.queued().take(LOOKS_MAX).filter(only_lacks_a_slot);
+        let heads = self.queue.first_of_classes().take(LOOKS_MAX).filter_map(|task| self.db.get(task));
+        let since_ms = first.chain(heads).map(Task::waits_since_ms).min().unwrap_or(now.wall_ms);
+        Duration::from_millis(now.wall_ms.saturating_sub(since_ms))
+    }
+
+    fn since_success(&self) -> Vec<(Option<String>, u64)> {
+        let (mut named, mut others) = (Vec::new(), None);
+        for schedule in self.db.schedules_after(None).filter(|schedule| !schedule.paused) {
+            let (name, ticks) = (schedule.name().as_str(), self.ticks_since_success(schedule));
+            if named.len() < SCHEDULES_MAX && name != OTHER {
+                named.push((Some(name.to_owned()), ticks));
+            } else {
+                others = others.max(Some(ticks));
+            }
+        }
+        named.extend(others.map(|most| (None, most)));
+        named
+    }
+
+    /// Returns how many ticks of the schedule have failed or were skipped since the last success. It follows from the records, so
+    /// that every leader knows it.
+    fn ticks_since_success(&self, schedule: &Schedule) -> u64 {
+        let progress = &schedule.progress;
+        let runs = self.db.last_runs(schedule.name()).take(RUNS_MAX);
+        let failed = runs.take_while(|run| run.state != TaskState::Succeeded).count() as u64;
+        // Ticks were skipped for a task that still runs. Once it has ended, its own end counts.
+        let last = progress.last_task.and_then(|task| self.db.get(task));
+        let skipped =
+            if last.is_some_and(|task| !task.state.is_final()) { progress.skipped_for_it } else { 0 };
+        let missed = progress.last.is_some_and(|tick| tick.end == proto::schedule::TickEnd::Missed);
+        failed + skipped + u64::from(missed)
+    }
+}

@@ -1,0 +1,154 @@
+//! Hooks: commands that run, as tasks of their own, after another task has failed.
+//!
+//! A failed task's record says that its hook is due until the hook exists. The hook's id follows from the failed task's id and
+//! the time of its end, and the hook is written in front of the record that clears the mark. So the next leader creates missing
+//! hooks, and none twice.
+
+use proto::api::{ApiError, ApiErrorKind};
+use proto::task::{ExecPayload, Limit, Retries, Rules, TaskSpec};
+use proto::{TaskId, level};
+use task_store::{Task, hook_key, hook_of, hook_task, record_bytes};
+
+use super::Core;
+use crate::effect::{Effect, Now};
+use crate::failures::Failure;
+
+/// Upper bound on the number of hooks that are created at once, so that other requests do not wait for long. A hook is a task
+/// that runs a command because another task has failed.
+const HOOKS_MAX: usize = 1_024;
+
+/// Kind of the tasks that run a command after another task has failed.
+const KIND: &str = "exec";
+
+/// Priority of the commands that run after failures. It is higher than usual, because they report a failure to somebody.
+const PRIORITY: i32 = 100;
+
+/// Key of the limit for commands that run after failures, and how many of them may run at the same time. So ten thousand failures
+/// at once still leave room for other tasks.
+const AT_A_TIME: (&str, u32) = ("taskd/on-failure", 8);
+
+/// Pause before the first retry of a command that runs after a failure, in milliseconds. With the default of five retries it is
+/// tried for about five minutes, long enough for a mail server to restart.
+const BACKOFF_MS: u64 = 10_000;
+
+/// Run timeout of a command that runs after a failure, in milliseconds. It keeps a command that hangs from blocking the others.
+const RUN_TIMEOUT_MS: u64 = 600_000;
+
+/// Maximum length of the failed task's name inside the name of the task that runs the command, in bytes.
+const NAME_BYTES_MAX: usize = 200;
+
+impl Core {
+    /// Checks whether a task may name a command to run after its failure.
+    ///
+    /// # Errors
+    /// Not all members of the cluster support this, or no node runs commands.
+    pub(super) fn check_hook(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        let Some(command) = spec.rules().on_failure.as_deref() else { return Ok(()) };
+        self.require(level::HOOKS, level::HOOKS_ARE)?;
+        if command.is_empty() {
+            return Ok(());
+        }
+        self.check_kind(KIND).map_err(|why| {
+            let message = format!("what is to run after a failure is a command: {why}");
+            ApiError::new(ApiErrorKind::Invalid, message)
+        })
+    }
+
+    /// Takes up the tasks that have just failed. If a command has to run after the failure, it is created soon; otherwise the
+    /// failure is only reported in the leader's log output.
+    pub(super) fn collect_failures(&mut self) {
+        for id in self.db.take_failed() {
+            let Some(task) = self.db.get(id).filter(|task| task.state.is_failure()) else { continue };
+            if task.hook_due() {
+                self.hooks_due.insert(id);
+            } else {
+                self.effects.push(Effect::LogFailure(Box::new(Failure::of(task))));
+            }
+        }
+    }
+
+    /// Returns true if there are failed tasks that have yet to be taken up. As long as this is so, no finished task may be
+    /// forgotten.
+    pub(crate) fn has_pending_hooks(&self) -> bool {
+        !self.hooks_due.is_empty() || self.db.has_failed()
+    }
+
+    /// Creates the tasks that run commands after failures. `room` is the number of bytes that new tasks may still occupy in the
+    /// log, and is reduced accordingly.
+    pub(crate) fn run_hooks(&mut self, now: Now, room: &mut u64) {
+        for _ in 0..HOOKS_MAX {
+            let Some(id) = self.hooks_due.pop_first() else { return };
+            // The task may have been retried since.
+            let Some(task) = self.db.get(id).filter(|task| task.hook_due()) else { continue };
+            let mut failure = Failure::of(task);
+            failure.hook = self.make_hook(now, id, &failure, room).transpose();
+            self.db.clear_hook_due(id);
+            self.effects.push(Effect::LogFailure(Box::new(failure)));
+        }
+    }
+
+    /// Creates the task that runs the command after a failure, unless an earlier leader has done so. Returns the id of this task,
+    /// or none if no command has to run.
+    ///
+    /// # Errors
+    /// The command cannot run, for the returned reason.
+    fn make_hook(
+        &mut self,
+        now: Now,
+        id: TaskId,
+        failure: &Failure,
+        room: &mut u64,
+    ) -> Result<Option<TaskId>, String> {
+        let Some(task) = self.db.get(id) else { return Ok(None) };
+        let own = task.spec.rules().on_failure.as_ref();
+        let general = self.settings.on_failure.command.as_ref();
+        let Some(command) = own.or(general).filter(|command| !command.is_empty()) else { return Ok(None) };
+        let key = hook_key(task);
+        let hook = hook_task(&key);
+        if self.db.state_of(hook).is_some() {
+            return Ok(Some(hook));
+        }
+        // A task's own hook belongs to the task's owner and runs as the task's user; the general one is the operators'.
+        let user = own.and(task.spec.rules().placing.as_deref()).and_then(|placing| placing.user.clone());
+        let payload = ExecPayload {
+            argv: ["sh", "-c", command].map(str::to_owned).to_vec(),
+            env: failure.variables().collect(),
+            user,
+            ..ExecPayload::default()
+        };
+        let payload = serde_json::to_vec(&payload).map_err(|error| error.to_string())?;
+        let mut spec = TaskSpec::new(KIND, payload);
+        spec.owner = own.and(task.spec.owner.clone());
+        let mut of = failure.name.clone().unwrap_or_else(|| id.to_string());
+        of.truncate(of.floor_char_boundary(NAME_BYTES_MAX));
+        spec.name = Some(format!("on-failure {of}"));
+        spec.priority = PRIORITY;
+        spec.retries =
+            Retries { max: self.settings.on_failure.retries, backoff_ms: BACKOFF_MS, ..Retries::default() };
+        spec.run_timeout_ms = Some(RUN_TIMEOUT_MS);
+        spec.idempotency_key = Some(key);
+        let (limit, max) = AT_A_TIME;
+        let limits = vec![Limit { key: limit.to_owned(), max }];
+        spec.rules = Some(Box::new(Rules { limits, ..Rules::default() }));
+
+        self.check_kind(KIND)?;
+        self.check_room(KIND, spec.payload.len() as u64).map_err(|error| error.message)?;
+        let bytes = record_bytes(&spec) + spec.payload.len() as u64;
+        *room = room.checked_sub(bytes).ok_or("the task log's budget is used up")?;
+        self.create(now, hook, spec, None);
+        self.db.write_first(hook);
+        Ok(Some(hook))
+    }
+
+    /// Names the task that runs because this one failed, or the failed task because of which this one runs. The text is the end
+    /// of a sentence. It is empty if neither applies.
+    pub(super) fn hook_words(&self, task: &Task) -> String {
+        if let Some(failed) = hook_of(task) {
+            return format!("; it runs because task {failed} failed");
+        }
+        let hook = task.state.is_failure().then(|| hook_task(&hook_key(task)));
+        hook.and_then(|hook| self.db.get(hook)).map_or_else(String::new, |hook| {
+            format!("; what runs after its failure is task {}, which is {}", hook.id(), hook.state)
+        })
+    }
+}

@@ -1,0 +1,327 @@
+//! Requests of clients: submit, cancel, and find output.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use coord::log::BodyRef;
+use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
+use proto::task::{TaskSpec, TaskState, TaskView};
+use proto::{AttemptId, NodeId, TaskId};
+use task_store::{FRESH, READER, Task, WAITER, record_bytes};
+
+use super::Core;
+use crate::attempt::{Sent, attempt_id};
+use crate::effect::{Effect, Now};
+use crate::metrics::Refusal;
+use crate::users;
+
+/// Node from which the output of an attempt can be read.
+#[derive(Debug)]
+pub(crate) struct Located {
+    pub(crate) node: NodeId,
+    pub(crate) address: String,
+    pub(crate) attempt: AttemptId,
+}
+
+/// Returns the error for a submission when the task log has no room left.
+pub(super) fn full() -> ApiError {
+    ApiError::new(
+        ApiErrorKind::Full,
+        "the task log's budget is used up: nothing was queued; let tasks finish, cancel some or raise \
+         tasks.log_bytes_budget, then submit it again",
+    )
+}
+
+impl Core {
+    /// Returns true if the payload is so large that it has to be stored separately before [`submit`](Self::submit).
+    pub(crate) fn needs_body(&self, submission: &Submission) -> bool {
+        submission.spec.payload.len() > self.settings.payload_inline_max && self.examine(submission).is_none()
+    }
+
+    /// Returns the answer to a submission that cannot be accepted or was accepted before. None if a new task has to be created.
+    fn examine(&self, submission: &Submission) -> Option<Submitted> {
+        if let Some(state) = self.db.state_of(submission.id) {
+            return Some(Submitted::Existing { id: submission.id, state });
+        }
+        let spec = &submission.spec;
+        let refuse = |kind, message: String| Some(Submitted::Refused(ApiError::new(kind, message)));
+        if spec.idempotency_key.as_deref() == Some("") {
+            return refuse(ApiErrorKind::Invalid, TaskSpec::EMPTY_KEY.to_owned());
+        }
+        let retention = &self.settings.retention;
+        let known = spec.idempotency_key.as_deref().and_then(|key| self.db.by_key(key, retention));
+        if let Some((id, state)) = known {
+            return Some(Submitted::Existing { id, state });
+        }
+        if let Err(error) = spec.check() {
+            return refuse(ApiErrorKind::Invalid, error.to_string());
+        }
+        if self.db.is_reserved(submission.id) {
+            return refuse(
+                ApiErrorKind::Invalid,
+                "the task id is taken by something else: draw it at random".to_owned(),
+            );
+        }
+        if spec.origin.is_some() {
+            return refuse(ApiErrorKind::Invalid, "only a schedule's tasks have an origin".to_owned());
+        }
+        if let Err(message) = self.check_kind(&spec.kind) {
+            return refuse(ApiErrorKind::Invalid, message);
+        }
+        let room = || self.check_room(&spec.kind, spec.payload.len() as u64);
+        self.check_hook(spec)
+            .and_then(|()| self.check_abilities(spec))
+            .and_then(|()| room())
+            .err()
+            .map(Submitted::Refused)
+    }
+
+    /// Checks whether any node runs tasks of this kind. If that is not certain, the kind is accepted.
+    ///
+    /// # Errors
+    /// The kind is malformed, or no node runs it.
+    pub(super) fn check_kind(&self, kind: &str) -> Result<(), String> {
+        if !kind.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b)) {
+            return Err(format!("{kind:?} is not a kind: use letters, digits, '.', '_' and '-'"));
+        }
+        let Some(kinds) = self.fleet.kinds_without(kind) else { return Ok(()) };
+        let kinds = if kinds.is_empty() { "nothing".to_owned() } else { kinds.join(", ") };
+        Err(format!(
+            "no node runs tasks of kind {kind:?}; what they run is: {kinds}. Use one of these, or enable it in a node's \
+             configuration and restart that node"
+        ))
+    }
+
+    /// Checks whether the queue is full, and whether the quota of a kind allows another waiting task with a payload of this size.
+    ///
+    /// # Errors
+    /// The queue is full, or the quota is used up.
+    pub(super) fn check_room(&self, kind: &str, payload_bytes: u64) -> Result<(), ApiError> {
+        self.check_queue()?;
+        self.check_quota(kind, payload_bytes)
+    }
+
+    /// Checks whether the limit for tasks that wait or run allows another one.
+    ///
+    /// # Errors
+    /// The queue is full.
+    fn check_queue(&self) -> Result<(), ApiError> {
+        let max = self.settings.queue_tasks_max;
+        if self.db.open_len() < max {
+            return Ok(());
+        }
+        let message =
+            format!("{max} tasks wait or run, the limit is {max}: nothing was queued, submit it again later");
+        Err(ApiError::new(ApiErrorKind::Full, message))
+    }
+
+    /// Creates a task for each submission, or refuses it. Large payloads have already been stored separately. `room` is the
+    /// number of bytes that new tasks may still occupy in the log, and is reduced accordingly.
+    pub(crate) fn submit(
+        &mut self,
+        now: Now,
+        submissions: Vec<(Submission, Option<BodyRef>)>,
+        room: &mut u64,
+    ) -> Vec<Submitted> {
+        // Submitted ids of tasks that exist under another id, by their keys. Dependencies on them are redirected.
+        let mut known: BTreeMap<TaskId, TaskId> = BTreeMap::new();
+        let mut answers = Vec::with_capacity(submissions.len());
+        for (mut submission, body) in submissions {
+            let asked = submission.id;
+            for dependency in submission.spec.rules.iter_mut().flat_map(|rules| &mut rules.after) {
+                dependency.task = known.get(&dependency.task).copied().unwrap_or(dependency.task);
+            }
+            let answer = self.submit_one(now, submission, body, room);
+            if let Submitted::Existing { id, .. } = answer
+                && id != asked
+            {
+                known.insert(asked, id);
+            }
+            answers.push(answer);
+        }
+        answers
+    }
+
+    /// Returns the error for a submission when the task log has no room left.
+    pub(crate) fn log_is_full(&self) -> ApiError {
+        let keys = self.measured.and_then(|(log, _)| Some((log.dominant_key_bytes()?, log.budget_bytes)));
+        let Some((key_bytes, budget_bytes)) = keys else { return full() };
+        let message = format!(
+            "the task log's budget is used up by the idempotency keys of finished tasks ({} of {} bytes): nothing was queued; \
+             raise tasks.log_bytes_budget, or lower tasks.idempotency_count or tasks.idempotency_retention",
+            text::count(key_bytes),
+            text::count(budget_bytes)
+        );
+        ApiError::new(ApiErrorKind::Full, message)
+    }
+
+    /// Returns the reason why a task was just refused.
+    fn refusal(&self, error: &ApiError, spec: &TaskSpec) -> Refusal {
+        match error.kind {
+            ApiErrorKind::Full if self.check_queue().is_err() => Refusal::Queue,
+            ApiErrorKind::Full if self.check_quota(&spec.kind, spec.payload.len() as u64).is_err() => {
+                Refusal::Quota
+            }
+            ApiErrorKind::Full => Refusal::Log,
+            _ => Refusal::Invalid,
+        }
+    }
+
+    fn submit_one(
+        &mut self,
+        now: Now,
+        submission: Submission,
+        body: Option<BodyRef>,
+        room: &mut u64,
+    ) -> Submitted {
+        let answer = self.examine(&submission).or_else(|| {
+            let spec = &submission.spec;
+            if let Some(unknown) = self.unknown_dependency(&spec.rules().after) {
+                let message = format!(
+                    "it is to wait for task {unknown}, which is not known here: submit that one before it, or in the same \
+                     call in front of it"
+                );
+                return Some(Submitted::Refused(ApiError::new(ApiErrorKind::Invalid, message)));
+            }
+            let inline = if body.is_some() { 0 } else { spec.payload.len() };
+            match room.checked_sub(record_bytes(spec) + inline as u64) {
+                Some(left) => {
+                    *room = left;
+                    None
+                }
+                None => Some(Submitted::Refused(self.log_is_full())),
+            }
+        });
+        if let Some(answer) = answer {
+            match &answer {
+                Submitted::Refused(error) => {
+                    self.settings.metrics.refused(self.refusal(error, &submission.spec), 1)
+                }
+                // The client may wait for the task next.
+                Submitted::Existing { id, .. } => self.db.hold(*id, FRESH),
+                Submitted::Accepted { .. } => {}
+            }
+            self.effects.extend(body.map(Effect::DeleteBody));
+            return answer;
+        }
+        let Submission { id, spec } = submission;
+        self.create(now, id, spec, body);
+        Submitted::Accepted { id }
+    }
+
+    /// Creates a task without further checks. It then waits for its start time, for other tasks or for a slot. `body` is the
+    /// place of the payload if that has been stored separately.
+    pub(super) fn create(&mut self, now: Now, id: TaskId, mut spec: TaskSpec, body: Option<BodyRef>) {
+        users::take_out(&mut spec);
+        if body.is_some() {
+            spec.payload = Vec::new();
+        }
+        let mut task = Task::new(id, spec, body, now.wall_ms);
+        let standing = self.standing(now, task.start_ms(), &task.spec.rules().after);
+        (task.state, task.not_before_ms) = (standing.state, standing.not_before_ms);
+        (task.waits_for, task.note) = (standing.waits_for, standing.note);
+        if task.state.is_final() {
+            task.finished_ms = Some(now.wall_ms);
+        }
+        self.db.insert(task);
+        self.await_start(now, id);
+    }
+
+    /// Cancels a task. If it runs, its attempt is ended first. If its node has been lost with processes that it had no permission
+    /// to end, cancelling the task again declares these processes gone.
+    pub(crate) fn cancel(&mut self, now: Now, prefix: &str) -> Result<TaskView, ApiError> {
+        let id = self.db.find(prefix)?.id();
+        self.cancel_task(now, id)?;
+        self.view(id)
+    }
+
+    /// Cancels the task with this id; see [`cancel`](Self::cancel).
+    pub(super) fn cancel_task(&mut self, now: Now, id: TaskId) -> Result<(), ApiError> {
+        let task = self.task(id)?;
+        let (state, attempt) = (task.state, attempt_id(id, task.attempt_count));
+        match state {
+            TaskState::Scheduled | TaskState::Blocked | TaskState::Queued | TaskState::Retrying => {
+                self.stop_waiting(id);
+                self.db.change(id, |task| task.finish(TaskState::Cancelled, now.wall_ms));
+            }
+            TaskState::Running => {
+                self.db.change(id, |task| task.state = TaskState::Cancelling);
+                self.effects.push(Effect::Cancel(attempt));
+            }
+            TaskState::Cancelling => {
+                if self
+                    .attempts
+                    .get(attempt)
+                    .is_some_and(|open| open.left.is_some() && self.is_over(now.at, open))
+                {
+                    self.give_up(now, attempt, "an operator said that nothing of it runs".to_owned());
+                }
+            }
+            TaskState::Cancelled => {}
+            _ => {
+                return Err(ApiError::new(
+                    ApiErrorKind::Conflict,
+                    format!("task {id} has ended already: it is {state}"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn view(&self, id: TaskId) -> Result<TaskView, ApiError> {
+        self.task(id).map(|task| task.view(true))
+    }
+
+    pub(super) fn task(&self, id: TaskId) -> Result<&Task, ApiError> {
+        let missing = || ApiError::new(ApiErrorKind::NotFound, format!("there is no task {id}"));
+        self.db.get(id).ok_or_else(missing)
+    }
+
+    /// Retains a task for a client that waits for it for up to `timeout`, and may then call again.
+    pub(crate) fn hold_for_waiter(&mut self, id: TaskId, timeout: Duration) {
+        self.db.hold(id, timeout + WAITER);
+    }
+
+    /// Returns the node that has the output of an attempt. Number 0 stands for the newest attempt. The task is retained for a
+    /// while, so that the caller can read on.
+    ///
+    /// # Errors
+    /// The task or the attempt does not exist, or its node is not known.
+    pub(crate) fn locate(&mut self, prefix: &str, number: u32) -> Result<Located, ApiError> {
+        let id = self.db.find(prefix)?.id();
+        self.db.hold(id, READER);
+        let task = self.task(id)?;
+        let number = if number == 0 { task.attempt_count } else { number };
+        let missing = |message| Err(ApiError::new(ApiErrorKind::NotFound, message));
+        if task.attempt_count == 0 {
+            return missing(format!(
+                "task {} has no attempt yet: see taskd task why {}",
+                task.id(),
+                task.id()
+            ));
+        }
+        let Some(attempt) = task.attempt(number) else {
+            return missing(format!(
+                "task {} has no attempt {number} that is still remembered; the newest is {}",
+                task.id(),
+                task.attempt_count
+            ));
+        };
+        // The node may have output under this id from an earlier task.
+        let sent = self.attempts.get(attempt_id(id, number)).map(|open| open.sent);
+        if matches!(sent, Some(Sent::Unsent | Sent::InFlight)) || task.never_started(number) {
+            return missing(format!("attempt {number} of task {id} has not started, so it has no output"));
+        }
+        match self.fleet.get(&attempt.node).filter(|runner| !runner.address.is_empty()) {
+            Some(runner) => Ok(Located {
+                node: attempt.node.clone(),
+                address: runner.address.clone(),
+                attempt: attempt_id(task.id(), number),
+            }),
+            None => missing(format!(
+                "node {}, which has the output of attempt {number}, is no member of the cluster at the moment",
+                attempt.node
+            )),
+        }
+    }
+}

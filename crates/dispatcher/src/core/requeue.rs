@@ -1,0 +1,251 @@
+//! Manual retries: of one task, or of a task together with the dependents that its failure has cancelled.
+//!
+//! **Invariant:** a retry starts no task against the condition of one of its dependencies, unless the request says
+//! [`Unmet::Ignore`].
+
+use std::collections::BTreeSet;
+
+use coord::log::BodyRef;
+use proto::TaskId;
+use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
+use proto::task::{Condition, Dependency, TaskState, TaskView};
+use task_store::{Spared, Task};
+
+use super::Core;
+use crate::effect::Now;
+
+/// Upper bound on the number of dependent tasks that one retry queues again, because their records are written together.
+const DEPENDENTS_MAX: usize = 10_000;
+
+/// Upper bound on the number of cancelled tasks that one request examines, so that other requests do not wait for long.
+const VISITS_MAX: usize = 100_000;
+
+/// Number of rounds in which waiting tasks learn which other tasks have ended, before a retry begins. If that is not enough, the
+/// client has to try again.
+const TOLD_ROUNDS: u32 = 4;
+
+/// What a retry does if a dependency has finished with a result that does not allow the task to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unmet {
+    Reject,
+    Ignore,
+}
+
+/// Tasks that were cancelled because they depend on one task, directly or through others.
+#[derive(Debug, Default)]
+struct Dependents {
+    /// The dependents that can wait again once that task is retried, in the order of submission.
+    restorable: Vec<TaskId>,
+    /// True if there are any, including those that another dependency keeps from running.
+    any: bool,
+    /// True if the search stopped at [`VISITS_MAX`].
+    incomplete: bool,
+}
+
+impl Core {
+    /// Queues a task again that has finished without success, with all of its retries. The task waits for dependencies that have
+    /// not finished.
+    ///
+    /// # Errors
+    /// The task does not exist or cannot be retried, a dependency is unmet, or the queue or quota is full.
+    pub(crate) fn retry(&mut self, now: Now, prefix: &str) -> Result<TaskView, ApiError> {
+        let id = self.db.find(prefix)?.id();
+        self.retry_task(now, id, Unmet::Reject)?;
+        self.view(id)
+    }
+
+    /// Queues the task with this id again; see [`retry`](Self::retry).
+    pub(super) fn retry_task(&mut self, now: Now, id: TaskId, unmet: Unmet) -> Result<(), ApiError> {
+        let task = self.task(id)?;
+        let state = task.state;
+        if !task.can_be_retried() {
+            return Err(ApiError::new(
+                ApiErrorKind::Conflict,
+                format!("task {id} is {state}: only a task that ended without success can be retried"),
+            ));
+        }
+        if let Some(dependency) = self.unmet_dependency(task).filter(|_| unmet == Unmet::Reject) {
+            return Err(self.rejection(task, dependency));
+        }
+        let max = self.settings.queue_tasks_max;
+        if self.db.open_len() >= max {
+            return Err(ApiError::new(
+                ApiErrorKind::Full,
+                format!("{max} tasks wait or run, the limit is {max}: retry it later"),
+            ));
+        }
+        let payload_bytes = task.body.as_ref().map_or(task.spec.payload.len() as u64, BodyRef::bytes);
+        self.check_quota(&task.spec.kind, payload_bytes)?;
+        // A retried task does not wait for its start time again.
+        self.reopen(now, id, None);
+        Ok(())
+    }
+
+    /// Retries a task, and with `with_dependents` also the tasks that were cancelled because they depend on it, directly or through
+    /// other tasks. Returns the ids of these tasks, first that of the task itself.
+    ///
+    /// If the task already runs again or has succeeded since, only its dependents are restored. `unmet` applies to the task alone.
+    ///
+    /// # Errors
+    /// As for [`retry`](Self::retry); or there is nothing to restore, or there are too many dependents.
+    pub(crate) fn requeue(
+        &mut self,
+        now: Now,
+        prefix: &str,
+        with_dependents: bool,
+        unmet: Unmet,
+    ) -> Result<Vec<TaskId>, ApiError> {
+        let root = self.db.find(prefix)?.id();
+        if !with_dependents {
+            return self.retry_task(now, root, unmet).map(|()| vec![root]);
+        }
+        let full = |message: String| Err(ApiError::new(ApiErrorKind::Full, message));
+        // A pending completion would cancel its task again after the retry.
+        for _ in 0..TOLD_ROUNDS {
+            self.deliver_completions(now);
+        }
+        if self.has_pending_completions() {
+            return full("dependent tasks are still being updated: try again in a second".to_owned());
+        }
+        let task = self.task(root)?;
+        let Dependents { restorable, any, incomplete } = self.dependents(task);
+        let (count, max) = (restorable.len(), self.settings.queue_tasks_max);
+        if incomplete {
+            return full(format!(
+                "more than {VISITS_MAX} later tasks are cancelled: select the dependents with taskd task retry --state cancelled"
+            ));
+        }
+        if count > DEPENDENTS_MAX {
+            return full(format!(
+                "{count} tasks were cancelled because of {root}, and one retry restores at most {DEPENDENTS_MAX}"
+            ));
+        }
+        if self.db.open_len() + count >= max {
+            return full(format!("{} tasks would be requeued, and at most {max} may wait or run", count + 1));
+        }
+        if task.can_be_retried() {
+            self.retry_task(now, root, unmet)?;
+        } else if !any {
+            let message = format!("task {root} is {}, and no task was cancelled because of it", task.state);
+            return Err(ApiError::new(ApiErrorKind::Conflict, message));
+        }
+        for id in &restorable {
+            self.reopen(now, *id, self.db.get(*id).and_then(Task::start_ms));
+        }
+        Ok([root].into_iter().chain(restorable).collect())
+    }
+
+    /// Returns the number of cancelled tasks that a retry of `task` with its dependents would restore.
+    pub(super) fn cancelled_dependents(&self, task: &Task) -> usize {
+        // Clients poll the explanation of tasks that wait, so the search is skipped wherever it cannot find anything.
+        if task.can_be_retried() || task.was_retried() || task.attempt_count > 1 {
+            self.dependents(task).restorable.len()
+        } else {
+            0
+        }
+    }
+
+    /// Returns those of the tasks that were just retried on which a cancelled task depends that could now wait again. `order` is
+    /// the position of the oldest of them in the order of submission.
+    pub(super) fn with_cancelled_dependents(
+        &self,
+        retried: &BTreeSet<TaskId>,
+        order: u64,
+    ) -> BTreeSet<TaskId> {
+        let cancelled = self.db.cancelled_after(order).take(VISITS_MAX);
+        cancelled
+            .filter(|task| task.was_cancelled_by_dependency() && self.unmet_dependency(task).is_none())
+            .flat_map(|task| &task.spec.rules().after)
+            .map(|dependency| dependency.task)
+            .filter(|id| retried.contains(id))
+            .collect()
+    }
+
+    /// Finds the cancelled dependents of `root` in one pass, since a task is always submitted after its dependencies.
+    fn dependents(&self, root: &Task) -> Dependents {
+        let mut found = Dependents::default();
+        let mut reached = BTreeSet::from([root.id()]);
+        let mut reopened: BTreeSet<_> = root.can_be_retried().then_some(root.id()).into_iter().collect();
+        let mut cancelled = self.db.cancelled_after(root.order());
+        for task in cancelled.by_ref().take(VISITS_MAX).filter(|task| task.was_cancelled_by_dependency()) {
+            let after = &task.spec.rules().after;
+            if !after.iter().any(|dependency| reached.contains(&dependency.task)) {
+                continue;
+            }
+            found.any = true;
+            if after.iter().all(|it| reopened.contains(&it.task) || !self.is_unmet(task, *it)) {
+                reached.insert(task.id());
+                reopened.insert(task.id());
+                found.restorable.push(task.id());
+            }
+        }
+        found.incomplete = cancelled.next().is_some();
+        found
+    }
+
+    /// Returns the first dependency whose result does not allow the finished `task` to run again.
+    pub(super) fn unmet_dependency(&self, task: &Task) -> Option<Dependency> {
+        task.spec.rules().after.iter().copied().find(|dependency| self.is_unmet(task, *dependency))
+    }
+
+    fn is_unmet(&self, task: &Task, dependency: Dependency) -> bool {
+        match self.db.state_of(dependency.task) {
+            Some(state) => state.is_final() && !dependency.on.is_met_by(state),
+            // Not even the final state is retained.
+            None => match dependency.on {
+                Condition::Always => false,
+                // A success never changes, so it still holds if the task got past waiting for it.
+                Condition::Success => task.ended_while_blocked(),
+                // A failure may have been retried with success since.
+                Condition::Failure => true,
+            },
+        }
+    }
+
+    /// Returns the error for a retry that `dependency` does not allow.
+    fn rejection(&self, task: &Task, dependency: Dependency) -> ApiError {
+        let Dependency { task: other, on } = dependency;
+        let known = self.db.get(other);
+        let name = known.and_then(|it| it.spec.name.as_ref()).map(|name| format!(" ({name})"));
+        let result = match self.db.state_of(other) {
+            Some(state) => format!("that task's state is {state}"),
+            None => "that task's result is no longer retained".to_owned(),
+        };
+        let advice = match known.filter(|_| on == Condition::Success) {
+            Some(known) => format!(
+                "Retry the dependency first (taskd task retry --with-dependents {}), or use",
+                self.failed_first(known).unwrap_or(known).id()
+            ),
+            None => "Use".to_owned(),
+        };
+        let message = format!(
+            "task {} may run only if task {other}{} {on}, but {result}. {advice} --ignore-dependencies to run it anyway",
+            task.id(),
+            name.unwrap_or_default(),
+        );
+        ApiError {
+            code: Some(ApiErrorCode::UnmetDependency),
+            ..ApiError::new(ApiErrorKind::Conflict, message)
+        }
+    }
+
+    /// Makes a finished task wait again: for its unfinished dependencies, then for `start_ms`, then for a slot.
+    fn reopen(&mut self, now: Now, id: TaskId, start_ms: Option<u64>) {
+        let Some(task) = self.db.get(id) else { return };
+        let open = |it: &&Dependency| self.db.get(it.task).is_some_and(|task| !task.state.is_final());
+        let waits_for: Vec<_> = task.spec.rules().after.iter().filter(open).copied().collect();
+        let later = start_ms.filter(|ms| *ms > now.wall_ms);
+        self.db.change(id, |task| {
+            task.state = match (waits_for.is_empty(), later) {
+                (false, _) => TaskState::Blocked,
+                (true, Some(_)) => TaskState::Scheduled,
+                (true, None) => TaskState::Queued,
+            };
+            task.waits_for = waits_for;
+            // The queue timeout counts from here, not from the submission.
+            (task.finished_ms, task.not_before_ms, task.note) = (None, later.or(Some(now.wall_ms)), None);
+            (task.failed, task.lost, task.spared) = (0, 0, Spared::default());
+        });
+        self.await_start(now, id);
+    }
+}

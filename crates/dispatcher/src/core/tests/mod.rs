@@ -1,0 +1,12 @@
+//! The core alone, without the driver: tests pass events and the time, and inspect its state.
+
+mod bounds;
+mod cluster;
+mod gauges;
+mod hooks;
+mod placing;
+mod retention;
+mod simulation;
+mod ticks;
+mod waiting_cost;
+mod work;

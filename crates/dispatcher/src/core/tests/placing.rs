@@ -1,0 +1,294 @@
+//! Which task starts where: compared, pass by pass, with a model that remembers nothing and looks at everything.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use proptest::prelude::*;
+use proto::operate::{OperateOrder, Quota, Said};
+use proto::placing::Placing;
+use proto::runner::Capacity;
+use proto::schedule::Overlap;
+use proto::task::{Limit, Rules, TaskSpec, TaskState};
+use proto::{AttemptId, NodeId, TaskId};
+use task_store::Task;
+
+use super::cluster::{Cluster, capacity};
+use crate::core::Core;
+use crate::effect::Now;
+use crate::fleet::Runner;
+
+type Places = BTreeMap<TaskId, NodeId>;
+
+/// What the next pass has to assign.
+fn expected(core: &Core) -> Places {
+    let mut given = Places::new();
+    if core.db.settings().paused().is_some() {
+        return given;
+    }
+    let waits = |task: &&Task| {
+        matches!(task.state, TaskState::Queued | TaskState::Retrying)
+            && core.waiting.delayed_until(task.id()).is_none()
+            && !core.is_released_by_old_result(task)
+    };
+    let mut waiting: Vec<&Task> = core.db.iter().filter(waits).collect();
+    waiting.sort_by_key(|task| core.place(task));
+    let mut running: Vec<(&Task, &NodeId)> =
+        core.attempts.iter().filter_map(|(id, open)| Some((core.db.get(id.task)?, &open.node))).collect();
+    let mut room: BTreeMap<&NodeId, u32> = core.fleet.iter().map(|(node, it)| (node, it.room())).collect();
+    let mut reserved = BTreeSet::new();
+    let mut nowhere: Vec<&TaskSpec> = Vec::new();
+    for task in waiting {
+        let (spec, rules) = (&task.spec, task.spec.rules());
+        let count = |is: &dyn Fn(&Task, &NodeId) -> bool| {
+            running.iter().filter(|(task, node)| is(task, node)).count() as u32
+        };
+        let holds =
+            |key: &str| count(&|other, _| other.spec.rules().limits.iter().any(|limit| limit.key == key));
+        let quota = core.db.settings().quota(&spec.kind).unwrap_or_default();
+        let of_kind = count(&|other, _| other.spec.kind == spec.kind);
+        let overlaps = spec.origin.as_deref().is_some_and(|origin| {
+            let schedule = core.db.schedule(&origin.schedule);
+            let forced = origin.triggered && task.attempt_count == 0 && !task.was_retried();
+            schedule.is_some_and(|it| it.spec.overlap == Overlap::Forbid)
+                && !forced
+                && count(&|other, _| {
+                    other.spec.origin.as_ref().is_some_and(|it| it.schedule == origin.schedule)
+                }) > 0
+        });
+        if nowhere.iter().any(|other| asks_the_same(other, spec))
+            || overlaps
+            || rules.limits.iter().any(|limit| holds(&limit.key) >= limit.max)
+            || quota.running.is_some_and(|max| of_kind >= max)
+        {
+            continue;
+        }
+        let suiting = core
+            .fleet
+            .iter()
+            .filter(|(node, runner)| room[node] > 0 && !reserved.contains(*node) && could_run(runner, spec));
+        let suiting: Vec<(&NodeId, &Runner)> = suiting.collect();
+        let fitting = suiting.iter().filter(|(node, _)| {
+            let there = count(&|other, on| other.spec.kind == spec.kind && on == *node);
+            room[node] >= task.slots() && quota.per_node.is_none_or(|max| there < max)
+        });
+        let best = fitting.min_by_key(|(node, runner)| {
+            let beside =
+                count(&|other, on| task.spread().is_some() && other.spread() == task.spread() && on == *node);
+            let prefer = rules.placing.iter().flat_map(|placing| &placing.prefer);
+            let met = prefer.filter(|term| term.is_met_by(&runner.capacity.labels)).count();
+            (beside, Reverse(met), Reverse(room[node]), *node)
+        });
+        if let Some((node, _)) = best {
+            *room.get_mut(node).expect("known") -= task.slots();
+            running.push((task, node));
+            given.insert(task.id(), (*node).clone());
+            continue;
+        }
+        nowhere.push(spec);
+        if task.slots() > 1 {
+            let nearest = suiting.iter().min_by_key(|(node, _)| (Reverse(room[node]), *node));
+            reserved.extend(nearest.map(|(node, _)| *node));
+        }
+    }
+    given
+}
+
+fn could_run(runner: &Runner, spec: &TaskSpec) -> bool {
+    let Capacity { slots, labels, kinds, .. } = &runner.capacity;
+    let placing = spec.rules().placing.as_deref();
+    kinds.contains(&spec.kind)
+        && spec.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
+        && placing.is_none_or(|it| it.slots <= *slots && it.require.iter().all(|term| term.is_met_by(labels)))
+}
+
+fn asks_the_same(one: &TaskSpec, other: &TaskSpec) -> bool {
+    let placing = |spec: &TaskSpec| {
+        let placing = spec.rules().placing.as_deref().cloned().unwrap_or_default();
+        (placing.require, placing.slots)
+    };
+    one.kind == other.kind && one.labels == other.labels && placing(one) == placing(other)
+}
+
+/// Dispatches, and assigns what the model says and nothing else.
+pub(super) fn dispatch(core: &mut Core, now: Now) -> usize {
+    core.catch_up(now);
+    let expected = expected(core);
+    let before: BTreeSet<AttemptId> = core.attempts.iter().map(|(id, _)| id).collect();
+    assert!(!core.assign_waiting(now), "the pass comes to its end");
+    let new = core.attempts.iter().filter(|(id, _)| !before.contains(id));
+    let assigned: Places = new.map(|(id, open)| (id.task, open.node.clone())).collect();
+    assert_eq!(assigned, expected);
+    core.queue.check();
+    assigned.len()
+}
+
+const NODES: usize = 4;
+/// The model looks at all of them, again and again.
+const WAITING_MAX: usize = 60;
+const KINDS: [&str; 2] = ["a", "b"];
+
+/// A cluster to which anything happens.
+struct RandomCluster {
+    cluster: Cluster,
+    assigned: usize,
+    /// Passes that kept slots free.
+    gathered: usize,
+}
+
+impl RandomCluster {
+    fn new() -> Self {
+        let nodes = (0..NODES).map(|n| {
+            capacity(1 + n as u32, &KINDS, &[("node", &n.to_string()), ("zone", &(n % 2).to_string())])
+        });
+        Self { cluster: Cluster::new(nodes), assigned: 0, gathered: 0 }
+    }
+
+    /// A task of any sort.
+    fn any_task(a: u8, b: u8) -> TaskSpec {
+        let mut spec = TaskSpec::new(KINDS[usize::from(a.is_multiple_of(8))], vec![]);
+        spec.priority = i32::from(a / 8 % 3);
+        let mut placing = Placing::default();
+        let term = |text: &str| text.parse().expect("a term");
+        match b % 12 {
+            0 => placing.slots = 2 + u32::from(a % 3),
+            1 => placing.require = vec![term("zone=1")],
+            2 => placing.require = vec![term("zone!=1"), term("node")],
+            3 => _ = spec.labels.insert("node".to_owned(), (a % 5).to_string()),
+            4 => placing.spread = Some("copies".to_owned()),
+            5 => placing.prefer = vec![term("zone=1"), term("node=0|2")],
+            6 => (placing.slots, placing.require) = (2, vec![term("zone=1")]),
+            7 => placing.require = vec![term(&format!("disk={}", a % 3))],
+            _ => {}
+        }
+        let limit = |key: String, max| Limit { key, max };
+        let limits = match b / 12 {
+            0 | 1 => vec![limit("pool".to_owned(), 2)],
+            2 => vec![limit("pool".to_owned(), 3), limit("db".to_owned(), 1)],
+            3 => vec![limit("pool".to_owned(), 2), limit(format!("own{}", a % 8), 1)],
+            4..7 => vec![limit(format!("own{}", a % 16), 1)],
+            _ => vec![],
+        };
+        spec.rules = Some(Box::new(Rules { placing: Some(Box::new(placing)), limits, ..Rules::default() }));
+        spec
+    }
+
+    fn operate(&mut self, index: usize, choice: u8) {
+        let node = self.cluster.nodes[index].id.clone();
+        let said = Said::default();
+        let kind = KINDS[index % 2].to_owned();
+        let at_most = |choice: u8| (choice > 0).then_some(u32::from(choice));
+        let order = match choice % 8 {
+            0 => OperateOrder::Drain { node, deadline_in_ms: None, absent: true, said },
+            1 | 2 => OperateOrder::Undrain { node },
+            3 if choice % 16 < 8 => OperateOrder::Pause { said },
+            3 | 4 => OperateOrder::Resume,
+            5 | 6 => {
+                let quota = Quota {
+                    running: at_most(choice / 8 % 4),
+                    per_node: at_most(choice / 32 % 3),
+                    ..Quota::default()
+                };
+                OperateOrder::SetQuota { kind, quota }
+            }
+            _ => OperateOrder::RemoveQuota { kind },
+        };
+        let now = self.cluster.now();
+        self.cluster.core.operate(now, order).expect("it is carried out");
+    }
+
+    fn step(&mut self, (op, a, b): (u8, u8, u8)) {
+        let index = usize::from(a) % NODES;
+        let cluster = &mut self.cluster;
+        let now = cluster.now();
+        let open = cluster
+            .core
+            .attempts
+            .iter()
+            .map(|(id, _)| id)
+            .nth(usize::from(b) % cluster.core.attempts.len().max(1));
+        match op % 24 {
+            0..8 if cluster.core.queue.len() < WAITING_MAX => {
+                for n in 1..=a % 4 + 1 {
+                    cluster.submit(Self::any_task(a.wrapping_mul(n), b));
+                }
+            }
+            0..14 => open.into_iter().for_each(|attempt| cluster.end(attempt)),
+            14 => {
+                let all: Vec<_> = cluster.core.attempts.iter().map(|(id, _)| id).collect();
+                all.into_iter().skip(usize::from(a % 4)).for_each(|attempt| cluster.end(attempt));
+            }
+            15 => cluster.beat(index),
+            16 => {
+                // Those that are not heard of in time take nothing any more.
+                cluster.ms += u64::from(b) * 20;
+                (0..NODES)
+                    .filter(|index| (a >> index).is_multiple_of(2))
+                    .for_each(|index| cluster.beat(index));
+                cluster.core.tick(cluster.now());
+            }
+            17 => {
+                let (node, until) = (cluster.nodes[index].id.clone(), now.at + Duration::from_millis(100));
+                cluster.core.fleet.hold(&node, until, now.at);
+            }
+            18 => {
+                let offer = &mut cluster.nodes[index].capacity;
+                match b % 4 {
+                    0 => _ = offer.labels.insert("disk".to_owned(), (b / 4 % 3).to_string()),
+                    1 => _ = offer.labels.remove("disk"),
+                    2 => offer.slots = u32::from(b / 4 % 6),
+                    _ => {
+                        offer.kinds =
+                            KINDS[..usize::from(b / 4 % 3)].iter().map(|&it| it.to_owned()).collect()
+                    }
+                }
+                cluster.beat(index);
+            }
+            19 | 20 => self.operate(index, b),
+            21 => {
+                let id = u128::from(b) % u128::from(cluster.submitted.max(1)) + 1;
+                let _ = cluster.core.cancel(now, &TaskId::from_u128(id << 64).to_string());
+            }
+            22 => {
+                cluster.nodes[index].member = !b.is_multiple_of(4);
+                cluster.members();
+            }
+            // It comes back to its old place.
+            _ => open.into_iter().for_each(|it| cluster.core.never_started(now, it, "no slot was free")),
+        }
+        let now = self.cluster.now();
+        self.assigned += dispatch(&mut self.cluster.core, now);
+        self.gathered += usize::from(self.cluster.core.fleet.is_gathering());
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, max_shrink_iters: 4_000, ..ProptestConfig::default() })]
+
+    #[test]
+    fn each_pass_assigns_what_one_would_that_looks_at_everything(
+        steps in prop::collection::vec(any::<(u8, u8, u8)>(), 20..200)
+    ) {
+        let mut cluster = RandomCluster::new();
+        for step in steps {
+            cluster.step(step);
+        }
+    }
+}
+
+/// The property above would be worth nothing in a cluster in which nothing waits.
+#[test]
+fn the_compared_cluster_is_busy() {
+    let mut cluster = RandomCluster::new();
+    let mut bits = 0x9e37_79b9_7f4a_7c15_u64;
+    for _ in 0..3_000 {
+        bits ^= bits << 13;
+        bits ^= bits >> 7;
+        bits ^= bits << 17;
+        cluster.step((bits as u8, (bits >> 8) as u8, (bits >> 16) as u8));
+    }
+    let RandomCluster { cluster, assigned, gathered } = &cluster;
+    let (submitted, waiting) = (cluster.submitted, cluster.core.queue.len());
+    assert!(submitted > 500 && *assigned > 500 && *gathered > 100, "{submitted} {assigned} {gathered}");
+    assert!(waiting > WAITING_MAX / 2, "{waiting} wait");
+}

@@ -1,0 +1,70 @@
+//! Whoever follows the feed of changes knows every task's state, under each leader; and people cancel or retry all of their tasks
+//! at once, while everything else goes on.
+
+use proto::api::ListFilter;
+use proto::bulk::{BulkAction, BulkOrder};
+
+use super::*;
+
+/// Owner of the tasks that the world submits. Schedules and hooks create others.
+pub(super) const OWNER: &str = "user:ada";
+
+impl SimulatedCluster {
+    /// Reads what a turn has added to the feed.
+    pub(super) fn read_feed(&mut self) {
+        for (_, moved) in self.core.db.take_moved() {
+            let before = self.known.insert(moved.task, moved.to);
+            assert_eq!(before, moved.from, "{} skips a state at {} ms", moved.task, self.ms);
+        }
+    }
+
+    /// Whoever has read the feed knows what the lists would say.
+    pub(super) fn check_known(&self) {
+        for task in self.core.db.iter() {
+            assert_eq!(self.known.get(&task.id()), Some(&task.state), "{} moved unseen", task.id());
+        }
+    }
+
+    /// Another leader has its own feed: its readers begin with lists.
+    pub(super) fn read_lists(&mut self) {
+        self.core.db.take_moved();
+        self.known = self.core.db.iter().map(|task| (task.id(), task.state)).collect();
+        self.bulk = None;
+    }
+
+    /// Begins an order for all tasks of one owner.
+    pub(super) fn order_bulk(&mut self, choice: u8) {
+        let action = if choice.is_multiple_of(2) { BulkAction::Cancel } else { BulkAction::Retry };
+        let order = BulkOrder {
+            action,
+            filter: ListFilter::default(),
+            expect: Some(u64::MAX),
+            owner: Some(OWNER.to_owned()),
+            as_of_ms: None,
+        };
+        self.bulk = Some(
+            Bulk::new(&self.core, self.now(), order, crate::core::requeue::Unmet::Reject)
+                .expect("it can match"),
+        );
+    }
+
+    /// Carries out the next slice of that order.
+    pub(super) fn advance_bulk(&mut self) {
+        let Some(mut bulk) = self.bulk.take() else { return };
+        let ended = |core: &Core| -> BTreeSet<TaskId> {
+            core.db.iter().filter(|task| task.state.is_final()).map(|task| task.id()).collect()
+        };
+        let before = ended(&self.core);
+        let answer = self.core.advance(self.now(), &mut bulk);
+        let after = ended(&self.core);
+        self.retried.extend(before.difference(&after));
+        match answer {
+            Some(answer) => {
+                let done = answer.expect("no number is too large");
+                let refused = done.refused.len() as u64 + done.refused_more;
+                assert_eq!(done.done + refused, done.matched, "{done:?}");
+            }
+            None => self.bulk = Some(bulk),
+        }
+    }
+}

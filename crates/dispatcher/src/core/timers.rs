@@ -1,0 +1,141 @@
+//! Timers and regular checks: delays end, attempts exceed their run timeout, silent runners are given up, and old tasks are
+//! forgotten.
+
+use std::time::Duration;
+
+use clock::Instant;
+use proto::status::LogStatus;
+use proto::task::TaskState;
+use proto::{AttemptId, TaskId, level};
+
+use super::Core;
+use crate::attempt::{Sent, attempt_id};
+use crate::effect::{Effect, Now, Timer};
+use crate::queue::Need;
+
+/// Upper bound on the number of finished tasks that are forgotten at once.
+const EXPIRE_MAX: usize = 2_048;
+
+/// Kind of the tasks that run commands. Only these leave output on the disks of their nodes.
+const EXEC_KIND: &str = "exec";
+
+/// Upper bound on the number of timers that are handled at once.
+const FIRED_MAX: usize = 4_096;
+
+/// Time for which the leader waits after an attempt's run timeout before it ends the attempt itself. Usually the runner has done
+/// so by then.
+const OVERDUE_MARGIN: Duration = Duration::from_secs(10);
+
+impl Core {
+    /// Queues a task after a pause.
+    pub(super) fn delay_start(&mut self, id: TaskId, now: Now, pause: Duration) {
+        if pause.is_zero() {
+            self.enqueue(now, id);
+        } else {
+            self.waiting.delay(id, now.at + pause);
+        }
+    }
+
+    pub(super) fn enqueue(&mut self, now: Now, id: TaskId) {
+        if let Some(task) = self.db.get(id) {
+            self.queue.insert(Need::of(&task.spec), self.place(task), id);
+            self.dispatch_due = true;
+            self.set_queue_deadline(now, id);
+            self.check_placing(now, id);
+        }
+    }
+
+    /// Makes a task wait for nothing any more: it leaves the queue, and its timers are cleared.
+    pub(super) fn stop_waiting(&mut self, id: TaskId) {
+        self.clear_queue_deadline(id);
+        self.unblock(id);
+        if self.waiting.end_delay(id) {
+            return;
+        }
+        if let Some(task) = self.db.get(id) {
+            let place = self.place(task);
+            self.queue.remove(place);
+            // A node may have been reserved for the task.
+            self.dispatch_due |= self.fleet.is_gathering();
+        }
+    }
+
+    /// Sets the timer after which the leader itself ends an attempt, in case its runner does not do so after the run timeout.
+    pub(super) fn set_run_deadline(&mut self, now: Instant, attempt: AttemptId) {
+        let timeout = self.db.get(attempt.task).and_then(|task| task.spec.run_timeout_ms);
+        if let (Some(timeout), Some(_)) = (timeout, self.attempts.get(attempt)) {
+            let at = now + Duration::from_millis(timeout) + OVERDUE_MARGIN;
+            self.attempts.set_overdue_at(attempt, Some(at));
+            self.waiting.set_timer(at, Timer::Overdue(attempt));
+        }
+    }
+
+    fn overdue(&mut self, now: Now, attempt: AttemptId) {
+        let Some(sent) = self.attempts.get(attempt).map(|open| open.sent) else { return };
+        self.attempts.set_overdue_at(attempt, None);
+        if sent == Sent::Unsent {
+            // The attempt has yet to be sent, so that its time has not begun.
+            self.set_run_deadline(now.at, attempt);
+        } else {
+            self.attempts.set_overdue(attempt);
+            self.ask_cancel(now, attempt);
+        }
+    }
+
+    /// Does everything that is due merely because time has passed, such as giving up silent runners and forgetting old tasks.
+    pub(crate) fn tick(&mut self, now: Now) {
+        self.watch_wall(now);
+        self.fire_timers(now);
+        self.fleet.tick(now.at);
+        self.end_extensions(now);
+        self.fence_silent(now);
+        self.end_unplaceable(now);
+        if !self.has_pending_completions() && !self.has_pending_ticks() && !self.has_pending_hooks() {
+            self.forget_tasks(now);
+        }
+        self.forget_runners(now);
+        let news = self.news_of_nodes(now);
+        self.news.extend(news);
+    }
+
+    /// Adapts the retention limits to the present size of the log. Call this only if that size reflects all earlier purges.
+    pub(crate) fn measure(&mut self, log: LogStatus) {
+        self.measured = Some((self.db.log_status(log), self.db.fit(self.settings.retention, &log)));
+    }
+
+    /// Forgets finished tasks that need not be kept any longer, and has their payloads and output deleted.
+    fn forget_tasks(&mut self, now: Now) {
+        self.db.store_final_states(self.settings.levels.borrow().cluster >= level::THIRD);
+        let retention = self.measured.map_or(self.settings.retention, |(_, retention)| retention);
+        let mut outputs = Vec::new();
+        for task in self.db.expire(&retention, now.wall_ms, EXPIRE_MAX) {
+            if task.spec.kind == EXEC_KIND {
+                let attempts = task.attempts.iter();
+                outputs.extend(attempts.map(|it| (it.node.clone(), attempt_id(task.id(), it.number))));
+            }
+            self.effects.extend(task.body.map(Effect::DeleteBody));
+        }
+        if !outputs.is_empty() {
+            self.effects.push(Effect::DeleteOutputs(outputs));
+        }
+    }
+
+    /// Handles the timers that are due. If there are more than [`FIRED_MAX`], the rest follows soon.
+    pub(super) fn fire_timers(&mut self, now: Now) {
+        for _ in 0..FIRED_MAX {
+            let Some(timer) = self.waiting.next_due(now.at) else { return };
+            match timer {
+                Timer::Due(id) => {
+                    if self.db.get(id).is_some_and(|task| task.state == TaskState::Scheduled) {
+                        self.db.change(id, |task| task.state = TaskState::Queued);
+                    }
+                    self.enqueue(now, id);
+                }
+                Timer::QueueDeadline(id) => self.end_queue_wait(now, id),
+                Timer::Overdue(attempt) => self.overdue(now, attempt),
+                Timer::Tick(key) => self.schedule_is_due(key),
+                Timer::Drained(key) => self.deadline_passed(key),
+            }
+        }
+    }
+}
