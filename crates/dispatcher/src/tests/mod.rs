@@ -36,6 +36,11 @@ use crate::{Dispatcher, Dispatching, Handle, MemberInfo};
 
 const FENCE: Duration = Duration::from_secs(30);
 
+/// Returns the size of a test: `short` by default, and `long` if the environment variable `TASKD_LONG` is set.
+pub(crate) fn sized<T>(short: T, long: T) -> T {
+    if std::env::var_os("TASKD_LONG").is_some() { long } else { short }
+}
+
 struct Term {
     dispatcher: Dispatcher<Dispatching>,
     handle: Handle,
@@ -407,8 +412,11 @@ async fn a_flood_of_submissions_is_bounded_and_holds_up_no_heartbeat() {
     let term = lead(&log, clock, 1, &runners).await;
     log.state().busy = true;
     let started = tokio::time::Instant::now();
+    // At either size a call counts as 2 MB. A task with such a payload is rejected, and never reaches the log.
+    let (tasks, payload_bytes) = sized((100, 2_000_000), (4_000, 0));
     let calls = (0..200_u64).map(|call| {
-        let batch = (0..4_000).map(|n| task(1 + call * 4_000 + n, "noop")).collect();
+        let mut batch: Vec<_> = (0..tasks).map(|n| task(1 + call * tasks + n, "noop")).collect();
+        batch[0].spec.payload = vec![0; payload_bytes];
         term.handle.submit(batch)
     });
     let mut flood = Box::pin(futures::future::join_all(calls));

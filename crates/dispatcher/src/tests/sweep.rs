@@ -115,9 +115,20 @@ async fn no_task(before: usize, when: &str) {
 }
 
 #[tokio::test]
-async fn a_recovery_given_up_at_every_await_point_leaves_nothing() {
+async fn a_recovery_cancelled_at_every_await_point_leaves_nothing() {
+    let cancelled = interrupt_recoveries(true).await;
+    assert!(cancelled >= 10, "only {cancelled} recoveries were cancelled in time");
+}
+
+#[tokio::test]
+async fn a_recovery_dropped_at_every_await_point_leaves_nothing() {
+    interrupt_recoveries(false).await;
+}
+
+/// Cancels or drops a recovery at each of its await points. Returns the number of recoveries that were cancelled in time.
+async fn interrupt_recoveries(cancels: bool) -> usize {
     let (mut combinations, mut cancelled) = (0, 0);
-    for (cancels, moment) in [true, false].into_iter().flat_map(|way| Moment::ALL.map(|at| (way, at))) {
+    for moment in Moment::ALL {
         let mut ground = Ground::new(if cancels { LONG } else { SHORT }).await;
         for point in 0.. {
             combinations += 1;
@@ -157,7 +168,7 @@ async fn a_recovery_given_up_at_every_await_point_leaves_nothing() {
         ground.control.close(SOON).await.expect("closes");
     }
     eprintln!("{combinations} combinations, {cancelled} of them cancelled in time");
-    assert!(cancelled >= 10, "only {cancelled} recoveries were cancelled in time");
+    cancelled
 }
 
 #[tokio::test]

@@ -221,18 +221,21 @@ fn matches(task: &Task, filter: &ListFilter, states: &BTreeSet<TaskState>) -> bo
 mod tests {
     use proto::task::TaskSpec;
 
-    use super::super::tests::task;
+    use super::super::tests::{sized, task};
     use super::*;
 
-    const FINISHED: u64 = 100_000;
+    /// Returns the number of tasks, which is a multiple of [`VISITS_MAX`].
+    fn finished() -> u64 {
+        sized(15_000, 100_000)
+    }
 
     /// One accepted each millisecond, one in ten failed, one in a hundred named; the clock goes back once.
     fn many() -> Database {
-        let mut db = Database::default();
-        for n in 0..FINISHED {
+        let (mut db, finished) = (Database::default(), finished());
+        for n in 0..finished {
             let state = if n % 10 == 0 { TaskState::Failed } else { TaskState::Succeeded };
             let mut task = task(u128::from(n + 1) << 64, state, Some(n + 50));
-            task.submitted_ms = if n == 60_000 { n - 30 } else { n };
+            task.submitted_ms = if n == finished / 5 * 3 { n - 30 } else { n };
             if n % 100 == 7 {
                 task.spec = TaskSpec { name: Some(format!("copy-{n}")), ..TaskSpec::new("sleep", vec![]) };
             }
@@ -258,42 +261,45 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_a_hundred_thousand_costs_a_bounded_part_of_them() {
-        let db = many();
+    fn a_page_costs_a_bounded_part_of_all_tasks() {
+        let (db, finished) = (many(), finished());
+        let pages = |each: usize| finished as usize / each;
         let newest =
-            |keep: &dyn Fn(u64) -> bool| (0..FINISHED).rev().filter(|n| keep(*n)).collect::<Vec<_>>();
+            |keep: &dyn Fn(u64) -> bool| (0..finished).rev().filter(|n| keep(*n)).collect::<Vec<_>>();
         let filter = ListFilter { limit: Some(50), ..ListFilter::default() };
         let first = db.listed(&filter).expect("listed");
-        assert_eq!((first.visited, first.page.tasks.len(), first.page.total), (50, 50, Some(FINISHED)));
+        assert_eq!((first.visited, first.page.tasks.len(), first.page.total), (50, 50, Some(finished)));
 
         let whole = all(&db, &ListFilter::default());
-        assert_eq!(whole, (newest(&|_| true), PAGE_MAX, 100));
+        assert_eq!(whole, (newest(&|_| true), PAGE_MAX, pages(PAGE_MAX)));
         // By state: nothing but what matches is looked at.
         let failed = ListFilter { state: Some(TaskState::Failed), limit: Some(500), ..ListFilter::default() };
-        assert_eq!(all(&db, &failed), (newest(&|n| n % 10 == 0), 500, 20));
-        assert_eq!(db.listed(&failed).expect("listed").page.total, Some(FINISHED / 10));
+        assert_eq!(all(&db, &failed), (newest(&|n| n % 10 == 0), 500, pages(500) / 10));
+        assert_eq!(db.listed(&failed).expect("listed").page.total, Some(finished / 10));
         let both = ListFilter {
             states: vec![TaskState::Succeeded, TaskState::Failed, TaskState::Queued],
             ..ListFilter::default()
         };
-        assert_eq!(all(&db, &both), (newest(&|_| true), PAGE_MAX, 100));
+        assert_eq!(all(&db, &both), (newest(&|_| true), PAGE_MAX, pages(PAGE_MAX)));
         // What few match costs no request more than its share, and all of them together no more than one pass.
         let named = ListFilter { name: Some("py-".to_owned()), ..ListFilter::default() };
-        assert_eq!(all(&db, &named), (newest(&|n| n % 100 == 7), VISITS_MAX, 20));
+        assert_eq!(all(&db, &named), (newest(&|n| n % 100 == 7), VISITS_MAX, pages(VISITS_MAX)));
         assert_eq!(db.listed(&named).expect("listed").page.total, None, "it would have to look at each");
         let one = ListFilter {
-            name_prefix: Some("copy-99907".to_owned()),
+            name_prefix: Some(format!("copy-{}", finished - 93)),
             kind: Some("sleep".to_owned()),
             ..ListFilter::default()
         };
-        assert_eq!(all(&db, &one).0, [99_907]);
+        assert_eq!(all(&db, &one).0, [finished - 93]);
         // What is too old ends it, by as much earlier as the clock ever went back.
-        let late = ListFilter { since_ms: Some(FINISHED - 10), ..ListFilter::default() };
+        let late = ListFilter { since_ms: Some(finished - 10), ..ListFilter::default() };
         let (found, visited, pages) = all(&db, &late);
-        assert_eq!((found, pages), (newest(&|n| n >= FINISHED - 10), 1));
+        assert_eq!((found, pages), (newest(&|n| n >= finished - 10), 1));
         assert!(visited < 100, "{visited}");
-        let around = ListFilter { since_ms: Some(59_990), until_ms: Some(60_010), ..ListFilter::default() };
-        assert_eq!(all(&db, &around).0, newest(&|n| (59_990..60_010).contains(&n) && n != 60_000));
+        let back = finished / 5 * 3;
+        let around =
+            ListFilter { since_ms: Some(back - 10), until_ms: Some(back + 10), ..ListFilter::default() };
+        assert_eq!(all(&db, &around).0, newest(&|n| (back - 10..back + 10).contains(&n) && n != back));
         // By end: the index has them in that order.
         let ended = ListFilter {
             ended_since_ms: Some(150),
@@ -310,7 +316,7 @@ mod tests {
         let filter = ListFilter { limit: Some(10), ..ListFilter::default() };
         let first = db.listed(&filter).expect("listed").page;
         for n in 0..20 {
-            db.insert(task(u128::from(FINISHED + n + 1) << 64, TaskState::Queued, None));
+            db.insert(task(u128::from(finished() + n + 1) << 64, TaskState::Queued, None));
         }
         // The very task that the cursor names is forgotten.
         let retention = crate::Retention { count: 5, failed_count: 0, ..crate::Retention::default() };

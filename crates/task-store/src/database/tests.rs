@@ -12,6 +12,11 @@ use proto::task::TaskSpec;
 use super::*;
 use crate::retention::Retention;
 
+/// Returns the size of a test: `short` by default, and `long` if the environment variable `TASKD_LONG` is set.
+pub(crate) fn sized<T>(short: T, long: T) -> T {
+    if std::env::var_os("TASKD_LONG").is_some() { long } else { short }
+}
+
 /// Returns the database that the next leader would read from the log.
 pub(super) fn replayed(database: &mut Database) -> Database {
     for id in database.iter().map(|task| task.id).collect::<Vec<_>>() {

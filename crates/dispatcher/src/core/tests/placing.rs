@@ -17,6 +17,7 @@ use super::cluster::{Cluster, capacity};
 use crate::core::Core;
 use crate::effect::Now;
 use crate::fleet::Runner;
+use crate::tests::sized;
 
 type Places = BTreeMap<TaskId, NodeId>;
 
@@ -263,7 +264,7 @@ impl RandomCluster {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, max_shrink_iters: 4_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: sized(16, 300), failure_persistence: None, max_shrink_iters: 4_000, ..ProptestConfig::default() })]
 
     #[test]
     fn each_pass_assigns_what_one_would_that_looks_at_everything(
@@ -281,7 +282,8 @@ proptest! {
 fn the_compared_cluster_is_busy() {
     let mut cluster = RandomCluster::new();
     let mut bits = 0x9e37_79b9_7f4a_7c15_u64;
-    for _ in 0..3_000 {
+    let steps = sized(1_500, 3_000);
+    for _ in 0..steps {
         bits ^= bits << 13;
         bits ^= bits >> 7;
         bits ^= bits << 17;
@@ -289,6 +291,9 @@ fn the_compared_cluster_is_busy() {
     }
     let RandomCluster { cluster, assigned, gathered } = &cluster;
     let (submitted, waiting) = (cluster.submitted, cluster.core.queue.len());
-    assert!(submitted > 500 && *assigned > 500 && *gathered > 100, "{submitted} {assigned} {gathered}");
+    assert!(
+        submitted as usize > steps / 6 && *assigned > steps / 6 && *gathered > steps / 30,
+        "{submitted} {assigned} {gathered}"
+    );
     assert!(waiting > WAITING_MAX / 2, "{waiting} wait");
 }

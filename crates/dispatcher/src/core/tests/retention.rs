@@ -22,6 +22,7 @@ use crate::core::requeue::Unmet;
 use crate::effect::Now;
 use crate::fence::Fence;
 use crate::storage::Live;
+use crate::tests::sized;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -437,7 +438,7 @@ fn check_dependents(db: &Database, cancelled: &mut CancelledDependents) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: sized(16, 64), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn a_retained_task_has_all_of_its_cancelled_dependents(

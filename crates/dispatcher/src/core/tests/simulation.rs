@@ -39,6 +39,7 @@ use crate::failures::Failure;
 use crate::fence::Fence;
 use crate::members::MemberInfo;
 use crate::storage::{Change, Live};
+use crate::tests::sized;
 
 const FENCE_MS: u64 = 500;
 const SESSION_MS: u64 = 60;

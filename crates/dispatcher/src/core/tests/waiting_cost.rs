@@ -5,8 +5,8 @@ use proto::placing::Placing;
 use proto::task::{Limit, Rules, TaskSpec, TaskState};
 
 use super::cluster::{Cluster, capacity};
+use crate::tests::sized;
 
-const OTHERS: u64 = 2_000;
 const SLOTS: u32 = 8;
 
 /// What waits, and for what.
@@ -79,9 +79,10 @@ fn looks(nodes: usize, waiters: Waiters, waiting: u64) -> (f64, f64) {
         (cluster.core.queue.looked_at, nodes)
     };
 
+    let measured: u64 = sized(200, 2_000);
     let before = counts(&cluster);
     let mut ended = 0;
-    for n in 0..OTHERS / 100 {
+    for n in 0..measured / 100 {
         (0..100).for_each(|_| cluster.submit(TaskSpec::new("a", vec![])));
         while ended < (n + 1) * 100 {
             (0..nodes).for_each(|node| cluster.beat(node));
@@ -103,7 +104,7 @@ fn looks(nodes: usize, waiters: Waiters, waiting: u64) -> (f64, f64) {
         left + nodes as u64 >= waiting && cluster.core.attempts.len() == goes_on,
         "{waiters:?}: {left} wait"
     );
-    let each = |before: u64, after: u64| (after - before) as f64 / OTHERS as f64;
+    let each = |before: u64, after: u64| (after - before) as f64 / measured as f64;
     (each(before.0, after.0), each(before.1, after.1))
 }
 
@@ -125,7 +126,7 @@ fn tasks_that_wait_cost_the_others_no_looks() {
             Waiters::NodeQuota,
             Waiters::TooLarge,
         ] {
-            for waiting in [500, 5_000] {
+            for waiting in sized([50, 500], [500, 5_000]) {
                 let (queue, on) = looks(nodes, waiters, waiting);
                 println!("{:>12} {waiting:>8} {nodes:>6} {queue:>15.3} {on:>15.3}", format!("{waiters:?}"));
                 // A node that has room is offered once in each pass to those that wait for a quota for each node.

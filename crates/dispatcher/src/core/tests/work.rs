@@ -4,12 +4,12 @@ use bytes::Bytes;
 use proto::task::TaskSpec;
 
 use super::cluster::{Cluster, capacity};
+use crate::tests::sized;
 
 const NODES: u64 = 3;
 const SLOTS: u64 = 64;
 /// Tasks in one submission.
 const BATCH: u64 = 500;
-const TASKS: u64 = 1_000;
 
 /// Counts of what the dispatcher has written to the log.
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ fn written(tasks: u64) -> Written {
 #[test]
 fn a_task_is_three_records_and_an_end_shares_its_commit_with_the_next_start() {
     println!("{:>7} {:>17} {:>15} {:>18}", "tasks", "records per task", "bytes per task", "tasks per commit");
-    for tasks in [TASKS, 10 * TASKS] {
+    for tasks in sized([500, 5_000], [1_000, 10_000]) {
         let Written { commits, records, bytes } = written(tasks);
         let each = |count: f64| count / tasks as f64;
         let (records, bytes) = (each(records as f64), each(bytes as f64));

@@ -7,6 +7,7 @@ use proto::progress::{CHECKPOINT_BYTES_MAX, Checkpoint};
 use proto::task::{Attempt, AttemptEnd, Condition, Dependency, Limit, Rules, TaskSpec, TaskState};
 use proto::{ClusterId, Epoch, FRAME_BYTES_MAX, FencingToken, Grant, Incarnation, TaskId};
 
+use super::sized;
 use crate::database::Database;
 use crate::record::{self, Spared, Task};
 
@@ -92,7 +93,7 @@ fn the_fullest_record_fits_into_a_segment_and_lists_of_them_into_a_frame() {
     let record = record::encode(&stuffed(1)).len();
     // One append takes 48 KiB.
     assert!(record < 40 * 1024, "{record} bytes");
-    for n in [400_u64, 2_000] {
+    for n in [400_u64, sized(600, 2_000)] {
         let mut db = Database::default();
         let mut task = stuffed(1);
         if n > 400 {
@@ -107,7 +108,7 @@ fn the_fullest_record_fits_into_a_segment_and_lists_of_them_into_a_frame() {
 
         // Who watches them all and asks again gets to know of each.
         let mut known: BTreeMap<TaskId, u64> = db.iter().map(|task| (task.id, 0)).collect();
-        for _ in 0..20 {
+        for _ in 0..sized(6, 20) {
             let tasks: Vec<_> = known.iter().map(|(id, revision)| (*id, *revision)).collect();
             let views = db.views(&tasks);
             assert!(encoded(&views) < FRAME_BYTES_MAX, "{} bytes", encoded(&views));

@@ -96,7 +96,6 @@ enum Step {
 
 const TASK: TaskId = TaskId::from_u128(1 << 64);
 const NOW: Now = Now { at: Instant::from_nanos(1_000_000_000), wall_ms: 1_000 };
-const STOPS: usize = 2_000;
 const STEPS_MAX: usize = 60;
 /// Heartbeats that are sent before the stop, and farewells.
 const BEATS: [usize; 2] = [1, 2];
@@ -330,7 +329,8 @@ impl Stop {
 #[test]
 fn a_node_that_stops_in_order_leaves_no_start_to_the_fence() {
     let (mut rng, mut ended) = (StdRng::seed_from_u64(1), [0_usize; 2]);
-    for _ in 0..STOPS {
+    let stops = sized(300, 2_000);
+    for _ in 0..stops {
         let (mut stop, mut steps) = (Stop::new(), Vec::new());
         while stop.node.alive && steps.len() < STEPS_MAX {
             let next = stop.steps();
@@ -350,5 +350,5 @@ fn a_node_that_stops_in_order_leaves_no_start_to_the_fence() {
         }
         stop.goes_on(&steps);
     }
-    assert!(ended.iter().all(|count| *count > STOPS / 10), "{ended:?}");
+    assert!(ended.iter().all(|count| *count > stops / 10), "{ended:?}");
 }

@@ -6,8 +6,8 @@ use super::schedules::NAMES;
 use super::*;
 
 proptest! {
-    // Each run draws other cases; PROPTEST_CASES asks for more of them.
-    #![proptest_config(ProptestConfig { failure_persistence: None, max_shrink_iters: 4_000, ..ProptestConfig::default() })]
+    // Each run draws other cases; PROPTEST_CASES overrides their number.
+    #![proptest_config(ProptestConfig { cases: sized(16, 256), failure_persistence: None, max_shrink_iters: 4_000, ..ProptestConfig::default() })]
 
     #[test]
     fn tasks_survive_everything(steps in prop::collection::vec(any::<(u8, u8, u8)>(), 50..400)) {
@@ -45,23 +45,41 @@ fn a_run_that_must_not_overlap_leaves_its_slot_to_a_later_task() {
 fn the_simulated_world_is_busy() {
     let mut world = SimulatedCluster::new();
     let mut bits = 0x9e37_79b9_7f4a_41cb_u64;
-    for _ in 0..5_000 {
+    let steps = sized(1_700, 5_000);
+    for _ in 0..steps {
         bits ^= bits << 13;
         bits ^= bits >> 7;
         bits ^= bits << 17;
         world.step((bits as u8, (bits >> 8) as u8, (bits >> 16) as u8));
     }
     world.settle();
-    assert!(world.submitted > 300 && world.starts > 200, "{} {}", world.submitted, world.starts);
-    assert!(world.done.len() > 30 && world.epoch > 20, "{} {}", world.done.len(), world.epoch);
+    // The minimums are given for 5,000 steps.
+    let scaled = |minimum: usize| minimum * steps / 5_000;
+    assert!(
+        world.submitted as usize > scaled(300) && world.starts as usize > scaled(200),
+        "{} {}",
+        world.submitted,
+        world.starts
+    );
+    assert!(
+        world.done.len() > scaled(30) && world.epoch as usize > scaled(20),
+        "{} {}",
+        world.done.len(),
+        world.epoch
+    );
     let lost = world.core.db.iter().flat_map(|task| &task.attempts);
     let lost = lost.filter(|attempt| matches!(attempt.end, Some(AttemptEnd::Lost { .. }))).count();
-    assert!(lost > 20, "{lost}");
-    assert!(world.adopted > 2 && world.extended > 2, "{} {}", world.adopted, world.extended);
-    assert!(world.parted.len() > 2, "{}", world.parted.len());
-    assert!(world.moved() > 2, "{}", world.moved());
+    assert!(lost > scaled(20), "{lost}");
+    assert!(
+        world.adopted as usize > scaled(2) && world.extended as usize > scaled(2),
+        "{} {}",
+        world.adopted,
+        world.extended
+    );
+    assert!(world.parted.len() > scaled(2), "{}", world.parted.len());
+    assert!(world.moved() > scaled(2), "{}", world.moved());
     let ticks = world.core.db.iter().filter(|task| task.spec.origin.is_some()).count();
-    assert!(world.scheduled.len() == NAMES.len() && ticks > 200, "{ticks}");
+    assert!(world.scheduled.len() == NAMES.len() && ticks > scaled(200), "{ticks}");
 }
 
 impl SimulatedCluster {
