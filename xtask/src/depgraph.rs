@@ -106,6 +106,8 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 && !["clock", "failpoints", "proto"].contains(&to)
             {
                 "the election is without IO"
+            } else if from == "task-store" && own.contains(to) && !["coord", "proto", "text"].contains(&to) {
+                "the task database is without IO, and does not know its users"
             } else if to == "taskd" && from != "xtask" && !proof && !EXAMPLES.contains(&from) {
                 "taskd is the program: no crate builds on it"
             } else if to == "node" && !["cli", "taskd"].contains(&from) && !proof {
@@ -197,6 +199,8 @@ mod tests {
             ("runner", "coord", None, "knows no ZooKeeper"),
             ("quorum", ZOOKEEPER, Some("dev"), "only coord"),
             ("proto", "clock", None, "leaf"),
+            ("task-store", "dispatcher", Some("dev"), "does not know its users"),
+            ("task-store", "proto", None, ""),
             ("coord", "taskd", None, "is the program"),
             ("vip", "node", None, "composition root"),
             ("taskd", "node", None, ""),

@@ -3,11 +3,46 @@
 //!
 //! The state here is ahead of the log. The driver therefore releases nothing that is derived from it before all changes until
 //! then have committed.
+//!
+//! The fields of [`Core`] are private to this module. Its `pub(crate)` methods are the whole interface of the driver:
+//!
+//! | direction | methods |
+//! |---|---|
+//! | events in | requests such as `submit` and `cancel`; reports such as `heartbeat`, `outcomes` and `started`; `tick`, `dispatch` |
+//! | results out | `take_changes`, `take_effects`, `take_news`, `take_counted`; `next_batches` and `next_asks` for calls to runners |
+//! | queries | `db`, which is read-only; `why`, `gauges`, `runners` and other views |
+//!
+//! Log messages in submodules name their target, such as `dispatcher::heartbeats`, because `log.level` filters refer to it.
+
+mod adoption;
+mod bulk;
+mod configure;
+mod dispatch;
+mod ends;
+mod farewells;
+mod feed;
+mod gauges;
+mod heartbeats;
+mod hooks;
+mod operations;
+mod reports;
+mod requests;
+mod requeue;
+mod reused_ids;
+mod schedules;
+mod start_conditions;
+mod starts;
+#[cfg(test)]
+mod tests;
+mod timers;
+mod unplaceable;
+mod why;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coord::log::Change;
 use lifecycle::Progress;
 use proto::api::ApiError;
 use proto::level::Levels;
@@ -15,22 +50,30 @@ use proto::status::LogStatus;
 use proto::task::{Attempt, TaskState};
 use proto::{AttemptId, FencingToken, NodeId, TaskId};
 use rand::rngs::StdRng;
+use task_store::{Database, Retention, Task};
 use tokio::sync::watch;
 
-use crate::attempt::{Open, Sent};
+use self::feed::NodesSeen;
+use self::schedules::loaded::Schedules;
+use crate::attempt::{Open, Sent, attempt_id};
 use crate::attempts::Attempts;
-use crate::changes::{News, NodesSeen};
-use crate::config::{OnFailure, Retention};
-use crate::database::{Database, attempt_id};
+use crate::changes::News;
+use crate::config::OnFailure;
 use crate::effect::{Effect, Now};
 use crate::fence::Fence;
 use crate::fleet::Fleet;
 use crate::members::MemberInfo;
+use crate::metrics::{Counted, Metrics};
 use crate::queue::Queue;
-use crate::record::{Task, finish};
-use crate::schedules::loaded::Schedules;
 use crate::users;
 use crate::waiting::Waiting;
+
+pub(crate) use self::bulk::Bulk;
+pub(crate) use self::configure::Step;
+pub use self::configure::{Configuration, Examined};
+pub use self::gauges::{Gauges, NodeGauge, RunnerSeen};
+pub(crate) use self::requests::Located;
+pub(crate) use self::requeue::Unmet;
 
 /// Number of heartbeat intervals after its last answered heartbeat for which a runner counts as present.
 pub(crate) const FRESH_HEARTBEATS: u32 = 3;
@@ -46,30 +89,33 @@ pub(crate) struct Settings {
     pub(crate) priority_ageing: Duration,
     pub(crate) on_failure: OnFailure,
     pub(crate) levels: watch::Receiver<Arc<Levels>>,
+    pub(crate) metrics: Metrics,
 }
 
 /// The leader's whole state in one term of leadership. Each field protects its own data; steps that change several fields at once
 /// are methods of this type.
 #[derive(Debug)]
 pub(crate) struct Core {
-    pub(crate) settings: Settings,
-    pub(crate) db: Database,
-    pub(crate) queue: Queue,
-    pub(crate) fleet: Fleet,
-    pub(crate) attempts: Attempts,
-    pub(crate) waiting: Waiting,
-    pub(crate) schedules: Schedules,
+    settings: Settings,
+    db: Database,
+    queue: Queue,
+    fleet: Fleet,
+    attempts: Attempts,
+    waiting: Waiting,
+    schedules: Schedules,
     /// Failed tasks for which the command to run after a failure has not been created yet.
-    pub(crate) hooks_due: BTreeSet<TaskId>,
+    hooks_due: BTreeSet<TaskId>,
     /// Size of the log at the last measurement, and the retention limits that follow from it. None before the first measurement.
-    pub(crate) measured: Option<(LogStatus, Retention)>,
-    pub(crate) effects: Vec<Effect>,
+    measured: Option<(LogStatus, Retention)>,
+    effects: Vec<Effect>,
     /// News for the feed of changes that the tasks' states do not tell.
-    pub(crate) news: Vec<News>,
-    pub(crate) nodes_seen: NodesSeen,
+    news: Vec<News>,
+    nodes_seen: NodesSeen,
+    /// For each task whose first attempt was started since the last commit, the time that it had waited for a slot.
+    start_delays: Vec<Duration>,
     /// True if there may be a free slot for a waiting task, so that the queue has to be looked at.
-    pub(crate) dispatch_due: bool,
-    pub(crate) rng: StdRng,
+    dispatch_due: bool,
+    rng: StdRng,
 }
 
 impl Core {
@@ -98,6 +144,7 @@ impl Core {
             effects: Vec::new(),
             news: Vec::new(),
             nodes_seen: NodesSeen::new(now.at + fresh),
+            start_delays: Vec::new(),
             dispatch_due: true,
             rng,
         };
@@ -116,23 +163,23 @@ impl Core {
         let mut made = Vec::new();
         for task in core.db.iter() {
             progress.step();
-            if task.hook_due {
-                core.hooks_due.insert(task.id);
+            if task.hook_due() {
+                core.hooks_due.insert(task.id());
             }
             made.extend(core.db.undecided_tick(task));
             let unended = task.attempts.iter().filter(|attempt| attempt.end.is_none());
             let before = running.len();
-            running.extend(unended.map(|attempt| (attempt_id(task.id, attempt.number), attempt.clone())));
+            running.extend(unended.map(|attempt| (attempt_id(task.id(), attempt.number), attempt.clone())));
             match task.state {
-                TaskState::Queued => waiting.push((task.id, 0)),
-                TaskState::Scheduled => scheduled.push(task.id),
-                TaskState::Blocked => blocked.push(task.id),
+                TaskState::Queued => waiting.push((task.id(), 0)),
+                TaskState::Scheduled => scheduled.push(task.id()),
+                TaskState::Blocked => blocked.push(task.id()),
                 TaskState::Retrying => {
                     let left = task.not_before_ms.unwrap_or(0).saturating_sub(now.wall_ms);
                     // The wall clock may have jumped: no pause is longer than the longest that was asked for.
-                    waiting.push((task.id, left.min(task.spec.retries.backoff_ms_max)));
+                    waiting.push((task.id(), left.min(task.spec.retries.backoff_ms_max)));
                 }
-                TaskState::Running | TaskState::Cancelling if running.len() == before => bare.push(task.id),
+                TaskState::Running | TaskState::Cancelling if running.len() == before => bare.push(task.id()),
                 _ => {}
             }
         }
@@ -163,7 +210,7 @@ impl Core {
                 if requeue {
                     task.state = TaskState::Queued;
                 } else {
-                    finish(task, TaskState::Cancelled, now.wall_ms);
+                    task.finish(TaskState::Cancelled, now.wall_ms);
                 }
                 requeue
             });
@@ -185,7 +232,7 @@ impl Core {
     ///
     /// # Errors
     /// The cluster is below `level`; see [`Levels::require`].
-    pub(crate) fn require(&self, level: u32, what: &str) -> Result<(), ApiError> {
+    fn require(&self, level: u32, what: &str) -> Result<(), ApiError> {
         self.settings.levels.borrow().require(level, what)
     }
 
@@ -196,7 +243,7 @@ impl Core {
     }
 
     /// Creates an attempt of a waiting task on a node that has room for it.
-    pub(crate) fn assign(&mut self, now: Now, id: TaskId, node: NodeId) {
+    fn assign(&mut self, now: Now, id: TaskId, node: NodeId) {
         let Some(runner) = self.fleet.get(&node) else { return };
         let Some(incarnation) = runner.incarnation else { return };
         let grant = runner.grant;
@@ -257,9 +304,30 @@ impl Core {
         self.set_run_deadline(now.at, id);
     }
 
+    /// Returns the task database for queries. It includes changes that have not committed.
+    pub(crate) const fn db(&self) -> &Database {
+        &self.db
+    }
+
+    /// Sets the wall-clock time with which later changes are recorded, in milliseconds since 1970.
+    pub(crate) fn set_wall(&mut self, wall_ms: u64) {
+        self.db.set_wall(wall_ms);
+    }
+
+    /// Returns the changes that have to be appended to the log, in this order, and treats them as written.
+    pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+        self.db.take_changes()
+    }
+
     /// Returns the actions that have to follow once the newest changes have committed.
     pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
         self.collect_failures();
         std::mem::take(&mut self.effects)
+    }
+
+    /// Returns what the metrics have to count once the newest changes have committed. None if nothing happened.
+    pub(crate) fn take_counted(&mut self) -> Option<Counted> {
+        let (tally, start_delays) = (self.db.take_tally(), std::mem::take(&mut self.start_delays));
+        (!tally.is_empty() || !start_delays.is_empty()).then_some(Counted { tally, start_delays })
     }
 }

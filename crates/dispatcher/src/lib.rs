@@ -13,8 +13,9 @@
 //!
 //! One value is one term of leadership: [`Dispatcher::new`] takes the term, [`Dispatcher::recover`] makes it serve, and a
 //! [`Handle`] sends requests to it. The driver alone touches the core, hands it the time, and never awaits a call or a commit
-//! inline. The core's state has five owners with private fields: the task database, the queue, open attempts, waiting tasks and
-//! the fleet of runners. Each sequence that touches several of them is a method of the core, in a module of its own.
+//! inline. The core's state has five owners with private fields: the task database ([`task_store`]), the queue, open attempts,
+//! waiting tasks and the fleet of runners. Each sequence that touches several of them is a method of the core, in a file of its own
+//! under `core/`. No code outside of that module can modify them.
 //!
 //! **Invariant:** nothing is acknowledged, sent or shown before the changes that it depends on have committed. The
 //! core is ahead of the log, so the driver holds replies and calls back until the commit of the turn that decided them.
@@ -54,7 +55,8 @@ mod lifecycle;
 pub use lifecycle::{RecoverFailure, Report};
 
 mod config;
-pub use config::{OnFailure, Options, Retention};
+pub use config::{OnFailure, Options};
+pub use task_store::Retention;
 
 mod members;
 pub use members::MemberInfo;
@@ -63,19 +65,9 @@ mod handle;
 pub use handle::Handle;
 
 mod event;
-pub use event::RunnerSeen;
 
 mod metrics;
 pub use crate::metrics::Metrics;
-
-mod gauges;
-pub use gauges::{Gauges, NodeGauge};
-
-mod configure;
-pub use configure::{Configuration, Examined};
-
-mod inspect;
-pub use inspect::{Inspected, inspect};
 
 mod clients;
 pub use clients::{ConnectError, Runners};
@@ -89,12 +81,11 @@ mod fenced_log;
 
 mod driver;
 
-// What the modules below speak of: records, attempts, the time, and effects.
+// What the modules below speak of: attempts, the time, and effects.
 mod attempt;
 mod effect;
 mod failures;
-mod history;
-mod record;
+mod outcome;
 mod retry;
 mod users;
 pub use users::asks_for_abilities;
@@ -103,7 +94,6 @@ pub use users::asks_for_abilities;
 mod attempts;
 mod changes;
 mod checkpoints;
-mod database;
 mod fence;
 mod fleet;
 mod queue;
@@ -111,25 +101,8 @@ mod waiting;
 mod watch;
 
 // The core, and its sequences that touch several owners.
-mod adoption;
-mod bulk;
 mod core;
-mod dispatch;
-mod ends;
-mod farewells;
-mod heartbeats;
-mod hooks;
-mod operations;
-mod reports;
-mod requests;
-mod requeue;
-mod reused_ids;
-mod schedules;
-mod start_conditions;
-mod starts;
-mod timers;
-mod unplaceable;
-mod why;
+pub use crate::core::{Configuration, Examined, Gauges, NodeGauge, RunnerSeen};
 
 #[cfg(test)]
 mod tests;

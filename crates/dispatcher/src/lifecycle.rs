@@ -8,19 +8,18 @@ use lifecycle::{Ended, OwnerLoop, Progress};
 use proto::{Epoch, ScheduleId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use task_store::Database;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::clients::{Clients, Runners};
 use crate::config::Config;
 use crate::core::{Core, FRESH_HEARTBEATS, Settings};
-use crate::database::Database;
 use crate::driver::{Driver, EVENTS_MAX, Parts};
 use crate::effect::Now;
 use crate::fence::Fence;
 use crate::handle::{Handle, SUBMISSIONS_KIB_MAX};
 use crate::members::MemberInfo;
-use crate::phase::machine::PhaseId;
 use crate::storage::{Authority, Opened, Storage};
 
 /// Time for which a new leader waits for the members to report what they run. Later answers are handled while it already serves.
@@ -85,7 +84,6 @@ pub(crate) async fn recover(
     inputs: Inputs,
     cancel: CancellationToken,
 ) -> Result<Loop, RecoverFailure> {
-    config.report_phase(PhaseId::Recovering.as_str());
     let work = begin(config, storage, inputs, cancel.clone());
     tokio::select! {
         biased;
@@ -138,7 +136,6 @@ async fn begin(
             Err(_) => return Err(RecoverFailure::Log(format!("nothing committed within {FIRST_COMMIT:?}"))),
         }
     }
-    db.count_with(config.metrics.clone());
     let granted = db.meta().usual();
     let fence = Fence::new(claimed, session_timeout, granted, config.drift);
     let settings = Settings {
@@ -150,13 +147,14 @@ async fn begin(
         priority_ageing: config.priority_ageing,
         on_failure: config.on_failure.clone(),
         levels: config.levels.clone(),
+        metrics: config.metrics.clone(),
     };
     let now = Now { at: config.clock.now(), wall_ms: config.clock.wall().0 };
     let rng = StdRng::seed_from_u64(config.rng_seed ^ token.epoch.0);
     let fresh = config.heartbeat * FRESH_HEARTBEATS;
     tracing::debug!("the database is there");
     let core = run_blocking(move || Core::recover(settings, db, fence, fresh, rng, now, &progress)).await?;
-    let (open, queued, level) = (core.attempts.len(), core.queue.len(), config.levels.borrow().cluster);
+    let ((open, queued), level) = (core.load(), config.levels.borrow().cluster);
     tracing::info!(epoch = %token.epoch, warm, open, queued, level, "the task log is replayed");
 
     let clients = Arc::new(Clients::new(runners));
@@ -184,7 +182,6 @@ async fn begin(
     };
     let mut driver = Driver::new(core, parts);
     driver.survey(SURVEY).await;
-    config.report_phase(PhaseId::Dispatching.as_str());
     config.failpoints.record(config.clock.now(), || format!("open dispatcher id={}", token.epoch.0));
     let owner = OwnerLoop::start(config.stalls.clone(), Arc::clone(&config.clock), driver.run());
     let handle = Handle {
@@ -232,7 +229,6 @@ pub(crate) async fn stop(mut work: Loop, storage: Box<dyn Storage>, within: Dura
     if let Err(problem) = storage.close(left).await {
         problems.push(problem);
     }
-    work.config.report_phase(PhaseId::Stopped.as_str());
     let Loop { epoch, config, .. } = &work;
     config.failpoints.record(config.clock.now(), || format!("close dispatcher id={}", epoch.0));
     Report { problems }

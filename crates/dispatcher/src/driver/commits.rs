@@ -47,19 +47,19 @@ impl Driver {
             // It may take hours until a commit. Runners report again, and clients have given up by then.
             self.held.retain(|release| matches!(release, Release::Effect(_) | Release::Count(_)));
         }
-        self.collect_news();
+        self.journal.add(self.core.take_news());
         let effects = self.core.take_effects();
         self.held.extend(effects.into_iter().map(Release::Effect));
-        self.held.extend(self.core.db.take_counted().map(Release::Count));
+        self.held.extend(self.core.take_counted().map(Release::Count));
         loop {
             // While the log takes nothing, repeated changes of a record stay one change.
-            if self.unwritten.is_empty() && self.core.db.is_dirty() {
-                for (tasks, reply) in self.watchers.wake(&self.core.db, self.core.db.changed()) {
+            if self.unwritten.is_empty() && self.core.db().is_dirty() {
+                for (tasks, reply) in self.watchers.wake(self.core.db(), self.core.db().changed()) {
                     let views = self.views(&tasks);
                     self.reply(reply, Ok(views));
                 }
-                self.decided_ms = self.core.db.wall_ms();
-                split(self.core.db.take_changes(), self.parts.append_bytes_max, &mut self.unwritten);
+                self.decided_ms = self.core.db().wall_ms();
+                split(self.core.take_changes(), self.parts.append_bytes_max, &mut self.unwritten);
             }
             let Some(changes) = self.unwritten.front() else { break };
             // A refused append drops its changes, so it gets a copy. The records' bytes are shared.
@@ -114,7 +114,8 @@ impl Driver {
             Release::Reply(reply) => reply(),
             Release::Heartbeat(reply, answer, node, incarnation) => {
                 // The time of the answer is noted before it is sent, never after. The lease is checked last.
-                self.core.answered(self.now(), &node, incarnation);
+                let now = self.now();
+                self.core.answered(now, &node, incarnation);
                 let answer = if self.parts.lease.permits("answer") {
                     Ok(answer)
                 } else {
@@ -124,16 +125,21 @@ impl Driver {
             }
             Release::Count(counted) => self.parts.metrics.count(counted),
             Release::News(turn) => self.journal.committed(turn),
-            Release::Effect(Effect::Start(attempt)) => self.core.may_send(self.now(), attempt),
-            Release::Effect(Effect::Cancel(attempt)) => {
-                if self.parts.failpoints.injects(Bug::EarlyUnlock)
-                    && let Some(keys) = self.core.attempts.get(attempt).map(|open| open.keys.clone())
-                {
-                    self.core.give_back(attempt, &keys);
-                }
-                self.core.ask_cancel(self.now(), attempt);
+            Release::Effect(Effect::Start(attempt)) => {
+                let now = self.now();
+                self.core.may_send(now, attempt);
             }
-            Release::Effect(Effect::LogFailure(failure)) => self.failures.name(self.now().at, &failure),
+            Release::Effect(Effect::Cancel(attempt)) => {
+                if self.parts.failpoints.injects(Bug::EarlyUnlock) {
+                    self.core.unlock_early(attempt);
+                }
+                let now = self.now();
+                self.core.ask_cancel(now, attempt);
+            }
+            Release::Effect(Effect::LogFailure(failure)) => {
+                let now = self.now();
+                self.failures.name(now.at, &failure);
+            }
             Release::Effect(Effect::DeleteOutputs(outputs)) => self.core.delete_outputs(outputs),
             Release::Effect(Effect::DeleteBody(body)) => {
                 let log = Arc::clone(&self.parts.log);

@@ -1,28 +1,19 @@
 //! The whole dispatcher over a log in memory and runners behind real tarpc channels, under paused time.
 
-mod bounds;
 mod bulk;
 mod changes;
-mod cluster;
 mod configure;
 mod failures;
 mod fake;
 mod faults;
-mod gauges;
 mod memory;
 mod operations;
 mod overlaps;
-pub(crate) mod placing;
-mod released;
 mod requeue;
-mod retention;
 mod reused_ids;
-mod schedules;
-mod simulation;
+pub(crate) mod schedules;
 mod sweep;
 mod waiting;
-mod waiting_cost;
-mod work;
 mod zookeeper;
 
 use std::sync::Arc;
@@ -34,15 +25,21 @@ use proto::api::{ApiErrorKind, ListFilter, Submission, Submitted};
 use proto::level::Levels;
 use proto::task::{AttemptEnd, TaskSpec, TaskState, TaskView};
 use proto::{ClusterId, Epoch, FencingToken, TaskId};
+use task_store::Retention;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::fake::{FakeRunner, Network};
 use self::memory::{MemoryLog, TestLease};
-use crate::config::{Config, Retention};
+use crate::config::Config;
 use crate::{Dispatcher, Dispatching, Handle, MemberInfo};
 
 const FENCE: Duration = Duration::from_secs(30);
+
+/// Returns the size of a test: `short` by default, and `long` if the environment variable `TASKD_LONG` is set.
+pub(crate) fn sized<T>(short: T, long: T) -> T {
+    if std::env::var_os("TASKD_LONG").is_some() { long } else { short }
+}
 
 struct Term {
     dispatcher: Dispatcher<Dispatching>,
@@ -415,8 +412,11 @@ async fn a_flood_of_submissions_is_bounded_and_holds_up_no_heartbeat() {
     let term = lead(&log, clock, 1, &runners).await;
     log.state().busy = true;
     let started = tokio::time::Instant::now();
+    // At either size a call counts as 2 MB. A task with such a payload is rejected, and never reaches the log.
+    let (tasks, payload_bytes) = sized((100, 2_000_000), (4_000, 0));
     let calls = (0..200_u64).map(|call| {
-        let batch = (0..4_000).map(|n| task(1 + call * 4_000 + n, "noop")).collect();
+        let mut batch: Vec<_> = (0..tasks).map(|n| task(1 + call * tasks + n, "noop")).collect();
+        batch[0].spec.payload = vec![0; payload_bytes];
         term.handle.submit(batch)
     });
     let mut flood = Box::pin(futures::future::join_all(calls));

@@ -1,0 +1,301 @@
+//! What must not grow, run out or starve, however long a term lasts and however much waits.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clock::Instant;
+use lifecycle::Progress;
+use proto::api::{Submission, Submitted};
+use proto::leader::{Heartbeat, OutcomeReport};
+use proto::runner::{Capacity, Outcome};
+use proto::task::{AttemptEnd, Condition, Dependency, LostPolicy, Rules, TaskSpec, TaskState};
+use proto::{ClusterId, Epoch, FencingToken, Grant, Incarnation, NodeId, TaskId};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use task_store::{Database, Retention};
+
+use crate::attempt::{Budget, attempt_id};
+use crate::core::{Core, Settings};
+use crate::effect::Now;
+use crate::fence::Fence;
+use crate::members::MemberInfo;
+use crate::storage::Live;
+
+const NOW: Now = Now { at: Instant::from_nanos(1_000_000_000), wall_ms: 1_000 };
+
+/// Of a leader that forgets little.
+pub(super) fn settings() -> Settings {
+    Settings {
+        token: FencingToken { cluster: ClusterId::from_u128(1), epoch: Epoch(1) },
+        fence_after: Duration::from_secs(30),
+        retention: Retention { count: 1_000, age: Duration::from_secs(1_000), ..Retention::default() },
+        queue_tasks_max: 100_000,
+        payload_inline_max: 64,
+        priority_ageing: Duration::from_secs(60),
+        on_failure: Default::default(),
+        levels: tokio::sync::watch::channel(Default::default()).1,
+        metrics: Default::default(),
+    }
+}
+
+/// A leader with one runner of `slots` slots, which was heard of.
+struct Lone {
+    core: Core,
+    node: NodeId,
+    incarnation: Incarnation,
+    slots: u32,
+}
+
+impl Lone {
+    fn new(slots: u32) -> Self {
+        let mut lone = Self::over(Database::default(), slots);
+        lone.core.members(NOW, &[lone.member()]);
+        let grant = lone.beat(None);
+        lone.beat(Some(grant));
+        lone
+    }
+
+    /// Without members.
+    fn over(db: Database, slots: u32) -> Self {
+        let (node, incarnation): (NodeId, _) = ("n1".parse().expect("valid"), Incarnation::from_u128(1));
+        let fence = Fence::new(NOW.at, Duration::from_secs(4), Duration::from_secs(30), Duration::ZERO);
+        let (rng, fresh) = (StdRng::seed_from_u64(1), Duration::from_secs(3));
+        let core = Core::recover(settings(), db, fence, fresh, rng, NOW, &Progress::default());
+        Self { core, node, incarnation, slots }
+    }
+
+    fn member(&self) -> MemberInfo {
+        let (address, labels) = (self.node.to_string(), BTreeMap::new());
+        MemberInfo { node: self.node.clone(), address, incarnation: self.incarnation, labels }
+    }
+
+    fn beat(&mut self, grant: Option<Grant>) -> Grant {
+        let (slots, labels) = (self.slots, BTreeMap::new());
+        let kinds = vec!["noop".to_owned()];
+        let beat = Heartbeat {
+            node: self.node.clone(),
+            address: self.node.to_string(),
+            incarnation: self.incarnation,
+            ended_incarnations: vec![],
+            grant,
+            capacity: Capacity { slots, free: slots, labels, kinds, ..Capacity::default() },
+            running: vec![],
+            leave_ms: None,
+            reports: vec![],
+            farewell: None,
+        };
+        let reply = self.core.heartbeat(NOW, beat).expect("answered");
+        self.core.answered(NOW, &self.node, self.incarnation);
+        reply.grant
+    }
+
+    fn submit(&mut self, n: u64, change: impl FnOnce(&mut TaskSpec)) -> TaskId {
+        let id = TaskId::from_u128(u128::from(n) << 64);
+        let mut spec = TaskSpec::new("noop", vec![]);
+        change(&mut spec);
+        let submitted = self.core.submit(NOW, vec![(Submission { id, spec }, None)], &mut 1_000_000);
+        assert_eq!(submitted, [Submitted::Accepted { id }]);
+        id
+    }
+
+    fn state(&self, id: TaskId) -> TaskState {
+        self.core.db.get(id).expect("accepted").state
+    }
+}
+
+#[test]
+fn many_heads_that_fit_nowhere_do_not_starve_what_is_behind_them() {
+    let mut lone = Lone::new(1);
+    for n in 0..10_000 {
+        lone.submit(n + 1, |spec| {
+            spec.priority = 1;
+            spec.labels.insert("disk".to_owned(), n.to_string());
+        });
+    }
+    let last = lone.submit(20_000, |_| ());
+    for _ in 0..4 {
+        // Something is always due in a busy cluster.
+        lone.core.dispatch_due = true;
+        lone.core.dispatch(NOW);
+    }
+    assert_eq!(lone.state(last), TaskState::Running);
+}
+
+#[test]
+fn attempts_that_have_ended_leave_no_timer() {
+    let mut lone = Lone::new(1);
+    let id = lone.submit(1, |spec| spec.run_timeout_ms = Some(24 * 3_600_000));
+    lone.core.dispatch(NOW);
+    assert_eq!((lone.state(id), lone.core.waiting.timers()), (TaskState::Running, 1));
+    let (attempt, end) = (attempt_id(id, 1), AttemptEnd::Exited { code: 0 });
+    let outcome = Outcome {
+        attempt,
+        end,
+        started_ms: None,
+        ended_ms: NOW.wall_ms,
+        output_bytes: 0,
+        checkpoint: None,
+        node_failed: false,
+        leftovers: None,
+    };
+    let report =
+        OutcomeReport { node: lone.node.clone(), incarnation: lone.incarnation, outcomes: vec![outcome] };
+    assert_eq!(lone.core.outcomes(NOW, report), [attempt]);
+    assert_eq!((lone.state(id), lone.core.waiting.timers()), (TaskState::Succeeded, 0));
+}
+
+#[test]
+fn killed_leftovers_are_bounded_stored_and_explained() {
+    let mut lone = Lone::new(1);
+    let id = lone.submit(1, |_| ());
+    lone.core.dispatch(NOW);
+    let outcome = serde_json::json!({
+        "attempt": attempt_id(id, 1), "end": AttemptEnd::Exited { code: 0 }, "ended_ms": NOW.wall_ms, "output_bytes": 0,
+        "leftovers": {"count": 2, "names": ["gzip", "x".repeat(100_000)]},
+    });
+    let outcomes = vec![serde_json::from_value(outcome).expect("an outcome")];
+    lone.core
+        .outcomes(NOW, OutcomeReport { node: lone.node.clone(), incarnation: lone.incarnation, outcomes });
+    let changes = lone.core.db.take_changes().into_iter();
+    let live = changes.filter_map(|c| Some(Live { key: c.key, revision: c.revision, body: c.body? }));
+    let next = Lone::over(Database::replay(live).expect("readable"), 1);
+    let task = next.core.db.get(id).expect("retained");
+    assert_eq!(
+        next.core.why(NOW, task, false).reason,
+        "attempt 1 succeeded; taskd killed 2 leftover processes (gzip, xxxxxxxxxxxxxxx) after the main process had exited"
+    );
+
+    /// An attempt as older releases read it.
+    #[derive(serde::Deserialize)]
+    struct OldAttempt {
+        end: Option<AttemptEnd>,
+    }
+    #[derive(serde::Deserialize)]
+    struct OldTask {
+        attempts: Vec<OldAttempt>,
+    }
+    let old: OldTask =
+        rmp_serde::from_slice(&rmp_serde::to_vec_named(task).expect("encodes")).expect("readable");
+    assert_eq!(old.attempts[0].end, Some(AttemptEnd::Exited { code: 0 }));
+}
+
+#[test]
+fn an_attempt_that_still_waits_to_be_sent_is_not_overdue() {
+    let mut lone = Lone::new(1);
+    let id = lone.submit(1, |spec| spec.run_timeout_ms = Some(1_000));
+    lone.core.dispatch(NOW);
+    lone.core.tick(Now { at: NOW.at + Duration::from_secs(20), ..NOW });
+    assert!(!lone.core.attempts.get(attempt_id(id, 1)).expect("open").overdue);
+    assert_eq!(lone.core.waiting.timers(), 1, "its time is still watched");
+}
+
+#[test]
+fn nothing_is_assigned_before_the_grant_is_known_to_have_arrived() {
+    let mut lone = Lone::over(Database::default(), 1);
+    lone.core.members(NOW, &[lone.member()]);
+    let grant = lone.beat(None);
+    let id = lone.submit(1, |_| ());
+    lone.core.dispatch(NOW);
+    assert_eq!(lone.state(id), TaskState::Queued, "the answer with the grant is on its way");
+    lone.beat(Some(grant));
+    lone.core.dispatch(NOW);
+    assert_eq!(lone.state(id), TaskState::Running);
+}
+
+#[test]
+fn heartbeats_use_up_no_grants() {
+    let mut lone = Lone::new(1);
+    let grant = lone.beat(None);
+    for _ in 0..100 {
+        assert_eq!(lone.beat(Some(grant)), grant);
+    }
+    assert_eq!(lone.beat(None), grant.next(), "a lapse does");
+}
+
+/// The next leader could not tell those behind it how it ended.
+#[test]
+fn what_has_ended_is_not_forgotten_before_those_behind_it_were_told() {
+    let mut lone = Lone::new(1);
+    lone.core.settings.retention.count = 0;
+    let first = lone.submit(1, |_| ());
+    let after = Dependency { task: first, on: Condition::Success };
+    let behind: Vec<_> = (2..5_000)
+        .map(|n| {
+            lone.submit(n, |spec| {
+                spec.rules = Some(Box::new(Rules { after: vec![after], ..Rules::default() }));
+            })
+        })
+        .collect();
+    lone.core.dispatch(NOW);
+    lone.core.settle(NOW, attempt_id(first, 1), AttemptEnd::Exited { code: 0 }, Budget::Counts);
+    let later = Now { wall_ms: NOW.wall_ms + 10_000, ..NOW };
+    for _ in 0..2 {
+        lone.core.tick(later);
+        assert!(lone.core.db.get(first).is_some());
+        lone.core.dispatch(NOW);
+    }
+    assert!(behind.iter().any(|id| lone.state(*id) == TaskState::Blocked), "a turn stays short");
+    lone.core.dispatch(NOW);
+    lone.core.tick(later);
+    assert!(lone.core.db.get(first).is_none());
+    assert!(behind.iter().all(|id| lone.state(*id) != TaskState::Blocked));
+}
+
+#[test]
+fn a_start_that_comes_to_nothing_does_not_count_as_a_wait() {
+    let mut lone = Lone::new(1);
+    let later = |ms: u64| Now { at: NOW.at + Duration::from_millis(ms), wall_ms: NOW.wall_ms + ms };
+    let first = lone.submit(1, |_| ());
+    let behind = lone.submit(2, |spec| {
+        let after = vec![Dependency { task: first, on: Condition::Success }];
+        spec.rules = Some(Box::new(Rules { after, queue_timeout_ms: Some(60_000), ..Rules::default() }));
+    });
+    lone.core.dispatch(NOW);
+    let hour = later(3_600_000);
+    lone.core.settle(hour, attempt_id(first, 1), AttemptEnd::Exited { code: 0 }, Budget::Counts);
+    lone.core.deliver_completions(hour);
+    let node = lone.node.clone();
+    lone.core.fleet.answered(&node, lone.incarnation, hour.at);
+    lone.core.dispatch(hour);
+    assert_eq!(lone.state(behind), TaskState::Running);
+    lone.core.never_started(hour, attempt_id(behind, 1), "no slot was free");
+    lone.core.fleet.revoke(&node, lone.incarnation, hour.at);
+    for (ms, expected) in
+        [(3_600_200, TaskState::Queued), (3_659_000, TaskState::Queued), (3_661_000, TaskState::TimedOut)]
+    {
+        lone.core.tick(later(ms));
+        assert_eq!(lone.state(behind), expected, "{ms}");
+    }
+}
+
+#[test]
+fn records_leave_out_what_every_reader_fills_in() {
+    let mut lone = Lone::new(1);
+    let id = lone.submit(1, |_| ());
+    lone.core.dispatch(NOW);
+    let record = lone.core.db.take_changes().into_iter().find(|change| change.key == id.as_u128());
+    let record = record.and_then(|change| change.body).expect("accepted");
+    assert!(record.len() < 320, "{} bytes", record.len());
+}
+
+/// A follower that takes over looks at the members only now and then; it must not take who joined lately for gone.
+#[test]
+fn a_new_leader_gives_nobody_up_before_it_can_know_the_members() {
+    for joined in [true, false] {
+        let mut first = Lone::new(1);
+        let id = first.submit(1, |spec| spec.on_lost = LostPolicy::RequeueNow);
+        first.core.dispatch(NOW);
+        let changes = first.core.db.take_changes().into_iter();
+        let live = changes.filter_map(|c| Some(Live { key: c.key, revision: c.revision, body: c.body? }));
+        let db = Database::replay(live).expect("readable");
+        let mut next = Lone::over(db, 1);
+        next.core.members(NOW, &[]);
+        next.core.dispatch(NOW);
+        assert_eq!(next.state(id), TaskState::Running, "it has just begun to look");
+        if joined {
+            next.core.members(NOW, &[next.member()]);
+        }
+        next.core.dispatch(Now { at: NOW.at + Duration::from_secs(1), ..NOW });
+        assert_eq!(next.state(id), if joined { TaskState::Running } else { TaskState::Queued });
+    }
+}

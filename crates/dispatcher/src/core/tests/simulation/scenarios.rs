@@ -1,0 +1,269 @@
+//! What is played in the world: at random, and lives and fences on purpose.
+
+use proptest::prelude::*;
+
+use super::schedules::NAMES;
+use super::*;
+
+proptest! {
+    // Each run draws other cases; PROPTEST_CASES overrides their number.
+    #![proptest_config(ProptestConfig { cases: sized(16, 256), failure_persistence: None, max_shrink_iters: 4_000, ..ProptestConfig::default() })]
+
+    #[test]
+    fn tasks_survive_everything(steps in prop::collection::vec(any::<(u8, u8, u8)>(), 50..400)) {
+        let mut world = SimulatedCluster::new();
+        for step in steps {
+            world.step(step);
+        }
+        world.settle();
+    }
+}
+
+/// A run of a schedule that forbids overlaps waits for another run's attempt, and a later task gets the free slot.
+#[test]
+fn a_run_that_must_not_overlap_leaves_its_slot_to_a_later_task() {
+    #[rustfmt::skip]
+    let steps = [
+        (28, 0, 67), (0, 0, 193), (208, 0, 56), (23, 0, 0), (104, 0, 142), (0, 0, 75), (49, 0, 91),
+        (49, 0, 0), (0, 0, 78), (2, 0, 0), (161, 0, 6), (28, 0, 182), (198, 0, 0), (84, 0, 163),
+        (165, 21, 9), (219, 109, 160), (109, 181, 177), (105, 0, 11), (28, 0, 175), (109, 54, 143), (28, 0, 92),
+        (28, 0, 43), (130, 0, 32), (0, 0, 72), (0, 0, 45), (0, 0, 72), (193, 43, 45), (28, 0, 182),
+        (140, 0, 89), (0, 0, 72), (28, 0, 43), (28, 0, 91), (154, 142, 2), (28, 0, 101), (2, 0, 0),
+        (109, 25, 189), (140, 0, 32), (0, 0, 198), (176, 8, 0), (0, 0, 0), (0, 0, 0), (130, 0, 47),
+        (49, 0, 1), (73, 0, 180), (185, 0, 4), (12, 0, 81), (0, 0, 15), (0, 0, 9), (129, 0, 72),
+        (2, 0, 0),
+    ];
+    let mut world = SimulatedCluster::new();
+    for step in steps {
+        world.step(step);
+    }
+    world.settle();
+}
+
+/// `tasks_survive_everything` would be worth nothing in a world in which nothing happens.
+#[test]
+fn the_simulated_world_is_busy() {
+    let mut world = SimulatedCluster::new();
+    let mut bits = 0x9e37_79b9_7f4a_41cb_u64;
+    let steps = sized(1_700, 5_000);
+    for _ in 0..steps {
+        bits ^= bits << 13;
+        bits ^= bits >> 7;
+        bits ^= bits << 17;
+        world.step((bits as u8, (bits >> 8) as u8, (bits >> 16) as u8));
+    }
+    world.settle();
+    // The minimums are given for 5,000 steps.
+    let scaled = |minimum: usize| minimum * steps / 5_000;
+    assert!(
+        world.submitted as usize > scaled(300) && world.starts as usize > scaled(200),
+        "{} {}",
+        world.submitted,
+        world.starts
+    );
+    assert!(
+        world.done.len() > scaled(30) && world.epoch as usize > scaled(20),
+        "{} {}",
+        world.done.len(),
+        world.epoch
+    );
+    let lost = world.core.db.iter().flat_map(|task| &task.attempts);
+    let lost = lost.filter(|attempt| matches!(attempt.end, Some(AttemptEnd::Lost { .. }))).count();
+    assert!(lost > scaled(20), "{lost}");
+    assert!(
+        world.adopted as usize > scaled(2) && world.extended as usize > scaled(2),
+        "{} {}",
+        world.adopted,
+        world.extended
+    );
+    assert!(world.parted.len() > scaled(2), "{}", world.parted.len());
+    assert!(world.moved() > scaled(2), "{}", world.moved());
+    let ticks = world.core.db.iter().filter(|task| task.spec.origin.is_some()).count();
+    assert!(world.scheduled.len() == NAMES.len() && ticks > scaled(200), "{ticks}");
+}
+
+impl SimulatedCluster {
+    pub(super) fn beat(&mut self, index: usize) {
+        self.send_beat(index);
+        self.deliver_beat(index, false);
+        // With a grant that came just now.
+        self.deliver_beat(index, false);
+    }
+
+    pub(super) fn commit_all(&mut self) {
+        while !self.pending.is_empty() {
+            self.commit();
+        }
+    }
+
+    pub(super) fn work(&mut self) {
+        for _ in 0..3 {
+            self.turn(7);
+            self.commit_all();
+        }
+        self.check();
+    }
+}
+
+/// A node comes back with an empty disk and says, truthfully, that it knows nothing of an attempt. What its predecessor
+/// left behind still runs, so only the fence may decide; and the same holds for a leader that has just taken over.
+#[test]
+fn only_the_life_that_was_meant_or_the_fence_gives_an_attempt_free() {
+    for change_leader in [false, true] {
+        let mut world = SimulatedCluster::new();
+        world.submit(2);
+        world.beat(0);
+        world.core.dispatch(world.now());
+        world.write(Vec::new(), None);
+        world.commit_all();
+        let batches = world.core.next_batches(world.now());
+        assert_eq!(batches.len(), 1);
+        for batch in batches {
+            world.start(batch, 2); // It starts, and the answer is lost.
+        }
+        let answered = world.ms;
+        world.crash(0);
+        world.restart(0, Boot::Wiped);
+        world.members();
+        if change_leader {
+            world.change_leader(9, 0);
+        }
+        let id = TaskId::from_u128(1 << 64);
+        let attempts = |world: &SimulatedCluster| world.core.db.get(id).expect("accepted").attempt_count;
+        loop {
+            for index in 0..NODES {
+                world.beat(index);
+            }
+            world.work();
+            if attempts(&world) > 1 {
+                break;
+            }
+            assert!(world.ms < answered + 10 * FENCE_MS, "it is never given up");
+            world.advance(20);
+        }
+        let waited = world.ms - answered;
+        assert!((FENCE_MS + DRIFT_MS..2 * FENCE_MS).contains(&waited), "{waited} ms");
+    }
+}
+
+impl SimulatedCluster {
+    /// Submits a task that is under a shim, and has node 0 run it.
+    fn one_runs(&mut self) -> TaskId {
+        self.submit(2);
+        self.beat(0);
+        self.work();
+        assert_eq!(self.machines[0].processes.len(), 1);
+        TaskId::from_u128(self.submitted << 64)
+    }
+
+    fn attempts_of(&self, id: TaskId) -> Vec<(u32, NodeId, Incarnation)> {
+        let task = self.core.db.get(id).expect("accepted");
+        task.attempts
+            .iter()
+            .map(|attempt| (attempt.number, attempt.node.clone(), attempt.incarnation))
+            .collect()
+    }
+
+    /// Everybody beats for so long.
+    fn live(&mut self, ms: u64, silent: Option<usize>) {
+        let until = self.ms + ms;
+        while self.ms < until {
+            for index in (0..NODES).filter(|index| Some(*index) != silent) {
+                self.beat(index);
+            }
+            self.work();
+            self.advance(20);
+            self.check();
+        }
+    }
+}
+
+/// Killed and restarted within its right: the same attempt goes on in the new life, whoever leads, and a second time too.
+#[test]
+fn an_adopted_attempt_belongs_to_the_life_that_adopted_it() {
+    for leaders in 0..4 {
+        let mut world = SimulatedCluster::new();
+        let id = world.one_runs();
+        let node = world.machines[0].node.clone();
+        for restart in 0..2 {
+            world.crash(0);
+            world.advance(FENCE_MS / 2);
+            if leaders & 1 != 0 {
+                world.change_leader(9, 0);
+            }
+            world.restart(0, Boot::Adopts);
+            world.members();
+            world.beat(0);
+            if leaders & 2 != 0 {
+                // What the beat has moved is lost with its leader.
+                world.change_leader(0, 0);
+            }
+            world.live(3 * FENCE_MS, None);
+            let incarnation = world.machines[0].incarnation();
+            assert_eq!(
+                world.attempts_of(id),
+                [(1, node.clone(), incarnation)],
+                "restart {restart}, leaders {leaders}"
+            );
+            assert_eq!(world.core.fleet.get(&node).map(|runner| runner.used), Some(1));
+        }
+        world.finish_one(0, 1);
+        world.report(0);
+        world.commit_all();
+        assert_eq!(world.core.db.get(id).map(|task| task.state), Some(TaskState::Succeeded));
+    }
+}
+
+/// What was adopted keeps at least the right that it had: a new life that falls silent before it is answered is given up
+/// no sooner than the old one would have been.
+#[test]
+fn a_life_that_adopts_and_falls_silent_is_not_given_up_early() {
+    let mut world = SimulatedCluster::new();
+    // A long term: the floor for lives that were never answered has passed long ago.
+    world.advance(10 * FENCE_MS);
+    let id = world.one_runs();
+    let answered = world.ms;
+    world.crash(0);
+    world.restart(0, Boot::Adopts);
+    world.members();
+    world.send_beat(0);
+    let (_, beat) = world.machines[0].beat.take().expect("it beats");
+    // Taken in, and the answer never leaves.
+    assert!(world.core.heartbeat(world.now(), beat).is_some());
+    world.crash(0);
+    while world.attempts_of(id).len() == 1 {
+        world.live(20, Some(0));
+        assert!(world.ms < answered + 4 * FENCE_MS, "it is never given up");
+    }
+    let waited = world.ms - answered;
+    assert!(waited >= FENCE_MS + DRIFT_MS, "{waited} ms");
+}
+
+/// A planned restart: its node alone gets the time, a new leader knows of it, and it ends.
+#[test]
+fn a_planned_restart_has_its_time_and_no_more() {
+    for change_leader in [false, true] {
+        let mut world = SimulatedCluster::new();
+        let id = world.one_runs();
+        world.machines[0].leaving = true;
+        world.beat(0);
+        assert_eq!(world.extended, 1);
+        let granted = world.ms;
+        world.crash(0);
+        world.members();
+        if change_leader {
+            world.change_leader(0, 0);
+        }
+        assert!(world.core.db.meta().extended().next().is_some());
+        while world.attempts_of(id).len() == 1 {
+            world.live(20, Some(0));
+            assert!(world.ms < granted + 4 * (FENCE_MS + LEAVE_MS), "it is never given up");
+        }
+        let waited = world.ms - granted;
+        let least = FENCE_MS + LEAVE_MS + DRIFT_MS;
+        assert!((least..least + FENCE_MS).contains(&waited), "{waited} ms, another leader: {change_leader}");
+        world.live(40, None);
+        assert_eq!(world.core.db.meta().extended().next(), None, "forgotten once it is over");
+        assert_eq!(world.core.db.meta().usual(), Duration::from_millis(FENCE_MS));
+    }
+}

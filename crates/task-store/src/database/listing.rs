@@ -1,0 +1,334 @@
+//! Pages of the task list. A request walks a sorted index from its cursor on and visits a bounded number of entries, whatever the
+//! filter. The client asks for more with the cursor that it gets.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::str::FromStr;
+
+use proto::TaskId;
+use proto::api::{ApiError, ApiErrorKind, ListFilter, TaskPage};
+use proto::task::TaskState;
+
+use super::Database;
+use crate::record::{Page, Task};
+
+/// Number of tasks that one page of a list may have.
+const PAGE_MAX: usize = 1_000;
+
+/// Number of tasks that one request for a list may examine. This takes a few milliseconds, in which the leader does nothing else.
+const VISITS_MAX: usize = 5_000;
+
+/// A page of a task list, with the effort that it took.
+#[derive(Debug)]
+struct Listed {
+    page: TaskPage,
+    /// Number of tasks that were examined.
+    #[cfg_attr(not(test), expect(dead_code, reason = "tests assert what bounds a request"))]
+    visited: usize,
+}
+
+/// Last task of a page. The next page starts behind it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cursor {
+    /// The list is sorted by submission. The value is the task's number in the order of submission.
+    Order(u64),
+    /// The list is sorted by the times at which tasks finished. The values are this time, in milliseconds since 1970, and the
+    /// task.
+    End(u64, TaskId),
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Order(order) => write!(f, "s{order}"),
+            Self::End(ms, id) => write!(f, "e{ms}-{id}"),
+        }
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        if let Some(order) = text.strip_prefix('s') {
+            return order.parse().map(Self::Order).map_err(drop);
+        }
+        let (ms, id) = text.strip_prefix('e').and_then(|text| text.split_once('-')).ok_or(())?;
+        Ok(Self::End(ms.parse().map_err(drop)?, id.parse().map_err(drop)?))
+    }
+}
+
+impl Database {
+    /// Returns a page of tasks, those submitted last first. If the filter names times at which tasks finished, those finished
+    /// last come first.
+    ///
+    /// # Errors
+    /// The filter's cursor is malformed, or comes from a list that is sorted differently.
+    pub fn list(&self, filter: &ListFilter) -> Result<TaskPage, ApiError> {
+        self.listed(filter).map(|listed| listed.page)
+    }
+
+    fn listed(&self, filter: &ListFilter) -> Result<Listed, ApiError> {
+        let by_end = filter.ended_since_ms.is_some() || filter.ended_until_ms.is_some();
+        let after = filter.after.as_deref().map(|text| cursor(text, by_end)).transpose()?;
+        let states: BTreeSet<TaskState> = filter.state.iter().chain(&filter.states).copied().collect();
+        let limit = filter.limit.map_or(PAGE_MAX, |limit| (limit as usize).clamp(1, PAGE_MAX));
+        // Tasks behind one that is older than `since_ms` by the greatest disorder are all too old.
+        let too_old = filter.since_ms.map(|since| since.saturating_sub(self.disorder_ms));
+
+        let mut page = TaskPage { tasks: Vec::new(), total: self.total(filter, &states), next: None };
+        let mut room = Page::default();
+        let (mut visited, mut last) = (0, after);
+        for (place, id) in self.walk(filter, &states, after, by_end) {
+            let full = page.tasks.len() == limit || visited == VISITS_MAX;
+            if full {
+                page.next = last.map(|last| last.to_string());
+                break;
+            }
+            visited += 1;
+            let Some(task) = self.tasks.get(id.as_u128()) else { continue };
+            if !by_end && too_old.is_some_and(|limit| task.submitted_ms < limit) {
+                break;
+            }
+            if matches(task, filter, &states) {
+                if !room.fits(task) && !page.tasks.is_empty() {
+                    page.next = last.map(|last| last.to_string());
+                    break;
+                }
+                page.tasks.push(task.view(false));
+            }
+            last = Some(place);
+        }
+        Ok(Listed { page, visited })
+    }
+
+    /// Calls `found` for the tasks behind `after` that match the filter, those submitted last first, or those that ended last if the
+    /// filter names times at which tasks finished. Examines at most 5,000 tasks. Returns the place from which the search
+    /// goes on; none if it has come to its end.
+    pub fn search(
+        &self,
+        filter: &ListFilter,
+        states: &BTreeSet<TaskState>,
+        after: Option<Cursor>,
+        mut found: impl FnMut(&Task),
+    ) -> Option<Cursor> {
+        let by_end = filter.ended_since_ms.is_some() || filter.ended_until_ms.is_some();
+        let too_old = filter.since_ms.map(|since| since.saturating_sub(self.disorder_ms));
+        let mut last = after;
+        for (visited, (place, id)) in self.walk(filter, states, after, by_end).enumerate() {
+            if visited == VISITS_MAX {
+                return last;
+            }
+            last = Some(place);
+            let Some(task) = self.tasks.get(id.as_u128()) else { continue };
+            if !by_end && too_old.is_some_and(|limit| task.submitted_ms < limit) {
+                return None;
+            }
+            if matches(task, filter, states) {
+                found(task);
+            }
+        }
+        None
+    }
+
+    /// Returns how many tasks match the filter. None if each task would have to be examined to find out.
+    fn total(&self, filter: &ListFilter, states: &BTreeSet<TaskState>) -> Option<u64> {
+        let bare = ListFilter {
+            state: filter.state,
+            states: filter.states.clone(),
+            after: filter.after.clone(),
+            limit: filter.limit,
+            ..ListFilter::default()
+        };
+        if bare != *filter {
+            return None;
+        }
+        let count = |state| self.by_state.get(state).map_or(0, std::collections::BTreeMap::len);
+        Some(if states.is_empty() { self.all.len() } else { states.iter().map(count).sum() } as u64)
+    }
+
+    /// Iterates over the tasks that may match the filter, in the order of the list. `after` is the last task of the page before.
+    fn walk<'a>(
+        &'a self,
+        filter: &ListFilter,
+        states: &BTreeSet<TaskState>,
+        after: Option<Cursor>,
+        by_end: bool,
+    ) -> Box<dyn Iterator<Item = (Cursor, TaskId)> + 'a> {
+        if by_end {
+            let from = filter.ended_since_ms.unwrap_or(0);
+            let until = filter.ended_until_ms.unwrap_or(u64::MAX);
+            let least = TaskId::from_u128(0);
+            let mut end = (until, least);
+            if let Some(Cursor::End(ms, id)) = after {
+                end = end.min((ms, id));
+            }
+            if end <= (from, least) {
+                return Box::new(std::iter::empty());
+            }
+            let range = self.finished.range((Included((from, least)), Excluded(end)));
+            return Box::new(range.rev().map(|(ms, id)| (Cursor::End(ms, id), id)));
+        }
+        let until = match after {
+            Some(Cursor::Order(order)) => Excluded(order),
+            _ => Unbounded,
+        };
+        let range = (Unbounded, until);
+        if states.is_empty() {
+            return Box::new(self.all.range(range).rev().map(|(order, id)| (Cursor::Order(*order), *id)));
+        }
+        let indices = states.iter().filter_map(|state| self.by_state.get(state));
+        let mut heads: Vec<_> = indices.map(|ids| ids.range(range).rev().peekable()).collect();
+        Box::new(std::iter::from_fn(move || {
+            let orders = heads.iter_mut().enumerate().filter_map(|(at, ids)| Some((*ids.peek()?.0, at)));
+            let (_, newest) = orders.max()?;
+            heads.get_mut(newest)?.next().map(|(order, id)| (Cursor::Order(*order), *id))
+        }))
+    }
+}
+
+fn cursor(text: &str, by_end: bool) -> Result<Cursor, ApiError> {
+    let fits = |cursor: &Cursor| matches!(cursor, Cursor::End(..)) == by_end;
+    text.parse().ok().filter(fits).ok_or_else(|| {
+        let shown: String = text.chars().take(80).collect();
+        ApiError::new(
+            ApiErrorKind::Invalid,
+            format!("{shown:?} is no cursor of such a list: take the one that the page before gave, with the same filters"),
+        )
+    })
+}
+
+fn matches(task: &Task, filter: &ListFilter, states: &BTreeSet<TaskState>) -> bool {
+    let spec = &task.spec;
+    let name = spec.name.as_deref().unwrap_or_default();
+    let is = |wanted: &Option<String>, holds: &dyn Fn(&str) -> bool| wanted.as_deref().is_none_or(holds);
+    (states.is_empty() || states.contains(&task.state))
+        && is(&filter.kind, &|kind| spec.kind == kind)
+        && is(&filter.name, &|part| name.contains(part))
+        && is(&filter.name_prefix, &|prefix| name.starts_with(prefix))
+        && filter.node.as_ref().is_none_or(|node| task.attempts.iter().any(|attempt| attempt.node == *node))
+        && filter.labels.iter().all(|(key, value)| spec.labels.get(key) == Some(value))
+        && filter
+            .schedule
+            .as_ref()
+            .is_none_or(|name| spec.origin.as_ref().is_some_and(|origin| origin.schedule == *name))
+        && filter.since_ms.is_none_or(|since| task.submitted_ms >= since)
+        && filter.until_ms.is_none_or(|until| task.submitted_ms < until)
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::task::TaskSpec;
+
+    use super::super::tests::{sized, task};
+    use super::*;
+
+    /// Returns the number of tasks, which is a multiple of [`VISITS_MAX`].
+    fn finished() -> u64 {
+        sized(15_000, 100_000)
+    }
+
+    /// One accepted each millisecond, one in ten failed, one in a hundred named; the clock goes back once.
+    fn many() -> Database {
+        let (mut db, finished) = (Database::default(), finished());
+        for n in 0..finished {
+            let state = if n % 10 == 0 { TaskState::Failed } else { TaskState::Succeeded };
+            let mut task = task(u128::from(n + 1) << 64, state, Some(n + 50));
+            task.submitted_ms = if n == finished / 5 * 3 { n - 30 } else { n };
+            if n % 100 == 7 {
+                task.spec = TaskSpec { name: Some(format!("copy-{n}")), ..TaskSpec::new("sleep", vec![]) };
+            }
+            db.insert(task);
+        }
+        db
+    }
+
+    /// Every page of a list, the most that one of them cost, and how many there were.
+    fn all(db: &Database, filter: &ListFilter) -> (Vec<u64>, usize, usize) {
+        let (mut found, mut visited, mut pages) = (Vec::new(), 0, 0);
+        let mut filter = filter.clone();
+        loop {
+            let listed = db.listed(&filter).expect("a good filter");
+            pages += 1;
+            visited = visited.max(listed.visited);
+            found.extend(listed.page.tasks.iter().map(|task| (task.id.as_u128() >> 64) as u64 - 1));
+            match listed.page.next {
+                Some(next) => filter.after = Some(next),
+                None => return (found, visited, pages),
+            }
+        }
+    }
+
+    #[test]
+    fn a_page_costs_a_bounded_part_of_all_tasks() {
+        let (db, finished) = (many(), finished());
+        let pages = |each: usize| finished as usize / each;
+        let newest =
+            |keep: &dyn Fn(u64) -> bool| (0..finished).rev().filter(|n| keep(*n)).collect::<Vec<_>>();
+        let filter = ListFilter { limit: Some(50), ..ListFilter::default() };
+        let first = db.listed(&filter).expect("listed");
+        assert_eq!((first.visited, first.page.tasks.len(), first.page.total), (50, 50, Some(finished)));
+
+        let whole = all(&db, &ListFilter::default());
+        assert_eq!(whole, (newest(&|_| true), PAGE_MAX, pages(PAGE_MAX)));
+        // By state: nothing but what matches is looked at.
+        let failed = ListFilter { state: Some(TaskState::Failed), limit: Some(500), ..ListFilter::default() };
+        assert_eq!(all(&db, &failed), (newest(&|n| n % 10 == 0), 500, pages(500) / 10));
+        assert_eq!(db.listed(&failed).expect("listed").page.total, Some(finished / 10));
+        let both = ListFilter {
+            states: vec![TaskState::Succeeded, TaskState::Failed, TaskState::Queued],
+            ..ListFilter::default()
+        };
+        assert_eq!(all(&db, &both), (newest(&|_| true), PAGE_MAX, pages(PAGE_MAX)));
+        // What few match costs no request more than its share, and all of them together no more than one pass.
+        let named = ListFilter { name: Some("py-".to_owned()), ..ListFilter::default() };
+        assert_eq!(all(&db, &named), (newest(&|n| n % 100 == 7), VISITS_MAX, pages(VISITS_MAX)));
+        assert_eq!(db.listed(&named).expect("listed").page.total, None, "it would have to look at each");
+        let one = ListFilter {
+            name_prefix: Some(format!("copy-{}", finished - 93)),
+            kind: Some("sleep".to_owned()),
+            ..ListFilter::default()
+        };
+        assert_eq!(all(&db, &one).0, [finished - 93]);
+        // What is too old ends it, by as much earlier as the clock ever went back.
+        let late = ListFilter { since_ms: Some(finished - 10), ..ListFilter::default() };
+        let (found, visited, pages) = all(&db, &late);
+        assert_eq!((found, pages), (newest(&|n| n >= finished - 10), 1));
+        assert!(visited < 100, "{visited}");
+        let back = finished / 5 * 3;
+        let around =
+            ListFilter { since_ms: Some(back - 10), until_ms: Some(back + 10), ..ListFilter::default() };
+        assert_eq!(all(&db, &around).0, newest(&|n| (back - 10..back + 10).contains(&n) && n != back));
+        // By end: the index has them in that order.
+        let ended = ListFilter {
+            ended_since_ms: Some(150),
+            ended_until_ms: Some(1_150),
+            limit: Some(300),
+            ..ListFilter::default()
+        };
+        assert_eq!(all(&db, &ended), (newest(&|n| (100..1_100).contains(&n)), 300, 4));
+    }
+
+    #[test]
+    fn a_cursor_outlives_what_happens_between_pages() {
+        let mut db = many();
+        let filter = ListFilter { limit: Some(10), ..ListFilter::default() };
+        let first = db.listed(&filter).expect("listed").page;
+        for n in 0..20 {
+            db.insert(task(u128::from(finished() + n + 1) << 64, TaskState::Queued, None));
+        }
+        // The very task that the cursor names is forgotten.
+        let retention = crate::Retention { count: 5, failed_count: 0, ..crate::Retention::default() };
+        db.expire(&retention, 0, usize::MAX);
+        let next =
+            db.listed(&ListFilter { after: first.next.clone(), ..filter.clone() }).expect("listed").page;
+        assert!(next.tasks.is_empty() && next.next.is_none(), "what was new is not shown again: {next:?}");
+        for bad in ["", "s", "sx", "e5", "e5-", "17", "s-1"] {
+            let asked = ListFilter { after: Some(bad.to_owned()), ..filter.clone() };
+            assert!(db.listed(&asked).is_err_and(|error| error.kind == ApiErrorKind::Invalid), "{bad:?}");
+        }
+        let ends = ListFilter { after: first.next, ended_since_ms: Some(1), ..filter };
+        assert!(db.listed(&ends).is_err(), "another order");
+    }
+}

@@ -1,0 +1,112 @@
+//! Schedules in the database.
+
+use std::collections::BTreeMap;
+
+use proto::TaskId;
+use proto::schedule::ScheduleName;
+
+use super::Database;
+use crate::record::{self, Schedule, Task, schedule_key};
+
+/// Unfinished tasks of each schedule, whether a tick, a trigger or a retry queued them, in the order of submission.
+#[derive(Debug, Default)]
+pub(super) struct UnfinishedRuns(BTreeMap<(ScheduleName, u64), TaskId>);
+
+impl UnfinishedRuns {
+    /// Adds or removes a task, according to its state.
+    pub(super) fn update(&mut self, task: &Task) {
+        if task.state.is_final() {
+            self.remove(task);
+        } else if let Some(origin) = &task.spec.origin {
+            self.0.insert((origin.schedule.clone(), task.order), task.id);
+        }
+    }
+
+    pub(super) fn remove(&mut self, task: &Task) {
+        if let Some(origin) = &task.spec.origin {
+            self.0.remove(&(origin.schedule.clone(), task.order));
+        }
+    }
+}
+
+impl Database {
+    /// Returns the schedule with this name.
+    pub fn schedule(&self, name: &ScheduleName) -> Option<&Schedule> {
+        self.schedule_names.get(name).and_then(|key| self.schedules.get(key))
+    }
+
+    /// Returns the schedule whose record has this key.
+    pub fn schedule_at(&self, key: u128) -> Option<&Schedule> {
+        self.schedules.get(&key)
+    }
+
+    /// Returns the keys of all schedules' records.
+    pub fn schedule_keys(&self) -> Vec<u128> {
+        self.schedules.keys().copied().collect()
+    }
+
+    /// Returns the number of schedules.
+    pub fn schedules_len(&self) -> usize {
+        self.schedules.len()
+    }
+
+    /// Returns the oldest unfinished task of a schedule.
+    pub fn unfinished_run(&self, schedule: &ScheduleName) -> Option<TaskId> {
+        let mut runs = self.unfinished_runs.0.range((schedule.clone(), 0)..=(schedule.clone(), u64::MAX));
+        runs.next().map(|(_, id)| *id)
+    }
+
+    /// Returns the finished tasks of a schedule that are kept, newest first.
+    pub fn last_runs(&self, schedule: &ScheduleName) -> impl Iterator<Item = &Task> {
+        self.finished.runs_of(schedule).rev().filter_map(|id| self.get(id))
+    }
+
+    /// Returns the schedules whose names come after `after`, in the order of their names. Without `after`, returns all schedules.
+    pub fn schedules_after(&self, after: Option<&ScheduleName>) -> impl Iterator<Item = &Schedule> {
+        use std::ops::Bound::{Excluded, Unbounded};
+        let from = after.map_or(Unbounded, Excluded);
+        let keys = self.schedule_names.range::<ScheduleName, _>((from, Unbounded));
+        keys.filter_map(|(_, key)| self.schedules.get(key))
+    }
+
+    /// Returns the key of the schedule that created `task`, and the due time for which it did. None if the schedule's record
+    /// already shows this due time as handled. The record lacks it if an earlier leader failed after writing the task and before
+    /// writing the schedule.
+    pub fn undecided_tick(&self, task: &Task) -> Option<(u128, u64)> {
+        let origin = task.spec.origin.as_deref().filter(|origin| !origin.triggered)?;
+        let schedule = self.schedule(&origin.schedule)?;
+        let undecided = origin.tick_ms > schedule.progress.until_ms;
+        let its_own = || record::tick_task(schedule.id, origin.tick_ms) == task.id;
+        (undecided && its_own()).then(|| (schedule.key(), origin.tick_ms))
+    }
+
+    /// Adds a new schedule, to be written to the log.
+    pub fn insert_schedule(&mut self, mut schedule: Schedule) {
+        let key = schedule_key(&schedule.name);
+        schedule.revision = schedule.revision.max(self.revision_first);
+        self.schedule_names.insert(schedule.name.clone(), key);
+        self.schedules.insert(key, schedule);
+        self.schedules_dirty.insert(key);
+    }
+
+    /// Changes a schedule, to be written to the log. Does nothing if the schedule does not exist.
+    pub fn change_schedule(&mut self, key: u128, change: impl FnOnce(&mut Schedule)) {
+        if let Some(schedule) = self.schedules.get_mut(&key) {
+            let counts = schedule.progress.counts;
+            change(schedule);
+            self.tally.count_skipped(schedule, counts);
+            schedule.revision += 1;
+            self.schedules_dirty.insert(key);
+        }
+    }
+
+    /// Removes a schedule, to be deleted from the log. Its tasks remain.
+    pub fn remove_schedule(&mut self, key: u128) {
+        let Some(schedule) = self.schedules.remove(&key) else { return };
+        self.schedule_names.remove(&schedule.name);
+        self.finished.schedule_removed(&schedule.name);
+        self.schedules_dirty.remove(&key);
+        self.schedules_buried.push((key, schedule.revision + 1));
+        self.revision_first = self.revision_first.max(schedule.revision + 2);
+    }
+}

@@ -1,0 +1,69 @@
+//! Waiting tasks and payload bytes by kind. Only kinds with a quota are counted, so that others cost nothing.
+
+use std::collections::BTreeMap;
+
+use proto::task::TaskState;
+
+use crate::record::Task;
+
+/// How much of its quota a kind of task uses, or how much a single task contributes to this.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Used {
+    /// Number of tasks that wait, no matter for what.
+    pub queued: u64,
+    /// Number of payload bytes of all tasks that have not finished.
+    pub bytes: u64,
+}
+
+/// How much of its quota each kind of task uses.
+#[derive(Debug, Default)]
+pub(super) struct Usage {
+    kinds: BTreeMap<String, Used>,
+}
+
+impl Usage {
+    /// Sets which kinds of tasks have a quota, and counts how much of each quota the tasks use.
+    pub(super) fn recount<'a>(
+        &mut self,
+        kinds: impl Iterator<Item = &'a str>,
+        tasks: impl Iterator<Item = &'a Task>,
+    ) {
+        self.kinds = kinds.map(|kind| (kind.to_owned(), Used::default())).collect();
+        if self.kinds.is_empty() {
+            return;
+        }
+        for task in tasks {
+            self.reweigh(task, Used::default());
+        }
+    }
+
+    pub(super) fn of(&self, kind: &str) -> Used {
+        self.kinds.get(kind).copied().unwrap_or_default()
+    }
+
+    /// Returns how much a task contributes to the use of its quota. Call this before the task is changed.
+    pub(super) fn before(&self, task: &Task) -> Used {
+        if self.kinds.is_empty() { Used::default() } else { weigh(task) }
+    }
+
+    /// Updates the use of a quota after a task has changed. `before` is what the task contributed before the change.
+    pub(super) fn reweigh(&mut self, task: &Task, before: Used) {
+        if self.kinds.is_empty() {
+            return;
+        }
+        if let Some(used) = self.kinds.get_mut(&task.spec.kind) {
+            let after = weigh(task);
+            used.queued = (used.queued + after.queued).saturating_sub(before.queued);
+            used.bytes = (used.bytes + after.bytes).saturating_sub(before.bytes);
+        }
+    }
+}
+
+fn weigh(task: &Task) -> Used {
+    if task.state.is_final() {
+        return Used::default();
+    }
+    let runs = matches!(task.state, TaskState::Running | TaskState::Cancelling);
+    let bytes = task.body.as_ref().map_or(task.spec.payload.len() as u64, |body| body.bytes());
+    Used { queued: u64::from(!runs), bytes }
+}

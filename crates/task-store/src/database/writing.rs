@@ -1,0 +1,88 @@
+//! Changes of the database on their way to the log.
+
+use coord::log::Change;
+use proto::TaskId;
+
+use super::Database;
+use crate::record::{self, META_KEY, TaskEncoder};
+
+impl Database {
+    /// Returns true if there are changes that have yet to be written to the log.
+    pub fn is_dirty(&self) -> bool {
+        !self.dirty.is_empty()
+            || !self.buried.is_empty()
+            || !self.keys_dirty.is_empty()
+            || !self.keys_buried.is_empty()
+            || self.purged.is_dirty()
+            || self.meta_dirty
+            || !self.schedules_dirty.is_empty()
+            || !self.schedules_buried.is_empty()
+            || self.settings.is_dirty()
+    }
+
+    /// Returns the tasks that have changed since the last [`take_changes`](Self::take_changes).
+    pub fn changed(&self) -> impl Iterator<Item = TaskId> {
+        self.dirty.iter().copied().chain(self.buried.iter().map(|(id, _)| *id))
+    }
+
+    /// Makes the next [`take_changes`](Self::take_changes) return the change of this task before all other changes.
+    pub fn write_first(&mut self, id: TaskId) {
+        self.first.insert(id);
+    }
+
+    /// Returns the changes that have yet to be written to the log, and treats them as written. If the leader fails, possibly only
+    /// the first of them are found again. Therefore the order is such that nothing is marked as done before the task that was
+    /// created for it: commands that run after failures come first, and schedules come last. Behind them
+    /// stands only that they are in line with the cluster's configuration.
+    pub fn take_changes(&mut self) -> Vec<Change> {
+        // Admission was decided earlier. These changes must be written even to a full log, or tasks could not end.
+        let change = |key, revision, body| Change { key, revision, body, urgent: true };
+        let mut changes = Vec::with_capacity(self.dirty.len() + self.buried.len() + 1);
+        if std::mem::take(&mut self.meta_dirty) {
+            changes.push(change(META_KEY, self.meta.revision, Some(record::encode(&self.meta))));
+        }
+        changes.extend(self.settings.take_changes());
+        let first = std::mem::take(&mut self.first);
+        let mut encoder = TaskEncoder::new(self.dirty.len());
+        let others = std::mem::take(&mut self.dirty).into_iter().filter(|id| !first.contains(id));
+        for id in first.iter().copied().chain(others) {
+            if let Some(task) = self.tasks.get(id.as_u128()) {
+                let body = encoder.encode(task);
+                let (bytes, is_final) = (body.len() as u64, task.finished_ms.is_some());
+                changes.push(change(id.as_u128(), task.revision, Some(body)));
+                if is_final {
+                    self.weigh(id, bytes);
+                }
+            }
+        }
+        // Final states and keys come before the tombstones of their tasks. Otherwise a surviving beginning could lack both.
+        changes.extend(self.purged.take_changes());
+        for key in std::mem::take(&mut self.keys_dirty) {
+            if let Some(kept) = self.kept_keys.get(&key) {
+                changes.push(change(key, kept.revision, Some(record::encode_kind(record::KEY, kept))));
+            }
+        }
+        for (key, revision) in self.keys_buried.drain(..) {
+            if !self.kept_keys.contains_key(&key) {
+                changes.push(change(key, revision, None));
+            }
+        }
+        for (id, revision) in self.buried.drain(..) {
+            changes.push(change(id.as_u128(), revision, None));
+        }
+        // A removed schedule may have been added again since.
+        for (key, revision) in self.schedules_buried.drain(..) {
+            if !self.schedules.contains_key(&key) {
+                changes.push(change(key, revision, None));
+            }
+        }
+        for key in std::mem::take(&mut self.schedules_dirty) {
+            if let Some(schedule) = self.schedules.get(&key) {
+                let body = record::encode_schedule(schedule);
+                changes.push(change(key, schedule.revision, Some(body)));
+            }
+        }
+        changes.extend(self.settings.take_last_change());
+        changes
+    }
+}

@@ -1,0 +1,141 @@
+//! The history of a task: steps that the rest of its record does not tell.
+
+use proto::history::Step;
+use proto::task::{Leftovers, TaskState};
+
+use super::Task;
+
+/// Number of steps from the beginning of a task's history that are never dropped, because they show how the task started.
+const FIRST: usize = 4;
+
+/// Upper bound on the number of steps in a task's history.
+const KEPT: usize = 16;
+
+impl Task {
+    /// Adds the first step to a new task's history, if the task has to wait for its start time or for other tasks.
+    pub(crate) fn begin_steps(&mut self) {
+        if self.history.is_none() && matches!(self.state, TaskState::Scheduled | TaskState::Blocked) {
+            self.push_step(Step { at_ms: self.submitted_ms, state: self.state, until_ms: self.until() });
+        }
+    }
+
+    /// Adds a change of state to the task's history. `from` is the state before the change, and `finished_ms` the time at which
+    /// the task had finished, if it had. Steps that can be seen from the task's attempts or from its final state are left out.
+    pub(crate) fn step(&mut self, from: TaskState, finished_ms: Option<u64>, at_ms: u64) {
+        if let (true, Some(at_ms)) = (from.is_final(), finished_ms) {
+            self.push_step(Step { at_ms, state: from, until_ms: None });
+        }
+        if !self.state.is_final() && self.state != TaskState::Running {
+            self.push_step(Step { at_ms, state: self.state, until_ms: self.until() });
+        }
+    }
+
+    /// Stores when an attempt's process was started. The runner reports this time only together with the attempt's end.
+    pub(crate) fn note_start(&mut self, number: u32, started_ms: u64) {
+        let attempt = self.attempts.iter_mut().find(|attempt| attempt.number == number);
+        if let Some(attempt) = attempt {
+            attempt.started_ms.get_or_insert(started_ms);
+        }
+    }
+
+    /// Stores the leftover processes of an attempt. Applies their limits again, so that a runner cannot make a record too large.
+    pub(crate) fn note_leftovers(&mut self, number: u32, leftovers: &Leftovers) {
+        if let Some(attempt) = self.attempts.iter_mut().find(|attempt| attempt.number == number) {
+            attempt.leftovers =
+                Some(Box::new(Leftovers::new(leftovers.count, leftovers.names.iter().cloned())));
+        }
+    }
+
+    fn until(&self) -> Option<u64> {
+        self.not_before_ms.filter(|_| matches!(self.state, TaskState::Scheduled | TaskState::Retrying))
+    }
+
+    fn push_step(&mut self, step: Step) {
+        // The time is not known: no step is better than a wrong one.
+        if step.at_ms == 0 {
+            return;
+        }
+        let history = self.history.get_or_insert_default();
+        if history.steps.len() >= KEPT {
+            history.steps.remove(FIRST);
+            history.forgotten = history.forgotten.saturating_add(1);
+        }
+        history.steps.push(step);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::{Record, decode, encode};
+
+    fn task() -> Task {
+        crate::database::tests::task(7, TaskState::Queued, None)
+    }
+
+    #[test]
+    fn what_nothing_else_tells_is_kept() {
+        let mut task =
+            Task { state: TaskState::Scheduled, submitted_ms: 5, not_before_ms: Some(50), ..task() };
+        task.begin_steps();
+        let mut at = 10;
+        let mut turn = |task: &mut Task, state: TaskState, until: Option<u64>| {
+            let (from, ended) = (task.state, task.finished_ms);
+            (task.state, task.not_before_ms) = (state, until);
+            task.finished_ms = state.is_final().then_some(at);
+            task.step(from, ended, at);
+            at += 10;
+        };
+        use TaskState::{Cancelled, Cancelling, Failed, Queued, Retrying, Running, Scheduled};
+        for (state, until) in [
+            (Queued, None),
+            (Running, None),
+            (Retrying, Some(99)),
+            (Queued, Some(99)),
+            (Running, None),
+            (Failed, None),
+            (Queued, None),
+            (Running, None),
+            (Cancelling, None),
+            (Cancelled, None),
+        ] {
+            turn(&mut task, state, until);
+        }
+        let steps = &task.history.as_ref().expect("kept").steps;
+        let told: Vec<_> = steps.iter().map(|step| (step.at_ms, step.state, step.until_ms)).collect();
+        assert_eq!(
+            told,
+            [
+                (5, Scheduled, Some(50)),
+                (10, Queued, None),
+                (30, Retrying, Some(99)),
+                (40, Queued, None),
+                (60, Failed, None),
+                (70, Queued, None),
+                (90, Cancelling, None),
+            ]
+        );
+        match decode(task.id.as_u128(), &encode(&task)).expect("readable") {
+            Record::Task(read) => assert_eq!(*read, task),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn it_is_bounded_and_says_so() {
+        let mut task = Task { state: TaskState::Blocked, submitted_ms: 1, ..task() };
+        task.begin_steps();
+        for n in 0..1_000 {
+            let from = std::mem::replace(&mut task.state, TaskState::Queued);
+            task.step(from, None, n + 2);
+        }
+        let history = task.history.as_deref().expect("kept");
+        assert_eq!((history.steps.len(), history.forgotten), (KEPT, 1_001 - KEPT as u32));
+        assert_eq!(history.steps[0].state, TaskState::Blocked, "how it began");
+        assert_eq!((history.steps[FIRST - 1].at_ms, history.steps[KEPT - 1].at_ms), (4, 1_001));
+        assert!(encode(&task).len() < 700, "{}", encode(&task).len());
+        let mut untold = Task { state: TaskState::Queued, ..self::task() };
+        untold.step(TaskState::Running, None, 0);
+        assert_eq!(untold.history, None, "an unknown time is not kept");
+    }
+}

@@ -1,0 +1,58 @@
+//! Assignment of hooks to the failures that they follow.
+
+use proto::TaskId;
+
+use super::{Task, hook_task};
+
+/// Start of the idempotency key of every task that runs a command after a failure.
+const KEY: &str = "on-failure/";
+
+/// Returns the failed task because of which this one runs a command. None if this task runs for another reason.
+pub fn hook_of(task: &Task) -> Option<TaskId> {
+    let key = task.spec.idempotency_key.as_deref()?;
+    let (failed, _) = key.strip_prefix(KEY)?.split_once('/')?;
+    // Clients can submit such a key, but not together with the id that follows from it.
+    if hook_task(key) == task.id { failed.parse().ok() } else { None }
+}
+
+/// Returns true if the task has failed and a command has to run because of that. `for_all` tells whether the configuration has a
+/// command for tasks that name none.
+pub(crate) fn needs_hook(task: &Task, for_all: bool) -> bool {
+    let own = || task.spec.rules().on_failure.as_deref().map(|command| !command.is_empty());
+    task.state.is_failure() && own().unwrap_or(for_all) && hook_of(task).is_none()
+}
+
+/// Returns the idempotency key of the task that runs a command because of this failure.
+pub fn hook_key(task: &Task) -> String {
+    format!("{KEY}{}/{}", task.id, task.finished_ms.unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::task::TaskState;
+
+    use super::*;
+    use crate::database::tests::task;
+
+    #[test]
+    fn a_hook_is_known_by_its_id_and_not_by_a_key_that_anybody_can_submit() {
+        let mut failed = task(7 << 64, TaskState::Failed, Some(5));
+        assert!(needs_hook(&failed, true) && !needs_hook(&failed, false));
+        let key = hook_key(&failed);
+        let mut hook = task(hook_task(&key).as_u128(), TaskState::Dead, Some(6));
+        hook.spec.idempotency_key = Some(key.clone());
+        assert_eq!(hook_of(&hook), Some(failed.id));
+        assert!(!needs_hook(&hook, true), "a hook that fails has none");
+        let mut pretender = task(8, TaskState::Failed, Some(6));
+        pretender.spec.idempotency_key = Some(key);
+        assert!(needs_hook(&pretender, true));
+        // Its own replaces the general one, also by nothing.
+        for (own, needs) in [("true", true), ("", false)] {
+            failed.spec.rules.get_or_insert_default().on_failure = Some(own.to_owned());
+            assert_eq!((needs_hook(&failed, true), needs_hook(&failed, false)), (needs, needs), "{own:?}");
+        }
+        for state in [TaskState::Cancelled, TaskState::Succeeded, TaskState::Retrying] {
+            assert!(!needs_hook(&task(9, state, None), true), "{state}");
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Keys of records other than tasks, and ids of tasks that follow from others.
+
+use std::sync::LazyLock;
+
+use proto::schedule::ScheduleName;
+use proto::{NodeId, ScheduleId, TaskId};
+use sha2::{Digest, Sha256};
+
+use super::META_KEY;
+
+/// Returns the key under which a schedule is stored in the log. It follows from the name. No task may have it as its id.
+pub fn schedule_key(name: &ScheduleName) -> u128 {
+    digest("taskd schedule", &[name.as_str().as_bytes()])
+}
+
+/// Returns the key under which the log stores that a node is drained.
+pub fn node_key(node: &NodeId) -> u128 {
+    digest("taskd node", &[node.as_str().as_bytes()])
+}
+
+/// Returns the key under which the log stores that an operator keeps all tasks from starting.
+pub(crate) fn pause_key() -> u128 {
+    // Each submitted id is compared with it.
+    static KEY: LazyLock<u128> = LazyLock::new(|| digest("taskd pause", &[]));
+    *KEY
+}
+
+/// Returns the key under which the log stores which revision of the cluster's configuration it is in line with.
+pub(crate) fn configured_key() -> u128 {
+    static KEY: LazyLock<u128> = LazyLock::new(|| digest("taskd configuration", &[]));
+    *KEY
+}
+
+/// Returns the key under which the log stores the quota for a kind of task.
+pub(crate) fn quota_key(kind: &str) -> u128 {
+    digest("taskd quota", &[kind.as_bytes()])
+}
+
+/// Returns the key under which the log stores the idempotency key of a forgotten task.
+pub(crate) fn key_key(key: &str) -> u128 {
+    digest("taskd idempotency key", &[key.as_bytes()])
+}
+
+/// Returns the id of the task that a schedule creates for the due time `tick_ms`. Every leader gets the same id, so that no task
+/// is created twice.
+pub fn tick_task(schedule: ScheduleId, tick_ms: u64) -> TaskId {
+    TaskId::from_u128(digest("taskd tick", &[&schedule.as_u128().to_be_bytes(), &tick_ms.to_be_bytes()]))
+}
+
+/// Returns the id of the task that runs a command after a failure, from its idempotency key. Every leader gets the same id, so
+/// that the command does not run twice.
+pub fn hook_task(key: &str) -> TaskId {
+    TaskId::from_u128(digest("taskd hook", &[key.as_bytes()]))
+}
+
+/// Computes a key from the parts. The result must never change between releases, because schedules would be lost and tasks
+/// created twice.
+fn digest(domain: &str, parts: &[&[u8]]) -> u128 {
+    let mut hash = Sha256::new_with_prefix(domain);
+    for part in parts {
+        hash.update([0]);
+        hash.update(part);
+    }
+    let bits = hash.finalize().iter().take(16).fold(0, |bits: u128, byte| bits << 8 | u128::from(*byte));
+    if bits == META_KEY { 1 } else { bits }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What is written today has to be found by tomorrow's release.
+    #[test]
+    fn names_and_ticks_keep_their_keys() {
+        let name: ScheduleName = "nightly".parse().expect("valid");
+        assert_eq!(format!("{:032x}", schedule_key(&name)), "a4f63cf13587070067496666bd232b32");
+        let tick = tick_task(ScheduleId::from_u128(7), 1_796_000_000_000);
+        assert_eq!(tick.to_string(), "eb17557b890a741c36df35d2b9ff0ff6");
+        assert_ne!(tick, tick_task(ScheduleId::from_u128(7), 1_796_000_001_000));
+    }
+}

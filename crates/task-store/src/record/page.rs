@@ -1,0 +1,106 @@
+//! Estimates of the bytes that tasks take in records and answers.
+
+use proto::FRAME_BYTES_MAX;
+use proto::placing::Placing;
+use proto::task::{AttemptEnd, TaskSpec};
+
+use super::Task;
+use super::final_states::PURGED_NOTE;
+
+/// Number of bytes that one answer has left for further tasks.
+#[derive(Debug)]
+pub(crate) struct Page {
+    bytes_left: usize,
+}
+
+impl Default for Page {
+    /// Returns the room in an empty answer: half of the largest message, because the sizes of tasks are only estimated.
+    fn default() -> Self {
+        Self { bytes_left: FRAME_BYTES_MAX / 2 }
+    }
+}
+
+impl Page {
+    /// Reserves room for the task without its payload. Returns false if the answer has not enough room left.
+    pub(crate) fn fits(&mut self, task: &Task) -> bool {
+        const ATTEMPT: usize = 200;
+        let spec = &task.spec;
+        let texts = [spec.name.as_deref(), spec.idempotency_key.as_deref(), Some(spec.kind.as_str())];
+        let mut bytes = VIEW + texts.into_iter().flatten().map(str::len).sum::<usize>();
+        bytes += spec.labels.iter().map(|(key, value)| 8 + key.len() + value.len()).sum::<usize>();
+        bytes += spec.origin.as_ref().map_or(0, |origin| ORIGIN + origin.schedule.as_str().len());
+        bytes += PROGRESS * usize::from(task.progress.is_some());
+        bytes +=
+            rules_bytes(spec) + task.waits_for.len() * DEPENDENCY + task.note.as_deref().map_or(0, str::len);
+        for attempt in &task.attempts {
+            bytes += ATTEMPT + attempt.node.as_str().len();
+            bytes += LEFTOVERS * usize::from(attempt.leftovers.is_some());
+            if let Some(
+                AttemptEnd::Lost { reason: text }
+                | AttemptEnd::Failed { message: text }
+                | AttemptEnd::Refused { message: text },
+            ) = &attempt.end
+            {
+                bytes += text.len();
+            }
+        }
+        self.reserve(bytes)
+    }
+
+    /// Reserves room for a task of which only the final state is known. Returns false if the answer has not enough room left.
+    pub(crate) fn fits_purged(&mut self) -> bool {
+        self.reserve(VIEW + PURGED_NOTE.len())
+    }
+
+    fn reserve(&mut self, bytes: usize) -> bool {
+        let left = self.bytes_left.checked_sub(bytes);
+        self.bytes_left = left.unwrap_or(0);
+        left.is_some()
+    }
+}
+
+/// Bytes that the view of a task needs besides its texts, for field names, numbers and ids.
+const VIEW: usize = 400;
+
+/// Bytes that a task's record needs besides its texts, for field names, ids and future attempts.
+const RECORD_OVERHEAD: u64 = 1_024;
+
+/// Bytes that an [`Origin`](proto::schedule::Origin) needs besides the name of its schedule.
+const ORIGIN: usize = 60;
+
+/// Bytes that the progress of a task needs.
+const PROGRESS: usize = 300;
+
+/// Bytes that the description of an attempt's leftover processes needs.
+const LEFTOVERS: usize = 120;
+
+/// Bytes that one dependency on another task needs in a record.
+const DEPENDENCY: usize = 80;
+
+/// Estimates how many bytes the rules of a task need, such as its dependencies, limits and requirements.
+pub fn rules_bytes(spec: &TaskSpec) -> usize {
+    let Some(rules) = spec.rules.as_deref() else { return 0 };
+    let limits = rules.limits.iter().map(|limit| 32 + limit.key.len()).sum::<usize>();
+    let placing = rules.placing.as_deref().map_or(0, placing_bytes);
+    let on_failure = rules.on_failure.as_deref().map_or(0, str::len);
+    160 + on_failure
+        + limits
+        + rules.after.len() * DEPENDENCY
+        + rules.permanent_exit_codes.len() * 12
+        + placing
+}
+
+/// Returns an upper bound on the bytes that a task's record needs besides the payload.
+pub fn record_bytes(spec: &TaskSpec) -> u64 {
+    let texts = [&spec.name, &spec.idempotency_key].into_iter().flatten().map(String::len).sum::<usize>()
+        + spec.labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+    // Dependencies are recorded twice: in the spec and in `waits_for`.
+    RECORD_OVERHEAD + (texts + 2 * rules_bytes(spec)) as u64
+}
+
+fn placing_bytes(placing: &Placing) -> usize {
+    let terms = placing.require.iter().chain(&placing.prefer);
+    let terms = terms.map(|term| 8 + term.to_string().len()).sum::<usize>();
+    let texts = [&placing.spread, &placing.user].into_iter().flatten().chain(&placing.abilities);
+    64 + terms + texts.map(String::len).sum::<usize>()
+}
