@@ -18,6 +18,8 @@ const LEAVES: [&str; 4] = ["clock", "cron", "proto", "typestate-derive"];
 const EXAMPLES: [&str; 2] = ["hello-tasks", "storage-maintenance"];
 /// Start of the names of programs that users of a release wrote; the tests run them with today's library.
 const WRITTEN_FOR: &str = "written-for-";
+/// Crates in `tests/` that contain no suite, and that xtask may therefore use.
+const SHARED: [&str; 2] = ["harness", "tooling"];
 const ZOOKEEPER: &str = "zookeeper-client";
 
 /// Compares the graph with its snapshot, or writes the snapshot, and checks the rules.
@@ -81,8 +83,12 @@ fn violations(packages: &[Package]) -> Vec<String> {
         for dependency in &package.dependencies {
             let to = dependency.name.as_str();
             let dev = dependency.kind.as_deref() == Some("dev");
-            let reason = if proofs.contains(to) && !proof && !dev && (from, to) != ("xtask", "harness") {
-                "nothing depends on tests/, but for the tests of a crate, and xtask on the harness"
+            let reason = if proofs.contains(to)
+                && !proof
+                && !dev
+                && (from != "xtask" || !SHARED.contains(&to))
+            {
+                "nothing depends on tests/, but for the tests of a crate, and xtask on the harness and the tooling"
             } else if from != to && SIBLINGS.contains(&from) && SIBLINGS.contains(&to) {
                 "siblings never import each other"
             } else if from == "runner" && to == "coord" {
@@ -116,7 +122,7 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "this machine's addresses know no cluster"
             } else if from == "keeper" && own.contains(to) && !["access", "clock"].contains(&to) {
                 "the keeper knows nobody but the clock, and who may connect"
-            } else if from == "harness" && own.contains(to) && !["clock", "keeper"].contains(&to) {
+            } else if from == "harness" && own.contains(to) && !["clock", "keeper", "removal"].contains(&to) {
                 "what every test uses, uses the keeper at most"
             } else if to == "keeper" && !["node", "cli"].contains(&from) && !proof {
                 "only the node, its command line and tests start a keeper, the others speak to one"
@@ -156,7 +162,7 @@ mod tests {
                 features: if name.ends_with('!') { vec!["enabled".to_owned()] } else { Vec::new() },
             })
             .collect();
-        let proofs = ["harness", "conformance", "face", "chaos", "model", "bench"];
+        let proofs = ["harness", "conformance", "face", "chaos", "model", "bench", "tooling"];
         let is_proof = proofs.contains(&name) || name.starts_with(WRITTEN_FOR);
         Package { name: name.to_owned(), dependencies, folder: Default::default(), is_proof }
     }

@@ -1,30 +1,22 @@
-//! Project automation: `cargo xtask check|test|run|package|bench|acceptance|conformance`.
+//! Project automation: `cargo xtask check|test|run|package|bench|acceptance|faults|conformance`.
 //!
-//! Drives taskd the way its users do, through the command line and `-o json`, with real processes on loopback.
-//! Everything it starts, it ends: on success, on failure, on Ctrl-C, and (through the parent-death signal) when it is
-//! killed itself.
+//! The last four commands build a suite in `tests/` and pass their arguments to it unchanged.
 
+use std::ffi::OsString;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use tooling::local::ClusterArgs;
+use tooling::workspace::Profile;
+use tooling::{install, shell, workspace};
 
-use crate::run::coordinator::{Choice, Kind};
-
-mod acceptance;
-mod bench;
 mod check;
-mod conformance;
 mod depgraph;
 #[cfg(test)]
 mod docs;
-mod faults;
-mod install;
 mod package;
 mod run;
-mod shell;
 mod test;
-mod workspace;
 
 #[derive(Parser, Debug)]
 #[command(name = "cargo xtask", about = "Builds, checks, tests, runs and measures taskd")]
@@ -44,20 +36,31 @@ enum Command {
     /// Debian's package taskd-node
     Package(package::Options),
     /// What it costs and what it does per second
-    Bench {
-        #[command(subcommand)]
-        what: bench::What,
-    },
+    Bench(SuiteArgs),
     /// Long runs with faults, each with a checker that explains everything it saw
-    Acceptance {
-        #[command(subcommand)]
-        what: acceptance::What,
-    },
+    Acceptance(SuiteArgs),
     /// Hundreds of faults in network namespaces, judged by histories; the model; planted bugs. Needs root
-    Faults(faults::Options),
+    Faults(SuiteArgs),
     /// The keeper judged by what others wrote: kazoo's own tests (the default), and Debian's ZooKeeper side by side
-    #[command(args_conflicts_with_subcommands = true)]
-    Conformance(conformance::Judges),
+    Conformance(SuiteArgs),
+}
+
+#[derive(Args, Debug)]
+#[command(disable_help_flag = true)]
+struct SuiteArgs {
+    /// Arguments for the suite; --help lists them
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    args: Vec<OsString>,
+}
+
+impl SuiteArgs {
+    /// Returns the profile of a suite in which only `subcommands` benefit from optimization.
+    fn optimized_for(&self, subcommands: &[&str]) -> Profile {
+        match self.args.first() {
+            Some(first) if subcommands.iter().any(|name| first == name) => Profile::from_args(&self.args),
+            _ => Profile::Dev,
+        }
+    }
 }
 
 #[derive(Args, Debug)]
@@ -70,36 +73,6 @@ struct RunArgs {
     /// A shorter demo, for a busy machine
     #[arg(long, requires = "demo")]
     small: bool,
-}
-
-/// Settings of a cluster.
-#[derive(Args, Debug, Clone)]
-pub(crate) struct ClusterArgs {
-    /// How many nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
-    nodes: u16,
-    /// An existing ZooKeeper, as `host:port[,host:port…][/root]`, or `debian` to start Debian's package, instead of a
-    /// keeper of its own
-    #[arg(long, value_name = "HOSTS")]
-    zookeeper: Option<Choice>,
-    /// The first node's port; the others follow
-    #[arg(long, value_name = "PORT", default_value_t = 10601)]
-    base_port: u16,
-}
-
-impl ClusterArgs {
-    fn plan(&self, profile: workspace::Profile) -> run::cluster::Plan {
-        run::cluster::Plan {
-            nodes: self.nodes,
-            base_port: self.base_port,
-            coordination: self.zookeeper.clone().unwrap_or(Choice::Own(Kind::Keeper)),
-            profile,
-            slots: 4,
-            log_bytes_budget: None,
-            is_encrypted: false,
-            ready_within: Duration::from_secs(60),
-        }
-    }
 }
 
 fn main() -> ExitCode {
@@ -115,14 +88,20 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Check(options) => check::run(&workspace, &options),
         Command::Test(options) => test::run(&workspace, &options),
         Command::Run(args) if args.demo => {
-            run::demo::run(&workspace, &args.cluster.plan(workspace::Profile::Dev), args.small)
+            let options = std::env::args_os().skip(2).filter(|arg| arg != "--demo");
+            workspace.launch("acceptance", Profile::Dev, std::iter::once("demo".into()).chain(options))
         }
-        Command::Run(args) => run::interactive(&workspace, &args.cluster.plan(workspace::Profile::Dev)),
+        Command::Run(args) => run::interactive(&workspace, &args.cluster.plan(Profile::Dev)),
         Command::Package(options) => package::run(&workspace, &options),
-        Command::Bench { what } => bench::run(&workspace, &what),
-        Command::Acceptance { what } => acceptance::run(&workspace, &what),
-        Command::Faults(options) => faults::run(&workspace, &options),
-        Command::Conformance(judges) => conformance::run(&workspace, &judges),
+        // The other benchmarks only coordinate processes, which they build with optimization.
+        Command::Bench(suite) => {
+            workspace.launch("bench", suite.optimized_for(&["peers", "commands"]), suite.args)
+        }
+        Command::Acceptance(suite) => workspace.launch("acceptance", Profile::Dev, suite.args),
+        Command::Faults(suite) => workspace.launch("chaos", Profile::from_args(&suite.args), suite.args),
+        Command::Conformance(suite) => {
+            workspace.launch("conformance", suite.optimized_for(&["differential", "crash"]), suite.args)
+        }
     }
 }
 
@@ -130,35 +109,29 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
 mod tests {
     use clap::CommandFactory as _;
 
+    use super::*;
+
     #[test]
     fn the_command_line_is_sound() {
-        super::Cli::command().debug_assert();
+        Cli::command().debug_assert();
+        assert!(Cli::try_parse_from("xtask run --zookeeper debian --demo --small".split(' ')).is_ok());
     }
 
     #[test]
-    fn what_the_tests_and_the_measurements_are_told_is_passed_on() {
-        use clap::Parser as _;
-        for line in [
-            "xtask conformance",
-            "xtask conformance --against zookeeper --only lock",
-            "xtask conformance kazoo --jobs 1",
-            "xtask conformance differential --dev --ops 100 --seed 1",
-            "xtask bench keeper --json",
-            "xtask faults --dev --faults 40 --only node-cut,pair --keep-logs logs",
-            "xtask faults --parts model,planted",
-            "xtask faults --dev --parts vips --runs 20 --seed 3",
-            "xtask bench peers --tasks 200 --quick --only bullmq --fsync always --report peers.md",
-            "xtask bench failover --rounds 1",
-            "xtask bench recovery --tasks 1000",
-            "xtask bench scale --sizes 3,5",
-            "xtask bench commands --rounds 2 --only true,bulk --peers xargs",
-            "xtask bench growth --rounds 2",
-            "xtask bench vip --rounds 2 --only stop,kill-all --report vip.json",
-            "xtask run --zookeeper debian --demo --small",
-            "xtask acceptance page --base-port 10901",
-            "xtask acceptance encryption",
+    fn arguments_reach_the_suite_unchanged_and_select_its_profile() {
+        for (line, profile) in [
+            ("", Profile::Dev),
+            ("--help", Profile::Dev),
+            ("--against zookeeper --only crash", Profile::Dev),
+            ("crash --kills 3", Profile::Release),
+            ("crash --dev --kills 3", Profile::Dev),
+            ("crash -h", Profile::Dev),
         ] {
-            assert!(super::Cli::try_parse_from(line.split(' ')).is_ok(), "{line}");
+            let args: Vec<_> = line.split_whitespace().collect();
+            let cli = Cli::try_parse_from([&["xtask", "conformance"], &args[..]].concat()).unwrap();
+            let Command::Conformance(suite) = cli.command else { panic!("{line}") };
+            assert_eq!(suite.args, args);
+            assert_eq!(suite.optimized_for(&["crash"]), profile, "{line}");
         }
     }
 }

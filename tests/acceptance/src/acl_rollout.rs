@@ -15,12 +15,12 @@ use harness::client::{Client, Submission, lock};
 use harness::trace::{self, Trace};
 use harness::{Daemon, Interrupt, Interrupted, process, stats};
 use nix::sys::signal::Signal;
+use tooling::local::RunDir;
+use tooling::shell;
+use tooling::workspace::{self, Profile, Workspace};
 
 use super::ensemble::Ensemble;
 use super::package::released;
-use crate::run::cluster::RunDir;
-use crate::shell;
-use crate::workspace::{self, Profile, Workspace};
 
 const NODES: u16 = 3;
 /// The promise: nobody waits longer than this for a leader.
@@ -53,9 +53,9 @@ struct Cluster<'a> {
 
 pub(crate) fn run(workspace: &Workspace, base_port: u16) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    crate::install::zookeeper()?;
+    tooling::install::zookeeper()?;
     let program = workspace.build_taskd(Profile::Dev)?;
-    let older = released(workspace)?.program;
+    let older = released(workspace)?;
     if !workspace::is_built() {
         let build = ["build", "--package", "coord", "--example", "strangers"];
         shell::run("build strangers", &mut workspace.cargo(&build))?;

@@ -11,13 +11,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use harness::client::{Client, Submission, Task, lock};
+use harness::progress::Bar;
 use harness::trace::{self, Trace};
 use harness::{Interrupt, Interrupted, POLL, process, stats};
-
-use crate::ClusterArgs;
-use crate::run::cluster::Cluster;
-use crate::run::progress::Bar;
-use crate::workspace::{Profile, Workspace};
+use tooling::local::Cluster;
+use tooling::local::ClusterArgs;
+use tooling::workspace::{Profile, Workspace};
 
 const DOWN: Duration = Duration::from_secs(10);
 /// A submission waits while nobody leads.
@@ -73,7 +72,7 @@ fn play(cluster: &mut Cluster, total: usize, start: Instant, interrupt: &Interru
         };
         Submission { name: format!("{kind}-{n}"), argv: trace.argv(stalls, None) }
     };
-    let mut bar = Bar::new();
+    let mut bar = Bar::default();
 
     let first: Vec<_> = (0..total / 5).map(submission).collect();
     cluster.client().submit_all(&first, SUBMIT_WITHIN, interrupt, &accepted)?;

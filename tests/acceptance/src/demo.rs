@@ -11,12 +11,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use harness::client::{Leader, Submission, Task, lock};
+use harness::progress::Bar;
 use harness::trace::{self, Run, Trace};
 use harness::{Interrupt, Interrupted, process, stats};
-
-use super::cluster::{Cluster, Plan};
-use super::progress::Bar;
-use crate::workspace::Workspace;
+use tooling::local::{Cluster, Plan};
+use tooling::workspace::Workspace;
 
 /// Longest that the whole job may take; the failover takes 5 s of it, the tasks some 15 s.
 const JOB_WITHIN: Duration = Duration::from_secs(240);
@@ -106,7 +105,7 @@ fn drive(
     accepted: &Mutex<BTreeMap<String, usize>>,
     interrupt: &Interrupt,
 ) -> Result<Story> {
-    let (start, mut bar) = (Instant::now(), Bar::new());
+    let (start, mut bar) = (Instant::now(), Bar::default());
     let mut act = Act::Working;
     let mut story = None;
     loop {
@@ -336,7 +335,7 @@ fn content(n: usize) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::cluster::RunDir;
+    use tooling::local::RunDir;
 
     #[test]
     fn the_tree_is_always_the_same_and_its_digests_are_complete() {

@@ -8,8 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use harness::{Daemon, Interrupt, process, zookeeper};
 use nix::sys::signal::Signal;
-
-use crate::run::coordinator::srvr;
+use tooling::coordinator::srvr;
 
 const SERVERS: u16 = 3;
 const TICK: Duration = Duration::from_secs(2);

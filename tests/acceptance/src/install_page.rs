@@ -9,10 +9,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use tooling::workspace::{Profile, Workspace};
 
 use super::machines::{Debian, Machines};
 use crate::package;
-use crate::workspace::{Profile, Workspace};
 
 const PAGE: &str = "docs/install.md";
 const SECTION: &str = "## Three machines";
@@ -48,7 +48,7 @@ pub(super) fn run(workspace: &Workspace, profile: Profile) -> Result<()> {
     let page = fs::read_to_string(&page).with_context(|| format!("failed to read {}", page.display()))?;
     let steps = steps(&page)?;
     let debian = Debian::make(workspace)?;
-    let package = package::pack(workspace, &package::this_release(workspace, profile)?)?;
+    let package = package::build(workspace, profile)?;
     let machines = Machines::boot(&debian, MACHINES)?;
     for number in 1..=MACHINES {
         let name = package.file_name().context("the package is no file")?;

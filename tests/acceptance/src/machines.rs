@@ -14,10 +14,9 @@ use anyhow::{Context, Result, bail, ensure};
 use harness::namespace::Space;
 use harness::process::{self, Output};
 use nix::sys::signal::Signal;
-
-use crate::install;
-use crate::shell;
-use crate::workspace::Workspace;
+use tooling::install;
+use tooling::shell;
+use tooling::workspace::Workspace;
 
 /// The system's release if this machine runs no Debian itself. Otherwise the two are the same: a program that was built here needs
 /// the C library of here, or a newer one.

@@ -2,23 +2,27 @@
 
 mod acl_rollout;
 mod chaos;
+mod demo;
 mod encryption;
 mod ensemble;
 mod install_page;
 mod machines;
 mod package;
-pub(crate) mod page;
+mod page;
 mod stop_anytime;
 mod systemd;
 
+use std::process::ExitCode;
+
 use anyhow::Result;
-use clap::Subcommand;
+use clap::Parser;
+use tooling::local::ClusterArgs;
+use tooling::workspace::{Profile, Workspace};
 
-use crate::ClusterArgs;
-use crate::workspace::{Profile, Workspace};
-
-#[derive(Subcommand, Debug)]
-pub(crate) enum What {
+/// Long runs with faults, each with a checker that explains everything it saw
+#[derive(Parser, Debug)]
+#[command(bin_name = "cargo xtask acceptance")]
+enum What {
     /// Credentials for ZooKeeper reach a living cluster node by node, and go back: somebody leads all the time
     AclRollout {
         /// The first of 20 ports on 127.0.0.1
@@ -32,6 +36,14 @@ pub(crate) enum What {
         /// Number of tasks
         #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(50..=9_000))]
         tasks: u32,
+    },
+    /// Scrub a directory tree as a few hundred tasks, kill the leader half-way, and check the result
+    Demo {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// A shorter demo, for a busy machine
+        #[arg(long)]
+        small: bool,
     },
     /// A living cluster that comes to encrypted connections, renews its certificates and its CA, and shuts out a thief and other
     /// strangers, without the loss of a task. Needs root
@@ -75,19 +87,43 @@ pub(crate) enum What {
     },
 }
 
-pub(crate) fn run(workspace: &Workspace, what: &What) -> Result<()> {
+fn main() -> ExitCode {
+    match run(&What::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => harness::report(&error),
+    }
+}
+
+fn run(what: &What) -> Result<()> {
+    let workspace = &Workspace::load()?;
     match what {
         What::AclRollout { base_port } => acl_rollout::run(workspace, *base_port),
         What::Chaos { cluster, tasks } => chaos::run(workspace, cluster, *tasks),
+        What::Demo { cluster, small } => demo::run(workspace, &cluster.plan(Profile::Dev), *small),
         What::Encryption => encryption::run(workspace),
-        What::Install { dev } => install_page::run(workspace, profile(*dev)),
-        What::Package { dev } => package::run(workspace, profile(*dev)),
+        What::Install { dev } => install_page::run(workspace, Profile::from_dev_flag(*dev)),
+        What::Package { dev } => package::run(workspace, Profile::from_dev_flag(*dev)),
         What::Page { cluster } => page::run(workspace, cluster),
-        What::Systemd { keep, dev } => systemd::run(workspace, profile(*dev), *keep),
+        What::Systemd { keep, dev } => systemd::run(workspace, Profile::from_dev_flag(*dev), *keep),
         What::StopAnytime { cluster, rounds, seed } => stop_anytime::run(workspace, cluster, *rounds, *seed),
     }
 }
 
-const fn profile(dev: bool) -> Profile {
-    if dev { Profile::Dev } else { Profile::Release }
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn documented_command_lines_parse() {
+        What::command().debug_assert();
+        for line in [
+            "acceptance demo --zookeeper debian --small",
+            "acceptance page --base-port 10901",
+            "acceptance encryption",
+        ] {
+            assert!(What::try_parse_from(line.split(' ')).is_ok(), "{line}");
+        }
+    }
 }

@@ -4,15 +4,15 @@
 //! `guest.sh` installs, upgrades and downgrades them while a task runs, and prints how each check ended.
 
 use std::fs::{self, File};
-use std::process::Command;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use tooling::shell;
+use tooling::workspace::{Profile, Workspace};
 
 use super::machines::{Debian, Machines};
-use crate::package::{self, Release};
-use crate::shell;
-use crate::workspace::{Profile, Workspace};
 
 /// The release from which nodes are upgraded: its version, and its folder in `tests/released/`.
 const RELEASED: (&str, &str) = ("0.1.0", "1");
@@ -24,8 +24,13 @@ const CHECKS: usize = 17;
 const CHECKED_WITHIN: Duration = Duration::from_secs(900);
 
 pub(super) fn run(workspace: &Workspace, profile: Profile) -> Result<()> {
-    let old = package::pack(workspace, &released(workspace)?)?;
-    let new = package::pack(workspace, &package::this_release(workspace, profile)?)?;
+    let (version, folder) = RELEASED;
+    let mut old = workspace.program("xtask", None)?;
+    old.args(["package", "--dev", "--version", version, "--program"]).arg(released(workspace)?);
+    let old = pack(
+        old.arg("--unit").arg(workspace.root.join("tests/released").join(folder).join("taskd.service")),
+    )?;
+    let new = build(workspace, profile)?;
     let debian = Debian::make(workspace)?;
     let machines = Machines::boot(&debian, 1)?;
     for (name, package) in [("old", old), ("new", new)] {
@@ -49,8 +54,24 @@ pub(super) fn run(workspace: &Workspace, profile: Profile) -> Result<()> {
     Ok(())
 }
 
-/// Unpacks the released program.
-pub(super) fn released(workspace: &Workspace) -> Result<Release> {
+/// Builds this tree's package and returns its path.
+pub(super) fn build(workspace: &Workspace, profile: Profile) -> Result<PathBuf> {
+    pack(workspace.program("xtask", None)?.arg("package").args((profile == Profile::Dev).then_some("--dev")))
+}
+
+/// Runs `cargo xtask package` and returns the path that its last line reports.
+fn pack(command: &mut Command) -> Result<PathBuf> {
+    let output =
+        command.stderr(Stdio::inherit()).output().with_context(|| format!("failed to start {command:?}"))?;
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    print!("{stdout}");
+    ensure!(output.status.success(), "cargo xtask package failed ({})", output.status);
+    let made = stdout.lines().last().and_then(|line| line.strip_prefix("made ")?.split_once("; to install"));
+    made.map(|(path, _)| PathBuf::from(path)).context("cargo xtask package did not report a package")
+}
+
+/// Unpacks the released program and returns its path.
+pub(super) fn released(workspace: &Workspace) -> Result<PathBuf> {
     let (version, folder) = RELEASED;
     let folder = workspace.root.join("tests/released").join(folder);
     let program = workspace.target.join("package").join(format!("taskd-{version}"));
@@ -59,6 +80,5 @@ pub(super) fn released(workspace: &Workspace) -> Result<Release> {
     unpack.args(["--format=lzma", "--decompress", "--stdout"]).arg(folder.join("taskd.lzma"));
     shell::run("xz", unpack.stdout(File::create(&program)?))?;
     shell::run("chmod", Command::new("chmod").arg("755").arg(&program))?;
-    let unit = folder.join("taskd.service");
-    Ok(Release { program, version: version.to_owned(), unit, origins: None, is_trial: true })
+    Ok(program)
 }

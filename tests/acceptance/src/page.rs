@@ -1,19 +1,18 @@
 //! The page in a real browser: first against scenes that are hard to make, then against a cluster whose leader is killed.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
 use harness::Interrupt;
-
-use crate::ClusterArgs;
-use crate::run::cluster::Cluster;
-use crate::workspace::{Profile, Workspace};
-use crate::{install, shell};
+use tooling::local::Cluster;
+use tooling::local::ClusterArgs;
+use tooling::workspace::{Profile, Workspace};
+use tooling::{install, shell};
 
 pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     install::browser()?;
-    let tests = tests(workspace)?;
+    let tests = install::page_tests(workspace)?;
     test(&tests, "page.test.mjs", &[])?;
 
     let interrupt = Interrupt::install()?;
@@ -24,19 +23,6 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     }
     cluster.stop()?;
     tested
-}
-
-/// The folder of the tests, with the packages that they use.
-pub(crate) fn tests(workspace: &Workspace) -> Result<PathBuf> {
-    let tests = workspace.root.join("tests/page");
-    if !tests.join("node_modules").exists() {
-        let mut npm = Command::new("npm");
-        shell::run(
-            "npm ci",
-            npm.current_dir(&tests).args(["ci", "--no-audit", "--no-fund", "--loglevel=error"]),
-        )?;
-    }
-    Ok(tests)
 }
 
 /// Runs the tests against the page of a node that does not lead, and then kills the leader.

@@ -11,10 +11,9 @@ use harness::process::Stopped;
 use harness::{Interrupt, free_ports, stats};
 use nix::sys::signal::Signal;
 use std::os::unix::process::ExitStatusExt;
-
-use crate::ClusterArgs;
-use crate::run::cluster::Cluster;
-use crate::workspace::{self, Profile, Workspace};
+use tooling::local::Cluster;
+use tooling::local::ClusterArgs;
+use tooling::workspace::{self, Profile, Workspace};
 
 /// Longest that a stop may take, as a node promises.
 const STOP_WITHIN: Duration = Duration::from_secs(5);

@@ -15,10 +15,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use harness::process;
-
-use crate::install;
-use crate::shell;
-use crate::workspace::{Profile, Workspace};
+use tooling::install;
+use tooling::shell;
+use tooling::workspace::{Profile, Workspace};
 
 /// Has a systemd that knows `DelegateSubgroup=` (254).
 const SUITE: &str = "trixie";

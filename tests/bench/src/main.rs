@@ -1,5 +1,5 @@
-//! Other people's programs on the workloads that taskd is measured with: task queues for `cargo xtask bench peers`, and
-//! [`commands`] for `cargo xtask bench commands`. Of the queues:
+//! `cargo xtask bench`. [`cluster`] measures a local taskd cluster, [`commands`] compares taskd with command runners, and the
+//! other modules run task queues on the same workload for `cargo xtask bench peers`:
 //!
 //! ```text
 //! install ── server (Redis or PostgreSQL) ── worker ── submitter        one set-up at a time
@@ -13,13 +13,19 @@
 //!
 //! **Invariant**: a task counts as done only when the competitor has stored its end, as far as the competitor says so.
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::Parser;
+use anyhow::Result;
+use clap::{Args, Parser};
 use harness::Interrupt;
+use tooling::local::ClusterArgs;
+use tooling::workspace::{Profile, Workspace};
 
+use crate::cluster::{competitors, failover, growth, idle, recovery, scale, tasks};
 use crate::options::Options;
 
+mod cluster;
 mod commands;
 mod competitor;
 mod cpu;
@@ -31,14 +37,96 @@ mod report;
 mod server;
 mod stamps;
 
-/// Measures other people's programs.
-#[derive(Debug, Parser)]
-#[command(name = "bench")]
+/// What it costs and what it does per second
+#[derive(Parser, Debug)]
+#[command(bin_name = "cargo xtask bench")]
 enum What {
-    /// Celery, BullMQ and graphile-worker on the no-op tasks that taskd is measured with
-    Queues(Options),
-    /// Commands run by taskd, `xargs -P`, GNU parallel and task-spooler, in turns
+    /// CPU, memory and coordination writes of nodes that have nothing to do: alone, then scraped and with the page open
+    Idle {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Seconds to look, each time
+        #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3600))]
+        seconds: u64,
+        /// Number of times to look
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+        rounds: u32,
+    },
+    /// Durable tasks a second and submit-to-start latency, beside the same coordination service's raw writes
+    Tasks {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Number of tasks in the run that measures throughput
+        #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
+        tasks: u32,
+        /// Number of rounds
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+        rounds: u32,
+    },
+    /// Longest time without a start when the leader changes: handed over, killed, killed and started again; and what 15 s
+    /// without the coordination service do to tasks that run
+    Failover {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Number of rounds
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+        rounds: u32,
+    },
+    /// What ten times as many tasks, locks, schedules, clients, nodes and more cost, for each unit of work
+    Growth {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Number of rounds, each on a cluster of its own
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+        rounds: u32,
+    },
+    /// A leader change with a million tasks in the queue, and the memory that they take
+    Recovery {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Number of tasks in the queue
+        #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1_000..=1_000_000))]
+        tasks: u32,
+        /// Number of rounds, each on a cluster of its own
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+        rounds: u32,
+    },
+    /// Requests that a leader change costs the coordination service, with more and more nodes (of one process)
+    Scale {
+        /// Numbers of nodes, one measurement each
+        #[arg(long, default_value = "3,10,50,100", value_delimiter = ',', value_name = "N,…",
+              value_parser = clap::value_parser!(u16).range(2..=500))]
+        sizes: Vec<u16>,
+    },
+    /// Tasks beside Celery, BullMQ and graphile-worker, which it installs
+    Peers {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Commands beside `xargs -P`, GNU parallel and Debian's task-spooler: rate, processor time, memory of supervisors
     Commands(commands::Options),
+    /// The keeper beside Debian's ZooKeeper: writes a second, latency, memory, start
+    Keeper(Forwarded),
+    /// Virtual IPs beside keepalived: what a client and the network see while everything happens to the holder
+    Vip(Forwarded),
+}
+
+/// Arguments of a benchmark that is part of another suite.
+#[derive(Args, Debug)]
+#[command(disable_help_flag = true)]
+struct Forwarded {
+    /// Arguments for the benchmark; --help lists them
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    args: Vec<OsString>,
+}
+
+impl Forwarded {
+    fn launch(&self, workspace: &Workspace, suite: &str) -> Result<()> {
+        let args = std::iter::once("bench".into()).chain(self.args.clone());
+        workspace.launch(suite, Profile::from_args(&self.args), args)
+    }
 }
 
 fn main() -> ExitCode {
@@ -48,22 +136,31 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(what: &What) -> anyhow::Result<()> {
-    let interrupt = Interrupt::install()?;
+fn run(what: &What) -> Result<()> {
+    let workspace = &Workspace::load()?;
     match what {
-        What::Queues(options) => queues(options, &interrupt),
-        What::Commands(options) => commands::run(options, &interrupt),
+        What::Idle { cluster, seconds, rounds } => idle::run(workspace, cluster, *seconds, *rounds),
+        What::Tasks { cluster, tasks, rounds } => tasks::run(workspace, cluster, *tasks, *rounds),
+        What::Failover { cluster, rounds } => failover::run(workspace, cluster, *rounds),
+        What::Growth { cluster, rounds } => growth::run(workspace, cluster, *rounds),
+        What::Recovery { cluster, tasks, rounds } => recovery::run(workspace, cluster, *tasks, *rounds),
+        What::Scale { sizes } => scale::run(workspace, sizes),
+        What::Peers { cluster, options } => peers(workspace, cluster, options),
+        What::Commands(options) => commands::run(workspace, options),
+        What::Keeper(forwarded) => forwarded.launch(workspace, "conformance"),
+        What::Vip(forwarded) => forwarded.launch(workspace, "chaos"),
     }
 }
 
-fn queues(options: &Options, interrupt: &Interrupt) -> anyhow::Result<()> {
-    let beside = report::beside(options.beside.as_deref())?;
-    let tools = install::everything(&options.dir, &options.competitors(), interrupt)?;
-    if options.install_only {
-        return tools.cleanup();
-    }
-    let machine = report::Machine::look(&options.dir, &tools)?;
-    let rows = measure::all(options, &tools, interrupt)?;
+/// Measures taskd, then the competitors, and prints one table.
+fn peers(workspace: &Workspace, cluster: &ClusterArgs, options: &Options) -> Result<()> {
+    let interrupt = Interrupt::install()?;
+    let dir = workspace.target.join("peers");
+    // First, so that a missing package is reported before minutes are spent.
+    let tools = install::everything(&dir, &options.competitors(), &interrupt)?;
+    let beside = competitors::measure_taskd(workspace, cluster, options, &interrupt)?;
+    let machine = report::Machine::look(&dir, &tools)?;
+    let rows = measure::all(options, &tools, &interrupt)?;
     let report = report::Report { machine, beside, rows, tasks: options.tasks() };
     println!("\n{}", report.text());
     if let Some(file) = &options.report {
@@ -77,8 +174,22 @@ fn queues(options: &Options, interrupt: &Interrupt) -> anyhow::Result<()> {
 mod tests {
     use clap::CommandFactory as _;
 
+    use super::*;
+
     #[test]
-    fn the_command_line_is_sound() {
-        super::What::command().debug_assert();
+    fn documented_command_lines_parse() {
+        What::command().debug_assert();
+        for line in [
+            "bench keeper --json",
+            "bench peers --tasks 200 --quick --only bullmq --fsync always --report peers.md",
+            "bench failover --rounds 1",
+            "bench recovery --tasks 1000",
+            "bench scale --sizes 3,5",
+            "bench commands --rounds 2 --only true,bulk --peers xargs",
+            "bench growth --rounds 2",
+            "bench vip --rounds 2",
+        ] {
+            assert!(What::try_parse_from(line.split(' ')).is_ok(), "{line}");
+        }
     }
 }

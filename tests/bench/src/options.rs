@@ -10,10 +10,6 @@ use crate::competitor::{Competitor, Fsync};
 /// What is measured of the queues, and how often.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
-    /// Folder in which everything is installed and runs; a user without privileges must be able to reach it (PostgreSQL is run by
-    /// one)
-    #[arg(long, value_name = "DIR", default_value = "target/peers")]
-    pub(crate) dir: PathBuf,
     /// Number of tasks in each run that measures throughput [default: 20000; with --quick 2000]
     #[arg(long, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
     tasks: Option<u32>,
@@ -23,18 +19,12 @@ pub(crate) struct Options {
     /// Run one round of few tasks, and latency for 2 s instead of 10, to see that everything works
     #[arg(long)]
     quick: bool,
-    /// Install what is missing, and that is all
-    #[arg(long)]
-    pub(crate) install_only: bool,
     /// Measure only these
     #[arg(long, value_enum, value_delimiter = ',', value_name = "COMPETITOR,…")]
     only: Vec<Competitor>,
     /// Moments at which Redis forces its data to the disk
     #[arg(long, value_enum, value_delimiter = ',', default_values = ["never", "always"])]
     pub(crate) fsync: Vec<Fsync>,
-    /// Compare with the rows of this JSON file, as `cargo xtask bench peers` writes it
-    #[arg(long, value_name = "FILE")]
-    pub(crate) beside: Option<PathBuf>,
     /// Write the table, the machine, the versions and the durability as markdown into this file
     #[arg(long, value_name = "FILE")]
     pub(crate) report: Option<PathBuf>,

@@ -8,7 +8,6 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 use harness::stats;
-use serde::{Deserialize, Serialize};
 
 use crate::install::Tools;
 use crate::measure::LOW_RATE;
@@ -20,34 +19,19 @@ const RATE_BARS: [(&str, f64); 2] = [("BullMQ", 2.0), ("Celery", 20.0)];
 const LATENCY_PEER: &str = "BullMQ";
 
 /// Figures of one system in one durability and one way of submitting, with a value for each round.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Row {
     pub(crate) system: String,
     pub(crate) durability: String,
     pub(crate) submission: String,
     pub(crate) workers: String,
     pub(crate) per_s: Vec<f64>,
-    #[serde(default)]
     pub(crate) start_p50_us: Vec<f64>,
-    #[serde(default)]
     pub(crate) start_p99_us: Vec<f64>,
     /// Processor time of servers and workers for each task.
-    #[serde(default)]
     pub(crate) cpu_us: Vec<f64>,
     /// Cores that were busy meanwhile with what is not ours.
-    #[serde(default)]
     pub(crate) others_cores: Vec<f64>,
-}
-
-/// The rows to compare with.
-///
-/// # Errors
-/// The file cannot be read or holds something else.
-pub(crate) fn beside(file: Option<&Path>) -> Result<Vec<Row>> {
-    let Some(file) = file else { return Ok(Vec::new()) };
-    let text = fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))?;
-    serde_json::from_str(&text).with_context(|| format!("{} holds no rows to compare with", file.display()))
 }
 
 /// Description of the machine.
@@ -310,20 +294,5 @@ mod tests {
         };
         assert_eq!(line(&report.text()), line(&report.markdown()));
         assert_eq!(line(&report.text()).last().map(String::as_str), Some("2.40"));
-    }
-
-    #[test]
-    fn what_another_program_writes_is_read_and_a_typo_is_not() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("rows.json");
-        let rows = |field: &str| {
-            let text = format!(
-                r#"[{{"system":"taskd","durability":"d","submission":"s","workers":"w","per_s":[1.5],"{field}":[2]}}]"#
-            );
-            fs::write(&file, text).unwrap();
-            beside(Some(&file))
-        };
-        assert_eq!(rows("cpu_us").unwrap()[0].cpu_us, [2.0]);
-        assert!(rows("cpu").is_err());
     }
 }

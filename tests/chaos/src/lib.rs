@@ -28,6 +28,7 @@ mod load;
 mod machine;
 mod node;
 mod noise;
+pub mod planted;
 mod report;
 mod round;
 pub mod tasks;
@@ -45,7 +46,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 use harness::{Interrupt, lock, process};
 use nix::sched::{CloneFlags, unshare};
 
@@ -59,37 +60,27 @@ pub use kind::Kind;
 pub use report::FaultResults;
 
 /// Options of the faults in a network.
-#[derive(Args, Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// The daemon, built together with this program, which arms it
-    #[arg(long, value_name = "FILE")]
+    /// The daemon, built with fault injection
     pub taskd: PathBuf,
     /// Number of faults
-    #[arg(long, default_value_t = 500)]
     pub faults: usize,
     /// Seed of everything that is drawn
-    #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Inject only these kinds
-    #[arg(long, value_delimiter = ',', value_name = "KIND,…")]
     pub only: Vec<Kind>,
     /// Clusters at a time
-    #[arg(long, default_value_t = 2)]
     pub labs: usize,
     /// Faults on one cluster before it is taken down and a new one starts
-    #[arg(long, default_value_t = 50)]
     pub batch: usize,
     /// Number of clusters with ZooKeeper's defaults, T = 4 s and tick 2 s; the others have 2 s and 500 ms
-    #[arg(long, default_value_t = 1)]
     pub default_timing: usize,
     /// Switch something on in every node, as in `plant:no-lease`: with a planted bug the run has to fail
-    #[arg(long, value_name = "SPEC", default_value = "")]
     pub failpoints: String,
     /// Keep logs and histories here, not only after a violation
-    #[arg(long, value_name = "DIR")]
     pub keep_logs: Option<PathBuf>,
     /// Folder of the clusters' data while they run [default: /dev/shm if it is there]
-    #[arg(long, value_name = "DIR")]
     pub scratch: Option<PathBuf>,
 }
 
@@ -225,22 +216,13 @@ fn deal(options: &Options) -> VecDeque<Batch> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
-
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        options: Options,
-    }
 
     #[test]
     fn every_fault_is_dealt_to_some_cluster() {
         for (faults, labs, clusters) in [(500, 2, 10), (40, 2, 2), (1, 2, 1), (101, 1, 3)] {
-            let line =
-                format!("faults --taskd x --faults {faults} --labs {labs} --batch 50 --default-timing 1");
-            let batches = deal(&Line::parse_from(line.split(' ')).options);
+            let line = format!("{faults} faults in {labs} labs");
+            let batches = deal(&Options { faults, labs, batch: 50, default_timing: 1, ..Options::default() });
             assert_eq!(batches.len(), clusters, "{line}");
             assert_eq!(batches.iter().map(|batch| batch.faults).sum::<usize>(), faults, "{line}");
             assert_eq!(batches.iter().filter(|batch| batch.timing.timeout.as_secs() == 4).count(), 1);

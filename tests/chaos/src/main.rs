@@ -1,73 +1,304 @@
-//! Runs the faults and prints what came of them.
+//! `cargo xtask faults` and `cargo xtask bench vip`: builds taskd with fault injection, runs the selected parts, and prints their
+//! results.
 
-use std::process::ExitCode;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
 
-use chaos::{Options, tasks, vips};
-use clap::{Parser, Subcommand};
+use anyhow::{Context, Result, bail, ensure};
+use chaos::{Interrupted, planted, tasks, vips};
+use clap::{Args, Parser, Subcommand, ValueEnum};
+use tooling::workspace::{Profile, Workspace};
+use tooling::{install, shell};
 
-/// Faults in a cluster of real processes, each in a network namespace of its own.
+/// Hundreds of faults in network namespaces, judged by histories; the model; planted bugs. Needs root
 #[derive(Debug, Parser)]
-#[command(args_conflicts_with_subcommands = true)]
+#[command(
+    bin_name = "cargo xtask faults",
+    args_conflicts_with_subcommands = true,
+    disable_help_subcommand = true
+)]
 struct Cli {
     #[command(flatten)]
-    options: Option<Options>,
+    options: Options,
     #[command(subcommand)]
-    part: Option<Part>,
+    benchmark: Option<Benchmark>,
 }
 
 #[derive(Debug, Subcommand)]
+enum Benchmark {
+    /// Virtual IPs beside keepalived: what a client and the network see while everything happens to the holder
+    #[command(hide = true, bin_name = "cargo xtask bench vip")]
+    Bench(Comparison),
+}
+
+#[derive(Args, Debug)]
+struct Comparison {
+    /// Number of times that each scenario is played on each side
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    rounds: u16,
+    /// Seed of everything that is drawn
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Play only these scenarios
+    #[arg(long, value_delimiter = ',', value_name = "SCENARIO,…")]
+    only: Vec<vips::Scenario>,
+    /// Build without optimisation
+    #[arg(long)]
+    dev: bool,
+    /// Write the figures as JSON into this file
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+    /// Keep logs in this folder, not only after a violation
+    #[arg(long, value_name = "DIR")]
+    keep_logs: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+struct Options {
+    /// Number of faults
+    #[arg(long, default_value_t = 500)]
+    faults: usize,
+    /// Seed of everything that is drawn
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Build without optimisation, and only inject faults: the rest is among the tests
+    #[arg(long)]
+    dev: bool,
+    /// Number of runs with virtual IPs
+    #[arg(long, default_value_t = 100)]
+    runs: usize,
+    /// Number of tasks with `--parts tasks`
+    #[arg(long, default_value_t = 10_000)]
+    tasks: usize,
+    /// Number of finished tasks, failed tasks and outputs that the nodes retain with `--parts tasks` [default: all]
+    #[arg(long, value_name = "COUNT")]
+    retention: Option<usize>,
+    /// Switch something on with `--parts network,tasks` in every node, as in `plant:early-unlock`; the run has to fail then
+    #[arg(long, value_name = "SPEC")]
+    failpoints: Option<String>,
+    /// Inject only these kinds, or with `--parts vips` scenarios; an unknown name lists them
+    #[arg(long, value_delimiter = ',', value_name = "KIND,…")]
+    only: Vec<String>,
+    /// Clusters at a time
+    #[arg(long, default_value_t = 2)]
+    labs: usize,
+    /// Faults on one cluster before it is taken down and a new one starts
+    #[arg(long, default_value_t = 50)]
+    batch: usize,
+    /// Number of clusters with ZooKeeper's default timing, T = 4 s and tick 2 s; the others have 2 s and 500 ms
+    #[arg(long, default_value_t = 1)]
+    default_timing: usize,
+    /// Keep logs and histories in this folder, not only after a violation
+    #[arg(long, value_name = "DIR")]
+    keep_logs: Option<PathBuf>,
+    /// Folder of the clusters' data with `--parts network` [default: /dev/shm if it is there]
+    #[arg(long, value_name = "DIR")]
+    scratch: Option<PathBuf>,
+    /// Run only these parts [default: all; with --dev or --only: network]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "PART,…")]
+    parts: Vec<Part>,
+    /// Short for `--parts planted`: which test finds which planted bug, and in how many seconds
+    #[arg(long, conflicts_with = "parts")]
+    planted: bool,
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
-    /// Virtual IPs, seen from outside
-    Vips(vips::Options),
-    /// Thousands of tasks, and a checker of what came of them
-    Tasks(tasks::Options),
+    /// Real processes in network namespaces
+    Network,
+    /// Real processes with virtual IPs, seen by an observer outside
+    Vips,
+    /// Thousands of tasks with retries, graphs, locks, schedules and cancels, while everything is done to their cluster
+    Tasks,
+    /// Every state that the election can reach, within large bounds
+    Model,
+    /// Planted bugs, each of which has to be found
+    Planted,
+}
+
+impl Options {
+    fn parts(&self) -> &[Part] {
+        match &self.parts[..] {
+            _ if self.planted => &[Part::Planted],
+            [] if self.dev || !self.only.is_empty() => &[Part::Network],
+            [] => Part::value_variants(),
+            parts => parts,
+        }
+    }
+
+    /// Parses `--only`, whose valid names depend on the part.
+    fn only<T: ValueEnum>(&self) -> Result<Vec<T>> {
+        let parse = |name: &String| {
+            T::from_str(name, false).ok().with_context(|| {
+                let known = T::value_variants().iter().filter_map(T::to_possible_value);
+                let known: Vec<_> = known.map(|value| value.get_name().to_owned()).collect();
+                format!("invalid value {name:?} for --only; possible values: {}", known.join(", "))
+            })
+        };
+        self.only.iter().map(parse).collect()
+    }
+
+    fn profile(&self) -> Profile {
+        Profile::from_dev_flag(self.dev)
+    }
 }
 
 fn main() -> ExitCode {
-    match Cli::parse() {
-        Cli { part: Some(Part::Vips(options)), .. } => ended(vips::missing(&options), || {
-            let results = vips::run(&options)?;
-            let text = if options.compare.is_some() {
-                format!("{}\n\n{}", results.table(), results.comparison())
-            } else {
-                results.table()
-            };
-            Ok((results.violations().to_vec(), text))
-        }),
-        Cli { part: Some(Part::Tasks(options)), .. } => ended(chaos::missing(), || {
-            let results = tasks::run(&options)?;
-            Ok((results.violations().to_vec(), results.table().to_owned()))
-        }),
-        Cli { options: Some(options), .. } => ended(chaos::missing(), || {
-            let results = chaos::run(&options)?;
-            Ok((results.violations().to_vec(), results.table()))
-        }),
-        Cli { .. } => {
-            eprintln!("error: nothing to do; --help says what there is");
-            ExitCode::from(2)
-        }
-    }
+    let Cli { options, benchmark } = Cli::parse();
+    let done = Workspace::load().and_then(|workspace| match benchmark {
+        Some(Benchmark::Bench(comparison)) => compare(&workspace, comparison),
+        None => run_parts(&workspace, &options),
+    });
+    done.map_or_else(|error| harness::report(&error), |()| ExitCode::SUCCESS)
 }
 
-/// Does it, if the machine can; prints the figures, and what was wrong last: of a long output, people see the end.
-fn ended(missing: Option<String>, work: impl FnOnce() -> anyhow::Result<(Vec<String>, String)>) -> ExitCode {
-    if let Some(reason) = missing {
-        // In CI nothing may be skipped.
-        if harness::require_all() {
-            eprintln!("error: the faults cannot be skipped here: {reason}");
-            return ExitCode::FAILURE;
-        }
-        println!("skipped: the faults: {reason}");
-        return ExitCode::SUCCESS;
-    }
-    match work() {
-        Ok((violations, text)) => {
-            println!("\n{text}");
-            for violation in &violations {
-                println!("violation: {violation}");
+/// Runs every part, also after one has failed, and names those that failed.
+fn run_parts(workspace: &Workspace, options: &Options) -> Result<()> {
+    let mut failed = Vec::new();
+    for part in options.parts() {
+        println!("== {}", format!("{part:?}").to_lowercase());
+        let done = match part {
+            Part::Network => network(workspace, options),
+            Part::Vips => virtual_ips(workspace, options),
+            Part::Tasks => many_tasks(workspace, options),
+            Part::Model => model(workspace, options),
+            Part::Planted => planted::run(workspace),
+        };
+        if let Err(error) = done {
+            // Nobody wants the rest after Ctrl-C.
+            if error.is::<Interrupted>() {
+                return Err(error);
             }
-            if violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+            eprintln!("FAILED: {error:#}");
+            failed.push(format!("{part:?}").to_lowercase());
         }
-        Err(error) => harness::report(&error),
+    }
+    if !failed.is_empty() {
+        bail!("faults failed: {}", failed.join(", "));
+    }
+    Ok(())
+}
+
+fn network(workspace: &Workspace, options: &Options) -> Result<()> {
+    let options = chaos::Options {
+        only: options.only()?,
+        taskd: prepare(workspace, options.profile())?,
+        faults: options.faults,
+        seed: options.seed,
+        labs: options.labs,
+        batch: options.batch,
+        default_timing: options.default_timing,
+        failpoints: options.failpoints.clone().unwrap_or_default(),
+        keep_logs: options.keep_logs.clone(),
+        scratch: options.scratch.clone(),
+    };
+    unless_missing(chaos::missing(), || {
+        let results = chaos::run(&options)?;
+        report(&results.table(), results.violations())
+    })
+}
+
+fn many_tasks(workspace: &Workspace, options: &Options) -> Result<()> {
+    let options = tasks::Options {
+        only: options.only()?,
+        taskd: prepare(workspace, options.profile())?,
+        tasks: options.tasks,
+        seed: options.seed,
+        retention: options.retention,
+        failpoints: options.failpoints.clone().unwrap_or_default(),
+        keep_logs: options.keep_logs.clone(),
+    };
+    unless_missing(chaos::missing(), || {
+        let results = tasks::run(&options)?;
+        report(results.table(), results.violations())
+    })
+}
+
+fn virtual_ips(workspace: &Workspace, options: &Options) -> Result<()> {
+    let options = vips::Options {
+        only: options.only()?,
+        taskd: Some(prepare(workspace, options.profile())?),
+        runs: options.runs,
+        seed: options.seed,
+        compare: None,
+        report: None,
+        keep_logs: options.keep_logs.clone(),
+    };
+    unless_missing(vips::missing(&options), || {
+        let results = vips::run(&options)?;
+        report(&results.table(), results.violations())
+    })
+}
+
+/// Measures keepalived with two advertisement intervals, and taskd with two ZooKeeper timings.
+fn compare(workspace: &Workspace, comparison: Comparison) -> Result<()> {
+    if let Err(error) = install::keepalived() {
+        println!("not installed: {error:#}");
+    }
+    let options = vips::Options {
+        only: comparison.only,
+        taskd: Some(prepare(workspace, Profile::from_dev_flag(comparison.dev))?),
+        runs: 0,
+        seed: comparison.seed,
+        compare: Some(comparison.rounds.into()),
+        report: comparison.report,
+        keep_logs: comparison.keep_logs,
+    };
+    unless_missing(vips::missing(&options), || {
+        let results = vips::run(&options)?;
+        report(&format!("{}\n\n{}", results.table(), results.comparison()), results.violations())
+    })
+}
+
+/// Checks the model at its large bounds; the tests use the small ones.
+fn model(workspace: &Workspace, options: &Options) -> Result<()> {
+    let program = workspace.build("model", options.profile())?;
+    shell::run("the model", Command::new(program).current_dir(&workspace.root).arg("--full"))
+}
+
+/// Installs the network tools if possible, and builds a taskd that records histories.
+fn prepare(workspace: &Workspace, profile: Profile) -> Result<PathBuf> {
+    // `unless_missing` decides whether a missing tool is a failure.
+    if let Err(error) = install::network_lab() {
+        println!("not installed: {error:#}");
+    }
+    workspace.build_taskd_with_failpoints(profile)
+}
+
+/// Runs `part`, or skips it if the machine lacks a requirement. In CI a skip is a failure.
+fn unless_missing(missing: Option<String>, part: impl FnOnce() -> Result<()>) -> Result<()> {
+    let Some(reason) = missing else { return part() };
+    ensure!(!shell::require_all(), "the faults cannot be skipped here: {reason}");
+    println!("skipped: the faults: {reason}");
+    Ok(())
+}
+
+/// Prints the figures, then the violations, so that these end a long output.
+fn report(table: &str, violations: &[String]) -> Result<()> {
+    println!("\n{table}");
+    for violation in violations {
+        println!("violation: {violation}");
+    }
+    ensure!(violations.is_empty(), "the faults left {} violations", violations.len());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn documented_command_lines_parse() {
+        Cli::command().debug_assert();
+        for line in [
+            "faults --dev --faults 40 --only node-cut,pair --keep-logs logs",
+            "faults --parts model,planted",
+            "faults --dev --parts vips --runs 20 --seed 3",
+            "faults bench --rounds 2 --only stop,kill-all --report vip.json",
+        ] {
+            assert!(Cli::try_parse_from(line.split(' ')).is_ok(), "{line}");
+        }
     }
 }

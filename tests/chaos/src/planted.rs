@@ -8,9 +8,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 use harness::Interrupt;
-
-use crate::install;
-use crate::workspace::Workspace;
+use tooling::install;
+use tooling::workspace::Workspace;
 
 /// Start of the tests' names; the bug follows, in snake case.
 const PREFIX: &str = "finds_planted_";
@@ -29,7 +28,7 @@ struct Ran {
 }
 
 /// Runs them all, with the profile of the tests, and says of each bug who found it.
-pub(crate) fn run(workspace: &Workspace) -> Result<()> {
+pub fn run(workspace: &Workspace) -> Result<()> {
     let bugs = bugs(&fs::read_to_string(workspace.root.join("crates/failpoints/src/bug.rs"))?);
     if bugs.is_empty() {
         bail!("crates/failpoints/src/bug.rs names no bug");

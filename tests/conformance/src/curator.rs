@@ -5,9 +5,10 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use tokio::process::Command;
+use tooling::install;
 
 use crate::server::{Kind, Server};
 
@@ -34,9 +35,7 @@ pub(crate) struct Curator {
 /// # Errors
 /// One of them fails, or Curator or the server cannot be started.
 pub(crate) fn run(options: &Curator) -> Result<()> {
-    if let Some(reason) = harness::curator_missing() {
-        bail!(reason);
-    }
+    install::curator()?;
     let server = Server::start(options.against)?;
     let sweeping = Server::start_sweeping(options.against, CONTAINER_CHECK_INTERVAL)?;
     let mut java = Command::new("java");

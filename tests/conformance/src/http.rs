@@ -11,15 +11,15 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use harness::{Daemon, Interrupt, free_ports, process};
 use nix::sys::signal::Signal;
+use tooling::local::{self, RunDir};
+use tooling::workspace::{Profile, Workspace};
 
 use super::python::{Needs, Python};
-use crate::run::cluster::{self, RunDir};
-use crate::workspace::{Profile, Workspace};
 
 const DOCUMENT: &str = "docs/openapi.json";
 const NEEDS: Needs = Needs {
     name: "schemathesis",
-    requirements: "xtask/schemathesis/requirements.txt",
+    requirements: "tests/conformance/schemathesis/requirements.txt",
     proof: "import schemathesis",
 };
 /// What an answer must keep.
@@ -48,7 +48,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let python = Python::prepare(workspace, NEEDS)?;
     let taskd = workspace.build_taskd(Profile::Dev)?;
     let runs = workspace.target.join("run");
-    cluster::sweep(&runs);
+    local::sweep(&runs);
     let dir = RunDir::create(&runs)?;
     let port = free_ports(Ipv4Addr::LOCALHOST, 2)?;
     let address = format!("127.0.0.1:{}", port + 1);

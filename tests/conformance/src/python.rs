@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use harness::process;
-
-use crate::install;
-use crate::workspace::Workspace;
+use tooling::install;
+use tooling::workspace::Workspace;
 
 /// A slow network, and some C to compile.
 const INSTALL_WITHIN: Duration = Duration::from_secs(600);

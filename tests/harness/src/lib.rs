@@ -5,7 +5,7 @@
 //! | [`process`], [`Daemon`], [`Interrupt`] | other programs with deadlines, Ctrl-C, waiting for a condition |
 //! | [`zookeeper`], [`client`] | Debian's ZooKeeper; taskd's command line and its JSON |
 //! | [`namespace`], [`Network`], [`Disk`], [`WallClock`] | machines of their own, and faults in them |
-//! | [`trace`], [`usage`], [`stats`] | what tasks saw, what processes cost, and how figures are shown |
+//! | [`trace`], [`usage`], [`stats`], [`progress`] | what tasks saw, what processes cost, and how figures are shown |
 //! | the rest, with the feature `servers` | servers and faults for tests in an async runtime |
 //!
 //! ```no_run
@@ -68,6 +68,7 @@ mod ports;
 pub use ports::free_ports;
 
 pub mod process;
+pub mod progress;
 pub mod stats;
 pub mod trace;
 pub mod usage;

@@ -9,18 +9,20 @@ const QUIET: Duration = Duration::from_secs(3);
 
 /// A progress bar.
 #[derive(Debug)]
-pub(crate) struct Bar {
+pub struct Bar {
     live: bool,
     printed: Option<Instant>,
 }
 
-impl Bar {
-    pub(crate) fn new() -> Self {
+impl Default for Bar {
+    fn default() -> Self {
         Self { live: std::io::stdout().is_terminal(), printed: None }
     }
+}
 
+impl Bar {
     /// Shows where things are.
-    pub(crate) fn show(&mut self, done: usize, total: usize, note: &str) {
+    pub fn show(&mut self, done: usize, total: usize, note: &str) {
         let line = render(done, total, note);
         if self.live {
             print!("\r\x1b[K{line}");
@@ -33,7 +35,7 @@ impl Bar {
     }
 
     /// Prints a line that stays, above the bar.
-    pub(crate) fn say(&mut self, line: &str) {
+    pub fn say(&mut self, line: &str) {
         if self.live {
             print!("\r\x1b[K");
         }

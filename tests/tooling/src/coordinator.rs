@@ -23,7 +23,7 @@ const ANSWER: Duration = Duration::from_secs(2);
 
 /// Coordination service of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Choice {
+pub enum Choice {
     /// A service of the cluster's own.
     Own(Kind),
     /// An existing ZooKeeper, as `host:port[,host:port…][/root]`.
@@ -32,7 +32,7 @@ pub(crate) enum Choice {
 
 /// A coordination service that can be started here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// `taskd keeper`.
     Keeper,
     /// Debian's package, standalone.
@@ -41,7 +41,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Name in messages.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Keeper => "keeper",
             Self::ZooKeeper => "ZooKeeper",
@@ -60,7 +60,7 @@ impl FromStr for Choice {
 
 /// The server process. Dropping it kills it.
 #[derive(Debug)]
-pub(crate) struct Coordinator {
+pub struct Coordinator {
     kind: Kind,
     /// The taskd that is a keeper.
     taskd: PathBuf,
@@ -71,7 +71,7 @@ pub(crate) struct Coordinator {
 
 impl Coordinator {
     /// Prepares one that keeps its data under `dir`; does not start it.
-    pub(crate) fn prepare(kind: Kind, taskd: &Path, dir: PathBuf) -> Result<Self> {
+    pub fn prepare(kind: Kind, taskd: &Path, dir: PathBuf) -> Result<Self> {
         fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
         let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, free_ports(Ipv4Addr::LOCALHOST, 1)?);
         if kind == Kind::ZooKeeper {
@@ -82,27 +82,27 @@ impl Coordinator {
     }
 
     /// Kind of the service.
-    pub(crate) fn kind(&self) -> Kind {
+    pub fn kind(&self) -> Kind {
         self.kind
     }
 
     /// Name in messages.
-    pub(crate) fn name(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         self.kind.name()
     }
 
     /// `127.0.0.1:PORT`.
-    pub(crate) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         self.address.to_string()
     }
 
     /// File of its log.
-    pub(crate) fn log(&self) -> PathBuf {
+    pub fn log(&self) -> PathBuf {
         self.process.log().to_owned()
     }
 
     /// Starts it, on the data that it left, and waits until it answers.
-    pub(crate) fn start(&mut self, interrupt: &Interrupt) -> Result<()> {
+    pub fn start(&mut self, interrupt: &Interrupt) -> Result<()> {
         let mut command = match self.kind {
             Kind::Keeper => self.keeper(),
             Kind::ZooKeeper => process::tied_to_us("java", Signal::SIGKILL, None),
@@ -128,12 +128,12 @@ impl Coordinator {
     }
 
     /// Ends it as a pulled plug would.
-    pub(crate) fn kill(&mut self) -> Result<()> {
+    pub fn kill(&mut self) -> Result<()> {
         self.process.kill()
     }
 
     /// Ends it in an orderly way.
-    pub(crate) fn stop(&mut self) -> Result<()> {
+    pub fn stop(&mut self) -> Result<()> {
         if self.process.stop(Duration::from_secs(5))?.is_some_and(|stopped| stopped.killed) {
             eprintln!("warning: the {} did not end within 5 s of SIGTERM and was killed", self.name());
         }
@@ -142,14 +142,14 @@ impl Coordinator {
 }
 
 /// Asks a coordination service for its figures.
-pub(crate) fn srvr(server: impl ToSocketAddrs) -> Result<Srvr> {
+pub fn srvr(server: impl ToSocketAddrs) -> Result<Srvr> {
     Srvr::ask(server, ANSWER)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::cluster;
+    use crate::local as cluster;
     use crate::shell;
 
     #[test]

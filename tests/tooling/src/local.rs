@@ -8,12 +8,12 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use clap::Args;
 use harness::client::{Client, Status};
 use harness::{Daemon, Interrupt, process};
 use nix::sys::signal::Signal;
 
 use super::coordinator::{Choice, Coordinator, Kind};
-use super::logs::{self, Follower};
 use crate::install;
 use crate::workspace::{Profile, Workspace};
 
@@ -26,32 +26,63 @@ const LOOK: Duration = Duration::from_secs(10);
 /// Distance between the first node's port and that of its page: 10601 and 10680. More than the nodes that a cluster may have.
 const PAGES_AFTER: u16 = 79;
 
+/// Command-line options of a local cluster.
+#[derive(Args, Debug, Clone)]
+pub struct ClusterArgs {
+    /// How many nodes
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
+    pub nodes: u16,
+    /// An existing ZooKeeper, as `host:port[,host:port…][/root]`, or `debian` to start Debian's package, instead of a
+    /// keeper of its own
+    #[arg(long, value_name = "HOSTS")]
+    pub zookeeper: Option<Choice>,
+    /// The first node's port; the others follow
+    #[arg(long, value_name = "PORT", default_value_t = 10601)]
+    base_port: u16,
+}
+
+impl ClusterArgs {
+    /// Returns the plan that these options specify.
+    pub fn plan(&self, profile: Profile) -> Plan {
+        Plan {
+            nodes: self.nodes,
+            base_port: self.base_port,
+            coordination: self.zookeeper.clone().unwrap_or(Choice::Own(Kind::Keeper)),
+            profile,
+            slots: 4,
+            log_bytes_budget: None,
+            is_encrypted: false,
+            ready_within: Duration::from_secs(60),
+        }
+    }
+}
+
 /// Settings of a cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
-    pub(crate) nodes: u16,
-    pub(crate) base_port: u16,
-    pub(crate) coordination: Choice,
-    pub(crate) profile: Profile,
+pub struct Plan {
+    pub nodes: u16,
+    pub base_port: u16,
+    pub coordination: Choice,
+    pub profile: Profile,
     /// Attempts that a node runs at a time.
-    pub(crate) slots: u32,
+    pub slots: u32,
     /// Bytes that the live task log may take, where the default is not enough.
-    pub(crate) log_bytes_budget: Option<u64>,
+    pub log_bytes_budget: Option<u64>,
     /// Whether the nodes encrypt the connections among each other, although they are on one machine.
-    pub(crate) is_encrypted: bool,
-    pub(crate) ready_within: Duration,
+    pub is_encrypted: bool,
+    pub ready_within: Duration,
 }
 
 /// A folder of this run's own. Dropping it removes it.
 #[derive(Debug)]
-pub(crate) struct RunDir {
+pub struct RunDir {
     path: PathBuf,
     keep: bool,
 }
 
 impl RunDir {
     /// Creates `BASE/PID-N`.
-    pub(crate) fn create(base: &Path) -> Result<Self> {
+    pub fn create(base: &Path) -> Result<Self> {
         fs::create_dir_all(base).with_context(|| format!("failed to create {}", base.display()))?;
         for n in 0..1_000 {
             let path = base.join(format!("{}-{n}", std::process::id()));
@@ -66,12 +97,12 @@ impl RunDir {
         bail!("{} is full of folders of earlier runs: remove it", base.display())
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// Leaves the folder there when this is dropped.
-    pub(crate) fn keep(&mut self) {
+    pub fn keep(&mut self) {
         self.keep = true;
     }
 }
@@ -88,17 +119,17 @@ impl Drop for RunDir {
 
 /// A node of the cluster.
 #[derive(Debug)]
-pub(crate) struct Node {
-    pub(crate) name: String,
-    pub(crate) address: String,
+pub struct Node {
+    pub name: String,
+    pub address: String,
     /// `IP:PORT` of its page.
-    pub(crate) http: String,
+    pub http: String,
     process: Daemon,
 }
 
 /// The running cluster. Dropping it kills what still runs.
 #[derive(Debug)]
-pub(crate) struct Cluster {
+pub struct Cluster {
     program: PathBuf,
     nodes: Vec<Node>,
     /// Hosts and root.
@@ -110,7 +141,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Builds taskd, starts everything and waits until every node is a member and a leader serves.
-    pub(crate) fn start(workspace: &Workspace, plan: &Plan, interrupt: &Interrupt) -> Result<Self> {
+    pub fn start(workspace: &Workspace, plan: &Plan, interrupt: &Interrupt) -> Result<Self> {
         let mut cluster = Self::prepare(workspace, plan, interrupt)?;
         let start = || -> Result<()> {
             for index in 0..cluster.nodes.len() {
@@ -134,7 +165,7 @@ impl Cluster {
     }
 
     /// Builds taskd and starts the coordination service, but no node yet.
-    pub(crate) fn prepare(workspace: &Workspace, plan: &Plan, interrupt: &Interrupt) -> Result<Self> {
+    pub fn prepare(workspace: &Workspace, plan: &Plan, interrupt: &Interrupt) -> Result<Self> {
         let from = |first: u16| (0..plan.nodes).map(move |n| first.saturating_add(n));
         let ports: Vec<u16> = from(plan.base_port).collect();
         let pages: Vec<u16> = from(plan.base_port.saturating_add(PAGES_AFTER)).collect();
@@ -185,40 +216,40 @@ impl Cluster {
         Ok(Self { program, nodes, coordination, coordinator, dir })
     }
 
-    pub(crate) fn nodes(&self) -> &[Node] {
+    pub fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
     /// Folder of this run.
-    pub(crate) fn dir(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    pub(crate) fn data_dir(&self, name: &str) -> PathBuf {
+    pub fn data_dir(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    pub(crate) fn log(&self, name: &str) -> PathBuf {
+    pub fn log(&self, name: &str) -> PathBuf {
         self.dir.path().join(format!("{name}.log"))
     }
 
     /// Keeps the run's folder after the run.
-    pub(crate) fn keep_files(&mut self) {
+    pub fn keep_files(&mut self) {
         self.dir.keep();
     }
 
     /// Makes a certificate for one more node, and returns its file.
-    pub(crate) fn certificate(&self, name: &str) -> Result<PathBuf> {
+    pub fn certificate(&self, name: &str) -> Result<PathBuf> {
         certificate(&self.program, self.dir.path(), name)
     }
 
     /// The coordination service's hosts (and root).
-    pub(crate) fn coordination(&self) -> &str {
+    pub fn coordination(&self) -> &str {
         &self.coordination
     }
 
     /// Our own coordination service, if it is.
-    pub(crate) fn coordinator(&mut self) -> Result<&mut Coordinator> {
+    pub fn coordinator(&mut self) -> Result<&mut Coordinator> {
         self.coordinator.as_mut().context(
             "this kills the coordination service, so it needs one of its own: leave out --zookeeper, or use \
              --zookeeper debian",
@@ -226,12 +257,12 @@ impl Cluster {
     }
 
     /// Name of the coordination service.
-    pub(crate) fn coordinator_name(&self) -> &'static str {
+    pub fn coordinator_name(&self) -> &'static str {
         self.coordinator.as_ref().map_or(Kind::ZooKeeper, Coordinator::kind).name()
     }
 
     /// Describes the coordination service, and how available it is.
-    pub(crate) fn coordination_line(&self) -> String {
+    pub fn coordination_line(&self) -> String {
         let hosts = &self.coordination;
         match self.coordinator.as_ref().map(Coordinator::kind) {
             Some(Kind::Keeper) => {
@@ -245,24 +276,24 @@ impl Cluster {
     }
 
     /// A client of every node.
-    pub(crate) fn client(&self) -> Client {
+    pub fn client(&self) -> Client {
         self.client_of(|_| true)
     }
 
     /// A client of those nodes that `wanted` picks.
-    pub(crate) fn client_of(&self, wanted: impl Fn(&Node) -> bool) -> Client {
+    pub fn client_of(&self, wanted: impl Fn(&Node) -> bool) -> Client {
         let addresses: Vec<String> =
             self.nodes.iter().filter(|node| wanted(node)).map(|node| node.address.clone()).collect();
         Client::new(&Command::new(&self.program), addresses, LOOK)
     }
 
-    pub(crate) fn index_of(&self, name: &str) -> Result<usize> {
+    pub fn index_of(&self, name: &str) -> Result<usize> {
         let found = self.nodes.iter().position(|node| node.name == name);
         found.with_context(|| format!("{name} is not one of this cluster's nodes"))
     }
 
     /// The command that starts a node on these coordination hosts; without any it has a keeper inside.
-    pub(crate) fn serve_command(&self, index: usize, coordination: Option<&str>) -> Result<Command> {
+    pub fn serve_command(&self, index: usize, coordination: Option<&str>) -> Result<Command> {
         let node = self.nodes.get(index).context("no such node")?;
         let mut command = process::tied_to_us(&self.program, Signal::SIGTERM, None);
         process::without_settings(&mut command);
@@ -282,31 +313,31 @@ impl Cluster {
     }
 
     /// A process of a node's program, for callers that start and end it themselves.
-    pub(crate) fn daemon(&self, index: usize) -> Daemon {
+    pub fn daemon(&self, index: usize) -> Daemon {
         let name = &self.nodes[index].name;
         Daemon::new(name, self.log(name))
     }
 
     /// Starts a node that does not run.
-    pub(crate) fn start_node(&mut self, index: usize) -> Result<()> {
+    pub fn start_node(&mut self, index: usize) -> Result<()> {
         let mut command = self.serve_command(index, Some(&self.coordination))?;
         self.nodes[index].process.start(&mut command)
     }
 
     /// `kill -9` of a node's daemon.
-    pub(crate) fn kill_node(&mut self, index: usize) -> Result<()> {
+    pub fn kill_node(&mut self, index: usize) -> Result<()> {
         let process = &mut self.nodes.get_mut(index).context("no such node")?.process;
         process.pid()?;
         process.kill()
     }
 
     /// A node's process.
-    pub(crate) fn pid(&self, index: usize) -> Option<i32> {
+    pub fn pid(&self, index: usize) -> Option<i32> {
         self.nodes.get(index)?.process.pid().ok()
     }
 
     /// Waits until every started node is a member, a leader serves, and all is well.
-    pub(crate) fn wait_ready(&mut self, within: Duration, interrupt: &Interrupt) -> Result<()> {
+    pub fn wait_ready(&mut self, within: Duration, interrupt: &Interrupt) -> Result<()> {
         let client = self.client();
         let mut last = String::from("no node answered");
         let ready = interrupt.poll("a healthy cluster", within, || {
@@ -333,7 +364,7 @@ impl Cluster {
     }
 
     /// Nodes that have ended although nobody told them to; each is named once.
-    pub(crate) fn ended(&mut self) -> Result<Vec<(String, ExitStatus)>> {
+    pub fn ended(&mut self) -> Result<Vec<(String, ExitStatus)>> {
         let mut ended = Vec::new();
         for node in &mut self.nodes {
             if let Some(status) = node.process.ended()? {
@@ -343,45 +374,13 @@ impl Cluster {
         Ok(ended)
     }
 
-    /// Describes the cluster: its leader, its nodes, and commands to try.
-    pub(crate) fn welcome(&self) -> Result<String> {
-        let status = self.client().status()?;
-        let mut text = format!("\n{}\n{}\n", status.summary, self.coordination_line());
-        for member in &status.members {
-            let leads = status.leader.as_ref().is_some_and(|leader| leader.node == member.node);
-            let _ = writeln!(
-                text,
-                "  {}  {}{}",
-                member.node,
-                member.address,
-                if leads { "  leader" } else { "" }
-            );
-        }
-        let pages: Vec<_> = self.nodes.iter().map(|node| format!("http://{}/", node.http)).collect();
-        let _ = writeln!(text, "\nWatch it in a browser: {}", pages.join(" or "));
-        let bin = self.program.parent().unwrap_or(Path::new("."));
-        let addresses: Vec<&str> = self.nodes.iter().map(|node| node.address.as_str()).collect();
-        let _ = write!(
-            text,
-            "\nTry, in another terminal:\n  export PATH={}:$PATH TASKD_ADDR={}\n  taskd cluster status\n  \
-             taskd task submit --wait -- sha256sum /etc/os-release\n  taskd task list\n\nCtrl-C stops everything.\n\n",
-            bin.display(),
-            addresses.join(",")
-        );
-        Ok(text)
-    }
-
-    /// Follows the logs of the keeper and of every node.
-    pub(crate) fn follower(&self) -> Follower {
-        let nodes = self.nodes.iter().map(|node| (node.name.clone(), self.log(&node.name)));
-        // ZooKeeper talks a lot, and not about this cluster.
-        let keeper = self.coordinator.iter().filter(|server| server.kind() == Kind::Keeper);
-        let keeper = keeper.map(|server| (server.name().to_owned(), server.log()));
-        Follower::new(keeper.chain(nodes), logs::colours())
+    /// Returns the path of the taskd binary.
+    pub fn program(&self) -> &Path {
+        &self.program
     }
 
     /// Waits until the members are exactly as expected by `accept`.
-    pub(crate) fn wait_status(
+    pub fn wait_status(
         &self,
         what: &str,
         client: &Client,
@@ -394,7 +393,7 @@ impl Cluster {
 
     /// Ends all nodes at once, then the coordination service, and looks for anything that was left. Says how it went; fails when
     /// something had to be killed.
-    pub(crate) fn stop(&mut self) -> Result<String> {
+    pub fn stop(&mut self) -> Result<String> {
         let mut report = String::new();
         let mut dead = Vec::new();
         let mut unclean = Vec::new();
@@ -482,7 +481,7 @@ fn node_config(plan: &Plan) -> String {
 }
 
 /// Removes what runs left that are over: those that failed, and those that were killed before they could clean up.
-pub(crate) fn sweep(runs: &Path) {
+pub fn sweep(runs: &Path) {
     for entry in fs::read_dir(runs).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let pid = name.to_str().and_then(|name| name.split('-').next()).unwrap_or_default();

@@ -5,17 +5,17 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 /// The cargo that started us, or the one on the path.
-pub(crate) fn cargo() -> String {
+pub fn cargo() -> String {
     std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned())
 }
 
 /// Returns whether a missing tool or service is a failure rather than a reason to skip: in CI, or when asked for.
-pub(crate) fn require_all() -> bool {
+pub fn require_all() -> bool {
     std::env::var("CI").is_ok_and(|value| value == "true") || harness::require_all()
 }
 
 /// Runs a command whose output the person sees.
-pub(crate) fn run(what: &str, command: &mut Command) -> Result<()> {
+pub fn run(what: &str, command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("failed to start {what}: {command:?}"))?;
     if !status.success() {
         bail!("{what} failed ({status})");

@@ -1,5 +1,7 @@
 //! The workspace as cargo describes it.
 
+use std::ffi::OsStr;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -10,35 +12,51 @@ use crate::shell;
 
 /// Cargo profile of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Profile {
+pub enum Profile {
+    /// Unoptimized.
     Dev,
+    /// Optimized.
     Release,
+}
+
+impl Profile {
+    /// Returns the profile that a `--dev` flag selects.
+    pub const fn from_dev_flag(dev: bool) -> Self {
+        if dev { Self::Dev } else { Self::Release }
+    }
+
+    /// Returns the profile for a suite that is optimized by default: `Dev` if its arguments contain `--dev` or only request help.
+    pub fn from_args(args: &[impl AsRef<OsStr>]) -> Self {
+        Self::from_dev_flag(
+            args.iter().any(|arg| ["--dev", "--help", "-h", "help"].iter().any(|flag| arg.as_ref() == *flag)),
+        )
+    }
 }
 
 /// The workspace.
 #[derive(Debug)]
-pub(crate) struct Workspace {
+pub struct Workspace {
     /// Its root folder.
-    pub(crate) root: PathBuf,
+    pub root: PathBuf,
     /// Cargo's target folder.
-    pub(crate) target: PathBuf,
+    pub target: PathBuf,
     /// Its packages, by name.
-    pub(crate) packages: Vec<Package>,
+    pub packages: Vec<Package>,
 }
 
 /// A package of the workspace.
 #[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Package {
+pub struct Package {
     /// Its name.
-    pub(crate) name: String,
+    pub name: String,
     /// Dependencies, as the manifest names them.
-    pub(crate) dependencies: Vec<Dependency>,
+    pub dependencies: Vec<Dependency>,
     /// Folder of the manifest.
     #[serde(rename = "manifest_path", deserialize_with = "folder")]
-    pub(crate) folder: PathBuf,
+    pub folder: PathBuf,
     /// `true` below `tests/`: such a package is never shipped.
     #[serde(skip)]
-    pub(crate) is_proof: bool,
+    pub is_proof: bool,
 }
 
 /// The folder of a manifest.
@@ -50,14 +68,14 @@ fn folder<'de, D: serde::Deserializer<'de>>(from: D) -> Result<PathBuf, D::Error
 
 /// An entry of a dependency table.
 #[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Dependency {
+pub struct Dependency {
     /// The package's name.
-    pub(crate) name: String,
+    pub name: String,
     /// `None` is a normal dependency; else `dev` or `build`.
-    pub(crate) kind: Option<String>,
+    pub kind: Option<String>,
     /// Features that are switched on.
     #[serde(default)]
-    pub(crate) features: Vec<String>,
+    pub features: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -72,20 +90,20 @@ struct Metadata {
 const BUILT: &str = "TASKD_BUILT";
 
 /// Returns whether everything is built that the tests use.
-pub(crate) fn is_built() -> bool {
+pub fn is_built() -> bool {
     std::env::var_os(BUILT).is_some()
 }
 
 /// Returns whether [`Workspace::build`] builds what the tests use, with the faults that they switch on. A package that is built
 /// alone has other features, and all its dependencies would be compiled once more.
-pub(crate) fn builds_for_tests(profile: Profile) -> bool {
+pub fn builds_for_tests(profile: Profile) -> bool {
     profile == Profile::Dev && shell::require_all()
 }
 
 impl Workspace {
     /// Asks cargo.
-    pub(crate) fn load() -> Result<Self> {
-        let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.toml");
+    pub fn load() -> Result<Self> {
+        let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../Cargo.toml");
         let output = Command::new(shell::cargo())
             .args(["metadata", "--format-version", "1", "--no-deps", "--manifest-path"])
             .arg(&manifest)
@@ -104,41 +122,52 @@ impl Workspace {
     }
 
     /// A cargo command at the workspace's root.
-    pub(crate) fn cargo(&self, args: &[&str]) -> Command {
+    pub fn cargo(&self, args: &[&str]) -> Command {
         let mut command = Command::new(shell::cargo());
         command.args(args).current_dir(&self.root);
         command
     }
 
     /// Builds the daemon and says where it is.
-    pub(crate) fn build_taskd(&self, profile: Profile) -> Result<PathBuf> {
+    pub fn build_taskd(&self, profile: Profile) -> Result<PathBuf> {
         self.build("taskd", profile)
     }
 
-    /// Builds a package's program of the same name and says where it is.
-    pub(crate) fn build(&self, name: &str, profile: Profile) -> Result<PathBuf> {
-        let [program] = &self.build_together(&[name], profile)?[..] else {
-            bail!("cargo built something else")
-        };
-        Ok(program.clone())
+    /// Builds the daemon with fault injection, and returns its path.
+    pub fn build_taskd_with_failpoints(&self, profile: Profile) -> Result<PathBuf> {
+        self.build_with("taskd", profile, &["--features", "failpoints/enabled"])
     }
 
-    /// Builds several packages' programs at once, so that what one turns on is on in all of them.
-    pub(crate) fn build_together(&self, names: &[&str], profile: Profile) -> Result<Vec<PathBuf>> {
-        let folder = if builds_for_tests(profile) {
-            self.build_for_tests()?
-        } else {
-            let mut args = vec!["build"];
-            for name in names {
-                args.extend(["--package", name, "--bin", name]);
-            }
-            if profile == Profile::Release {
-                args.push("--release");
-            }
-            shell::run(&format!("build {}", names.join(" and ")), &mut self.cargo(&args))?;
-            self.target.join(if profile == Profile::Release { "release" } else { "debug" })
-        };
-        Ok(names.iter().map(|name| folder.join(name)).collect())
+    /// Builds a package's program of the same name and says where it is.
+    pub fn build(&self, name: &str, profile: Profile) -> Result<PathBuf> {
+        self.build_with(name, profile, &[])
+    }
+
+    fn build_with(&self, name: &str, profile: Profile, flags: &[&str]) -> Result<PathBuf> {
+        if builds_for_tests(profile) {
+            return Ok(self.build_for_tests()?.join(name));
+        }
+        let is_release = profile == Profile::Release;
+        if is_release || !is_built() {
+            let mut command = self.cargo(&["build", "--package", name, "--bin", name]);
+            shell::run(
+                &format!("build {name}"),
+                command.args(flags).args(is_release.then_some("--release")),
+            )?;
+        }
+        Ok(self.target.join(if is_release { "release" } else { "debug" }).join(name))
+    }
+
+    /// Builds a suite and replaces this process with it, so that signals and the exit status need no forwarding. Returns only
+    /// on failure.
+    pub fn launch(
+        &self,
+        suite: &str,
+        profile: Profile,
+        args: impl IntoIterator<Item: AsRef<OsStr>>,
+    ) -> Result<()> {
+        let error = Command::new(self.build(suite, profile)?).args(args).exec();
+        Err(error).with_context(|| format!("failed to start {suite}"))
     }
 
     /// Builds what the tests use, unless the gate has, and says in which folder the programs are.
@@ -150,7 +179,7 @@ impl Workspace {
     }
 
     /// A command that runs a package's program, or an example of it, and takes arguments.
-    pub(crate) fn program(&self, package: &str, example: Option<&str>) -> Result<Command> {
+    pub fn program(&self, package: &str, example: Option<&str>) -> Result<Command> {
         if builds_for_tests(Profile::Dev) {
             let folder = self.build_for_tests()?;
             let path =

@@ -26,8 +26,8 @@ pub(crate) const NAME: &str = "taskd-node";
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Build without optimisation, to try the package
-    #[arg(long, conflicts_with = "program")]
+    /// Build without optimisation and compress less, to try the package
+    #[arg(long)]
     dev: bool,
     /// Pack this program of another release, instead of building one
     #[arg(long, value_name = "FILE", requires = "version", requires = "unit")]
@@ -59,9 +59,9 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
             version: version.clone(),
             unit: unit.clone(),
             origins: None,
-            is_trial: false,
+            is_trial: options.dev,
         },
-        _ => this_release(workspace, if options.dev { Profile::Dev } else { Profile::Release })?,
+        _ => this_release(workspace, Profile::from_dev_flag(options.dev))?,
     };
     let package = pack(workspace, &release)?;
     // apt takes what does not begin like a path for the name of a package.
@@ -72,7 +72,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
 }
 
 /// Builds this tree's program, and lists what it is made of.
-pub(crate) fn this_release(workspace: &Workspace, profile: Profile) -> Result<Release> {
+fn this_release(workspace: &Workspace, profile: Profile) -> Result<Release> {
     let program = match profile {
         Profile::Dev => workspace.build_taskd(profile)?,
         Profile::Release => {
@@ -102,7 +102,7 @@ pub(crate) fn this_release(workspace: &Workspace, profile: Profile) -> Result<Re
 }
 
 /// Makes the package, and returns its path.
-pub(crate) fn pack(workspace: &Workspace, release: &Release) -> Result<PathBuf> {
+fn pack(workspace: &Workspace, release: &Release) -> Result<PathBuf> {
     let folder = workspace.target.join("package");
     let stage = folder.join("stage");
     if stage.exists() {

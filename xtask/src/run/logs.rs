@@ -83,8 +83,9 @@ mod tests {
     use std::fs;
     use std::io::Write;
 
+    use tooling::local::RunDir;
+
     use super::*;
-    use crate::run::cluster::RunDir;
 
     #[test]
     fn lines_come_whole_once_and_with_a_name() {

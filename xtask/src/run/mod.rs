@@ -1,19 +1,19 @@
 //! `cargo xtask run`: a local cluster of real processes.
 
-pub(crate) mod cluster;
-pub(crate) mod coordinator;
-pub(crate) mod demo;
-pub(crate) mod logs;
-pub(crate) mod progress;
+mod logs;
 mod restart;
 
+use std::fmt::Write as _;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use harness::Interrupt;
+use tooling::coordinator::Kind;
+use tooling::local::{Cluster, Plan};
 
-use self::cluster::{Cluster, Plan};
+use self::logs::Follower;
 use self::restart::Restarts;
 use crate::workspace::Workspace;
 
@@ -21,8 +21,8 @@ use crate::workspace::Workspace;
 pub(crate) fn interactive(workspace: &Workspace, plan: &Plan) -> Result<()> {
     let interrupt = Interrupt::install()?;
     let mut cluster = Cluster::start(workspace, plan, &interrupt)?;
-    print!("{}", cluster.welcome()?);
-    let mut follower = cluster.follower();
+    print!("{}", welcome(&cluster)?);
+    let mut follower = follower(&mut cluster);
     let mut restarts = Restarts::default();
     while !interrupt.is_set() {
         for line in follower.lines() {
@@ -46,4 +46,35 @@ pub(crate) fn interactive(workspace: &Workspace, plan: &Plan) -> Result<()> {
     }
     print!("{}", stopped?);
     Ok(())
+}
+
+/// Describes the cluster: its leader, its nodes, and commands to try.
+fn welcome(cluster: &Cluster) -> Result<String> {
+    let status = cluster.client().status()?;
+    let mut text = format!("\n{}\n{}\n", status.summary, cluster.coordination_line());
+    for member in &status.members {
+        let leads = status.leader.as_ref().is_some_and(|leader| leader.node == member.node);
+        let _ =
+            writeln!(text, "  {}  {}{}", member.node, member.address, if leads { "  leader" } else { "" });
+    }
+    let pages: Vec<_> = cluster.nodes().iter().map(|node| format!("http://{}/", node.http)).collect();
+    let _ = writeln!(text, "\nWatch it in a browser: {}", pages.join(" or "));
+    let bin = cluster.program().parent().unwrap_or(Path::new("."));
+    let _ = write!(
+        text,
+        "\nTry, in another terminal:\n  export PATH={}:$PATH TASKD_ADDR={}\n  taskd cluster status\n  \
+         taskd task submit --wait -- sha256sum /etc/os-release\n  taskd task list\n\nCtrl-C stops everything.\n\n",
+        bin.display(),
+        cluster.client().addresses.join(",")
+    );
+    Ok(text)
+}
+
+/// Follows the logs of the keeper and of every node.
+fn follower(cluster: &mut Cluster) -> Follower {
+    // ZooKeeper talks a lot, and not about this cluster.
+    let keeper = cluster.coordinator().ok().filter(|server| server.kind() == Kind::Keeper);
+    let keeper = keeper.map(|server| (server.name().to_owned(), server.log()));
+    let nodes = cluster.nodes().iter().map(|node| (node.name.clone(), cluster.log(&node.name)));
+    Follower::new(keeper.into_iter().chain(nodes), logs::colours())
 }

@@ -14,9 +14,8 @@ use harness::process::{self, Output};
 use harness::zookeeper::{SMALL, Srvr, configure, run_server};
 use harness::{Client, Daemon, Interrupt, Network};
 use nix::sys::signal::Signal;
-
-use crate::run::cluster::{RunDir, sweep};
-use crate::workspace::Workspace;
+use tooling::local::{RunDir, sweep};
+use tooling::workspace::Workspace;
 
 /// The nodes, whose names are found in no text by chance. The first one starts first, and so leads.
 pub(super) const NODES: [&str; 3] = ["oslo", "turin", "varna"];

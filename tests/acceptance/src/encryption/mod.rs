@@ -27,6 +27,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use harness::{Interrupt, Interrupted, stats};
+use tooling::install;
+use tooling::workspace::{Profile, Workspace};
 
 use self::capture::{Capture, has};
 use self::certificates::{Certificates, LOOKED_AT_EVERY};
@@ -34,8 +36,6 @@ use self::lab::{DESK, Lab, NODES, PORT};
 use self::load::{Load, NAME, PAYLOAD};
 use self::stranger::{Held, refused_everywhere};
 use super::package;
-use crate::install;
-use crate::workspace::{Profile, Workspace};
 
 /// Time for an order to take effect on every node. Mostly that is a fraction of a second.
 const DONE: Duration = Duration::from_secs(30);
@@ -52,7 +52,7 @@ pub(super) fn run(workspace: &Workspace) -> Result<()> {
     let taskd = workspace.build_taskd(Profile::Dev);
     // Ctrl-C ends cargo too.
     interrupt.check()?;
-    let (taskd, released) = (taskd?, package::released(workspace)?.program);
+    let (taskd, released) = (taskd?, package::released(workspace)?);
     let start = Instant::now();
     let mut lab = Lab::start(workspace, taskd, interrupt)?;
     let mut story = Story { start, last: start };

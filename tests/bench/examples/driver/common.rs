@@ -1,6 +1,4 @@
-//! Code that the load programs share.
-
-#![allow(dead_code, reason = "each program uses a part of it")]
+//! Code that the subcommands share.
 
 use std::io::BufRead as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

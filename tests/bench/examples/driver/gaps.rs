@@ -4,19 +4,18 @@
 //! It joins the cluster as a node of its own that never leads, and prints `ready`. To each line `mark` it answers `marked`,
 //! to each `read` one JSON object about the time since the last mark. It ends with its standard input.
 
-mod common;
-
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use common::{Stamp, accepted, connect, join, orders, stamp_task};
 use proto::TaskId;
 use proto::api::Submission;
 use taskd::client::{Client, draw_id};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+
+use crate::common::{Stamp, accepted, connect, join, orders, stamp_task};
 
 /// Each has one batch under way: enough that a start follows the other, few enough that the machine has room left.
 const CLIENTS: usize = 4;
@@ -26,14 +25,7 @@ const BATCH_WITHIN: Duration = Duration::from_secs(60);
 /// After this a batch that was accepted and has not started is a fault.
 const START_WITHIN: Duration = Duration::from_secs(90);
 
-fn main() -> Result<()> {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let [addresses, hosts, dir] = &args[..] else { bail!("usage: gaps ADDRESSES HOSTS[/ROOT] DIR") };
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(run(addresses, hosts, PathBuf::from(dir)))
-}
-
-async fn run(addresses: &str, hosts: &str, dir: PathBuf) -> Result<()> {
+pub(crate) async fn run(addresses: &str, hosts: &str, dir: PathBuf) -> Result<()> {
     let (stamps, mut started) = mpsc::channel(4_096);
     let node = join(hosts, dir, Some(SLOTS), Stamp(stamps)).await?;
     let (seen, watching) = watch::channel(0_u64);

@@ -3,13 +3,10 @@
 //! It prints `ready`. To `prepare KIND SIZE` it answers `ready` again, to `run KIND SIZE` how many units of work it has done,
 //! and to `clear KIND SIZE` that it has taken back what was prepared. It ends with its standard input.
 
-mod common;
-
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use common::{Stamp, accepted, connect, count, drained, join_as, leave, orders};
 use proto::api::Submission;
 use proto::schedule::{ScheduleName, ScheduleOrder};
 use proto::task::TaskSpec;
@@ -17,6 +14,8 @@ use taskd::NodeHandle;
 use taskd::client::{Client, Schedule, Task, draw_id};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+
+use crate::common::{Stamp, accepted, connect, count, drained, join_as, leave, orders};
 
 const SUBMIT_WITHIN: Duration = Duration::from_secs(60);
 const DRAIN_WITHIN: Duration = Duration::from_secs(120);
@@ -36,14 +35,7 @@ const PER_NODE: usize = 500;
 /// Slots of each additional node.
 const SLOTS: u32 = 64;
 
-fn main() -> Result<()> {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let [addresses, hosts, dir] = &args[..] else { bail!("usage: growth ADDRESSES HOSTS[/ROOT] DIR") };
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(run(addresses, hosts, PathBuf::from(dir)))
-}
-
-async fn run(addresses: &str, hosts: &str, dir: PathBuf) -> Result<()> {
+pub(crate) async fn run(addresses: &str, hosts: &str, dir: PathBuf) -> Result<()> {
     let client = connect(addresses).await?;
     let mut load =
         Load { client, addresses: addresses.to_owned(), hosts: hosts.to_owned(), dir, nodes: vec![] };

@@ -5,53 +5,38 @@
 //! and submits one task at a time to it. Then throughput, with batches from a few submitters, from the first
 //! submission until the cluster has nothing left to do.
 
-mod common;
-
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use common::{STAMP, Stamp, accepted, connect, drained, join, leave, stamp_task, submit_many};
 use proto::TaskId;
 use proto::task::{TaskSpec, TaskState};
 use taskd::client::Client;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use crate::common::{STAMP, Stamp, accepted, connect, drained, join, leave, stamp_task, submit_many};
+
 const WARM_UP: usize = 50;
 const SINGLES: usize = 300;
 const ONE_WITHIN: Duration = Duration::from_secs(10);
 const DRAIN_WITHIN: Duration = Duration::from_secs(400);
 
-fn main() -> Result<()> {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let (addresses, tasks, hosts, dir, singles, period) = match &args[..] {
-        [addresses, tasks, hosts, dir] => (addresses, tasks, hosts, dir, SINGLES, Duration::ZERO),
-        [addresses, tasks, hosts, dir, singles, per_s] => {
-            let per_s: f64 = per_s.parse().context("PER_S is a number")?;
-            let singles: usize = singles.parse().context("SINGLES is a number")?;
-            if singles == 0 || per_s < 0.001 {
-                bail!("SINGLES is 1 or more, and PER_S 0.001 or more");
-            }
-            (addresses, tasks, hosts, dir, singles, Duration::from_secs_f64(1.0 / per_s))
-        }
-        _ => bail!("usage: load ADDRESSES TASKS HOSTS[/ROOT] DIR [SINGLES PER_S]"),
-    };
-    let tasks: usize = tasks.parse().context("TASKS is a number")?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let measured = measure(addresses, tasks, hosts, PathBuf::from(dir), singles, period);
-    println!("{}", runtime.block_on(measured)?);
-    Ok(())
-}
-
-async fn measure(
+pub(crate) async fn run(
     addresses: &str,
     tasks: usize,
     hosts: &str,
     dir: PathBuf,
-    count: usize,
-    period: Duration,
-) -> Result<String> {
+    singles: Option<NonZeroUsize>,
+    per_s: Option<f64>,
+) -> Result<()> {
+    let count = singles.map_or(SINGLES, NonZeroUsize::get);
+    let period = match per_s {
+        Some(per_s) if per_s >= 0.001 => Duration::from_secs_f64(1.0 / per_s),
+        Some(_) => bail!("PER_S must be at least 0.001"),
+        None => Duration::ZERO,
+    };
     let client = connect(addresses).await?;
     let (stamps, mut started) = mpsc::channel(WARM_UP + count);
     let node = join(hosts, dir, None, Stamp(stamps)).await?;
@@ -74,14 +59,15 @@ async fn measure(
     };
     let per_s = throughput(&client, addresses, tasks).await?;
     client.close().await;
-    Ok(format!(
+    println!(
         "{{\"tasks\":{tasks},\"tasks_per_s\":{per_s:.1},\"accepted_p50_us\":{:.1},\"started_p50_us\":{:.1},\
          \"started_p99_us\":{:.1},\"finished_p50_us\":{:.1}}}",
         micros(50, |single| single.accepted),
         micros(50, |single| single.started),
         micros(99, |single| single.started),
         micros(50, |single| single.finished)
-    ))
+    );
+    Ok(())
 }
 
 /// Times from a task's submission to its later states.

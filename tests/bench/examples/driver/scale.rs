@@ -3,28 +3,19 @@
 //! It prints `ready` when all have joined and one leads. To `handover` it answers with how long it took until another node
 //! led, and until every node knew that it serves, in milliseconds. It ends with its standard input.
 
-mod common;
-
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use common::{config, connect, orders};
 use taskd::{Node, NodeHandle};
 use tokio::time::timeout;
+
+use crate::common::{config, connect, orders};
 
 const START_WITHIN: Duration = Duration::from_secs(240);
 const HANDOVER_WITHIN: Duration = Duration::from_secs(60);
 
-fn main() -> Result<()> {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let [hosts, dir, nodes] = &args[..] else { bail!("usage: scale HOSTS[/ROOT] DIR NODES") };
-    let nodes: usize = nodes.parse().context("NODES is a number")?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(run(hosts, Path::new(dir), nodes))
-}
-
-async fn run(hosts: &str, dir: &Path, count: usize) -> Result<()> {
+pub(crate) async fn run(hosts: &str, dir: &Path, count: usize) -> Result<()> {
     let mut nodes = Vec::new();
     for n in 1..=count {
         let mut config = config(&format!("s{n}"), hosts, data_dir(dir, n))?;

@@ -8,12 +8,12 @@ use anyhow::{Context, Result};
 use harness::client::Submission;
 use harness::{Interrupt, stats};
 use serde::Deserialize;
+use tooling::local::ClusterArgs;
+use tooling::local::{Cluster, Plan};
+use tooling::workspace::{Profile, Workspace};
 
 use super::companion::Companion;
-use super::tasks::{SLOTS, example};
-use crate::ClusterArgs;
-use crate::run::cluster::{Cluster, Plan};
-use crate::workspace::{Profile, Workspace};
+use super::tasks::{SLOTS, driver};
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -29,7 +29,7 @@ const KILL_MORE: Duration = Duration::from_millis(500);
 const OUTAGE: Duration = Duration::from_secs(15);
 const OUTAGE_TASKS: usize = 8;
 
-/// Answer of `xtask/examples/gaps.rs`.
+/// Answer of `examples/driver/gaps.rs`.
 #[derive(Debug, Deserialize)]
 struct Seen {
     longest_ms: f64,
@@ -38,7 +38,7 @@ struct Seen {
 
 pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, rounds: u32) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let gaps = example(workspace, "xtask", "gaps")?;
+    let gaps = driver(workspace)?;
     let plan = Plan { slots: SLOTS, ..args.plan(Profile::Release) };
     let mut cluster = Cluster::start(workspace, &plan, &interrupt)?;
     let measured = measure(&mut cluster, &gaps, rounds, &interrupt);
@@ -55,6 +55,7 @@ fn measure(
 ) -> Result<String> {
     let addresses: Vec<&str> = cluster.nodes().iter().map(|node| node.address.as_str()).collect();
     let mut command = Command::new(gaps);
+    command.arg("gaps");
     command.arg(addresses.join(",")).arg(cluster.coordination()).arg(cluster.data_dir("bench"));
     let mut gaps = Companion::start(&mut command, READY_WITHIN, interrupt)?;
     let session = Duration::from_millis(cluster.client().status()?.coordination.session_timeout_ms);

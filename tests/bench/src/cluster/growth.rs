@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use harness::{Interrupt, stats};
+use tooling::local::ClusterArgs;
+use tooling::local::{Cluster, Plan};
+use tooling::workspace::{Profile, Workspace};
 
 use super::companion::Companion;
 use super::idle::children_cpu_time;
-use super::tasks::{SLOTS, example};
-use crate::ClusterArgs;
-use crate::run::cluster::{Cluster, Plan};
-use crate::workspace::{Profile, Workspace};
+use super::tasks::{SLOTS, driver};
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
 const RUN_WITHIN: Duration = Duration::from_secs(180);
@@ -23,7 +23,7 @@ const BAR: f64 = 1.5;
 
 /// Something that grows.
 struct Kind {
-    /// Name that `xtask/examples/growth.rs` knows.
+    /// Name that `examples/driver/growth.rs` knows.
     name: &'static str,
     label: &'static str,
     size: u32,
@@ -58,7 +58,7 @@ struct Cost {
 
 pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, rounds: u32) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let growth = example(workspace, "xtask", "growth")?;
+    let growth = driver(workspace)?;
     let plan = Plan { slots: SLOTS, ..args.plan(Profile::Release) };
     let mut costs = vec![Cost::default(); KINDS.len()];
     for round in 1..=rounds {
@@ -81,6 +81,7 @@ fn measure(
 ) -> Result<()> {
     let addresses: Vec<&str> = cluster.nodes().iter().map(|node| node.address.as_str()).collect();
     let mut command = Command::new(growth);
+    command.arg("growth");
     command.arg(addresses.join(",")).arg(cluster.coordination()).arg(cluster.data_dir("bench"));
     let mut load = Companion::start(&mut command, READY_WITHIN, interrupt)?;
     let mut spent = |order: &str| -> Result<(f64, f64, f64)> {

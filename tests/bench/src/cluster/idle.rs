@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use harness::usage::{self, Stat};
 use harness::{Interrupt, stats};
+use tooling::coordinator::srvr;
+use tooling::local::Cluster;
+use tooling::local::ClusterArgs;
+use tooling::workspace::{Profile, Workspace};
 
 use super::visitors::{Page, visit};
-use crate::ClusterArgs;
-use crate::run::cluster::Cluster;
-use crate::run::coordinator::srvr;
-use crate::workspace::{Profile, Workspace};
 
 /// Time for the work that a start leaves to be done.
 const SETTLE: Duration = Duration::from_secs(5);

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use harness::{Interrupt, stats, usage};
 use serde::Deserialize;
+use tooling::local::ClusterArgs;
+use tooling::local::{Cluster, Plan};
+use tooling::workspace::{Profile, Workspace};
 
-use super::tasks::{LOAD_WITHIN, example, json};
-use crate::ClusterArgs;
-use crate::run::cluster::{Cluster, Plan};
-use crate::workspace::{Profile, Workspace};
+use super::tasks::{LOAD_WITHIN, driver, json};
 
 const WITHIN: Duration = Duration::from_secs(120);
 /// DESIGN section 9, for a million tasks.
@@ -39,7 +39,7 @@ struct Seen {
 
 pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, tasks: u32, rounds: u32) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let fill = example(workspace, "xtask", "fill")?;
+    let fill = driver(workspace)?;
     let plan = Plan { log_bytes_budget: Some(LOG_BYTES), ..args.plan(Profile::Release) };
     let mut all = Vec::new();
     for round in 1..=rounds {
@@ -58,6 +58,7 @@ fn measure(cluster: &mut Cluster, fill: &std::path::Path, tasks: u32, interrupt:
     let addresses: Vec<&str> = cluster.nodes().iter().map(|node| node.address.as_str()).collect();
     println!("submitting {tasks} tasks");
     let mut command = Command::new(fill);
+    command.arg("fill");
     let filled: Filled = json(command.arg(addresses.join(",")).arg(tasks.to_string()), LOAD_WITHIN)?;
     let before: Vec<f64> = memory(cluster)?;
 

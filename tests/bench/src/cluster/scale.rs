@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use harness::{Interrupt, stats};
+use tooling::coordinator::{Coordinator, Kind, srvr};
+use tooling::local::RunDir;
+use tooling::workspace::{Profile, Workspace};
 
 use super::companion::Companion;
 use super::idle::children_cpu_time;
-use super::tasks::example;
-use crate::run::cluster::RunDir;
-use crate::run::coordinator::{Coordinator, Kind, srvr};
-use crate::workspace::{Profile, Workspace};
+use super::tasks::driver;
 
 const READY_WITHIN: Duration = Duration::from_secs(300);
 const HANDOVER_WITHIN: Duration = Duration::from_secs(90);
@@ -24,7 +24,7 @@ const ROUNDS: usize = 5;
 
 pub(crate) fn run(workspace: &Workspace, sizes: &[u16]) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let scale = example(workspace, "xtask", "scale")?;
+    let scale = driver(workspace)?;
     let taskd = workspace.build_taskd(Profile::Release)?;
     let head = [
         "nodes",
@@ -56,6 +56,7 @@ fn measure(
     interrupt: &Interrupt,
 ) -> Result<Vec<String>> {
     let mut command = Command::new(scale);
+    command.arg("scale");
     command.arg(hosts).arg(dir).arg(size.to_string());
     let mut nodes = Companion::start(&mut command, READY_WITHIN, interrupt)?;
     // Requests so far, and the processor time of all nodes and the keeper in milliseconds.

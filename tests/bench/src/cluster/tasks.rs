@@ -9,12 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use harness::{Interrupt, process, stats};
 use serde::Deserialize;
-
-use crate::ClusterArgs;
-use crate::run::cluster::{Cluster, Plan};
-use crate::run::coordinator::{Choice, Kind};
-use crate::shell;
-use crate::workspace::{Profile, Workspace};
+use tooling::coordinator::{Choice, Kind};
+use tooling::local::ClusterArgs;
+use tooling::local::{Cluster, Plan};
+use tooling::shell;
+use tooling::workspace::{Profile, Workspace};
 
 const RAW_WITHIN: Duration = Duration::from_secs(180);
 pub(super) const LOAD_WITHIN: Duration = Duration::from_secs(600);
@@ -38,7 +37,7 @@ struct Raw {
     multi_creates_per_s: f64,
 }
 
-/// Output of `xtask/examples/load.rs`.
+/// Output of `examples/driver/load.rs`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Load {
     tasks: u64,
@@ -58,7 +57,7 @@ struct Round {
 
 pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, tasks: u32, rounds: u32) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let (raw, load) = (example(workspace, "coord", "raw")?, example(workspace, "xtask", "load")?);
+    let (raw, load) = (example(workspace, "coord", "raw")?, driver(workspace)?);
     let plan = Plan { slots: SLOTS, ..args.plan(Profile::Release) };
     let mut plain = Cluster::start(workspace, &plan, &interrupt)?;
     let plan = Plan {
@@ -83,8 +82,13 @@ fn beside(coordination: &str) -> String {
     format!("{hosts}/{root}-encrypted")
 }
 
+/// Builds the load driver and returns its path.
+pub(super) fn driver(workspace: &Workspace) -> Result<PathBuf> {
+    example(workspace, "bench", "driver")
+}
+
 /// Builds a package's example and says where it is.
-pub(super) fn example(workspace: &Workspace, package: &str, name: &str) -> Result<PathBuf> {
+fn example(workspace: &Workspace, package: &str, name: &str) -> Result<PathBuf> {
     let args = ["build", "--release", "--package", package, "--example", name];
     shell::run(&format!("build the example {name}"), &mut workspace.cargo(&args))?;
     Ok(workspace.target.join("release/examples").join(name))
@@ -141,6 +145,7 @@ fn crossed(cluster: &Cluster) -> Result<f64> {
 pub(super) fn load_command(cluster: &Cluster, load: &Path, tasks: u32) -> Command {
     let addresses: Vec<&str> = cluster.nodes().iter().map(|node| node.address.as_str()).collect();
     let mut command = Command::new(load);
+    command.arg("load");
     command.arg(addresses.join(",")).arg(tasks.to_string());
     command.arg(cluster.coordination()).arg(cluster.data_dir("bench"));
     command

@@ -8,10 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use harness::Interrupt;
-
-use crate::acceptance::page;
-use crate::install;
-use crate::workspace::Workspace;
+use tooling::install;
+use tooling::workspace::Workspace;
 
 /// Prometheus' own default is a minute; many set it to this.
 const SCRAPE: Duration = Duration::from_secs(15);
@@ -39,7 +37,7 @@ impl Page {
             events.set_nonblocking(true)?;
             return Ok(Self::Requests { node: node.to_owned(), events, due: Instant::now() });
         }
-        let mut child = watch(&page::tests(workspace)?, node)?;
+        let mut child = watch(&install::page_tests(workspace)?, node)?;
         let mut line = String::new();
         BufReader::new(child.stdout.take().context("no output")?).read_line(&mut line)?;
         if line.trim() != "open" {

@@ -18,11 +18,12 @@ mod supervisors;
 mod table;
 mod work;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::Args;
 use harness::Interrupt;
+use tooling::workspace::{Profile, Workspace};
 
 use self::contender::{Contender, Peer};
 use self::measure::Bench;
@@ -36,12 +37,6 @@ const SLOTS: u32 = 16;
 /// Options of `cargo xtask bench commands`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
-    /// Folder in which everything runs
-    #[arg(long, value_name = "DIR", default_value = "target/commands")]
-    dir: PathBuf,
-    /// The program taskd
-    #[arg(long, value_name = "FILE", default_value = "target/release/taskd")]
-    taskd: PathBuf,
     /// Another taskd, to be measured in turns with the first
     #[arg(long, value_name = "FILE")]
     beside: Option<PathBuf>,
@@ -84,20 +79,22 @@ impl Options {
 }
 
 /// Installs what is missing, measures, and prints the tables.
-pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<()> {
-    let run = install::fresh_run(&options.dir)?;
+pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
+    let taskd = workspace.build_taskd(Profile::Release)?;
+    let interrupt = &Interrupt::install()?;
+    let run = install::fresh_run(&workspace.target.join("commands"))?;
     let run = run.canonicalize().with_context(|| format!("failed to find {}", run.display()))?;
     let missing = || options.peers().into_iter().filter_map(Peer::missing).collect();
     install::packages(&run, &missing, interrupt)?;
     // A run that fails leaves its logs; the next one removes them.
-    let text = measured(options, &run, interrupt)?;
+    let text = measured(options, &taskd, &run, interrupt)?;
     removal::remove(&run).with_context(|| format!("failed to remove {}", run.display()))?;
     println!("\n{text}");
     Ok(())
 }
 
-fn measured(options: &Options, run: &std::path::Path, interrupt: &Interrupt) -> Result<String> {
-    let mut nodes = vec![Node::start("taskd", &options.taskd, run, options.base_port, interrupt)?];
+fn measured(options: &Options, taskd: &Path, run: &Path, interrupt: &Interrupt) -> Result<String> {
+    let mut nodes = vec![Node::start("taskd", taskd, run, options.base_port, interrupt)?];
     if let Some(other) = &options.beside {
         let port = options.base_port + node::PORTS;
         nodes.push(Node::start("taskd beside", other, run, port, interrupt)?);

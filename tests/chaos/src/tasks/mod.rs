@@ -29,7 +29,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use clap::Args;
 use harness::{Client, Interrupt, POLL, lock, process};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -75,28 +74,21 @@ const SCHEDULES: [(&str, u64, &[&str]); 3] = [
 ];
 
 /// Options of the faults under thousands of tasks.
-#[derive(Args, Clone, Debug)]
+#[derive(Clone, Debug)]
 pub struct Options {
-    /// The daemon, built together with this program
-    #[arg(long, value_name = "FILE")]
+    /// The daemon, built with fault injection
     pub taskd: PathBuf,
     /// Number of tasks
-    #[arg(long, default_value_t = 10_000)]
     pub tasks: usize,
     /// Seed of everything that is drawn
-    #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Number of finished tasks, failed tasks and outputs that the nodes retain [default: all]
-    #[arg(long, value_name = "COUNT")]
     pub retention: Option<usize>,
     /// Inject only these faults
-    #[arg(long, value_delimiter = ',', value_name = "FAULT,…")]
     pub only: Vec<Fault>,
     /// Switch something on in every node, as in `plant:early-unlock`: with a planted bug the run has to fail
-    #[arg(long, value_name = "SPEC", default_value = "")]
     pub failpoints: String,
     /// Keep logs and histories here, not only after a violation
-    #[arg(long, value_name = "DIR")]
     pub keep_logs: Option<PathBuf>,
 }
 

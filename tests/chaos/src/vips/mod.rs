@@ -40,7 +40,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 use harness::{Interrupt, Interrupted, process};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -64,29 +64,22 @@ const HOLD_MS_MAX: u64 = 700;
 const ADVERTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(50)];
 
 /// Options of the runs with virtual IPs.
-#[derive(Args, Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// The daemon; without it only keepalived is measured
-    #[arg(long, value_name = "FILE")]
+    /// The daemon, built with fault injection; without it only keepalived is measured
     pub taskd: Option<PathBuf>,
     /// Number of runs of taskd
-    #[arg(long, default_value_t = 100)]
     pub runs: usize,
     /// Seed of everything that is drawn
-    #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Play only these scenarios
-    #[arg(long, value_delimiter = ',', value_name = "SCENARIO,…")]
     pub only: Vec<Scenario>,
     /// Measure keepalived as well, and of taskd what both have: each scenario so many times on each side, one after
     /// another
-    #[arg(long, value_name = "ROUNDS", conflicts_with = "runs")]
     pub compare: Option<usize>,
     /// Write the figures as JSON into this file
-    #[arg(long, value_name = "FILE")]
     pub report: Option<PathBuf>,
     /// Keep logs here, not only after a violation
-    #[arg(long, value_name = "DIR")]
     pub keep_logs: Option<PathBuf>,
 }
 
@@ -364,34 +357,28 @@ fn line(side: &str, run: usize, outcome: &Outcome) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
 
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        options: Options,
-    }
-
-    fn dealt(line: &str) -> Vec<Vec<Stage>> {
-        stages(&Line::parse_from(line.split(' ')).options)
+    fn with_taskd() -> Options {
+        Options { taskd: Some("taskd".into()), ..Options::default() }
     }
 
     #[test]
     fn every_scenario_is_dealt_before_any_again_and_the_same_seed_deals_the_same() {
-        let stages = dealt("vips --taskd x --runs 30 --seed 7");
+        let dealt = || stages(&Options { runs: 30, seed: 7, ..with_taskd() });
+        let stages = dealt();
         let mut all: Vec<_> = stages[0].iter().flat_map(|stage| stage.scenarios.clone()).collect();
         assert_eq!((stages.len(), stages[0].len(), all.len()), (1, 2, 30));
         all.sort();
         let twice: Vec<_> = Scenario::value_variants().iter().flat_map(|one| [*one, *one]).collect();
         assert_eq!(all, twice);
-        assert_eq!(format!("{stages:?}"), format!("{:?}", dealt("vips --taskd x --runs 30 --seed 7")));
+        assert_eq!(format!("{stages:?}"), format!("{:?}", dealt()));
     }
 
     #[test]
     fn a_comparison_plays_the_same_on_every_side() {
-        let stages = dealt("vips --taskd x --compare 2 --only stop,foreign,kill-all");
+        let only = vec![Scenario::Stop, Scenario::Foreign, Scenario::KillAll];
+        let stages = stages(&Options { compare: Some(2), only, ..with_taskd() });
         let sorted = |stage: &Stage| {
             let mut scenarios = stage.scenarios.clone();
             scenarios.sort();
@@ -402,6 +389,10 @@ mod tests {
             use Scenario::{KillAll, Stop};
             assert_eq!(together.iter().map(sorted).collect::<Vec<_>>(), [vec![Stop, Stop, KillAll, KillAll]]);
         }
-        assert_eq!(dealt("vips --compare 1").len(), 2, "keepalived alone");
+        assert_eq!(
+            super::stages(&Options { compare: Some(1), ..Options::default() }).len(),
+            2,
+            "keepalived alone"
+        );
     }
 }

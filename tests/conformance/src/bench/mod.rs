@@ -52,9 +52,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     );
     let mut subjects = vec![Subject::Keeper];
     if !args.keeper_only {
-        if let Some(reason) = harness::missing() {
-            anyhow::bail!("ZooKeeper cannot be started: {reason} (or measure with --keeper-only)");
-        }
+        tooling::install::zookeeper()
+            .context("ZooKeeper cannot be started (--keeper-only does not need it)")?;
         subjects.push(Subject::ZooKeeper);
     }
     let dir = match &args.dir {

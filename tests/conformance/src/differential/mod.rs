@@ -101,6 +101,9 @@ pub(crate) fn run(options: &Differential) -> Result<()> {
     }
     let seed = options.seed.unwrap_or_else(fresh_seed);
     let kinds = Kinds { reference: options.against, subject: options.subject };
+    if [options.against, options.subject].contains(&Kind::Zookeeper) {
+        tooling::install::zookeeper()?;
+    }
     if let Some(file) = &options.keep {
         return keep_conversation(options, kinds, seed, file);
     }

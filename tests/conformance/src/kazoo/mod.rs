@@ -2,8 +2,11 @@
 //!
 //! Its harness starts the `java` that it finds on the path with a `zoo.cfg`. Ours is a small stand-in that starts
 //! `taskd keeper` with what stands in there. The tests come from PyPI; nothing of them is in this repository, but the
-//! names of those that do not apply (`xtask/kazoo/skips.txt`). Those are run too, since one that passes should not be
+//! names of those that do not apply (`tests/conformance/kazoo/skips.txt`). Those are run too, since one that passes should not be
 //! skipped.
+
+mod report;
+mod skips;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -16,20 +19,23 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
+use harness::progress::Bar;
 use harness::{Interrupt, free_ports, process, stats};
 use nix::sys::signal::Signal;
+use tooling::install;
+use tooling::local::{self, RunDir};
+use tooling::workspace::{Profile, Workspace};
 
+use self::report::{Outcome, Report};
+use self::skips::Skip;
 use super::python::{Needs, Python};
-use super::report::{self, Outcome, Report};
-use super::skips::{self, Skip};
-use crate::install;
-use crate::run::cluster::{self, RunDir};
-use crate::run::progress::Bar;
-use crate::workspace::{Profile, Workspace};
 
-const SKIPS: &str = "xtask/kazoo/skips.txt";
-const NEEDS: Needs =
-    Needs { name: "kazoo", requirements: "xtask/kazoo/requirements.txt", proof: "import kazoo.tests" };
+const SKIPS: &str = "tests/conformance/kazoo/skips.txt";
+const NEEDS: Needs = Needs {
+    name: "kazoo",
+    requirements: "tests/conformance/kazoo/requirements.txt",
+    proof: "import kazoo.tests",
+};
 const APPLICABLE_PERCENT_MIN: usize = 95;
 /// The release whose behaviour the tests may expect.
 const ZOOKEEPER_VERSION: &str = "3.8.0";
@@ -96,7 +102,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let mut skips = skips::parse(&text).with_context(|| format!("failed to read {}", list.display()))?;
     let python = Python::prepare(workspace, NEEDS)?;
     let runs = workspace.target.join("run");
-    cluster::sweep(&runs);
+    local::sweep(&runs);
     let dir = RunDir::create(&runs)?;
     let server = Server::prepare(workspace, options.against, dir.path())?;
     interrupt.check()?;
@@ -332,7 +338,7 @@ fn watch(
     deadline: Instant,
     interrupt: &Interrupt,
 ) -> Result<BTreeMap<String, Outcome>> {
-    let mut bar = Bar::new();
+    let mut bar = Bar::default();
     loop {
         for session in sessions.iter_mut().filter(|session| !session.ended) {
             session.ended = session.child.try_wait()?.is_some();

@@ -1,0 +1,15 @@
+//! Builds the workspace's binaries and installs the tools that `xtask` and the suites need.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | [`workspace`] | the workspace's packages and directories; builds binaries unless `TASKD_BUILT` is set |
+//! | [`install`] | cargo subcommands, and packages of Debian and npm |
+//! | [`shell`] | runs commands with their output visible |
+//! | [`local`] | builds taskd and starts a cluster on loopback, as specified on the command line |
+
+pub mod coordinator;
+pub mod install;
+#[expect(missing_docs, reason = "moved unchanged")]
+pub mod local;
+pub mod shell;
+pub mod workspace;
