@@ -184,6 +184,29 @@ impl Client {
         Ok(self.status()?.leader.filter(|leader| leader.serving))
     }
 
+    /// Polls the status until `accept` returns `true`, and returns that status. `accept` receives `None` while no node responds.
+    ///
+    /// # Errors
+    /// The timeout expires, which reports `what` and the last response; `accept` fails; or the wait is interrupted.
+    pub fn wait(
+        &self,
+        what: &str,
+        within: Duration,
+        interrupt: &Interrupt,
+        mut accept: impl FnMut(Option<&Status>) -> Result<bool>,
+    ) -> Result<Status> {
+        let mut last = String::new();
+        let found = interrupt.until(within, || {
+            let status = self.status();
+            last = match &status {
+                Ok(status) => format!("{} ({} members)", status.summary, status.members.len()),
+                Err(error) => format!("{error:#}"),
+            };
+            Ok(if accept(status.as_ref().ok())? { status.ok() } else { None })
+        })?;
+        found.with_context(|| format!("timed out after {within:?} waiting for {what}; last status: {last}"))
+    }
+
     /// Has another node lead, and returns when it does.
     ///
     /// # Errors

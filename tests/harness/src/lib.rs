@@ -2,6 +2,7 @@
 //!
 //! | part | purpose |
 //! |---|---|
+//! | [`cluster`] | the cluster fixture of every suite: nodes and their coordination service |
 //! | [`process`], [`Daemon`], [`Interrupt`] | other programs with deadlines, Ctrl-C, waiting for a condition |
 //! | [`zookeeper`], [`client`] | Debian's ZooKeeper; taskd's command line and its JSON |
 //! | [`namespace`], [`Network`], [`Disk`], [`WallClock`] | machines of their own, and faults in them |
@@ -49,6 +50,8 @@
 
 pub mod client;
 pub use client::{Client, lock};
+
+pub mod cluster;
 
 mod daemon;
 pub use daemon::Daemon;

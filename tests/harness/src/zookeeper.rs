@@ -63,6 +63,14 @@ pub fn run_server<'a>(
         .stdin(Stdio::null())
 }
 
+/// Requests a server's statistics, with a timeout of 2 s.
+///
+/// # Errors
+/// The server does not respond in time, or does not serve.
+pub fn srvr(server: impl ToSocketAddrs) -> Result<Srvr> {
+    Srvr::ask(server, Duration::from_secs(2))
+}
+
 /// Answer of a server, also of the keeper, to the four-letter word `srvr`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Srvr {

@@ -163,7 +163,7 @@ async fn chroot(hosts: &str) -> String {
     format!("{hosts}{path}")
 }
 
-/// Creates a znode in a session of three requests, written by hand: connect, create, close.
+/// Creates a znode in a session of three requests: connect, create, close.
 async fn create(server: &str, path: &str) -> std::io::Result<()> {
     let mut stream = TcpStream::connect(server).await?;
     // ConnectRequest: protocol, last zxid seen, timeout in ms, session, password, read-only.
