@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,42 +13,29 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use harness::client::{Client, Submission, lock};
+use harness::cluster::{Cluster, Host, STOP_WITHIN, Service, Settings};
 use harness::trace::{self, Trace};
-use harness::{Daemon, Interrupt, Interrupted, process, stats};
-use nix::sys::signal::Signal;
-use tooling::local::RunDir;
+use harness::{Interrupt, Interrupted, process, stats};
 use tooling::shell;
 use tooling::workspace::{self, Profile, Workspace};
 
-use super::ensemble::Ensemble;
 use super::package::released;
 
 const NODES: u16 = 3;
 /// The promise: nobody waits longer than this for a leader.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
-const STOP_WITHIN: Duration = Duration::from_secs(6);
 /// Starting, joining and telling the others takes seconds; the members are listed at least every 80 s.
 const SOON: Duration = Duration::from_secs(30);
 const SUBMIT_WITHIN: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+const AUTH_FILE: &str = "coordination.auth_file";
 const RIGHT: &str = "taskd:right";
 const WRONG: &str = "taskd:wrong";
 
-/// A node, and what its administrator has written into its file.
-struct Node {
-    name: String,
-    process: Daemon,
-}
-
-struct Cluster<'a> {
-    program: PathBuf,
+struct Rollout {
+    cluster: Cluster,
     /// The first release, which does not say which credentials it has.
     older: PathBuf,
-    ensemble: &'a Ensemble,
-    dir: &'a Path,
-    base_port: u16,
-    nodes: Vec<Node>,
-    interrupt: &'a Interrupt,
     start: Instant,
 }
 
@@ -61,31 +49,22 @@ pub(crate) fn run(workspace: &Workspace, base_port: u16) -> Result<()> {
         shell::run("build strangers", &mut workspace.cargo(&build))?;
     }
     let strangers = Command::new(workspace.target.join("debug/examples/strangers"));
-    let mut dir = RunDir::create(&workspace.target.join("run"))?;
+    let dir = workspace.run_dir()?;
     let start = Instant::now();
-    let mut ensemble = Ensemble::start(dir.path(), base_port + 10, &interrupt)?;
-    let nodes = (1..=NODES).map(|n| {
-        let name = format!("n{n}");
-        Node { process: Daemon::new(&name, dir.path().join(format!("{name}.log"))), name }
-    });
-    let nodes = nodes.collect();
-    let mut cluster = Cluster {
-        program,
-        older,
-        ensemble: &ensemble,
-        dir: dir.path(),
-        base_port,
-        nodes,
-        interrupt: &interrupt,
-        start,
-    };
-    let played = cluster.play(strangers);
-    let stopped = cluster.stop();
-    drop(cluster);
-    if played.as_ref().is_err_and(|error| !error.is::<Interrupted>()) {
-        dir.keep();
+    let server = |n: u16| (Host::Loopback, SocketAddrV4::new(Ipv4Addr::LOCALHOST, base_port + 10 + 3 * n));
+    let ensemble = Service::zookeeper(dir.path(), &[0, 1, 2].map(server), Host::Loopback, Settings::DEFAULT)?;
+    let mut cluster = Cluster::new(program, ensemble, dir, &interrupt)?;
+    for n in 1..=NODES {
+        let mut config = cluster.config(&format!("n{n}"), &format!("127.0.0.1:{}", base_port + n));
+        config.set("exec.allow", "true");
+        cluster.add(config, Host::Loopback)?.arguments.extend(["--on-stop", "leave"].map(str::to_owned));
     }
-    ensemble.stop()?;
+    let mut rollout = Rollout { cluster, older, start };
+    let played = rollout.play(strangers);
+    if played.as_ref().is_err_and(|error| !error.is::<Interrupted>()) {
+        rollout.cluster.keep_files();
+    }
+    let stopped = rollout.cluster.stop_nodes(STOP_WITHIN);
     let longest = played?;
     stopped?;
     println!(
@@ -96,19 +75,19 @@ pub(crate) fn run(workspace: &Workspace, base_port: u16) -> Result<()> {
     Ok(())
 }
 
-impl Cluster<'_> {
+impl Rollout {
     /// Plays every step under tasks and a watcher. Returns the longest time without a leader.
     fn play(&mut self, strangers: Command) -> Result<Duration> {
-        let trace = Trace::create(self.dir)?;
+        let trace = Trace::create(self.cluster.dir())?;
         self.restart(1, Release::Older, None)?;
-        self.leads()?;
+        self.cluster.wait_leader(SOON)?;
         for n in 2..=3 {
             self.restart(n, Release::This, None)?;
         }
         self.status("three members", |_, members| members == 3)?;
         let (client, over) = (self.client(), AtomicBool::new(false));
         let (acknowledged, longest) = (Mutex::new(BTreeSet::new()), Mutex::new(Duration::ZERO));
-        let interrupt = self.interrupt;
+        let interrupt = &self.cluster.interrupt.clone();
         thread::scope(|scope| {
             let submitter = scope.spawn(|| submit(&client, &trace, &acknowledged, &over, interrupt));
             let watcher = scope.spawn(|| watch(&client, &longest, &over));
@@ -150,13 +129,13 @@ impl Cluster<'_> {
         self.status("nobody is named any more", |summary, members| {
             members == 3 && summary.starts_with("HEALTHY")
         })?;
-        let credentials = [self.ensemble.hosts().as_str(), "/taskd", RIGHT].map(str::to_owned);
+        let credentials = [self.cluster.service.hosts(), "/taskd", RIGHT].map(str::to_owned);
         strangers.args(credentials);
         self.protected(&mut strangers)?;
 
         self.restart(2, Release::This, None)?;
-        let log = self.nodes[1].process.log().to_owned();
-        self.interrupt.poll("the refusal of n2", SOON, || {
+        let log = self.cluster.nodes[1].process.log().to_owned();
+        self.cluster.interrupt.poll("the refusal of n2", SOON, || {
             Ok(fs::read_to_string(&log)?
                 .contains("set coordination.auth_file as on the other nodes")
                 .then_some(()))
@@ -180,7 +159,7 @@ impl Cluster<'_> {
     /// Waits until the members protect what they have written, and tries every node of the tree without credentials.
     fn protected(&self, strangers: &mut Command) -> Result<()> {
         let mut last = String::new();
-        let protected = self.interrupt.until(SOON, || {
+        let protected = self.cluster.interrupt.until(SOON, || {
             let output = process::output(strangers, SOON)?;
             last = output.stdout + &output.stderr;
             Ok(output.status.success().then_some(()))
@@ -192,10 +171,8 @@ impl Cluster<'_> {
 
     /// `taskd db protect` with the file of n3. Returns what it prints.
     fn db(&self, args: &[&str]) -> Result<String> {
-        let mut command = Command::new(&self.program);
-        process::without_settings(&mut command)
-            .args(["db", "protect", "--config"])
-            .arg(self.dir.join("n3.toml"));
+        let mut command = Host::Child.command(&self.cluster.program);
+        command.args(["db", "protect", "--config"]).arg(self.cluster.nodes[2].config_path());
         let output = process::output(command.args(args), SOON)?;
         ensure!(output.status.success(), "{}", output.stderr.trim());
         Ok(output.stdout.trim().to_owned())
@@ -203,31 +180,21 @@ impl Cluster<'_> {
 
     /// Restarts a node as an administrator does who has changed its file, or has installed another release.
     fn restart(&mut self, n: u16, release: Release, password: Option<&str>) -> Result<()> {
-        let node = &mut self.nodes[usize::from(n) - 1];
+        let program = if release == Release::Older { &self.older } else { &self.cluster.program };
+        let node = &mut self.cluster.nodes[usize::from(n) - 1];
         if node.process.stop(STOP_WITHIN)?.is_some_and(|stopped| stopped.killed) {
-            bail!("{} did not stop within {STOP_WITHIN:?}:\n{}", node.name, node.process.last_words());
+            bail!("{} did not stop within {STOP_WITHIN:?}:\n{}", node.id, node.process.last_words());
         }
-        let file = |ending: &str| self.dir.join(format!("{}.{ending}", node.name));
-        let auth = match password {
-            Some(password) => {
-                fs::write(file("auth"), format!("digest:{password}\n"))?;
-                format!("auth_file = {:?}\n", file("auth"))
-            }
-            None => String::new(),
-        };
-        let config = format!(
-            "[node]\nid = {:?}\nlisten = \"127.0.0.1:{}\"\ndata_dir = {:?}\n\n[coordination]\nhosts = {:?}\n{auth}\n\
-             [exec]\nallow = true\n\n[vip]\nbackend = \"dry-run\"\n",
-            node.name,
-            self.base_port + n,
-            self.dir.join(&node.name),
-            self.ensemble.hosts(),
-        );
-        fs::write(file("toml"), config)?;
-        let program = if release == Release::Older { &self.older } else { &self.program };
-        let mut command = process::tied_to_us(program, Signal::SIGTERM, None);
-        process::without_settings(&mut command).arg("serve").arg("--config").arg(file("toml"));
-        node.process.start(command.args(["--on-stop", "leave"]))
+        let file = node.config_path().with_extension("auth");
+        if let Some(password) = password {
+            fs::write(&file, format!("digest:{password}\n"))?;
+            node.configure(|config| config.set_quoted(AUTH_FILE, &file))?;
+        } else if file.exists() {
+            fs::remove_file(&file)?;
+            node.configure(|config| config.unset(AUTH_FILE))?;
+        }
+        node.program.clone_from(program);
+        node.start()
     }
 
     /// Waits until the cluster's status names a node that keeps the data open.
@@ -238,41 +205,22 @@ impl Cluster<'_> {
     }
 
     fn status(&self, what: &str, accept: impl Fn(&str, usize) -> bool) -> Result<String> {
-        let (client, mut last) = (self.client(), String::new());
-        let found = self.interrupt.until(SOON, || {
-            let Ok(status) = client.status() else { return Ok(None) };
-            last = status.summary;
-            Ok(accept(&last, status.members.len()).then(|| last.clone()))
+        let status = self.client().wait(what, SOON, &self.cluster.interrupt, |status| {
+            Ok(status.is_some_and(|status| accept(&status.summary, status.members.len())))
         })?;
-        found.with_context(|| format!("{what}: not within {SOON:?}; the status says: {last}"))
-    }
-
-    fn leads(&self) -> Result<()> {
-        let client = self.client();
-        self.interrupt.poll("a leader", SOON, || Ok(client.leader().ok().flatten().map(drop)))
+        Ok(status.summary)
     }
 
     /// A client that asks n1 last, because its older release does not tell who has credentials.
     fn client(&self) -> Client {
-        let addresses = (1..=NODES).rev().map(|n| format!("127.0.0.1:{}", self.base_port + n)).collect();
-        Client::new(&Command::new(&self.program), addresses, Duration::from_secs(5))
+        let mut client = self.cluster.client();
+        client.addresses.reverse();
+        client.patience = Duration::from_secs(5);
+        client
     }
 
     fn say(&self, text: &str) {
         println!("{:>7.1} s  {text}", self.start.elapsed().as_secs_f64());
-    }
-
-    fn stop(&mut self) -> Result<()> {
-        let mut killed = Vec::new();
-        for node in &mut self.nodes {
-            if node.process.stop(STOP_WITHIN)?.is_some_and(|stopped| stopped.killed) {
-                killed.push(node.name.clone());
-            }
-        }
-        // The shims of tasks that were still running.
-        process::kill_below(self.dir);
-        ensure!(killed.is_empty(), "{} did not stop within {STOP_WITHIN:?}", killed.join(", "));
-        Ok(())
     }
 }
 

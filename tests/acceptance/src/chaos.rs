@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use harness::client::{Client, Submission, Task, lock};
+use harness::cluster::Cluster;
 use harness::progress::Bar;
 use harness::trace::{self, Trace};
 use harness::{Interrupt, Interrupted, POLL, process, stats};
-use tooling::local::Cluster;
 use tooling::local::ClusterArgs;
 use tooling::workspace::{Profile, Workspace};
 
@@ -41,9 +41,9 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, tasks: u32) -> Resu
         bail!("one node is killed and one stays away: use --nodes 3 or more");
     }
     let interrupt = Interrupt::install()?;
-    let mut cluster = Cluster::start(workspace, &args.plan(Profile::Dev), &interrupt)?;
-    cluster.coordinator()?;
-    println!("{}", cluster.coordination_line());
+    let mut cluster = args.plan(Profile::Dev).start(workspace, &interrupt)?;
+    cluster.service.check_own()?;
+    println!("{}", cluster.service);
     let start = Instant::now();
     let played = play(&mut cluster, tasks as usize, start, &interrupt);
     if played.as_ref().is_err_and(|error| !error.is::<Interrupted>()) {
@@ -76,7 +76,7 @@ fn play(cluster: &mut Cluster, total: usize, start: Instant, interrupt: &Interru
 
     let first: Vec<_> = (0..total / 5).map(submission).collect();
     cluster.client().submit_all(&first, SUBMIT_WITHIN, interrupt, &accepted)?;
-    let name = cluster.coordinator_name();
+    let name = cluster.service.kind().name();
     say(&format!("{} tasks accepted; the {name} is killed for {DOWN:?}", first.len()));
     restart_coordinator(cluster, interrupt)?;
     say(&format!("the {name} is back"));
@@ -108,7 +108,7 @@ fn play(cluster: &mut Cluster, total: usize, start: Instant, interrupt: &Interru
     submitted?;
     say("everything is submitted");
     let ids = lock(&acknowledged).clone();
-    let alive = cluster.client_of(|node| node.name != away);
+    let alive = cluster.client_of(|node| node.id != away);
     wait_final(&alive, &ids, &mut bar, interrupt)?;
     say("everything is final");
 
@@ -145,33 +145,34 @@ fn faults(cluster: &mut Cluster, say: &impl Fn(&str), interrupt: &Interrupt) -> 
     let old = cluster.client().leader()?.context("nobody leads before the faults")?;
     let index = cluster.index_of(&old.node)?;
     wait_busy(&cluster.client(), &old.node, interrupt)?;
-    cluster.kill_node(index)?;
+    cluster.nodes[index].kill()?;
     say(&format!("kill -9 of {}, the leader of epoch {}", old.node, old.epoch));
-    let survivors = cluster.client_of(|node| node.name != old.node);
-    let leads = |status: &harness::client::Status| {
-        status.leader.as_ref().is_some_and(|leader| leader.serving && leader.epoch > old.epoch)
-    };
-    let status = cluster.wait_status("another leader", &survivors, FAILOVER_WITHIN, interrupt, leads)?;
+    let survivors = cluster.client_of(|node| node.id != old.node);
+    let status = survivors.wait("another leader", FAILOVER_WITHIN, interrupt, |status| {
+        let leader = status.and_then(|status| status.leader.as_ref());
+        Ok(leader.is_some_and(|leader| leader.serving && leader.epoch > old.epoch))
+    })?;
     let new = status.leader.context("a leader that was just there")?;
     say(&format!("{} leads and serves, epoch {}", new.node, new.epoch));
-    cluster.start_node(index)?;
-    let nodes = cluster.nodes().len();
-    let all = cluster.client();
-    cluster.wait_status("the return of the old leader", &all, FAILOVER_WITHIN, interrupt, |status| {
-        status.members.len() == nodes && status.leader.as_ref().is_some_and(|leader| leader.serving)
+    cluster.nodes[index].start()?;
+    let nodes = cluster.nodes.len();
+    cluster.client().wait("the return of the old leader", FAILOVER_WITHIN, interrupt, |status| {
+        let leader =
+            status.filter(|status| status.members.len() == nodes).and_then(|status| status.leader.as_ref());
+        Ok(leader.is_some_and(|leader| leader.serving))
     })?;
     say(&format!("{} is back", old.node));
 
     let leader = cluster.client().leader()?.context("nobody leads")?.node;
-    let away =
-        cluster.nodes().iter().map(|node| &node.name).find(|name| **name != leader && **name != old.node);
+    let away = cluster.nodes.iter().map(|node| &node.id).find(|name| **name != leader && **name != old.node);
     let away = away.context("no node is left to stay away")?.clone();
     wait_busy(&cluster.client(), &away, interrupt)?;
-    cluster.kill_node(cluster.index_of(&away)?)?;
+    let index = cluster.index_of(&away)?;
+    cluster.nodes[index].kill()?;
     say(&format!("kill -9 of {away}, which stays away"));
 
     restart_coordinator(cluster, interrupt)?;
-    say(&format!("the {} was down for {DOWN:?} and is back", cluster.coordinator_name()));
+    say(&format!("the {} was down for {DOWN:?} and is back", cluster.service.kind().name()));
     Ok(away)
 }
 
@@ -195,13 +196,9 @@ fn wait_busy(client: &Client, node: &str, interrupt: &Interrupt) -> Result<()> {
 }
 
 fn restart_coordinator(cluster: &mut Cluster, interrupt: &Interrupt) -> Result<()> {
-    cluster.coordinator()?.kill()?;
-    let down = Instant::now();
-    while down.elapsed() < DOWN {
-        interrupt.check()?;
-        thread::sleep(POLL);
-    }
-    cluster.coordinator()?.start(interrupt)
+    cluster.service.kill()?;
+    interrupt.sleep(DOWN)?;
+    cluster.service.start(interrupt)
 }
 
 fn wait_final(client: &Client, ids: &BTreeSet<String>, bar: &mut Bar, interrupt: &Interrupt) -> Result<()> {

@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use harness::client::{Leader, Submission, Task, lock};
+use harness::cluster::Cluster;
 use harness::progress::Bar;
 use harness::trace::{self, Run, Trace};
 use harness::{Interrupt, Interrupted, process, stats};
-use tooling::local::{Cluster, Plan};
+use tooling::local::Plan;
 use tooling::workspace::Workspace;
 
 /// Longest that the whole job may take; the failover takes 5 s of it, the tasks some 15 s.
@@ -35,9 +36,9 @@ pub(crate) fn run(workspace: &Workspace, plan: &Plan, small: bool) -> Result<()>
         bail!("the demo kills a node, so it needs at least two: use --nodes 3");
     }
     let interrupt = Interrupt::install()?;
-    let mut cluster = Cluster::start(workspace, plan, &interrupt)?;
-    println!("{}\n{}", cluster.client().status()?.summary, cluster.coordination_line());
-    let pages: Vec<_> = cluster.nodes().iter().map(|node| format!("http://{}/", node.http)).collect();
+    let mut cluster = plan.start(workspace, &interrupt)?;
+    println!("{}\n{}", cluster.client().status()?.summary, cluster.service);
+    let pages: Vec<_> = cluster.nodes.iter().map(|node| format!("http://{}/", node.http())).collect();
     println!("watch it in a browser, best on two nodes, since one is killed: {}", pages.join(" "));
     let played = play(&mut cluster, if small { 90 } else { 300 }, &interrupt);
     if played.as_ref().is_err_and(|error| !error.is::<Interrupted>()) {
@@ -122,10 +123,10 @@ fn drive(
                 None => Act::Working,
                 Some(old) => {
                     let index = cluster.index_of(&old.node)?;
-                    let daemon = cluster.pid(index).unwrap_or_default();
+                    let daemon = cluster.nodes[index].process.pid()?;
                     let mut orphans = process::processes_below(&cluster.data_dir(&old.node));
                     orphans.retain(|process| process.pid != daemon);
-                    cluster.kill_node(index)?;
+                    cluster.nodes[index].kill()?;
                     let since = Instant::now();
                     bar.say(&format!(
                         "{} kill -9 of {}, the leader of epoch {}; {} processes of its tasks live on under their shims",
@@ -139,7 +140,7 @@ fn drive(
                 }
             },
             Act::Leaderless { since, old, orphans, mut expired } => {
-                let seen = cluster.client_of(|node| node.name != old.node).status().ok();
+                let seen = cluster.client_of(|node| node.id != old.node).status().ok();
                 let gone =
                     |status: &harness::client::Status| status.members.iter().all(|m| m.node != old.node);
                 if let Some(status) = seen.as_ref().filter(|status| !expired && gone(status)) {
@@ -152,7 +153,8 @@ fn drive(
                     None => Act::Leaderless { since, old, orphans, expired },
                     Some(new) => {
                         bar.say(&format!("{} {} leads and serves, epoch {}", at(since), new.node, new.epoch));
-                        cluster.start_node(cluster.index_of(&old.node)?)?;
+                        let index = cluster.index_of(&old.node)?;
+                        cluster.nodes[index].start()?;
                         bar.say(&format!("{} {} is started again", at(since), old.node));
                         Act::Restarting { since, old, orphans, back: false }
                     }
@@ -335,7 +337,7 @@ fn content(n: usize) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tooling::local::RunDir;
+    use harness::cluster::RunDir;
 
     #[test]
     fn the_tree_is_always_the_same_and_its_digests_are_complete() {

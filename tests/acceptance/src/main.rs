@@ -4,7 +4,6 @@ mod acl_rollout;
 mod chaos;
 mod demo;
 mod encryption;
-mod ensemble;
 mod install_page;
 mod machines;
 mod package;

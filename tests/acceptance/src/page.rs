@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use harness::Interrupt;
-use tooling::local::Cluster;
+use harness::cluster::Cluster;
 use tooling::local::ClusterArgs;
 use tooling::workspace::{Profile, Workspace};
 use tooling::{install, shell};
@@ -16,7 +16,7 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     test(&tests, "page.test.mjs", &[])?;
 
     let interrupt = Interrupt::install()?;
-    let mut cluster = Cluster::start(workspace, &args.plan(Profile::Dev), &interrupt)?;
+    let mut cluster = args.plan(Profile::Dev).start(workspace, &interrupt)?;
     let tested = against(&mut cluster, &tests);
     if tested.is_err() {
         cluster.keep_files();
@@ -29,10 +29,10 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
 fn against(cluster: &mut Cluster, tests: &Path) -> Result<()> {
     let leader = cluster.client().leader()?.context("the cluster has no leader")?.node;
     let other =
-        cluster.nodes().iter().find(|node| node.name != leader).context("the cluster has one node only")?;
-    let page = format!("http://{}/", other.http);
+        cluster.nodes.iter().find(|node| node.id != leader).context("the cluster has one node only")?;
+    let page = format!("http://{}/", other.http());
     test(tests, "page.test.mjs", &[("TASKD_PAGE", &page)])?;
-    let pid = cluster.pid(cluster.index_of(&leader)?).context("the leader does not run")?.to_string();
+    let pid = cluster.nodes[cluster.index_of(&leader)?].process.pid()?.to_string();
     test(
         tests,
         "leader.test.mjs",

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use harness::client::Submission;
+use harness::cluster::{Cluster, Node};
 use harness::process::Stopped;
 use harness::{Interrupt, free_ports, stats};
 use nix::sys::signal::Signal;
 use std::os::unix::process::ExitStatusExt;
-use tooling::local::Cluster;
 use tooling::local::ClusterArgs;
 use tooling::workspace::{self, Profile, Workspace};
 
@@ -45,9 +45,9 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, rounds: u32, seed: 
     let mut plan = args.plan(Profile::Dev);
     // Another one for the keeper inside: a node stays with the cluster that it has met.
     plan.nodes = 2;
-    let mut cluster = Cluster::prepare(workspace, &plan, &interrupt)?;
+    let mut cluster = plan.prepare(workspace, &interrupt)?;
     if !workspace::builds_for_tests(plan.profile) {
-        refuses_planted_faults(&cluster)?;
+        refuses_planted_faults(&mut cluster.nodes[0])?;
     }
     let refused = format!("127.0.0.1:{}", free_ports(Ipv4Addr::LOCALHOST, 1)?);
     // Connections are accepted by the kernel and answered by nobody.
@@ -61,11 +61,11 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, rounds: u32, seed: 
         let coordination = match situation {
             Situation::Refused => Some(refused.clone()),
             Situation::Silent => Some(silent.clone()),
-            Situation::Reachable | Situation::Working => Some(cluster.coordination().to_owned()),
+            Situation::Reachable | Situation::Working => Some(cluster.service.hosts().to_owned()),
             Situation::Embedded => None,
         };
         let moment = Duration::from_millis(random.next() % MOMENTS_WITHIN_MS);
-        let stopped = one(&cluster, situation, coordination.as_deref(), moment, &interrupt)?;
+        let stopped = one(&mut cluster, situation, coordination.as_deref(), moment, &interrupt)?;
         println!(
             "{situation:<10} SIGTERM after {:>5} ms: ended after {} ({})",
             moment.as_millis(),
@@ -92,10 +92,12 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, rounds: u32, seed: 
 }
 
 /// The build that people run has no faults to switch on, and says so instead of going on without them.
-fn refuses_planted_faults(cluster: &Cluster) -> Result<()> {
-    let mut command = cluster.serve_command(0, Some(cluster.coordination()))?;
-    let mut process = cluster.daemon(0);
-    process.start(command.env("TASKD_FAILPOINTS", "plant:no-lease"))?;
+fn refuses_planted_faults(node: &mut Node) -> Result<()> {
+    node.start_with(|mut command| {
+        command.env("TASKD_FAILPOINTS", "plant:no-lease");
+        command
+    })?;
+    let process = &mut node.process;
     let ended = process.wait(STOP_WITHIN);
     process.kill()?;
     let log = process.last_words();
@@ -107,15 +109,18 @@ fn refuses_planted_faults(cluster: &Cluster) -> Result<()> {
 
 /// Starts the node, waits for the moment, and tells it to stop.
 fn one(
-    cluster: &Cluster,
+    cluster: &mut Cluster,
     situation: Situation,
     coordination: Option<&str>,
     moment: Duration,
     interrupt: &Interrupt,
 ) -> Result<Stopped> {
     let index = usize::from(coordination.is_none());
-    let mut process = cluster.daemon(index);
-    process.start(&mut cluster.serve_command(index, coordination)?)?;
+    cluster.nodes[index].configure(|config| match coordination {
+        Some(hosts) => config.set_quoted("coordination.hosts", hosts),
+        None => config.embed(),
+    })?;
+    cluster.nodes[index].start()?;
     if matches!(situation, Situation::Working) {
         stubborn_task(cluster, interrupt)?;
     }
@@ -124,10 +129,8 @@ fn one(
         interrupt.check()?;
         thread::sleep(Duration::from_millis(1));
     }
-    if let Some(status) = process.ended()? {
-        bail!("the node ended by itself ({status}):\n{}", process.last_words());
-    }
-    process.stop(STOP_WITHIN)?.context("the node does not run")
+    cluster.nodes[index].check_alive()?;
+    cluster.nodes[index].process.stop(STOP_WITHIN)?.context("the node does not run")
 }
 
 /// Waits until the node leads, and has it run a command that does not want to end.
@@ -137,7 +140,7 @@ fn stubborn_task(cluster: &Cluster, interrupt: &Interrupt) -> Result<()> {
     if marker.exists() {
         std::fs::remove_file(&marker)?;
     }
-    interrupt.poll("a leader", Duration::from_secs(30), || Ok(client.leader().ok().flatten()))?;
+    cluster.wait_leader(Duration::from_secs(30))?;
     let script = "trap '' TERM; : >\"$0\"; while :; do sleep 0.1; done";
     let argv = ["/bin/sh", "-c", script].map(str::to_owned).into_iter();
     let argv = argv.chain([marker.to_string_lossy().into_owned()]).collect();

@@ -2,16 +2,14 @@
 //!
 //! The node runs no commands, since some of the requests submit what they make up.
 
-use std::fs;
 use std::net::Ipv4Addr;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use clap::Args;
-use harness::{Daemon, Interrupt, free_ports, process};
+use harness::cluster::{Host, Node, NodeConfig};
+use harness::{Interrupt, free_ports, process};
 use nix::sys::signal::Signal;
-use tooling::local::{self, RunDir};
 use tooling::workspace::{Profile, Workspace};
 
 use super::python::{Needs, Python};
@@ -47,33 +45,17 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let interrupt = Interrupt::install()?;
     let python = Python::prepare(workspace, NEEDS)?;
     let taskd = workspace.build_taskd(Profile::Dev)?;
-    let runs = workspace.target.join("run");
-    local::sweep(&runs);
-    let dir = RunDir::create(&runs)?;
+    let dir = workspace.run_dir()?;
     let port = free_ports(Ipv4Addr::LOCALHOST, 2)?;
     let address = format!("127.0.0.1:{}", port + 1);
 
-    let config = dir.path().join("taskd.toml");
-    let text = format!(
-        "[node]\nid = \"n1\"\nlisten = \"127.0.0.1:{port}\"\nsocket = \"\"\ndata_dir = {:?}\n\
-         [http]\nlisten = \"{address}\"\n\
-         [coordination]\nembedded = true\nembedded_listen = \"127.0.0.1:0\"\n\
-         [vip]\nbackend = \"dry-run\"\n",
-        dir.path().join("n1")
-    );
-    fs::write(&config, text).with_context(|| format!("failed to write {}", config.display()))?;
-    let mut node = Daemon::new("the node", dir.path().join("n1.log"));
-    let mut serve = process::tied_to_us(&taskd, Signal::SIGKILL, None);
-    process::without_settings(&mut serve);
-    node.start(serve.arg("serve").arg("--config").arg(&config).stdin(Stdio::null()))?;
-    let leads = interrupt.until(READY_WITHIN, || {
-        let mut status = Command::new(&taskd);
-        status.args(["cluster", "status", "--addr", &format!("127.0.0.1:{port}")]);
-        Ok(process::succeeds(&mut status).then_some(()))
-    })?;
-    if leads.is_none() {
-        bail!("the node does not lead within {READY_WITHIN:?}:\n{}", node.last_words());
-    }
+    let mut config = NodeConfig::standard("n1", &format!("127.0.0.1:{port}"), "", &dir.path().join("n1"));
+    config.embed();
+    config.set_quoted("node.socket", "");
+    config.set_quoted("http.listen", &address);
+    let mut node = Node::new(config, dir.path(), &taskd, Host::Loopback)?;
+    node.start()?;
+    node.wait_leader(READY_WITHIN, &interrupt)?;
 
     let mut command =
         process::tied_to_us(python.program().with_file_name("schemathesis"), Signal::SIGKILL, None);
@@ -95,12 +77,10 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         .args(["--seed", &options.seed.to_string(), "--max-examples", &options.examples.to_string()]);
     let output = process::output(&mut command, Duration::from_secs(options.timeout))?;
     println!("{}", output.stdout.trim());
-    let Some(ended) = node.ended()? else {
-        node.stop(STOP_WITHIN)?;
-        if !output.status.success() {
-            bail!("the node does not answer as {DOCUMENT} says: {}", output.stderr.trim());
-        }
-        return Ok(());
-    };
-    bail!("the node has ended with {ended}:\n{}", node.last_words());
+    node.check_alive()?;
+    node.process.stop(STOP_WITHIN)?;
+    if !output.status.success() {
+        bail!("the node does not answer as {DOCUMENT} says: {}", output.stderr.trim());
+    }
+    Ok(())
 }

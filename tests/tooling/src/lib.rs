@@ -7,9 +7,7 @@
 //! | [`shell`] | runs commands with their output visible |
 //! | [`local`] | builds taskd and starts a cluster on loopback, as specified on the command line |
 
-pub mod coordinator;
 pub mod install;
-#[expect(missing_docs, reason = "moved unchanged")]
 pub mod local;
 pub mod shell;
 pub mod workspace;

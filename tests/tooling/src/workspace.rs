@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
+use harness::cluster::RunDir;
 use serde::Deserialize;
 
 use crate::shell;
@@ -97,7 +98,7 @@ pub fn is_built() -> bool {
 /// Returns whether [`Workspace::build`] builds what the tests use, with the faults that they switch on. A package that is built
 /// alone has other features, and all its dependencies would be compiled once more.
 pub fn builds_for_tests(profile: Profile) -> bool {
-    profile == Profile::Dev && shell::require_all()
+    profile == Profile::Dev && (is_built() || shell::require_all())
 }
 
 impl Workspace {
@@ -119,6 +120,11 @@ impl Workspace {
         let tests = metadata.workspace_root.join("tests");
         packages.iter_mut().for_each(|package| package.is_proof = package.folder.starts_with(&tests));
         Ok(Self { root: metadata.workspace_root, target: metadata.target_directory, packages })
+    }
+
+    /// Creates a directory for one run below the target directory, after removing those of finished runs.
+    pub fn run_dir(&self) -> Result<RunDir> {
+        RunDir::fresh(&self.target.join("run"))
     }
 
     /// A cargo command at the workspace's root.
@@ -148,13 +154,8 @@ impl Workspace {
             return Ok(self.build_for_tests()?.join(name));
         }
         let is_release = profile == Profile::Release;
-        if is_release || !is_built() {
-            let mut command = self.cargo(&["build", "--package", name, "--bin", name]);
-            shell::run(
-                &format!("build {name}"),
-                command.args(flags).args(is_release.then_some("--release")),
-            )?;
-        }
+        let mut command = self.cargo(&["build", "--package", name, "--bin", name]);
+        shell::run(&format!("build {name}"), command.args(flags).args(is_release.then_some("--release")))?;
         Ok(self.target.join(if is_release { "release" } else { "debug" }).join(name))
     }
 

@@ -83,7 +83,7 @@ mod tests {
     use std::fs;
     use std::io::Write;
 
-    use tooling::local::RunDir;
+    use harness::cluster::RunDir;
 
     use super::*;
 

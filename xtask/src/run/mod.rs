@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use harness::Interrupt;
-use tooling::coordinator::Kind;
-use tooling::local::{Cluster, Plan};
+use harness::cluster::{Cluster, Kind};
+use tooling::local::Plan;
 
 use self::logs::Follower;
 use self::restart::Restarts;
@@ -20,9 +20,9 @@ use crate::workspace::Workspace;
 /// Starts a cluster, follows its logs, starts nodes that die again, and stops it all when the person presses Ctrl-C.
 pub(crate) fn interactive(workspace: &Workspace, plan: &Plan) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let mut cluster = Cluster::start(workspace, plan, &interrupt)?;
+    let mut cluster = plan.start(workspace, &interrupt)?;
     print!("{}", welcome(&cluster)?);
-    let mut follower = follower(&mut cluster);
+    let mut follower = follower(&cluster);
     let mut restarts = Restarts::default();
     while !interrupt.is_set() {
         for line in follower.lines() {
@@ -30,11 +30,11 @@ pub(crate) fn interactive(workspace: &Workspace, plan: &Plan) -> Result<()> {
         }
         for (name, status) in cluster.ended()? {
             let said = restarts.ended(&name, status, Instant::now());
-            println!("{said}; its log: {}", cluster.log(&name).display());
+            println!("{said}; its log: {}", cluster.nodes[cluster.index_of(&name)?].process.log().display());
         }
         for name in restarts.due(Instant::now()) {
             let index = cluster.index_of(&name)?;
-            cluster.start_node(index)?;
+            cluster.nodes[index].start()?;
             println!("{name} is started again");
         }
         thread::sleep(Duration::from_millis(100));
@@ -51,15 +51,15 @@ pub(crate) fn interactive(workspace: &Workspace, plan: &Plan) -> Result<()> {
 /// Describes the cluster: its leader, its nodes, and commands to try.
 fn welcome(cluster: &Cluster) -> Result<String> {
     let status = cluster.client().status()?;
-    let mut text = format!("\n{}\n{}\n", status.summary, cluster.coordination_line());
+    let mut text = format!("\n{}\n{}\n", status.summary, cluster.service);
     for member in &status.members {
         let leads = status.leader.as_ref().is_some_and(|leader| leader.node == member.node);
         let _ =
             writeln!(text, "  {}  {}{}", member.node, member.address, if leads { "  leader" } else { "" });
     }
-    let pages: Vec<_> = cluster.nodes().iter().map(|node| format!("http://{}/", node.http)).collect();
+    let pages: Vec<_> = cluster.nodes.iter().map(|node| format!("http://{}/", node.http())).collect();
     let _ = writeln!(text, "\nWatch it in a browser: {}", pages.join(" or "));
-    let bin = cluster.program().parent().unwrap_or(Path::new("."));
+    let bin = cluster.program.parent().unwrap_or(Path::new("."));
     let _ = write!(
         text,
         "\nTry, in another terminal:\n  export PATH={}:$PATH TASKD_ADDR={}\n  taskd cluster status\n  \
@@ -71,10 +71,10 @@ fn welcome(cluster: &Cluster) -> Result<String> {
 }
 
 /// Follows the logs of the keeper and of every node.
-fn follower(cluster: &mut Cluster) -> Follower {
+fn follower(cluster: &Cluster) -> Follower {
     // ZooKeeper talks a lot, and not about this cluster.
-    let keeper = cluster.coordinator().ok().filter(|server| server.kind() == Kind::Keeper);
-    let keeper = keeper.map(|server| (server.name().to_owned(), server.log()));
-    let nodes = cluster.nodes().iter().map(|node| (node.name.clone(), cluster.log(&node.name)));
-    Follower::new(keeper.into_iter().chain(nodes), logs::colours())
+    let keeper = cluster.service.iter().filter(|_| cluster.service.kind() == Kind::Keeper);
+    let keeper = keeper.map(|server| (server.name.clone(), server.process.log().to_owned()));
+    let nodes = cluster.nodes.iter().map(|node| (node.id.clone(), node.process.log().to_owned()));
+    Follower::new(keeper.chain(nodes), logs::colours())
 }

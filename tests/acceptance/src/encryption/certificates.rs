@@ -55,7 +55,7 @@ impl Certificates {
 
     /// Brings a node's bundle to its machine.
     pub(super) fn bring(&self, lab: &Lab, node: &str) -> Result<()> {
-        let (from, to) = (self.bundles.join(format!("{node}.pem")), lab.node(node)?.etc.join("node.pem"));
+        let (from, to) = (self.bundles.join(format!("{node}.pem")), lab.path(node).join("node.pem"));
         fs::copy(&from, &to).with_context(|| format!("failed to copy {}", from.display())).map(drop)
     }
 

@@ -54,12 +54,12 @@ pub(super) fn run(workspace: &Workspace) -> Result<()> {
     interrupt.check()?;
     let (taskd, released) = (taskd?, package::released(workspace)?);
     let start = Instant::now();
-    let mut lab = Lab::start(workspace, taskd, interrupt)?;
+    let mut lab = Lab::start(workspace, taskd, &interrupt)?;
     let mut story = Story { start, last: start };
     story.step("three nodes and a ZooKeeper work, and trust the network");
     let played = story.play(&lab, &released);
     if played.as_ref().is_err_and(|error| !error.is::<Interrupted>()) {
-        lab.keep_files();
+        lab.cluster.keep_files();
     }
     let tasks = played?;
     lab.stop()?;
@@ -133,7 +133,7 @@ impl Story {
     fn encrypt(&mut self, lab: &Lab, load: &mut Load, certificates: &Certificates) -> Result<()> {
         for node in NODES {
             certificates.bring(lab, node)?;
-            let cert = lab.node(node)?.etc.join("node.pem");
+            let cert = lab.path(node).join("node.pem");
             lab.edit(node, "taskd.toml", |file| format!("{file}\n[tls]\ncert = {cert:?}\n"))?;
             if node == NODES[1] {
                 says(
@@ -202,7 +202,7 @@ impl Story {
     /// Shuts a stolen certificate out, and then replaces the CA, so that the robbed node can come back.
     fn theft(&mut self, lab: &Lab, load: &mut Load, certificates: &mut Certificates) -> Result<()> {
         let stolen = lab.path("stolen.pem");
-        fs::copy(lab.node(ROBBED)?.etc.join("node.pem"), &stolen)?;
+        fs::copy(lab.path(ROBBED).join("node.pem"), &stolen)?;
         let mut held = Held::open(lab, NODES[0], ROBBED, &stolen)?;
         lab.wait("a welcome for the thief", DONE, |_| held.is_welcome())?;
         let thief = lab.client_on(lab::STRANGER, NODES[0], Some(&stolen));
@@ -222,7 +222,7 @@ impl Story {
         for node in NODES {
             lab.edit(node, "access.toml", |file| format!("{denied}{file}"))?;
         }
-        let interrupt = &lab.interrupt;
+        let interrupt = &lab.cluster.interrupt;
         interrupt
             .poll("the end of the thief's connection", SHUT_OUT, || Ok(held.has_ended()?.then_some(())))?;
         let took = since.elapsed();

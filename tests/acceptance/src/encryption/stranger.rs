@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use harness::process::{self, Output};
 
 use super::capture::Capture;
-use super::lab::{Lab, NODES, PORT, STRANGER};
+use super::lab::{Lab, NODES, PORT, STRANGER, address};
 
 /// Longest that a node may take to refuse somebody, and more than it takes to give up a silent one.
 const REFUSED: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ pub(super) fn hello(protocol: u8, node: Option<&str>) -> Vec<u8> {
 /// Has the stranger try every way in without an accepted certificate. Returns their number.
 pub(super) fn refused_everywhere(lab: &Lab, released: &Path, foreign: &Path) -> Result<usize> {
     let capture = Capture::start(&lab.net, STRANGER, PORT)?;
-    let node = lab.nodes[0].address;
+    let node = address(NODES[0])?;
     let mut tried = 0;
     let mut judge = |what: &str, answer: &[u8]| {
         tried += 1;
@@ -130,7 +130,7 @@ impl Held {
     pub(super) fn open(lab: &Lab, node: &str, name: &str, certificate: &Path) -> Result<Self> {
         let (path, answer) = (certificate.to_string_lossy(), lab.path("answer"));
         let more = ["-cert", &path, "-key", &path];
-        let mut command = s_client(lab, lab.node(node)?.address, &hello(1, Some(name)), &more)?;
+        let mut command = s_client(lab, address(node)?, &hello(1, Some(name)), &more)?;
         command.stdin(Stdio::null()).stdout(fs::File::create(&answer)?).stderr(Stdio::null());
         Ok(Self { child: command.spawn().context("failed to start openssl")?, answer })
     }

@@ -5,9 +5,8 @@ use std::time::Instant;
 
 use anyhow::Result;
 use harness::Interrupt;
-use tooling::coordinator::{Choice, Kind};
-use tooling::local::ClusterArgs;
-use tooling::local::{Cluster, Plan};
+use harness::cluster::{Choice, Cluster, Kind};
+use tooling::local::{ClusterArgs, Plan};
 use tooling::workspace::{Profile, Workspace};
 
 use super::{idle, tasks};
@@ -33,7 +32,7 @@ pub(crate) fn measure_taskd(
     let mut rows = Vec::new();
     for coordination in choices {
         let plan = Plan { slots: tasks::SLOTS, coordination, ..args.plan(Profile::Release) };
-        let mut cluster = Cluster::start(workspace, &plan, interrupt)?;
+        let mut cluster = plan.start(workspace, interrupt)?;
         let row = measure(&cluster, &load, options, interrupt);
         let stopped = cluster.stop();
         rows.push(row?);
@@ -43,7 +42,7 @@ pub(crate) fn measure_taskd(
 }
 
 fn measure(cluster: &Cluster, load: &Path, options: &Options, interrupt: &Interrupt) -> Result<Row> {
-    let (tasks, name, nodes) = (options.tasks(), cluster.coordinator_name(), cluster.nodes().len());
+    let (tasks, name, nodes) = (options.tasks(), cluster.service.kind().name(), cluster.nodes.len());
     let (mut per_s, mut p50, mut p99, mut cpu) = (vec![], vec![], vec![], vec![]);
     let singles = |count: u32, tasks: u32| {
         let mut command = tasks::load_command(cluster, load, tasks);

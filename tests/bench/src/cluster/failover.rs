@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use harness::client::Submission;
+use harness::cluster::Cluster;
 use harness::{Interrupt, stats};
 use serde::Deserialize;
-use tooling::local::ClusterArgs;
-use tooling::local::{Cluster, Plan};
+use tooling::local::{ClusterArgs, Plan};
 use tooling::workspace::{Profile, Workspace};
 
 use super::companion::Companion;
@@ -40,7 +40,7 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, rounds: u32) -> Res
     let interrupt = Interrupt::install()?;
     let gaps = driver(workspace)?;
     let plan = Plan { slots: SLOTS, ..args.plan(Profile::Release) };
-    let mut cluster = Cluster::start(workspace, &plan, &interrupt)?;
+    let mut cluster = plan.start(workspace, &interrupt)?;
     let measured = measure(&mut cluster, &gaps, rounds, &interrupt);
     let stopped = cluster.stop();
     println!("{}", measured?);
@@ -53,10 +53,10 @@ fn measure(
     rounds: u32,
     interrupt: &Interrupt,
 ) -> Result<String> {
-    let addresses: Vec<&str> = cluster.nodes().iter().map(|node| node.address.as_str()).collect();
+    let addresses = cluster.client().addresses;
     let mut command = Command::new(gaps);
     command.arg("gaps");
-    command.arg(addresses.join(",")).arg(cluster.coordination()).arg(cluster.data_dir("bench"));
+    command.arg(addresses.join(",")).arg(cluster.service.hosts()).arg(cluster.data_dir("bench"));
     let mut gaps = Companion::start(&mut command, READY_WITHIN, interrupt)?;
     let session = Duration::from_millis(cluster.client().status()?.coordination.session_timeout_ms);
     let mut rows = Vec::new();
@@ -67,16 +67,16 @@ fn measure(
         calm.push(watch(&mut gaps, CALM, interrupt, || Ok(()))?);
         handed.push(watch(&mut gaps, CALM, interrupt, || cluster.client().handover())?);
         let after = session * 2 + CALM;
-        let mut index = leader(cluster, interrupt)?;
-        killed.push(watch(&mut gaps, after, interrupt, || cluster.kill_node(index))?);
-        cluster.start_node(index)?;
-        cluster.wait_ready(READY_WITHIN, interrupt)?;
-        index = leader(cluster, interrupt)?;
+        let mut index = cluster.index_of(&cluster.wait_leader(ANSWER_WITHIN)?.node)?;
+        killed.push(watch(&mut gaps, after, interrupt, || cluster.nodes[index].kill())?);
+        cluster.nodes[index].start()?;
+        cluster.wait_ready(READY_WITHIN)?;
+        index = cluster.index_of(&cluster.wait_leader(ANSWER_WITHIN)?.node)?;
         restarted.push(watch(&mut gaps, after, interrupt, || {
-            cluster.kill_node(index)?;
-            cluster.start_node(index)
+            cluster.nodes[index].kill()?;
+            cluster.nodes[index].start()
         })?);
-        cluster.wait_ready(READY_WITHIN, interrupt)?;
+        cluster.wait_ready(READY_WITHIN)?;
     }
     gaps.end()?;
     // The tick of `coordination.tick`, whose default is half the session timeout's.
@@ -104,12 +104,6 @@ fn watch(
     interrupt.sleep(after)?;
     let answer = gaps.ask("read", ANSWER_WITHIN, interrupt)?;
     serde_json::from_str(&answer).with_context(|| format!("failed to read {answer:?}"))
-}
-
-fn leader(cluster: &Cluster, interrupt: &Interrupt) -> Result<usize> {
-    let client = cluster.client();
-    let leader = interrupt.poll("somebody leads", ANSWER_WITHIN, || client.leader())?;
-    cluster.index_of(&leader.node)
 }
 
 fn row(what: &str, seen: &[Seen], bar: Option<Duration>) -> Vec<String> {
@@ -142,10 +136,10 @@ fn outage(cluster: &mut Cluster, interrupt: &Interrupt) -> Result<String> {
         Ok(ours.count())
     };
     interrupt.poll("the tasks run", READY_WITHIN, || Ok((ours("running")? == OUTAGE_TASKS).then_some(())))?;
-    cluster.coordinator()?.kill()?;
+    cluster.service.kill()?;
     interrupt.sleep(OUTAGE)?;
-    cluster.coordinator()?.start(interrupt)?;
-    cluster.wait_ready(READY_WITHIN, interrupt)?;
+    cluster.service.start(interrupt)?;
+    cluster.wait_ready(READY_WITHIN)?;
     // A new leader may take a while to hear of each: only what has ended says what became of it.
     let done = interrupt.poll("the tasks have ended", READY_WITHIN, || {
         let over = ["succeeded", "failed", "lost", "dead", "cancelled"];

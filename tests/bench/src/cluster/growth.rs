@@ -4,9 +4,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use harness::cluster::Cluster;
 use harness::{Interrupt, stats};
-use tooling::local::ClusterArgs;
-use tooling::local::{Cluster, Plan};
+use tooling::local::{ClusterArgs, Plan};
 use tooling::workspace::{Profile, Workspace};
 
 use super::companion::Companion;
@@ -63,7 +63,7 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, rounds: u32) -> Res
     let mut costs = vec![Cost::default(); KINDS.len()];
     for round in 1..=rounds {
         println!("round {round} of {rounds}");
-        let mut cluster = Cluster::start(workspace, &plan, &interrupt)?;
+        let mut cluster = plan.start(workspace, &interrupt)?;
         let measured = measure(&cluster, &growth, &mut costs, &interrupt);
         let stopped = cluster.stop();
         measured?;
@@ -79,10 +79,10 @@ fn measure(
     costs: &mut [Cost],
     interrupt: &Interrupt,
 ) -> Result<()> {
-    let addresses: Vec<&str> = cluster.nodes().iter().map(|node| node.address.as_str()).collect();
+    let addresses = cluster.client().addresses;
     let mut command = Command::new(growth);
     command.arg("growth");
-    command.arg(addresses.join(",")).arg(cluster.coordination()).arg(cluster.data_dir("bench"));
+    command.arg(addresses.join(",")).arg(cluster.service.hosts()).arg(cluster.data_dir("bench"));
     let mut load = Companion::start(&mut command, READY_WITHIN, interrupt)?;
     let mut spent = |order: &str| -> Result<(f64, f64, f64)> {
         let (begun, before) = (Instant::now(), children_cpu_time());

@@ -4,10 +4,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use harness::cluster::Cluster;
 use harness::usage::{self, Stat};
+use harness::zookeeper::srvr;
 use harness::{Interrupt, stats};
-use tooling::coordinator::srvr;
-use tooling::local::Cluster;
 use tooling::local::ClusterArgs;
 use tooling::workspace::{Profile, Workspace};
 
@@ -29,7 +29,7 @@ struct Cost {
 
 pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, seconds: u64, rounds: u32) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let mut cluster = Cluster::start(workspace, &args.plan(Profile::Release), &interrupt)?;
+    let mut cluster = args.plan(Profile::Release).start(workspace, &interrupt)?;
     let measured = measure(workspace, &cluster, Duration::from_secs(seconds), rounds, &interrupt);
     let stopped = cluster.stop();
     println!("{}", measured?);
@@ -48,7 +48,7 @@ fn measure(
     println!("looking {rounds} times at an idle cluster for {} s", window.as_secs());
     let (mut costs, writes) = look(cluster, &leader.node, "nobody", rounds, || interrupt.sleep(window))?;
 
-    let nodes: Vec<&str> = cluster.nodes().iter().map(|node| node.http.as_str()).collect();
+    let nodes: Vec<&str> = cluster.nodes.iter().map(|node| node.http()).collect();
     let mut page = Page::open(workspace, nodes[cluster.index_of(&leader.node)?])?;
     println!("looking {rounds} times for {} s while it is scraped and its page is open", window.as_secs());
     let asked = format!("scrapes, {}", page.name());
@@ -60,7 +60,7 @@ fn measure(
     Ok(format!(
         "\n{}\nwrites in the {}: {} a second (a leader's lease probes are 1.5)",
         render(&costs),
-        cluster.coordinator_name(),
+        cluster.service.kind().name(),
         stats::spread(&writes, |per_s| format!("{per_s:.2}"))
     ))
 }
@@ -73,8 +73,8 @@ fn look(
     rounds: u32,
     mut work: impl FnMut() -> Result<()>,
 ) -> Result<(Vec<Cost>, Vec<f64>)> {
-    let hosts = cluster.coordination().split(['/', ',']).next().unwrap_or_default().to_owned();
-    let pids: Vec<i32> = (0..cluster.nodes().len()).filter_map(|index| cluster.pid(index)).collect();
+    let hosts = cluster.service.hosts().split(['/', ',']).next().unwrap_or_default().to_owned();
+    let pids: Vec<i32> = cluster.nodes.iter().map(|node| node.process.pid()).collect::<Result<_>>()?;
     let busy = || pids.iter().map(|pid| usage::cpu_time(*pid)).collect::<Result<Vec<_>>>();
     let empty = |name: &str| Cost {
         node: if name == leader { format!("{name} (leader)") } else { name.to_owned() },
@@ -83,7 +83,7 @@ fn look(
         resident_mib: vec![],
         private_mib: vec![],
     };
-    let mut costs: Vec<Cost> = cluster.nodes().iter().map(|node| empty(&node.name)).collect();
+    let mut costs: Vec<Cost> = cluster.nodes.iter().map(|node| empty(&node.id)).collect();
     let mut writes = Vec::new();
     for _ in 0..rounds {
         let (start, before, writes_before) = (Instant::now(), busy()?, srvr(&hosts)?.zxid);

@@ -3,11 +3,11 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
+use harness::cluster::Cluster;
 use harness::{Interrupt, stats, usage};
 use serde::Deserialize;
-use tooling::local::ClusterArgs;
-use tooling::local::{Cluster, Plan};
+use tooling::local::{ClusterArgs, Plan};
 use tooling::workspace::{Profile, Workspace};
 
 use super::tasks::{LOAD_WITHIN, driver, json};
@@ -44,7 +44,7 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, tasks: u32, rounds:
     let mut all = Vec::new();
     for round in 1..=rounds {
         println!("round {round} of {rounds}");
-        let mut cluster = Cluster::start(workspace, &plan, &interrupt)?;
+        let mut cluster = plan.start(workspace, &interrupt)?;
         let measured = measure(&mut cluster, &fill, tasks, &interrupt);
         let stopped = cluster.stop();
         all.push(measured?);
@@ -55,7 +55,7 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, tasks: u32, rounds:
 }
 
 fn measure(cluster: &mut Cluster, fill: &std::path::Path, tasks: u32, interrupt: &Interrupt) -> Result<Seen> {
-    let addresses: Vec<&str> = cluster.nodes().iter().map(|node| node.address.as_str()).collect();
+    let addresses = cluster.client().addresses;
     println!("submitting {tasks} tasks");
     let mut command = Command::new(fill);
     command.arg("fill");
@@ -66,12 +66,12 @@ fn measure(cluster: &mut Cluster, fill: &std::path::Path, tasks: u32, interrupt:
     let begun = Instant::now();
     cluster.client().handover()?;
     let handover = begun.elapsed();
-    let led = leader(cluster, interrupt)?;
+    let led = cluster.index_of(&cluster.wait_leader(WITHIN)?.node)?;
     let task_bytes = (memory(cluster)?[led] - before[led]) * 1_048_576.0 / f64::from(tasks);
 
     println!("killing the leader");
     let begun = Instant::now();
-    cluster.kill_node(led)?;
+    cluster.nodes[led].kill()?;
     let client = cluster.client();
     // The others believe in the one that was killed until its session has ended.
     let another = |serving: bool| {
@@ -126,15 +126,7 @@ fn render(all: &[Seen], tasks: u32) -> String {
     format!("\n{}", stats::table(&rows))
 }
 
-fn leader(cluster: &Cluster, interrupt: &Interrupt) -> Result<usize> {
-    let client = cluster.client();
-    let leader = interrupt.poll("somebody leads", WITHIN, || client.leader())?;
-    cluster.index_of(&leader.node)
-}
-
 /// Every node's, in MiB.
 fn memory(cluster: &Cluster) -> Result<Vec<f64>> {
-    (0..cluster.nodes().len())
-        .map(|index| usage::memory_mib(cluster.pid(index).context("a node does not run")?, "VmRSS"))
-        .collect()
+    cluster.nodes.iter().map(|node| usage::memory_mib(node.process.pid()?, "VmRSS")).collect()
 }

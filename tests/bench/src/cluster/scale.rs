@@ -5,9 +5,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use harness::cluster::{Choice, Kind, Service};
+use harness::zookeeper::srvr;
 use harness::{Interrupt, stats};
-use tooling::coordinator::{Coordinator, Kind, srvr};
-use tooling::local::RunDir;
 use tooling::workspace::{Profile, Workspace};
 
 use super::companion::Companion;
@@ -37,11 +37,11 @@ pub(crate) fn run(workspace: &Workspace, sizes: &[u16]) -> Result<()> {
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for size in sizes {
         println!("{size} nodes");
-        let dir = RunDir::create(&workspace.target.join("run"))?;
-        let mut server = Coordinator::prepare(Kind::Keeper, &taskd, dir.path().join("keeper"))?;
-        server.start(&interrupt)?;
-        let measured = measure(&scale, &server.address(), dir.path(), *size, &interrupt);
-        server.stop()?;
+        let dir = workspace.run_dir()?;
+        let mut keeper = Service::loopback(&Choice::Own(Kind::Keeper), &taskd, dir.path())?;
+        keeper.start(&interrupt)?;
+        let measured = measure(&scale, keeper.hosts(), dir.path(), *size, &interrupt);
+        keeper.stop()?;
         rows.push(measured?);
     }
     println!("\n{}", stats::table(&rows));

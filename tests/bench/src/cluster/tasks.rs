@@ -7,11 +7,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use harness::cluster::{Choice, Cluster, Kind};
 use harness::{Interrupt, process, stats};
 use serde::Deserialize;
-use tooling::coordinator::{Choice, Kind};
-use tooling::local::ClusterArgs;
-use tooling::local::{Cluster, Plan};
+use tooling::local::{ClusterArgs, Plan};
 use tooling::shell;
 use tooling::workspace::{Profile, Workspace};
 
@@ -59,14 +58,14 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, tasks: u32, rounds:
     let interrupt = Interrupt::install()?;
     let (raw, load) = (example(workspace, "coord", "raw")?, driver(workspace)?);
     let plan = Plan { slots: SLOTS, ..args.plan(Profile::Release) };
-    let mut plain = Cluster::start(workspace, &plan, &interrupt)?;
+    let mut plain = plan.start(workspace, &interrupt)?;
     let plan = Plan {
         base_port: plan.base_port.saturating_add(plan.nodes),
-        coordination: Choice::Hosts(beside(plain.coordination())),
+        coordination: Choice::Hosts(beside(plain.service.hosts())),
         is_encrypted: true,
         ..plan
     };
-    let measured = Cluster::start(workspace, &plan, &interrupt).and_then(|mut encrypted| {
+    let measured = plan.start(workspace, &interrupt).and_then(|mut encrypted| {
         let measured = measure(&plain, &encrypted, &raw, &load, tasks, rounds, &interrupt);
         let stopped = encrypted.stop();
         measured.and_then(|text| stopped.map(|_| text))
@@ -104,8 +103,8 @@ fn measure(
     rounds: u32,
     interrupt: &Interrupt,
 ) -> Result<String> {
-    let hosts = plain.coordination().split('/').next().unwrap_or_default();
-    let name = plain.coordinator_name();
+    let hosts = plain.service.hosts().split('/').next().unwrap_or_default();
+    let name = plain.service.kind().name();
     let certificate = encrypted.certificate(LOAD)?;
     let mut seen: Vec<Round> = Vec::new();
     for round in 1..=rounds {
@@ -128,7 +127,7 @@ fn measure(
             Round { raw, plain: on_plain()?, encrypted }
         });
     }
-    Ok(render(name, &seen, plain.nodes().len(), crossed(encrypted)?))
+    Ok(render(name, &seen, plain.nodes.len(), crossed(encrypted)?))
 }
 
 /// Share of the newest tasks that another node than the leader has run. Only these cross a connection between nodes.
@@ -143,11 +142,11 @@ fn crossed(cluster: &Cluster) -> Result<f64> {
 
 /// The load program on this cluster.
 pub(super) fn load_command(cluster: &Cluster, load: &Path, tasks: u32) -> Command {
-    let addresses: Vec<&str> = cluster.nodes().iter().map(|node| node.address.as_str()).collect();
+    let addresses = cluster.client().addresses;
     let mut command = Command::new(load);
     command.arg("load");
     command.arg(addresses.join(",")).arg(tasks.to_string());
-    command.arg(cluster.coordination()).arg(cluster.data_dir("bench"));
+    command.arg(cluster.service.hosts()).arg(cluster.data_dir("bench"));
     command
 }
 

@@ -5,23 +5,20 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Client, Daemon, Interrupt, process};
-use nix::sys::signal::Signal;
+use harness::cluster::{self, Host, NodeConfig, STOP_WITHIN};
+use harness::{Client, Interrupt};
 
 use super::SLOTS;
 
 /// Ports that a node takes: its own, and those of HTTP and of its coordination service.
 pub(crate) const PORTS: u16 = 3;
 const READY_WITHIN: Duration = Duration::from_secs(60);
-const STATUS_WITHIN: Duration = Duration::from_secs(10);
-/// A node's own promise is 5 s.
-const STOP_WITHIN: Duration = Duration::from_secs(6);
 
 /// A node with its own coordination service. Dropping it kills it.
 #[derive(Debug)]
 pub(crate) struct Node {
     name: String,
-    daemon: Daemon,
+    node: cluster::Node,
     client: Client,
 }
 
@@ -37,21 +34,17 @@ impl Node {
         let program = program.canonicalize().with_context(|| format!("there is no {}", program.display()))?;
         let address = |n: u16| format!("127.0.0.1:{}", port.saturating_add(n));
         let data = dir.join(format!("node-{port}"));
-        let mut command = process::tied_to_us(&program, Signal::SIGTERM, None);
-        process::without_settings(&mut command);
-        command.args(["serve", "--embedded", "--allow-exec", "--node-id", "n1", "--data-dir"]).arg(&data);
-        command.args(["--listen", &address(0), "--http", &address(1)]);
-        command.env("TASKD_COORDINATION__EMBEDDED_LISTEN", address(2));
-        command.env("TASKD_NODE__SLOTS", SLOTS.to_string());
-        let mut daemon = Daemon::new(name, dir.join(format!("node-{port}.log")));
-        daemon.start(&mut command)?;
-        let client = Client::new(&Command::new(program), vec![address(0)], STATUS_WITHIN);
-        let ready = interrupt.poll("a leader", READY_WITHIN, || {
-            ensure!(daemon.ended()?.is_none(), "{name} ended");
-            Ok(client.leader().ok().flatten())
-        });
-        ready.with_context(|| format!("{name} is not ready; its log ends:\n{}", daemon.last_words()))?;
-        Ok(Self { name: name.to_owned(), daemon, client })
+        let mut config = NodeConfig::standard("n1", &address(0), "", &data);
+        config.file = format!("node-{port}");
+        let mut node = cluster::Node::new(config, dir, &program, Host::Loopback)?;
+        let (data, listen, http) = (data.to_string_lossy(), address(0), address(1));
+        node.typed(&["serve", "--embedded", "--allow-exec", "--node-id", "n1", "--data-dir", &data]);
+        node.arguments.extend(["--listen".to_owned(), listen, "--http".to_owned(), http]);
+        node.environment.insert("TASKD_COORDINATION__EMBEDDED_LISTEN".to_owned(), address(2));
+        node.environment.insert("TASKD_NODE__SLOTS".to_owned(), SLOTS.to_string());
+        node.start()?;
+        node.wait_leader(READY_WITHIN, interrupt).with_context(|| format!("failed to start {name}"))?;
+        Ok(Self { name: name.to_owned(), client: node.client(), node })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -59,7 +52,7 @@ impl Node {
     }
 
     pub(crate) fn pid(&self) -> Result<i32> {
-        self.daemon.pid()
+        self.node.process.pid()
     }
 
     /// A command of its client.
@@ -77,7 +70,7 @@ impl Node {
 
     /// Ends it in order.
     pub(crate) fn stop(mut self) -> Result<()> {
-        let stopped = self.daemon.stop(STOP_WITHIN)?;
+        let stopped = self.node.process.stop(STOP_WITHIN)?;
         ensure!(stopped.is_some_and(|stopped| !stopped.killed), "{} did not stop in order", self.name);
         Ok(())
     }

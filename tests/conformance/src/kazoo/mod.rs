@@ -23,7 +23,6 @@ use harness::progress::Bar;
 use harness::{Interrupt, free_ports, process, stats};
 use nix::sys::signal::Signal;
 use tooling::install;
-use tooling::local::{self, RunDir};
 use tooling::workspace::{Profile, Workspace};
 
 use self::report::{Outcome, Report};
@@ -101,9 +100,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let text = fs::read_to_string(&list).with_context(|| format!("failed to read {}", list.display()))?;
     let mut skips = skips::parse(&text).with_context(|| format!("failed to read {}", list.display()))?;
     let python = Python::prepare(workspace, NEEDS)?;
-    let runs = workspace.target.join("run");
-    local::sweep(&runs);
-    let dir = RunDir::create(&runs)?;
+    let dir = workspace.run_dir()?;
     let server = Server::prepare(workspace, options.against, dir.path())?;
     interrupt.check()?;
 
