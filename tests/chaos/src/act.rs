@@ -138,8 +138,7 @@ pub(crate) fn inject(lab: &mut Lab, act: Act, leader: usize, plan: &Plan) -> Res
             done(format!("{name} killed"), Undo::Nodes, now())
         }
         Kind::LeaderStopped | Kind::Pair => {
-            let net = std::sync::Arc::clone(&lab.net);
-            let stopped = lab.nodes[node].stop(&net)?;
+            let stopped = lab.nodes[node].stop()?;
             let cause = Cause::Over(stopped.at_ns);
             Injected { stopped: Some(stopped), ..done(format!("{name} told to stop"), Undo::Nodes, cause) }
         }
@@ -156,7 +155,7 @@ pub(crate) fn inject(lab: &mut Lab, act: Act, leader: usize, plan: &Plan) -> Res
             done(format!("{name}'s program missing"), Undo::Install(node), now())
         }
         Kind::DirectoryCopied => {
-            let wrong = lab.nodes[node].start_copy(&lab.net, &lab.interrupt)?;
+            let wrong = lab.nodes[node].start_copy(&lab.interrupt)?;
             let what = format!("{name}'s data directory copied and started");
             Injected { wrong, ..done(what, Undo::Nothing, now()) }
         }
@@ -164,30 +163,23 @@ pub(crate) fn inject(lab: &mut Lab, act: Act, leader: usize, plan: &Plan) -> Res
             let first = lab.ensemble_leader()?;
             lab.servers[first].process.signal(Signal::SIGSTOP)?;
             let cause = Cause::Ensemble(lab.watch(Some(first)));
-            done(format!("{}, which led, paused", lab.servers[first].host), Undo::ResumeServer(first), cause)
+            done(format!("{}, which led, paused", lab.servers[first].name), Undo::ResumeServer(first), cause)
         }
         Kind::ServerKilled => {
             let (led, which) = (lab.ensemble_leader()?, drawn % lab.servers.len());
             lab.servers[which].process.kill()?;
             let cause = if led == which { Cause::Ensemble(lab.watch(Some(which))) } else { now() };
-            done(format!("{} killed", lab.servers[which].host), Undo::StartServers, cause)
+            done(format!("{} killed", lab.servers[which].name), Undo::StartServers, cause)
         }
         Kind::ServersRolled => {
             for index in 0..lab.servers.len() {
                 lab.servers[index].process.kill()?;
-                let net = std::sync::Arc::clone(&lab.net);
-                lab.servers[index].start(&net)?;
-                lab.ensemble_serves()?;
+                lab.servers.start(&lab.interrupt)?;
             }
             done("ZooKeeper rolled".to_owned(), Undo::Nothing, now())
         }
         Kind::EnsembleDown => {
-            for server in &lab.servers {
-                server.process.signal(Signal::SIGKILL)?;
-            }
-            for server in &mut lab.servers {
-                server.process.kill()?;
-            }
+            lab.servers.kill()?;
             done("ZooKeeper down".to_owned(), Undo::StartServers, Cause::EnsembleHealed)
         }
     })
@@ -201,13 +193,13 @@ fn follower_cut(
 ) -> Result<Injected> {
     let first = lab.ensemble_leader()?;
     let follower = (first + 1) % lab.servers.len();
-    let (name, target) = (lab.nodes[node].name.clone(), lab.servers[follower].address);
+    let (name, target) = (lab.nodes[node].name.clone(), *lab.servers[follower].address.ip());
     let others = list(lab, |index| index != follower);
     lab.net.filter(&name, &[("out", &format!("ip daddr {{ {others} }} reject with tcp reset"))])?;
     let settled = lab.nodes[node].settles_on(target, STEERED, &lab.interrupt)?;
     lab.net.pass(&name)?;
     lab.net.filter(
-        &lab.servers[follower].host,
+        &lab.servers[follower].name,
         &[
             ("in", &format!("ip saddr {{ {others} }} drop")),
             ("out", &format!("ip daddr {{ {others} }} drop")),
@@ -215,31 +207,25 @@ fn follower_cut(
     )?;
     let alone = if settled { "alone" } else { "not alone" };
     let what =
-        format!("{} cut from the other servers, {name} connected to it {alone}", lab.servers[follower].host);
+        format!("{} cut from the other servers, {name} connected to it {alone}", lab.servers[follower].name);
     Ok(done(what, Undo::PassServer(follower), Cause::Over(boot_ns())))
 }
 
 /// The addresses of servers as nftables wants them.
 fn list(lab: &Lab, wanted: impl Fn(usize) -> bool) -> String {
     let servers = lab.servers.iter().enumerate().filter(|(index, _)| wanted(*index));
-    servers.map(|(_, server)| server.address.to_string()).collect::<Vec<_>>().join(", ")
+    servers.map(|(_, server)| server.address.ip().to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// Makes it well again; when it was, on the boot-time clock.
 pub(crate) fn heal(lab: &mut Lab, injected: &Injected) -> Result<()> {
     match injected.undo {
         Undo::PassNode(index) => lab.net.pass(&lab.nodes[index].name),
-        Undo::PassServer(index) => lab.net.pass(&lab.servers[index].host),
+        Undo::PassServer(index) => lab.net.pass(&lab.servers[index].name),
         Undo::Route(index) => lab.net.route(&lab.nodes[index].name, true),
         Undo::Resume(index) if lab.nodes[index].runs() => lab.nodes[index].signal(Signal::SIGCONT),
         Undo::ResumeServer(index) => lab.servers[index].process.signal(Signal::SIGCONT),
-        Undo::StartServers => {
-            let net = std::sync::Arc::clone(&lab.net);
-            lab.servers
-                .iter_mut()
-                .filter(|server| !server.process.runs())
-                .try_for_each(|server| server.start(&net))
-        }
+        Undo::StartServers => lab.servers.spawn(),
         Undo::Wall(index) => lab.nodes[index].step_wall(0),
         Undo::FreeDisk(index) => lab.nodes[index].machine()?.disk.free(),
         Undo::Install(index) => lab.nodes[index].machine()?.install(),

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -138,12 +137,12 @@ fn finish(
         Ok(runs) => wrong.extend(trace::check(&runs, &tasks, &acknowledged)),
         Err(error) => wrong.push(format!("{error:#}")),
     }
-    let (net, at_ns, told) = (Arc::clone(&lab.net), boot_ns(), Instant::now());
+    let (at_ns, told) = (boot_ns(), Instant::now());
     for node in lab.nodes.iter().filter(|node| node.runs()) {
         node.signal(Signal::SIGTERM)?;
     }
     for node in lab.nodes.iter_mut().filter(|node| node.runs()) {
-        let stopped = node.wait(&net, at_ns, told)?;
+        let stopped = node.wait(at_ns, told)?;
         wrong.extend(round::wrong_stop(&node.name, &stopped, noise));
         if !stopped.status.is_some_and(|status| status.success()) {
             wrong.push(format!("{} ended with {:?} in the end", node.name, stopped.status));

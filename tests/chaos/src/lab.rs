@@ -1,18 +1,18 @@
 //! A cluster: three ZooKeeper servers and three nodes, each on a host of its own, and a host for clients.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use harness::cluster::{Host, Service, Settings};
 use harness::{Client, Interrupt, Network};
 
 use crate::history::{Life, Timing};
-use crate::node::{self, Node, Program};
+use crate::node::{Node, Program};
 use crate::time::{between, boot_ns};
-use crate::watch::{Elections, Ensemble, Watch};
-use crate::zookeeper::{self, Server};
+use crate::watch::{Elections, Watch};
 
 /// Longest time from any fault until the cluster is whole again.
 pub(crate) const HEALTHY: Duration = Duration::from_secs(30);
@@ -20,6 +20,8 @@ pub(crate) const HEALTHY: Duration = Duration::from_secs(30);
 const READY: Duration = Duration::from_secs(180);
 /// Longest that a look at the cluster may take.
 const LOOK: Duration = Duration::from_secs(3);
+/// ZooKeeper's port for clients; each server has a network of its own.
+pub(crate) const ZOOKEEPER_PORT: u16 = 2281;
 /// The host from which people use the cluster.
 pub(crate) const PEOPLE: &str = "people";
 /// Time for which a ZooKeeper server that hears nothing of its leader goes on answering reads.
@@ -31,7 +33,7 @@ type Hosts = [(String, Ipv4Addr)];
 /// Processes of a cluster, and a client of its nodes.
 #[derive(Debug)]
 pub(crate) struct Started {
-    pub(crate) servers: Vec<Server>,
+    pub(crate) servers: Service,
     pub(crate) nodes: Vec<Node>,
     pub(crate) client: Client,
 }
@@ -47,21 +49,20 @@ impl Started {
         sync_limit: u32,
         interrupt: &Interrupt,
     ) -> Result<Self> {
-        let mut servers: Vec<Server> = (1..=hosts.0.len())
-            .map(|id| Server::prepare(dir, id, hosts.0, timing.tick, sync_limit))
-            .collect::<Result<_>>()?;
-        servers.iter_mut().try_for_each(|server| server.start(net))?;
-        let connect: Vec<_> =
-            servers.iter().map(|server| format!("{}:{}", server.address, zookeeper::PORT)).collect();
-        let connect = connect.join(",");
-        let prepare = |(name, address): &(String, Ipv4Addr)| {
-            Node::prepare(dir, program, name, *address, &connect, timing)
-        };
-        let mut nodes = hosts.1.iter().map(prepare).collect::<Result<Vec<_>>>()?;
-        zookeeper::serving(net, PEOPLE, &servers, interrupt)?;
-        nodes.iter_mut().try_for_each(|node| node.start(net))?;
-        let addresses = nodes.iter().map(|node| format!("{}:{}", node.address, node::PORT)).collect();
-        let client = Client::new(&net.command(PEOPLE, &program.taskd), addresses, LOOK);
+        let people = Host::on(net, PEOPLE);
+        let places =
+            hosts.0.iter().map(|(name, ip)| (Host::on(net, name), SocketAddrV4::new(*ip, ZOOKEEPER_PORT)));
+        let settings = Settings { tick: timing.tick, sync_limit, heap_mib: 128, ..Settings::DEFAULT };
+        let mut servers = Service::zookeeper(dir, &places.collect::<Vec<_>>(), people.clone(), settings)?;
+        servers.start(interrupt)?;
+        let nodes = hosts
+            .1
+            .iter()
+            .map(|node| Node::prepare(dir, program, node, Host::on(net, &node.0), servers.hosts(), timing));
+        let mut nodes = nodes.collect::<Result<Vec<_>>>()?;
+        nodes.iter_mut().try_for_each(Node::start)?;
+        let client =
+            people.client(&program.taskd, nodes.iter().map(|node| node.listen().to_owned()).collect(), LOOK);
         Ok(Self { servers, nodes, client })
     }
 }
@@ -81,7 +82,7 @@ pub(crate) struct Lab {
     pub(crate) dir: PathBuf,
     pub(crate) timing: Timing,
     pub(crate) nodes: Vec<Node>,
-    pub(crate) servers: Vec<Server>,
+    pub(crate) servers: Service,
     pub(crate) client: Client,
     pub(crate) interrupt: Interrupt,
     // After the processes.
@@ -152,14 +153,10 @@ impl Lab {
         self.nodes.iter().flat_map(Node::histories).collect()
     }
 
-    pub(crate) fn server_addresses(&self) -> Vec<Ipv4Addr> {
-        self.servers.iter().map(|server| server.address).collect()
-    }
-
     /// The index of the ZooKeeper server that leads.
     pub(crate) fn ensemble_leader(&self) -> Result<usize> {
         let leads = || {
-            let answers = zookeeper::srvr(&self.net, PEOPLE, &self.server_addresses())?;
+            let answers = self.servers.probe().srvr()?;
             Ok(answers.iter().position(|answer| answer.is_some_and(|answer| answer.leads)))
         };
         let found = self.interrupt.until(HEALTHY, leads)?;
@@ -168,21 +165,11 @@ impl Lab {
 
     /// Watches in a thread for the ensemble to have a leader other than `except`.
     pub(crate) fn watch(&self, except: Option<usize>) -> Watch {
-        Watch::start(self.ensemble(), except)
+        Watch::start(self.servers.probe().clone(), except)
     }
 
     /// Notes each election of ZooKeeper's own in a thread.
     pub(crate) fn elections(&self) -> Elections {
-        Elections::start(self.ensemble())
-    }
-
-    fn ensemble(&self) -> Ensemble {
-        let (net, servers) = (Arc::clone(&self.net), self.server_addresses());
-        Ensemble { net, from: PEOPLE.to_owned(), servers }
-    }
-
-    /// Waits until every ZooKeeper server serves.
-    pub(crate) fn ensemble_serves(&self) -> Result<()> {
-        zookeeper::serving(&self.net, PEOPLE, &self.servers, &self.interrupt)
+        Elections::start(self.servers.probe().clone())
     }
 }

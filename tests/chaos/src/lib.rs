@@ -35,7 +35,6 @@ pub mod tasks;
 mod time;
 pub mod vips;
 mod watch;
-mod zookeeper;
 
 use std::collections::VecDeque;
 use std::fs;
@@ -144,8 +143,8 @@ pub fn run(options: &Options) -> Result<FaultResults> {
     fs::copy(&options.taskd, &taskd)
         .with_context(|| format!("failed to copy {}", options.taskd.display()))?;
     let faketime = Some(harness::faketime().context("libfaketime has gone")?);
-    let (failpoints, config) = (options.failpoints.clone(), String::new());
-    let program = Program { taskd, failpoints, faketime, config, retention: None, unprivileged: false };
+    let failpoints = options.failpoints.clone();
+    let program = Program { taskd, failpoints, faketime, retention: None, holds_addresses: false };
     let done = batches(options, &program, &scratch, &interrupt);
     if let Err(error) = removal::remove(&scratch) {
         eprintln!("warning: failed to remove {}: {error}", scratch.display());

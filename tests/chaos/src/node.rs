@@ -4,19 +4,20 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use harness::{Daemon, Interrupt, Network, WallClock, process, usage};
+use harness::cluster::{self, Host, NodeConfig};
+use harness::{Interrupt, forget_clock, process, usage};
 use nix::sys::signal::Signal;
 
 use crate::history::{End, Life, Timing};
+use crate::lab::ZOOKEEPER_PORT;
 use crate::machine::Machine;
 use crate::time::boot_ns;
-use crate::zookeeper;
 
-pub(crate) const PORT: u16 = 10601;
+const PORT: u16 = 10601;
 /// A node's own promise is 5 s. After this it is killed, and that is a violation, too.
 const STOP_MAX: Duration = Duration::from_secs(15);
 /// Time for a copy of a node's data directory to be refused, which takes a fraction of a second on a quiet machine.
@@ -29,7 +30,6 @@ const GONE: Duration = Duration::from_secs(2);
 
 /// A user without rights, and what it is given.
 const NOBODY: u32 = 65_534;
-const NOBODY_TEXT: &str = "65534";
 const RIGHTS: &str = "-all,+net_admin,+net_raw";
 
 /// End of a node that was told to stop.
@@ -52,26 +52,22 @@ pub(crate) struct Program {
     pub(crate) failpoints: String,
     /// The library that sets its wall clock off, if anybody is to.
     pub(crate) faketime: Option<PathBuf>,
-    /// More sections of its configuration.
-    pub(crate) config: String,
     /// Number of finished tasks, failed tasks and outputs that it retains; none for more than a run has.
     pub(crate) retention: Option<usize>,
-    /// `true`: the node runs as nobody, with no rights but those over its own network, and without a history.
-    pub(crate) unprivileged: bool,
+    /// `true`: the node manages real addresses. It runs as nobody, with rights over its network only, and records no history.
+    pub(crate) holds_addresses: bool,
 }
 
-/// A node. Dropping it kills it.
+/// A node with the histories of its incarnations. Dropping it kills it.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) name: String,
-    pub(crate) address: Ipv4Addr,
-    program: Program,
+    address: Ipv4Addr,
     dir: PathBuf,
-    wall: WallClock,
     /// Ends of all earlier incarnations.
     ends: Vec<End>,
-    process: Daemon,
-    /// Its own disk and program, unless it is unprivileged. After the process.
+    node: cluster::Node,
+    /// Its own disk and program, unless it holds addresses. After the process.
     machine: Option<Machine>,
 }
 
@@ -80,92 +76,79 @@ impl Node {
     pub(crate) fn prepare(
         dir: &Path,
         program: &Program,
-        name: &str,
-        address: Ipv4Addr,
+        (name, address): &(String, Ipv4Addr),
+        host: Host,
         hosts: &str,
         timing: Timing,
     ) -> Result<Self> {
-        let retention = match program.retention {
-            Some(count) => format!(
-                "retention_count = {count}\nfailed_retention_count = {count}\noutput_retention_count = {count}\n"
-            ),
-            None => "retention_count = 60000\n".to_owned(),
-        };
-        // Its host has a network of its own, but this machine's /run: there it must not have the default socket.
-        let config = format!(
-            "[node]\nid = \"{name}\"\nlisten = \"{address}:{PORT}\"\nsocket = \"\"\ninsecure = true\n\
-             data_dir = {data:?}\nslots = 8\n\
-             [coordination]\nhosts = \"{hosts}\"\nroot = \"/taskd\"\nsession_timeout = \"{timeout}ms\"\n\
-             tick = \"{tick}ms\"\nmargin = \"{margin}ms\"\n\
-             [election]\nhold_down = \"1s\"\n\
-             [exec]\nallow = true\n\
-             [tasks]\nfence_after = \"10s\"\nheartbeat = \"500ms\"\nkill_grace = \"500ms\"\n{retention}\
-             [log]\nlevel = \"info\"\n{more}",
-            more = program.config,
-            data = dir.join(name),
-            timeout = timing.timeout.as_millis(),
-            tick = timing.tick.as_millis(),
-            margin = timing.margin.as_millis(),
-        );
-        fs::write(dir.join(format!("{name}.toml")), config)?;
-        let wall = WallClock::create(dir.join(format!("{name}.wall")))?;
-        if program.unprivileged {
-            let data = dir.join(name);
+        let data = dir.join(name);
+        let mut config = NodeConfig::new(name, &format!("{address}:{PORT}"), hosts, &data);
+        config.set("node.insecure", "true");
+        for (key, time) in
+            [("session_timeout", timing.timeout), ("tick", timing.tick), ("margin", timing.margin)]
+        {
+            config.set_quoted(&format!("coordination.{key}"), format!("{}ms", time.as_millis()));
+        }
+        config.set_quoted("tasks.fence_after", "10s");
+        config.set_quoted("tasks.heartbeat", "500ms");
+        config.set_quoted("tasks.kill_grace", "500ms");
+        config.set("tasks.retention_count", &program.retention.unwrap_or(60_000).to_string());
+        if let Some(count) = program.retention {
+            config.set("tasks.failed_retention_count", &count.to_string());
+            config.set("tasks.output_retention_count", &count.to_string());
+        }
+        let (mut node, machine) = if program.holds_addresses {
+            config.set_quoted("vip.backend", "netlink");
             fs::create_dir_all(&data)?;
             std::os::unix::fs::chown(&data, Some(NOBODY), Some(NOBODY))?;
+            let mut node = cluster::Node::new(config, dir, Path::new("setpriv"), host)?;
+            // `--pdeathsig` again, because changing the user clears it.
+            let options = format!(
+                "--reuid {NOBODY} --regid {NOBODY} --clear-groups --inh-caps {RIGHTS} --ambient-caps {RIGHTS} \
+                 --bounding-set {RIGHTS} --pdeathsig KILL --"
+            );
+            node.arguments.splice(
+                ..0,
+                options.split(' ').map(str::to_owned).chain([program.taskd.display().to_string()]),
+            );
+            (node, None)
+        } else {
+            config.unset("vip.backend");
+            let machine = Machine::prepare(&data, &dir.join("programs").join(name), &program.taskd)?;
+            (cluster::Node::new(config, dir, &machine.program, host)?, Some(machine))
+        };
+        node.environment.insert(failpoints::SPEC_VAR.to_owned(), program.failpoints.clone());
+        if let Some(faketime) = &program.faketime {
+            node.use_clock(faketime)?;
         }
-        let (mut program, mut machine) = (program.clone(), None);
-        if !program.unprivileged {
-            let own = Machine::prepare(&dir.join(name), &dir.join("programs").join(name), &program.taskd)?;
-            program.taskd.clone_from(&own.program);
-            machine = Some(own);
-        }
-        let process = Daemon::new(name, dir.join(format!("{name}.log")));
-        let (name, dir) = (name.to_owned(), dir.to_owned());
-        Ok(Self { name, address, program, dir, wall, ends: Vec::new(), process, machine })
+        Ok(Self {
+            name: name.clone(),
+            address: *address,
+            dir: dir.to_owned(),
+            ends: Vec::new(),
+            node,
+            machine,
+        })
     }
 
     /// Starts its next life.
-    pub(crate) fn start(&mut self, net: &Network) -> Result<()> {
-        let mut command = self.command(net, &self.name);
-        if !self.program.unprivileged {
-            command.env(failpoints::HISTORY_VAR, self.history_path(self.ends.len()));
-        }
-        self.process.start(&mut command)?;
-        self.wall.started(self.process.pid()?);
-        Ok(())
+    pub(crate) fn start(&mut self) -> Result<()> {
+        let history =
+            self.machine.is_some().then(|| (failpoints::HISTORY_VAR, self.history_path(self.ends.len())));
+        self.node.start_with(|mut command| {
+            command.envs(history);
+            command
+        })
     }
 
-    /// The daemon with the configuration file of that name, on this node's host.
-    fn command(&self, net: &Network, file: &str) -> Command {
-        let mut command = if self.program.unprivileged {
-            let mut command = net.command(&self.name, "setpriv");
-            command.args([
-                "--reuid",
-                NOBODY_TEXT,
-                "--regid",
-                NOBODY_TEXT,
-                "--clear-groups",
-                "--inh-caps",
-                RIGHTS,
-            ]);
-            // Once more, since a change of the user takes it away.
-            command.args(["--ambient-caps", RIGHTS, "--bounding-set", RIGHTS, "--pdeathsig", "KILL", "--"]);
-            command.arg(&self.program.taskd);
-            command
-        } else {
-            net.command(&self.name, &self.program.taskd)
-        };
-        command
-            .args(["serve", "--config"])
-            .arg(self.dir.join(format!("{file}.toml")))
-            .env(failpoints::SPEC_VAR, &self.program.failpoints)
-            .env("NO_COLOR", "1")
-            .stdin(Stdio::null());
-        if let Some(faketime) = &self.program.faketime {
-            command.envs(self.wall.environment(faketime));
-        }
-        command
+    /// Returns its `IP:PORT`.
+    pub(crate) fn listen(&self) -> &str {
+        &self.node.address
+    }
+
+    /// Returns the path of its log.
+    pub(crate) fn log(&self) -> &Path {
+        self.node.process.log()
     }
 
     /// Its disk and its program.
@@ -175,21 +158,19 @@ impl Node {
 
     /// Starts one more node on the same host from a copy of its data directory, as whoever clones a disk does. That must be
     /// refused while this one runs; what is wrong if it is not.
-    pub(crate) fn start_copy(&mut self, net: &Network, interrupt: &Interrupt) -> Result<Option<String>> {
-        let (data, file) = (self.dir.join(&self.name), format!("{}-copy", self.name));
-        let copy = self.dir.join(&file);
+    pub(crate) fn start_copy(&self, interrupt: &Interrupt) -> Result<Option<String>> {
+        let id = format!("{}-copy", self.name);
+        let copy = self.dir.join(&id);
         // What ends meanwhile is missed, and makes no difference.
-        let _ = process::run(Command::new("cp").arg("-a").arg(&data).arg(&copy), "");
-        let config = fs::read_to_string(self.dir.join(format!("{}.toml", self.name)))?
-            .replace(&format!("id = \"{}\"", self.name), &format!("id = \"{file}\""))
-            .replace(&format!("{}:{PORT}", self.address), &format!("{}:{}", self.address, PORT + 1))
-            .replace(&format!("data_dir = {data:?}"), &format!("data_dir = {copy:?}"));
-        fs::write(self.dir.join(format!("{file}.toml")), config)?;
-        let mut process = Daemon::new(&file, self.dir.join(format!("{file}.log")));
-        process.start(&mut self.command(net, &file))?;
-        self.wall.started(process.pid()?);
-        let ended = interrupt.until(REFUSED, || process.ended());
-        process.kill()?;
+        let _ = process::run(Command::new("cp").arg("-a").arg(&self.node.data_dir).arg(&copy), "");
+        let config = self.node.config().renamed(&id, &format!("{}:{}", self.address, PORT + 1), &copy);
+        let mut twin = cluster::Node::new(config, &self.dir, &self.node.program, self.node.host.clone())?;
+        twin.environment.clone_from(&self.node.environment);
+        twin.start()?;
+        let pid = twin.process.pid()?;
+        let ended = interrupt.until(REFUSED, || twin.process.ended());
+        drop(twin);
+        forget_clock(pid);
         let _ = removal::remove(&copy);
         Ok(match ended? {
             Some(status) if status.code() == Some(UNAVAILABLE) => None,
@@ -206,7 +187,7 @@ impl Node {
 
     /// Returns the histories of all its incarnations.
     pub(crate) fn histories(&self) -> Vec<Life> {
-        let running = self.process.runs().then_some(End::Running);
+        let running = self.node.process.runs().then_some(End::Running);
         let life = |(life, end)| {
             let text = fs::read_to_string(self.history_path(life)).unwrap_or_default();
             Life::new(&*self.name, text, end)
@@ -216,7 +197,7 @@ impl Node {
 
     /// The epoch and the instant of the last effect that it had in its present life.
     pub(crate) fn last_effect(&self) -> Option<(u64, u64)> {
-        if !self.process.runs() {
+        if !self.node.process.runs() {
             return None;
         }
         let text = fs::read_to_string(self.history_path(self.ends.len())).ok()?;
@@ -226,24 +207,24 @@ impl Node {
     }
 
     pub(crate) fn runs(&self) -> bool {
-        self.process.runs()
+        self.node.process.runs()
     }
 
     pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
-        self.process.signal(signal)
+        self.node.process.signal(signal)
     }
 
     /// `kill -9`; its tasks' supervisors live on, as they should.
     pub(crate) fn kill(&mut self) -> Result<()> {
-        if self.process.runs() {
+        if self.node.process.runs() {
             self.ends.push(End::Killed);
         }
-        self.process.kill()
+        self.node.process.kill()
     }
 
     /// Returns the exit status, if the node has ended by itself.
     pub(crate) fn ended(&mut self) -> Result<Option<ExitStatus>> {
-        let status = self.process.ended()?;
+        let status = self.node.process.ended()?;
         if let Some(status) = status {
             self.ends.push(if status.success() { End::Stopped } else { End::GaveUp });
         }
@@ -251,46 +232,46 @@ impl Node {
     }
 
     /// SIGTERM, and waits for the end.
-    pub(crate) fn stop(&mut self, net: &Network) -> Result<Stopped> {
+    pub(crate) fn stop(&mut self) -> Result<Stopped> {
         let (at_ns, begun) = (boot_ns(), Instant::now());
         self.signal(Signal::SIGTERM)?;
-        self.wait(net, at_ns, begun)
+        self.wait(at_ns, begun)
     }
 
     /// Waits for the end of one that was told at `at_ns`.
-    pub(crate) fn wait(&mut self, net: &Network, at_ns: u64, begun: Instant) -> Result<Stopped> {
-        self.process.pid()?;
-        let status = self.process.wait(STOP_MAX.saturating_sub(begun.elapsed()))?;
+    pub(crate) fn wait(&mut self, at_ns: u64, begun: Instant) -> Result<Stopped> {
+        self.node.process.pid()?;
+        let status = self.node.process.wait(STOP_MAX.saturating_sub(begun.elapsed()))?;
         let took = begun.elapsed();
         self.ends.push(match status {
             None => End::Killed,
             Some(status) if status.success() => End::Stopped,
             Some(_) => End::GaveUp,
         });
-        self.process.kill()?;
+        self.node.process.kill()?;
         let begun = Instant::now();
-        let mut left = net.pids(&self.name);
+        let mut left = self.node.host.pids();
         while !left.is_empty() && begun.elapsed() < GONE {
             std::thread::sleep(Duration::from_millis(10));
-            left = net.pids(&self.name);
+            left = self.node.host.pids();
         }
         Ok(Stopped { took, at_ns, status, left: left.into_iter().map(name_of).collect() })
     }
 
     /// Sets its wall clock off by so many seconds.
     pub(crate) fn step_wall(&self, by_s: i64) -> Result<()> {
-        self.wall.set(by_s)
+        self.node.clock()?.set(by_s)
     }
 
     /// Seconds of processor time that it has used.
     pub(crate) fn cpu_s(&self) -> Result<f64> {
-        Ok(usage::cpu_time(self.process.pid()?)?.as_secs_f64())
+        Ok(usage::cpu_time(self.node.process.pid()?)?.as_secs_f64())
     }
 
     /// The ZooKeeper servers that it has a connection to.
     pub(crate) fn servers(&self) -> Result<BTreeSet<Ipv4Addr>> {
         // Its own network's table.
-        let table = fs::read_to_string(format!("/proc/{}/net/tcp", self.process.pid()?))?;
+        let table = fs::read_to_string(format!("/proc/{}/net/tcp", self.node.process.pid()?))?;
         Ok(table.lines().filter_map(established).collect())
     }
 
@@ -312,7 +293,7 @@ fn established(line: &str) -> Option<Ipv4Addr> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let (remote, state) = (fields.get(2)?, fields.get(3)?);
     let (address, port) = remote.split_once(':')?;
-    if *state != "01" || u16::from_str_radix(port, 16).ok()? != zookeeper::PORT {
+    if *state != "01" || u16::from_str_radix(port, 16).ok()? != ZOOKEEPER_PORT {
         return None;
     }
     // In the machine's own byte order.

@@ -1,7 +1,6 @@
 //! Plays a fault from its beginning until the cluster is whole again, and measures.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -81,9 +80,8 @@ pub(crate) fn play(
         act::heal(lab, one)?;
     }
     let healed_ns = boot_ns();
-    let net = Arc::clone(&lab.net);
     for node in lab.nodes.iter_mut().filter(|node| !node.runs()) {
-        node.start(&net)?;
+        node.start()?;
     }
     let over_ns = over(lab, &injected, healed_ns)?.max(begun_ns);
     let healthy = healthy(lab, over_ns.max(healed_ns), noise)?;
@@ -113,9 +111,8 @@ fn hold(lab: &mut Lab, plan: &Plan, injected: &[Injected], outcome: &mut Outcome
         if let Some((_, which)) = stop.take_if(|(at, _)| begun.elapsed() >= *at)
             && let Some(index) = stoppable(lab, injected, which)
         {
-            let net = Arc::clone(&lab.net);
             if lab.nodes[index].ended()?.is_none() {
-                let stopped = lab.nodes[index].stop(&net)?;
+                let stopped = lab.nodes[index].stop()?;
                 outcome.stops.push((lab.nodes[index].name.clone(), stopped));
             }
         }
@@ -153,12 +150,11 @@ fn stoppable(lab: &Lab, injected: &[Injected], which: usize) -> Option<usize> {
 }
 
 fn note_ended(lab: &mut Lab, outcome: &mut Outcome) -> Result<()> {
-    let net = Arc::clone(&lab.net);
     for node in &mut lab.nodes {
         if let Some(status) = node.ended()? {
             outcome.ended.push(format!("{} ended by itself ({status})", node.name));
             // As whoever keeps services running would.
-            node.start(&net)?;
+            node.start()?;
         }
     }
     Ok(())

@@ -1,31 +1,21 @@
 //! Looks, beside everything else, at who leads ZooKeeper.
 
-use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use harness::{Interrupt, Network, lock};
+use harness::cluster::Probe;
+use harness::zookeeper::Srvr;
+use harness::{Interrupt, lock};
 
 use crate::time::boot_ns;
-use crate::zookeeper;
 
 const EVERY: Duration = Duration::from_millis(30);
 
-/// ZooKeeper servers, and the host that asks them.
-#[derive(Clone, Debug)]
-pub(crate) struct Ensemble {
-    pub(crate) net: Arc<Network>,
-    pub(crate) from: String,
-    pub(crate) servers: Vec<Ipv4Addr>,
-}
-
-impl Ensemble {
-    /// Returns for each server whether it leads. A failed look sees no leader.
-    fn leading(&self) -> Vec<bool> {
-        let answers = zookeeper::srvr(&self.net, &self.from, &self.servers).unwrap_or_default();
-        answers.into_iter().map(|answer| answer.is_some_and(|answer| answer.leads)).collect()
-    }
+/// Returns the epoch of each server that leads, and `None` for the others. A failed request sees no leader.
+fn leaders(ensemble: &Probe) -> impl Iterator<Item = Option<u64>> {
+    let answers = ensemble.srvr().unwrap_or_default().into_iter();
+    answers.map(|answer| answer.filter(|answer| answer.leads).map(Srvr::epoch))
 }
 
 /// A thread that looks until it has seen enough. Dropping it ends it.
@@ -69,12 +59,12 @@ pub(crate) struct Elections {
 
 impl Elections {
     /// Looks from now on.
-    pub(crate) fn start(ensemble: Ensemble) -> Self {
+    pub(crate) fn start(ensemble: Probe) -> Self {
         let seen: Arc<Mutex<Vec<u64>>> = Arc::default();
         let note = Arc::clone(&seen);
         let mut known = None;
         let looks = Looks::start(move || {
-            let now = zookeeper::epoch(&ensemble.net, &ensemble.from, &ensemble.servers);
+            let now = leaders(&ensemble).flatten().max();
             if known.is_some() && now > known {
                 lock(&note).push(boot_ns());
             }
@@ -99,12 +89,12 @@ pub(crate) struct Watch {
 
 impl Watch {
     /// Looks for a server other than `except` that leads.
-    pub(crate) fn start(ensemble: Ensemble, except: Option<usize>) -> Self {
+    pub(crate) fn start(ensemble: Probe, except: Option<usize>) -> Self {
         let seen: Arc<Mutex<Option<u64>>> = Arc::default();
         let note = Arc::clone(&seen);
         let looks = Looks::start(move || {
-            let leading = ensemble.leading();
-            let found = leading.iter().enumerate().any(|(index, leads)| *leads && Some(index) != except);
+            let found =
+                leaders(&ensemble).enumerate().any(|(index, epoch)| epoch.is_some() && Some(index) != except);
             if found {
                 *lock(&note) = Some(boot_ns());
             }

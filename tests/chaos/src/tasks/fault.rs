@@ -81,14 +81,14 @@ impl Fault {
                 let away = if self == Self::NodeAway { AWAY } else { short };
                 lab.nodes[victim].kill()?;
                 lab.interrupt.sleep(away)?;
-                lab.nodes[victim].start(&net)?;
+                lab.nodes[victim].start()?;
                 format!("{} for {away:.1?}", name(victim))
             }
             Self::NodeRestarted => {
                 let victim = random.random_range(0..lab.nodes.len());
-                let stopped = lab.nodes[victim].stop(&net)?;
+                let stopped = lab.nodes[victim].stop()?;
                 lab.interrupt.sleep(short / 2)?;
-                lab.nodes[victim].start(&net)?;
+                lab.nodes[victim].start()?;
                 format!("{}, which took {:.1?}", name(victim), stopped.took)
             }
             Self::LeaderPaused | Self::NodePaused => {
@@ -126,24 +126,20 @@ impl Fault {
                 let victim = random.random_range(0..lab.servers.len());
                 lab.servers[victim].process.kill()?;
                 lab.interrupt.sleep(short)?;
-                lab.servers[victim].start(&net)?;
-                format!("{} for {short:.1?}", lab.servers[victim].host)
+                lab.servers[victim].start()?;
+                format!("{} for {short:.1?}", lab.servers[victim].name)
             }
             Self::ServerPaused => {
                 let victim = lab.ensemble_leader()?;
                 lab.servers[victim].process.signal(Signal::SIGSTOP)?;
                 lab.interrupt.sleep(some)?;
                 lab.servers[victim].process.signal(Signal::SIGCONT)?;
-                format!("{}, which led, for {some:.1?}", lab.servers[victim].host)
+                format!("{}, which led, for {some:.1?}", lab.servers[victim].name)
             }
             Self::EnsembleDown => {
-                for server in &mut lab.servers {
-                    server.process.kill()?;
-                }
+                lab.servers.kill()?;
                 lab.interrupt.sleep(short)?;
-                for server in &mut lab.servers {
-                    server.start(&net)?;
-                }
+                lab.servers.spawn()?;
                 format!("for {short:.1?} and the time that it takes to start")
             }
             Self::DiskFull => {
@@ -180,7 +176,7 @@ impl Fault {
             }
             Self::DirectoryCopied => {
                 let victim = random.random_range(0..lab.nodes.len());
-                let wrong = lab.nodes[victim].start_copy(&net, &lab.interrupt)?;
+                let wrong = lab.nodes[victim].start_copy(&lab.interrupt)?;
                 let refused = if wrong.is_none() { "refused" } else { "NOT refused" };
                 violations.extend(wrong);
                 format!("{}'s; the copy was {refused}", name(victim))

@@ -127,9 +127,9 @@ pub fn run(options: &Options) -> Result<TaskResults> {
     let copied = fs::copy(&options.taskd, &taskd);
     copied.with_context(|| format!("failed to copy {}", options.taskd.display()))?;
     let faketime = Some(harness::faketime().context("libfaketime has gone")?);
-    let (failpoints, config) = (options.failpoints.clone(), String::new());
+    let failpoints = options.failpoints.clone();
     let program =
-        Program { taskd, failpoints, faketime, config, retention: options.retention, unprivileged: false };
+        Program { taskd, failpoints, faketime, retention: options.retention, holds_addresses: false };
     let played = play(options, &program, &dir, &interrupt);
     let wrong = !played.as_ref().is_ok_and(|results| results.violations.is_empty());
     if wrong || options.keep_logs.is_some() {
@@ -179,7 +179,7 @@ fn play(options: &Options, program: &Program, dir: &Path, interrupt: &Interrupt)
             // The last rung, which a long pause may lead to; its init system starts it again.
             if let Some(status) = node.runs().then(|| node.ended()).transpose()?.flatten() {
                 say(&format!("{} had ended ({status}) and is started again", node.name));
-                node.start(&lab.net)?;
+                node.start()?;
             }
         }
     }

@@ -138,14 +138,13 @@ impl Cluster {
 
     fn zookeeper_gone(&mut self, eyes: &Observer, hold: Duration, played: &mut Played) -> Result<()> {
         played.both = true;
-        self.kill_servers()?;
+        self.servers.kill()?;
         let gone = self.interrupt.until(PATIENCE, || Ok(eyes.nowhere(FIRST | SECOND).then_some(())))?;
         if gone.is_none() {
             played.wrong.push(format!("addresses are there {PATIENCE:?} after ZooKeeper went"));
         }
         self.interrupt.sleep(hold)?;
-        self.start_servers()?;
-        self.serving()?;
+        self.servers.start(&self.interrupt)?;
         played.healed_ns = boot_ns();
         self.back(eyes, played)
     }

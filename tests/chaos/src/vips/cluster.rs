@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use harness::cluster::Service;
 use harness::{Client, Interrupt, Network, process};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -16,10 +17,9 @@ use super::page::Page;
 use super::play::STEADY;
 use super::scenario::GRACE;
 use crate::history::Timing;
-use crate::lab::{PEOPLE, Started};
+use crate::lab::Started;
 use crate::node::{Node, Program, Stopped};
 use crate::time::boot_ns;
-use crate::zookeeper::{self, Server};
 
 /// The services' names; [`FIRST`] and [`SECOND`] are their addresses.
 pub(crate) const SERVICES: [&str; 2] = ["iscsi", "management"];
@@ -33,8 +33,6 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const STOP_MAX: Duration = Duration::from_millis(5_500);
 /// Ticks after which a follower that hears nothing of ZooKeeper's leader gives it up.
 const SYNC_LIMIT: u32 = 4;
-/// Configuration of virtual IPs that every node has; the services belong to the cluster's.
-const NODE_CONFIG: &str = "[vip]\nbackend = \"netlink\"\n";
 
 /// Services in the cluster's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +81,7 @@ pub(crate) struct Cluster {
     pub(crate) dir: PathBuf,
     pub(crate) timing: Timing,
     pub(crate) nodes: Vec<Node>,
-    pub(crate) servers: Vec<Server>,
+    pub(crate) servers: Service,
     pub(crate) client: Client,
     pub(crate) interrupt: Interrupt,
     pub(crate) services: Services,
@@ -104,10 +102,8 @@ impl Cluster {
             taskd: taskd.to_owned(),
             failpoints: String::new(),
             faketime: None,
-            config: NODE_CONFIG.to_owned(),
             retention: None,
-            // Real addresses need no more.
-            unprivileged: true,
+            holds_addresses: true,
         };
         let hosts = (&ground.servers[..], &ground.nodes[..]);
         let started = Started::start(&ground.net, dir, hosts, &program, timing, SYNC_LIMIT, interrupt)?;
@@ -117,11 +113,6 @@ impl Cluster {
         let mut cluster = Self { dir, timing, nodes, servers, client, interrupt, services, ground };
         cluster.apply(Services::Both)?;
         Ok(cluster)
-    }
-
-    /// Waits until every ZooKeeper server serves.
-    pub(crate) fn serving(&self) -> Result<()> {
-        zookeeper::serving(&self.ground.net, PEOPLE, &self.servers, &self.interrupt)
     }
 
     pub(crate) fn net(&self) -> &Network {
@@ -234,59 +225,39 @@ impl Cluster {
 
     /// SIGTERM, and what is wrong with how it ended.
     pub(crate) fn stop(&mut self, node: usize) -> Result<Vec<String>> {
-        let net = self.ground.net.clone();
-        let stopped = self.nodes[node].stop(&net)?;
+        let stopped = self.nodes[node].stop()?;
         Ok(wrong_stop(&self.nodes[node].name, &stopped))
     }
 
     pub(crate) fn start_node(&mut self, node: usize) -> Result<()> {
-        let net = self.ground.net.clone();
-        self.nodes[node].start(&net)
-    }
-
-    /// Kills every ZooKeeper server.
-    pub(crate) fn kill_servers(&mut self) -> Result<()> {
-        // All of them before one is waited for.
-        for server in &self.servers {
-            server.process.signal(Signal::SIGKILL)?;
-        }
-        self.servers.iter_mut().try_for_each(|server| server.process.kill())
-    }
-
-    pub(crate) fn start_servers(&mut self) -> Result<()> {
-        let net = self.ground.net.clone();
-        self.servers.iter_mut().try_for_each(|server| server.start(&net))
+        self.nodes[node].start()
     }
 
     /// Returns the lengths of the nodes' logs.
     pub(crate) fn log_lengths(&self) -> Vec<u64> {
-        let length = |node: &Node| fs::metadata(self.log(node)).map_or(0, |meta| meta.len());
+        let length = |node: &Node| fs::metadata(node.log()).map_or(0, |meta| meta.len());
         self.nodes.iter().map(length).collect()
     }
 
     /// Returns the nodes' log lines since their logs had these lengths.
     pub(crate) fn logged_since(&self, lengths: &[u64]) -> String {
         let since = |(node, length): (&Node, &u64)| {
-            let text = fs::read(self.log(node)).unwrap_or_default();
+            let text = fs::read(node.log()).unwrap_or_default();
             let from = usize::try_from(*length).unwrap_or(usize::MAX).min(text.len());
             format!("== {}\n{}", node.name, String::from_utf8_lossy(&text[from..]))
         };
         self.nodes.iter().zip(lengths).map(since).collect()
     }
 
-    fn log(&self, node: &Node) -> PathBuf {
-        self.dir.join(format!("{}.log", node.name))
-    }
-
     /// Stops every node at the same time; what is wrong with how they ended.
     pub(crate) fn stop_everything(&mut self) -> Result<Vec<String>> {
-        let (net, begun, at_ns) = (self.ground.net.clone(), Instant::now(), boot_ns());
+        let (begun, at_ns) = (Instant::now(), boot_ns());
         for node in &self.nodes {
             node.signal(Signal::SIGTERM).context("in the end")?;
         }
         let mut wrong = Vec::new();
         for node in &mut self.nodes {
-            let stopped = node.wait(&net, at_ns, begun)?;
+            let stopped = node.wait(at_ns, begun)?;
             wrong.extend(wrong_stop(&node.name, &stopped));
         }
         Ok(wrong)
