@@ -1,7 +1,10 @@
 //! Real nodes on loopback in front of a coordination service, and the command line that talks to them.
+//!
+//! The nodes are those of `harness::cluster`. The waits here are asynchronous, because the keeper runs in the test's runtime.
 
 pub(crate) mod node;
-pub(crate) use node::{Node, NodeConfig};
+pub(crate) use harness::cluster::NodeConfig;
+pub(crate) use node::Node;
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
