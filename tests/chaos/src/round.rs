@@ -110,11 +110,10 @@ fn hold(lab: &mut Lab, plan: &Plan, injected: &[Injected], outcome: &mut Outcome
     while begun.elapsed() < plan.hold {
         if let Some((_, which)) = stop.take_if(|(at, _)| begun.elapsed() >= *at)
             && let Some(index) = stoppable(lab, injected, which)
+            && lab.nodes[index].ended()?.is_none()
         {
-            if lab.nodes[index].ended()?.is_none() {
-                let stopped = lab.nodes[index].stop()?;
-                outcome.stops.push((lab.nodes[index].name.clone(), stopped));
-            }
+            let stopped = lab.nodes[index].stop()?;
+            outcome.stops.push((lab.nodes[index].name.clone(), stopped));
         }
         // The client would begin to spin when its session's time is over.
         if plan.kind == Kind::RouteRemoved && cpu.is_none() && begun.elapsed() >= lab.timing.timeout {
