@@ -23,7 +23,7 @@ export async function open() {
     mock,
     /** The address of a scene; a node has only one. */
     at: (scene) => (real ? TASKD_PAGE.replace(/\/*$/, "/") : `${mock.url}/${scene}/`),
-    /** A page at `url`, with everything that went wrong in `page.wrong`. */
+    /** A page at `url`, with everything that went wrong in `page.wrong`, and every error on the console in `page.consoleErrors`. */
     async page(url, options = {}) {
       const context = await browser.newContext({ viewport: { width: 1400, height: 900 }, ...options });
       context.setDefaultTimeout(10_000);
@@ -32,6 +32,8 @@ export async function open() {
       page.wrong = [];
       page.on("pageerror", (error) => page.wrong.push(String(error.stack)));
       page.on("console", (message) => /Content Security|Refused/.test(message.text()) && page.wrong.push(message.text()));
+      page.consoleErrors = [];
+      page.on("console", (message) => message.type() === "error" && page.consoleErrors.push(`${message.text()} (${message.location().url})`));
       await page.goto(url);
       await page.locator("#sentence").waitFor();
       return page;

@@ -57,6 +57,9 @@ enum What {
     Page {
         #[command(flatten)]
         cluster: ClusterArgs,
+        /// Only check, on one node, that the page loads without errors, shows the cluster and a task, and retries the task
+        #[arg(long, conflicts_with = "nodes")]
+        smoke: bool,
     },
     /// Debian's package on a booted Debian: installed, upgraded and downgraded under a running task, purged. Needs root
     Package {
@@ -102,7 +105,7 @@ fn run(what: &What) -> Result<()> {
         What::Encryption => encryption::run(workspace),
         What::Install { dev } => install_page::run(workspace, Profile::from_dev_flag(*dev)),
         What::Package { dev } => package::run(workspace, Profile::from_dev_flag(*dev)),
-        What::Page { cluster } => page::run(workspace, cluster),
+        What::Page { cluster, smoke } => page::run(workspace, cluster, *smoke),
         What::Systemd { keep, dev } => systemd::run(workspace, Profile::from_dev_flag(*dev), *keep),
         What::StopAnytime { cluster, rounds, seed } => stop_anytime::run(workspace, cluster, *rounds, *seed),
     }
@@ -120,6 +123,7 @@ mod tests {
         for line in [
             "acceptance demo --zookeeper debian --small",
             "acceptance page --base-port 10901",
+            "acceptance page --smoke",
             "acceptance encryption",
         ] {
             assert!(What::try_parse_from(line.split(' ')).is_ok(), "{line}");

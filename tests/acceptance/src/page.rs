@@ -1,4 +1,5 @@
 //! The page in a real browser: first against scenes that are hard to make, then against a cluster whose leader is killed.
+//! The smoke test uses a single node instead.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,14 +11,23 @@ use tooling::local::ClusterArgs;
 use tooling::workspace::{Profile, Workspace};
 use tooling::{install, shell};
 
-pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
+pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, smoke: bool) -> Result<()> {
     install::browser()?;
     let tests = install::page_tests(workspace)?;
-    test(&tests, "page.test.mjs", &[])?;
+    let mut plan = args.plan(Profile::Dev);
+    if smoke {
+        plan.nodes = 1;
+    } else {
+        test(&tests, "page.test.mjs", &[])?;
+    }
 
     let interrupt = Interrupt::install()?;
-    let mut cluster = args.plan(Profile::Dev).start(workspace, &interrupt)?;
-    let tested = against(&mut cluster, &tests);
+    let mut cluster = plan.start(workspace, &interrupt)?;
+    let tested = if smoke {
+        test(&tests, "smoke.test.mjs", &[("TASKD_PAGE", &format!("http://{}/", cluster.nodes[0].http()))])
+    } else {
+        against(&mut cluster, &tests)
+    };
     if tested.is_err() {
         cluster.keep_files();
     }

@@ -1,0 +1,25 @@
+// The page of a real node loads, shows the cluster and a task, and carries out one action: `cargo xtask acceptance page --smoke`.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { open, real, submit } from "./browser.mjs";
+
+test("the page shows the cluster and a failed task, and retries the task", { skip: !real }, async (context) => {
+  const browser = await open();
+  context.after(() => browser.close());
+  const url = browser.at("calm");
+  const page = await browser.page(url);
+  await page.locator("#sentence", { hasText: "n1 leads" }).waitFor();
+  await page.locator(".nodes tbody th", { hasText: "n1" }).waitFor();
+
+  await submit(page, url, [["smoke", ["false"]]]);
+  await page.locator(".problems a.open", { hasText: "smoke" }).click(); // appears without a reload
+  await page.locator("article h1", { hasText: "smoke" }).waitFor();
+  const id = await page.locator("article").getAttribute("data-id");
+
+  await page.locator("article").getByRole("button", { name: "Retry", exact: true }).click();
+  await page.locator(".notice", { hasText: "smoke is queued again" }).waitFor();
+  const task = await (await page.context().request.get(new URL(`v1/tasks/${id}`, url).href)).json();
+  assert.ok(task.state !== "failed" || task.attempts.length > 1, `the node has not retried the task: ${JSON.stringify(task)}`);
+  assert.deepEqual([...page.wrong, ...page.consoleErrors], []);
+});
