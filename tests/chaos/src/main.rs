@@ -27,7 +27,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Benchmark {
     /// Virtual IPs beside keepalived: what a client and the network see while everything happens to the holder
-    #[command(hide = true, bin_name = "cargo xtask bench vip")]
+    #[command(hide = true, override_usage = "cargo xtask bench vip [OPTIONS]")]
     Bench(Comparison),
 }
 

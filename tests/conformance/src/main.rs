@@ -45,7 +45,7 @@ enum Command {
     /// kill -9 of the keeper under load; every acknowledged write is there afterwards
     Crash(crash::Args),
     /// The keeper beside Debian's ZooKeeper: writes a second, latency, memory, start
-    #[command(hide = true, bin_name = "cargo xtask bench keeper")]
+    #[command(hide = true, override_usage = "cargo xtask bench keeper [OPTIONS]")]
     Bench(bench::Args),
     /// Serve until the standard input ends.
     #[command(hide = true)]
