@@ -2,10 +2,11 @@
 //!
 //! | part | purpose |
 //! |---|---|
+//! | [`cluster`] | the cluster fixture of every suite: nodes and their coordination service |
 //! | [`process`], [`Daemon`], [`Interrupt`] | other programs with deadlines, Ctrl-C, waiting for a condition |
 //! | [`zookeeper`], [`client`] | Debian's ZooKeeper; taskd's command line and its JSON |
 //! | [`namespace`], [`Network`], [`Disk`], [`WallClock`] | machines of their own, and faults in them |
-//! | [`trace`], [`usage`], [`stats`] | what tasks saw, what processes cost, and how figures are shown |
+//! | [`trace`], [`usage`], [`stats`], [`progress`] | what tasks saw, what processes cost, and how figures are shown |
 //! | the rest, with the feature `servers` | servers and faults for tests in an async runtime |
 //!
 //! ```no_run
@@ -50,6 +51,8 @@
 pub mod client;
 pub use client::{Client, lock};
 
+pub mod cluster;
+
 mod daemon;
 pub use daemon::Daemon;
 
@@ -68,6 +71,7 @@ mod ports;
 pub use ports::free_ports;
 
 pub mod process;
+pub mod progress;
 pub mod stats;
 pub mod trace;
 pub mod usage;

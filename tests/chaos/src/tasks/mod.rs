@@ -29,7 +29,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use clap::Args;
 use harness::{Client, Interrupt, POLL, lock, process};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -75,28 +74,21 @@ const SCHEDULES: [(&str, u64, &[&str]); 3] = [
 ];
 
 /// Options of the faults under thousands of tasks.
-#[derive(Args, Clone, Debug)]
+#[derive(Clone, Debug)]
 pub struct Options {
-    /// The daemon, built together with this program
-    #[arg(long, value_name = "FILE")]
+    /// The daemon, built with fault injection
     pub taskd: PathBuf,
     /// Number of tasks
-    #[arg(long, default_value_t = 10_000)]
     pub tasks: usize,
     /// Seed of everything that is drawn
-    #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Number of finished tasks, failed tasks and outputs that the nodes retain [default: all]
-    #[arg(long, value_name = "COUNT")]
     pub retention: Option<usize>,
     /// Inject only these faults
-    #[arg(long, value_delimiter = ',', value_name = "FAULT,…")]
     pub only: Vec<Fault>,
     /// Switch something on in every node, as in `plant:early-unlock`: with a planted bug the run has to fail
-    #[arg(long, value_name = "SPEC", default_value = "")]
     pub failpoints: String,
     /// Keep logs and histories here, not only after a violation
-    #[arg(long, value_name = "DIR")]
     pub keep_logs: Option<PathBuf>,
 }
 
@@ -135,9 +127,9 @@ pub fn run(options: &Options) -> Result<TaskResults> {
     let copied = fs::copy(&options.taskd, &taskd);
     copied.with_context(|| format!("failed to copy {}", options.taskd.display()))?;
     let faketime = Some(harness::faketime().context("libfaketime has gone")?);
-    let (failpoints, config) = (options.failpoints.clone(), String::new());
+    let failpoints = options.failpoints.clone();
     let program =
-        Program { taskd, failpoints, faketime, config, retention: options.retention, unprivileged: false };
+        Program { taskd, failpoints, faketime, retention: options.retention, holds_addresses: false };
     let played = play(options, &program, &dir, &interrupt);
     let wrong = !played.as_ref().is_ok_and(|results| results.violations.is_empty());
     if wrong || options.keep_logs.is_some() {
@@ -187,7 +179,7 @@ fn play(options: &Options, program: &Program, dir: &Path, interrupt: &Interrupt)
             // The last rung, which a long pause may lead to; its init system starts it again.
             if let Some(status) = node.runs().then(|| node.ended()).transpose()?.flatten() {
                 say(&format!("{} had ended ({status}) and is started again", node.name));
-                node.start(&lab.net)?;
+                node.start()?;
             }
         }
     }

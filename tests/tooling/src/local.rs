@@ -1,0 +1,114 @@
+//! A cluster on loopback, as `cargo xtask run`, the acceptance tests and the benchmarks start it.
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use clap::Args;
+use harness::Interrupt;
+use harness::cluster::{Choice, Cluster, Host, Kind, Service};
+
+use crate::install;
+use crate::workspace::{Profile, Workspace};
+
+const READY_WITHIN: Duration = Duration::from_secs(60);
+
+/// Distance between the first node's port and that of its page: 10601 and 10680. More than the nodes that a cluster may have.
+const PAGES_AFTER: u16 = 79;
+
+/// Command-line options of a local cluster.
+#[derive(Args, Debug, Clone)]
+pub struct ClusterArgs {
+    /// How many nodes
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
+    pub nodes: u16,
+    /// An existing ZooKeeper, as `host:port[,host:port…][/root]`, or `debian` to start Debian's package, instead of a
+    /// keeper of its own
+    #[arg(long, value_name = "HOSTS")]
+    pub zookeeper: Option<Choice>,
+    /// The first node's port; the others follow
+    #[arg(long, value_name = "PORT", default_value_t = 10601)]
+    base_port: u16,
+}
+
+impl ClusterArgs {
+    /// Returns the plan that these options specify.
+    pub fn plan(&self, profile: Profile) -> Plan {
+        Plan {
+            nodes: self.nodes,
+            base_port: self.base_port,
+            coordination: self.zookeeper.clone().unwrap_or(Choice::Own(Kind::Keeper)),
+            profile,
+            slots: 4,
+            log_bytes_budget: None,
+            is_encrypted: false,
+        }
+    }
+}
+
+/// Settings of a local cluster.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// Number of nodes.
+    pub nodes: u16,
+    /// The first node's port; the others follow.
+    pub base_port: u16,
+    /// The coordination service.
+    pub coordination: Choice,
+    /// The profile that taskd is built with.
+    pub profile: Profile,
+    /// Attempts that a node runs at a time.
+    pub slots: u32,
+    /// Bytes that the live task log may take, where the default is not enough.
+    pub log_bytes_budget: Option<u64>,
+    /// Whether the nodes encrypt the connections among each other, although they are on one machine.
+    pub is_encrypted: bool,
+}
+
+impl Plan {
+    /// Builds taskd, starts everything and waits until every node is a member and a leader serves.
+    pub fn start(&self, workspace: &Workspace, interrupt: &Interrupt) -> Result<Cluster> {
+        let mut cluster = self.prepare(workspace, interrupt)?;
+        cluster.start(READY_WITHIN)?;
+        Ok(cluster)
+    }
+
+    /// Builds taskd, starts the coordination service and configures the nodes without starting them.
+    pub fn prepare(&self, workspace: &Workspace, interrupt: &Interrupt) -> Result<Cluster> {
+        let from = |first: u16| (0..self.nodes).map(move |n| first.saturating_add(n));
+        let ports: Vec<u16> = from(self.base_port).collect();
+        let pages: Vec<u16> = from(self.base_port.saturating_add(PAGES_AFTER)).collect();
+        for port in ports.iter().chain(&pages) {
+            if TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_err() {
+                bail!(
+                    "port {port} on 127.0.0.1 is taken, maybe by another cluster: stop that, or use --base-port"
+                );
+            }
+        }
+        if self.coordination == Choice::Own(Kind::ZooKeeper) {
+            install::zookeeper()?;
+        }
+        let built = workspace.build_taskd(self.profile);
+        // Ctrl-C ends cargo too, which is not what the person wants to read about.
+        interrupt.check()?;
+        let program = built?;
+        let dir = workspace.run_dir()?;
+        let service = Service::loopback(&self.coordination, &program, dir.path())?;
+        let mut cluster = Cluster::new(program, service, dir, interrupt)?;
+        for ((port, page), n) in ports.into_iter().zip(pages).zip(1..) {
+            let mut config = cluster.config(&format!("n{n}"), &format!("127.0.0.1:{port}"));
+            config.set_quoted("http.listen", format!("127.0.0.1:{page}"));
+            config.set("node.slots", &self.slots.to_string());
+            config.set("exec.allow", "true");
+            config.set("exec.supplementary_groups", "true");
+            if let Some(bytes) = self.log_bytes_budget {
+                config.set("tasks.log_bytes_budget", &bytes.to_string());
+            }
+            if self.is_encrypted {
+                config.set_quoted("tls.cert", cluster.certificate(&config.id)?);
+            }
+            cluster.add(config, Host::Loopback)?;
+        }
+        Ok(cluster)
+    }
+}
