@@ -15,11 +15,11 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use atomic_file::AtomicFile;
 use ipnet::IpNet;
 use proto::vip::ServiceName;
 use serde::{Deserialize, Serialize};
@@ -160,7 +160,8 @@ impl Inner {
             let wanted = locked(&self.wanted);
             (wanted.version, Arc::clone(&wanted.entries))
         };
-        write_durably(&self.path, &encode(&entries))
+        AtomicFile::new(&self.path, &self.path.with_extension("tmp"))
+            .replace(&encode(&entries))
             .map_err(|source| WriteError { path: self.path.clone(), source })?;
         *written = newest;
         Ok(())
@@ -178,7 +179,7 @@ fn open(path: PathBuf) -> Result<LocalDb, OpenError> {
             Ok(entries) => (entries, None),
             Err(why) => {
                 let aside = path.with_file_name(UNREADABLE);
-                let renamed = fs::rename(&path, &aside).and_then(|()| sync_parent(&path));
+                let renamed = fs::rename(&path, &aside).and_then(|()| atomic_file::sync_parent(&path));
                 renamed.map_err(failed("cannot put aside the unreadable"))?;
                 let lost = format!(
                     "{} {why}: it is now {}, and the tag on the addresses decides alone what is cleaned",
@@ -243,23 +244,6 @@ fn decode(bytes: &[u8]) -> Result<BTreeSet<Entry>, String> {
     match serde_json::from_slice::<Content>(content) {
         Ok(content) => Ok(content.addresses),
         Err(error) => Err(format!("is no database of addresses ({error})")),
-    }
-}
-
-fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    // Other users can pass through the directory.
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    sync_parent(path)
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(parent) => File::open(parent)?.sync_all(),
-        None => Ok(()),
     }
 }
 

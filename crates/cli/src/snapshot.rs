@@ -4,11 +4,10 @@ mod file;
 mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::OpenOptions;
-use std::io::{BufReader, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::BufReader;
 use std::path::Path;
 
+use atomic_file::AtomicFile;
 use bytes::Bytes;
 use coord::log::reading::{self, RawSegment, Stored};
 use coord::{Layout, Link};
@@ -224,20 +223,7 @@ fn load(path: &Path) -> Result<(Snapshot, u64), Failure> {
 fn store(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}", std::process::id()));
-    let part = path.with_file_name(name);
-    let written = write(&part, bytes).and_then(|()| std::fs::hard_link(&part, path));
-    // Unlike a rename, a link never replaces a file. The temporary name is removed in any case.
-    let removed = std::fs::remove_file(&part);
-    written?;
-    removed?;
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    std::fs::File::open(dir)?.sync_all()
-}
-
-fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(bytes)?;
-    file.sync_all()
+    AtomicFile::new(path, &path.with_file_name(name)).create(bytes)
 }
 
 fn cannot(path: &Path, what: &str, error: &dyn std::fmt::Display) -> Failure {

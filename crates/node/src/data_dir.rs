@@ -17,6 +17,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use atomic_file::AtomicFile;
 use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::geteuid;
 
@@ -33,11 +34,6 @@ const FILES: [&str; 10] = [
     "vips.json",
     "vips.tmp",
 ];
-
-/// Creates or empties a file that only this process's user can read.
-pub(crate) fn private(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
-}
 
 use crate::config::Access;
 
@@ -212,15 +208,9 @@ fn claim_for(path: &Path, here: &str) -> Result<String, DataDirError> {
         return Ok(recorded);
     }
     // Written atomically: after a crash, a truncated id would never match this machine again.
-    let new = path.join("machine-id.new");
-    let write = || {
-        let mut written = private(&new)?;
-        written.write_all(here.as_bytes())?;
-        written.sync_all()?;
-        fs::rename(&new, &file)?;
-        File::open(path)?.sync_all()
-    };
-    write().map_err(|source| DataDirError::Io { action: "write", path: file.clone(), source })?;
+    AtomicFile::new(&file, &path.join("machine-id.new"))
+        .replace(here.as_bytes())
+        .map_err(|source| DataDirError::Io { action: "write", path: file.clone(), source })?;
     Ok(here.to_owned())
 }
 

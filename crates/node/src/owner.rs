@@ -5,19 +5,18 @@
 //! copy of a running node's directory, all of them still belong to the original.
 
 use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use atomic_file::AtomicFile;
 use nix::fcntl::{Flock, FlockArg};
 use proto::api::Via;
 use proto::{Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
 use client::net::{Identity, SharedNetwork, connect_api};
-
-use crate::data_dir;
 
 /// Name of the file in the data directory that records which node uses the directory.
 const FILE: &str = "owner.json";
@@ -61,11 +60,7 @@ impl Owner {
 
     /// Writes the record into the directory at `path`, atomically.
     pub(crate) fn write(&self, path: &Path) -> io::Result<()> {
-        let new = path.join("owner.json.new");
-        let mut file = data_dir::private(&new)?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_all()?;
-        fs::rename(&new, path.join(FILE))
+        AtomicFile::new(&path.join(FILE), &path.join("owner.json.new")).replace(&serde_json::to_vec(self)?)
     }
 
     /// True if the node process that wrote this record still answers at its address. A restarted node at the same address does

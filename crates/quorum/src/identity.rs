@@ -2,11 +2,11 @@
 //! ephemeral nodes behind.
 
 use std::fmt::Debug;
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::PathBuf;
 
+use atomic_file::AtomicFile;
 use coord::SessionId;
 use election::MemberUuid;
 use proto::ClusterId;
@@ -102,18 +102,7 @@ impl IdentityStore for FileIdentity {
 
     fn store(&self, identity: &Identity) -> io::Result<()> {
         let new = self.0.with_extension("new");
-        let write = || {
-            // Other users can pass through the directory.
-            let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-            file.write_all(&serde_json::to_vec(identity)?)?;
-            file.sync_all()?;
-            fs::rename(&new, &self.0)?;
-            // The rename is durable only once the directory is synced.
-            match self.0.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-                Some(parent) => File::open(parent)?.sync_all(),
-                None => File::open(".")?.sync_all(),
-            }
-        };
+        let write = || AtomicFile::new(&self.0, &new).replace(&serde_json::to_vec(identity)?);
         write().map_err(|error| self.said(error))
     }
 }

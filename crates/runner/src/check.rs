@@ -82,6 +82,7 @@ fn prepare(store: &Store, slots: u32) -> io::Result<(PathBuf, UnixListener)> {
     DirBuilder::new().mode(0o700).create(&dir)?;
     let room = dir.join("room");
     let mut file = File::create(&room)?;
+    #[expect(clippy::disallowed_methods, reason = "the file only tests the disk")]
     let written = file.write_all(&vec![0; room_bytes(slots)]).and_then(|()| file.sync_all());
     written.and(fs::remove_file(room))?;
     let listener = leftovers::listen(&dir)?;

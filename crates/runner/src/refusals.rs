@@ -95,9 +95,10 @@ impl Log {
         let lines = attempts.iter().map(|attempt| format!("{attempt}\n"));
         let text: String = std::iter::once("\n".to_owned()).chain(lines).collect();
         file.write_all(text.as_bytes())?;
+        #[expect(clippy::disallowed_methods, reason = "the file is appended to, not replaced")]
         file.sync_all()?;
         if *count == 0 {
-            File::open(&self.dir)?.sync_all()?;
+            atomic_file::sync_parent(&self.current())?;
         }
         *count += attempts.len();
         Ok(())

@@ -101,12 +101,7 @@ fn write_aside(path: &Path, value: &impl Serialize) -> io::Result<File> {
 
 /// Writes a file atomically, and returns when it is on disk.
 pub(crate) fn write_durably(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    write_aside(path, value)?.sync_all()?;
-    fs::rename(aside(path), path)?;
-    match path.parent() {
-        Some(parent) => File::open(parent)?.sync_all(),
-        None => Ok(()),
-    }
+    atomic_file::commit(&write_aside(path, value)?, &aside(path), path)
 }
 
 /// Reserves disk space for the next write to `path`, so that the record can still be written if the disk fills up.
@@ -338,8 +333,9 @@ impl Store {
         let mut capture = Capture::new(&staging, bytes_max);
         capture.write(output);
         write_durably(&staging.join(EXIT), outcome)?;
-        fs::rename(staging, self.attempt(outcome.attempt))?;
-        File::open(self.attempts())?.sync_all()?;
+        let dir = self.attempt(outcome.attempt);
+        fs::rename(staging, &dir)?;
+        atomic_file::sync_parent(&dir)?;
         Ok((output.len() as u64).min(bytes_max))
     }
 

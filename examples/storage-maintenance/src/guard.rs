@@ -124,6 +124,7 @@ pub(crate) fn write(path: &Path, value: &impl Serialize) -> std::io::Result<()> 
     let temporary = path.with_extension("tmp");
     let mut file = File::create(&temporary)?;
     file.write_all(&serde_json::to_vec_pretty(value)?)?;
+    #[expect(clippy::disallowed_methods, reason = "an example uses only the public API of taskd")]
     file.sync_all()?;
     fs::rename(temporary, path)
 }

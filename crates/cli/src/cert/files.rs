@@ -1,11 +1,11 @@
 //! Files with private keys.
 
 use std::fs;
-use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{
-    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown,
-};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::Path;
+
+use atomic_file::AtomicFile;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -53,20 +53,11 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     };
     let mut temporary = path.clone().into_os_string();
     temporary.push(".new");
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    let mut file = AtomicFile::new(path, Path::new(&temporary));
     if let Some(former) = former {
-        fchown(&file, Some(former.uid()), Some(former.gid()))?;
-        file.set_permissions(fs::Permissions::from_mode(0o600 | former.mode() & 0o040))?;
+        file = file.owner(former.uid(), former.gid()).mode(0o600 | former.mode() & 0o040);
     }
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
-    fs::File::open(directory)?.sync_all()
+    file.replace(text.as_bytes())
 }
 
 /// Describes a failure to `act` on a file.
@@ -80,6 +71,8 @@ pub(super) fn failure(act: &str, path: &Path, error: &io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     #[test]

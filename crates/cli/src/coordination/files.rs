@@ -1,9 +1,11 @@
 //! Files that the setup writes.
 
 use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+
+use atomic_file::AtomicFile;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -50,21 +52,12 @@ impl Planned {
         }
         // The server reads either the former file or the whole one, whatever the user's umask is.
         let temporary = beside(&path, ".new");
-        match fs::remove_file(&temporary) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        let mut file = AtomicFile::new(&path, &temporary).mode(0o644);
         // Who may read it stays as it was: people add passwords.
-        if let Some(former) = &former {
-            fchown(&file, Some(former.uid()), Some(former.gid()))?;
+        if let Some(former) = former {
+            file = file.owner(former.uid(), former.gid()).mode(former.mode() & 0o777);
         }
-        let mode = former.map_or(0o644, |former| former.mode() & 0o777);
-        file.set_permissions(fs::Permissions::from_mode(mode))?;
-        file.write_all(self.wanted.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(temporary, &path)?;
-        fs::File::open(directory)?.sync_all()
+        file.replace(self.wanted.as_bytes())
     }
 }
 

@@ -59,6 +59,10 @@ pub(super) struct RealDisk {
 
 impl RealDisk {
     /// Opens the directory, and creates it if it is missing. Only its owner can read it, as it holds hashes of passwords.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the store orders its own syncs, so that tests can crash it between them"
+    )]
     pub(super) fn new(dir: &Path) -> io::Result<Self> {
         let to_sync = above_missing(dir);
         if !to_sync.is_empty() {
@@ -110,6 +114,10 @@ impl Disk for RealDisk {
         fs::remove_file(self.path(name))
     }
 
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the store orders its own syncs, so that tests can crash it between them"
+    )]
     fn sync_names(&self) -> io::Result<()> {
         File::open(&self.dir)?.sync_all()
     }

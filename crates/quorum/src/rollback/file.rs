@@ -75,8 +75,8 @@ impl MarkFile {
             file.write_all_at(&encode(&Slot { serial, mark })?, serial % 2 * SLOT_BYTES as u64)?;
         }
         file.sync_data()?;
-        if let Some(dir) = self.path.parent().filter(|dir| is_new && !dir.as_os_str().is_empty()) {
-            File::open(dir)?.sync_all()?;
+        if is_new {
+            atomic_file::sync_parent(&self.path)?;
         }
         Ok(serials[1])
     }
