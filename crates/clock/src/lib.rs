@@ -7,6 +7,7 @@
 //! Waiting is done with `tokio::time`; *deciding whether something is still allowed* is done with a [`Clock`].
 
 mod alarm;
+mod log_limiter;
 
 use std::fmt::Debug;
 use std::ops::{Add, Sub};
@@ -15,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub use alarm::Alarm;
+pub use log_limiter::LogLimiter;
 
 /// A point on one machine's boot-time clock: nanoseconds since its boot, suspend included.
 ///

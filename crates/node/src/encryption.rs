@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use access::{Caller, Opener};
 use client::net::{Dialing, Door, Duplex, Encrypted, Origin, SharedNetwork, Visitor, first_byte};
-use clock::SharedClock;
+use clock::{LogLimiter, SharedClock};
 use proto::NodeId;
 use proto::status::EncryptionStatus;
 use tls::{Certificate, Credentials, Site};
@@ -235,7 +235,7 @@ impl Encryption {
     /// Takes up renewed files, and warns of certificates that end, until the node ends.
     pub(crate) async fn keep(self, clock: SharedClock, ending: CancellationToken) {
         let mut known = Vec::new();
-        let mut warned: Option<Instant> = None;
+        let mut log_limiter = LogLimiter::new(WARN_EVERY);
         while ending.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
             let settings = self.settings.borrow().clone();
             let read_as = settings.clone();
@@ -253,8 +253,7 @@ impl Encryption {
             }
             known = problems;
             let ends = self.ending(clock.wall().0);
-            if !ends.is_empty() && warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-                warned = Some(Instant::now());
+            if !ends.is_empty() && log_limiter.due(Instant::now()).is_some() {
                 tracing::warn!(
                     "{}: nobody accepts a certificate after its end; make new ones",
                     text::and(&ends)

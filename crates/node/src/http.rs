@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use access::{BadToken, Caller, Opener};
 use client::net::{Acceptor, Duplex, Origin, SharedNetwork, Unread};
+use clock::LogLimiter;
 use futures::future::BoxFuture;
 use proto::api::{Api, ApiClient};
 use tarpc::server::Serve;
@@ -52,7 +53,7 @@ pub(crate) struct HttpPort {
     places: Arc<Semaphore>,
     /// Places that are left for health checks once all others are taken.
     for_checks: Arc<Semaphore>,
-    warned: Option<Instant>,
+    log_limiter: LogLimiter<Instant>,
 }
 
 impl std::fmt::Debug for HttpPort {
@@ -75,7 +76,7 @@ impl HttpPort {
                 );
                 let [places, for_checks] =
                     [CONNECTIONS_MAX, CHECKS_MAX].map(|max| Arc::new(Semaphore::new(max)));
-                Ok(Some(Self { acceptor, places, for_checks, warned: None }))
+                Ok(Some(Self { acceptor, places, for_checks, log_limiter: LogLimiter::new(LOG_PERIOD) }))
             }
             Err(error) if http.optional => {
                 tracing::info!(%address, %error, "this node serves no HTTP, because it cannot listen there; http.listen names another address");
@@ -103,9 +104,8 @@ impl HttpPort {
                     refuse(stream).await;
                 }
                 Err(error) => {
-                    if self.warned.is_none_or(|at| at.elapsed() >= LOG_PERIOD) {
-                        self.warned = Some(Instant::now());
-                        tracing::warn!(%error, "failed to accept an HTTP connection; going on");
+                    if let Some(suppressed) = self.log_limiter.due(Instant::now()) {
+                        tracing::warn!(%error, suppressed, "failed to accept an HTTP connection; going on");
                     }
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }

@@ -163,8 +163,8 @@ impl Servers {
     /// Returns the kernel's word on who opened a connection.
     fn opener(&self, origin: Origin) -> Opener {
         guard::opener(origin).unwrap_or_else(|error| {
-            if self.gate.may_warn() {
-                tracing::warn!(%error, "the kernel does not tell who opened a connection, which gives it no rights");
+            if let Some(suppressed) = self.gate.warning_due() {
+                tracing::warn!(%error, suppressed, "the kernel does not tell who opened a connection, which gives it no rights");
             }
             Opener::Unknown
         })
@@ -229,8 +229,8 @@ impl Servers {
         tokio::select! {
             biased;
             () = gate.closed() => {
-                if gate.may_warn() {
-                    tracing::warn!(from, "closed a connection for nodes, which comes from no node of this cluster");
+                if let Some(suppressed) = gate.warning_due() {
+                    tracing::warn!(from, suppressed, "closed a connection for nodes, which comes from no node of this cluster");
                 }
             }
             () = served => {}

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use access::Opener;
 use client::net::{Acceptor, Duplex, Network as _, Tcp};
+use clock::LogLimiter;
 use coord::{Hosts, InvalidHosts, Server};
 use tls::Tls;
 use tokio::sync::{Semaphore, oneshot};
@@ -136,15 +137,14 @@ async fn accept(server: Server, mut port: Box<dyn Acceptor>, tls: Tls) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let own_user = access::own_user();
     let mut connections: JoinSet<io::Result<()>> = JoinSet::new();
-    let mut warned: Option<Instant> = None;
+    let mut log_limiter = LogLimiter::new(WARN_EVERY);
     loop {
         while let Some(ended) = connections.try_join_next() {
             if let Ok(Err(error)) = ended
-                && warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
+                && let Some(suppressed) = log_limiter.due(Instant::now())
             {
-                warned = Some(Instant::now());
                 let why = tls::objection(&error).unwrap_or_else(|| error.to_string());
-                tracing::warn!(%server, "an encrypted connection to ZooKeeper has failed: {why}");
+                tracing::warn!(%server, suppressed, "an encrypted connection to ZooKeeper has failed: {why}");
             }
         }
         let Ok((stream, _, origin)) = port.accept_with_origin().await else {

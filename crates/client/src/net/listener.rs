@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use clock::LogLimiter;
 use nix::unistd::Uid;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
@@ -62,7 +63,7 @@ pub struct Listener {
     begun: VecDeque<Handshake>,
     /// Connections that are being closed because others needed their place.
     leaving: VecDeque<AbortHandle>,
-    log_limiter: LogLimiter,
+    log_limiter: RejectionLog,
 }
 
 impl fmt::Debug for Listener {
@@ -120,7 +121,7 @@ impl Listener {
             door: None,
             begun: VecDeque::new(),
             leaving: VecDeque::new(),
-            log_limiter: LogLimiter::default(),
+            log_limiter: RejectionLog::new(),
         }
     }
 
@@ -259,13 +260,14 @@ impl Source {
 }
 
 /// Limits the number of log lines about refused connections, because any program on the network can cause them.
-#[derive(Debug, Default)]
-struct LogLimiter {
-    last: Option<Instant>,
-    withheld: u64,
-}
+#[derive(Debug)]
+struct RejectionLog(LogLimiter<Instant>);
 
-impl LogLimiter {
+impl RejectionLog {
+    fn new() -> Self {
+        Self(LogLimiter::new(LOG_PERIOD))
+    }
+
     fn turned(&mut self, from: Caller, turned: &Rejection) {
         match turned {
             Rejection::Silent => tracing::debug!(%from, "a connection was closed without a word from its client"),
@@ -287,13 +289,9 @@ impl LogLimiter {
     /// Writes a log line by calling `line`, unless the last line is less than [`LOG_PERIOD`] old. `line` gets the number of lines
     /// that were left out since then.
     fn say(&mut self, line: impl FnOnce(u64)) {
-        let now = Instant::now();
-        if self.last.is_some_and(|last| now.duration_since(last) < LOG_PERIOD) {
-            self.withheld += 1;
-            return;
+        if let Some(suppressed) = self.0.due(Instant::now()) {
+            line(suppressed);
         }
-        self.last = Some(now);
-        line(std::mem::take(&mut self.withheld));
     }
 }
 
@@ -303,7 +301,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn strangers_cannot_fill_the_log() {
-        let mut log_limiter = LogLimiter::default();
+        let mut log_limiter = RejectionLog::new();
         let mut lines = Vec::new();
         for _ in 0..5 {
             log_limiter.say(|more| lines.push(more));

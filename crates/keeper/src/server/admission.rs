@@ -6,12 +6,12 @@ use std::io;
 use std::net::SocketAddr;
 
 use access::Opener;
-use clock::Instant;
+use clock::{Instant, LogLimiter};
 use tokio::task::{JoinError, JoinSet};
 use tracing::{info, warn};
 
+use super::LOG_PERIOD;
 use super::net::Stream;
-use super::warning_limit::WarningLimit;
 
 /// Upper bound on the connections whose users are being asked for. At the bound, no further connection is accepted.
 const ASKED_MAX: usize = 16;
@@ -25,8 +25,8 @@ pub(super) struct Admission {
     own_user: Option<u32>,
     question: Question,
     asked: JoinSet<Answered>,
-    refused: WarningLimit,
-    gone: WarningLimit,
+    refused: LogLimiter,
+    gone: LogLimiter,
 }
 
 /// A connection, and who opened it.
@@ -44,8 +44,8 @@ impl Admission {
             own_user,
             question,
             asked: JoinSet::new(),
-            refused: WarningLimit::default(),
-            gone: WarningLimit::default(),
+            refused: LogLimiter::new(LOG_PERIOD),
+            gone: LogLimiter::new(LOG_PERIOD),
         }
     }
 

@@ -10,18 +10,17 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use clock::{Clock, Instant, SharedClock};
+use clock::{Clock, Instant, LogLimiter, SharedClock};
 use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
 use tracing::{debug, warn};
 
-use super::Options;
 use super::admin_commands::{self, AdminCommand};
 use super::connection_state::{ConnectionState, Phase};
 use super::control::Control;
 use super::expiry_grace::ExpiryGrace;
 use super::group::{Group, Groups, Requests};
-use super::warning_limit::WarningLimit;
+use super::{LOG_PERIOD, Options};
 use crate::core::{ConnId, Core, Effect, Now};
 use crate::state::{Image, Txn};
 
@@ -60,8 +59,8 @@ pub(super) struct Connections {
     /// Number of connections refused because `connections_max` were open.
     rejected: u64,
     snapshots: u64,
-    refused: WarningLimit,
-    cut: WarningLimit,
+    refused: LogLimiter,
+    cut: LogLimiter,
 }
 
 /// State of a connection after [`Connections::flush`].
@@ -115,8 +114,8 @@ impl Connections {
             started,
             rejected: 0,
             snapshots: 0,
-            refused: WarningLimit::default(),
-            cut: WarningLimit::default(),
+            refused: LogLimiter::new(LOG_PERIOD),
+            cut: LogLimiter::new(LOG_PERIOD),
         }
     }
 

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clock::SharedClock;
+use clock::{LogLimiter, SharedClock};
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::{JoinError, JoinSet, LocalSet};
@@ -21,8 +21,7 @@ use super::connections::{self, Connections};
 use super::control::{Control, Ending};
 use super::log::{BeforeSync, Jobs, Log, Report};
 use super::net::{self, Listener, Stream};
-use super::warning_limit::WarningLimit;
-use super::{Failure, Options, StartError};
+use super::{Failure, LOG_PERIOD, Options, StartError};
 use crate::core::{Core, Settings};
 use crate::store::{self, Store};
 
@@ -112,7 +111,7 @@ struct Engine {
     /// Notified after each sync of the log.
     synced: Rc<Notify>,
     accept_again: Option<Instant>,
-    accept_failed: WarningLimit,
+    accept_failed: LogLimiter,
     clock: SharedClock,
     sweep_every: Duration,
 }
@@ -220,7 +219,7 @@ impl Engine {
             disk,
             synced,
             accept_again: None,
-            accept_failed: WarningLimit::default(),
+            accept_failed: LogLimiter::new(LOG_PERIOD),
             clock,
             sweep_every,
         };

@@ -75,8 +75,10 @@ mod outbox;
 pub mod stranger;
 #[cfg(test)]
 mod tests;
-mod warning_limit;
 
 pub use error::{Failure, StartError, StopError};
 pub use handle::Server;
 pub use options::{InvalidOptions, Options};
+
+/// Shortest time between two log messages of one kind that clients can cause.
+const LOG_PERIOD: std::time::Duration = std::time::Duration::from_secs(5);

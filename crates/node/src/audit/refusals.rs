@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use clock::Instant;
+use clock::{Instant, LogLimiter};
 
 /// Time after which a caller's refusals are counted anew.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -20,12 +20,21 @@ const CALLERS_MAX: usize = 1_000;
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
 /// Counts refused calls.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Refusals {
     began: Instant,
     by_caller: BTreeMap<String, u64>,
-    logged: Option<Instant>,
-    withheld: u64,
+    log_limiter: LogLimiter,
+}
+
+impl Default for Refusals {
+    fn default() -> Self {
+        Self {
+            began: Instant::default(),
+            by_caller: BTreeMap::new(),
+            log_limiter: LogLimiter::new(LOG_PERIOD),
+        }
+    }
 }
 
 impl Refusals {
@@ -42,12 +51,7 @@ impl Refusals {
 
     /// Returns the number of refusals that were kept out of the process's log since the last one, if this one is to be logged.
     pub(super) fn log(&mut self, now: Instant) -> Option<u64> {
-        if self.logged.is_some_and(|logged| now.since(logged) < LOG_PERIOD) {
-            self.withheld += 1;
-            return None;
-        }
-        self.logged = Some(now);
-        Some(std::mem::take(&mut self.withheld))
+        self.log_limiter.due(now)
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use access::{AccessError, BadToken, Caller, Opener, Role, Rules, User};
 use client::net::{Origin, Peer};
+use clock::LogLimiter;
 use nix::unistd::geteuid;
 use proto::status::AccessStatus;
 use tokio::sync::watch;
@@ -46,7 +47,7 @@ pub(crate) struct Gate {
     /// Rules of [`Mode::Private`].
     private: Arc<Rules>,
     directory: Directory,
-    warned: Arc<Mutex<Option<Instant>>>,
+    log_limiter: Arc<Mutex<LogLimiter<Instant>>>,
     requests: Requests,
     /// Whether processes on other machines need a certificate.
     certified: Arc<AtomicBool>,
@@ -95,7 +96,7 @@ impl Gate {
             own_user,
             private: Arc::new(Rules::private(own_user.unwrap_or(0))),
             directory,
-            warned: Arc::default(),
+            log_limiter: Arc::new(Mutex::new(LogLimiter::new(WARNING_PERIOD))),
             requests: Requests::default(),
             certified: Arc::default(),
             facts: Facts { listen: config.node.listen, own_name, runs_as },
@@ -178,14 +179,9 @@ impl Gate {
         }
     }
 
-    /// Returns true if a warning that any user can cause may be logged now.
-    pub(crate) fn may_warn(&self) -> bool {
-        let mut last = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
-        let due = last.is_none_or(|last| last.elapsed() >= WARNING_PERIOD);
-        if due {
-            *last = Some(Instant::now());
-        }
-        due
+    /// Limits the warnings that any user can cause. Returns the number of suppressed ones if a warning may be logged now.
+    pub(crate) fn warning_due(&self) -> Option<u64> {
+        self.log_limiter.lock().unwrap_or_else(PoisonError::into_inner).due(Instant::now())
     }
 
     /// Returns true if commands that name no user run as this one.
