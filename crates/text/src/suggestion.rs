@@ -13,7 +13,7 @@ pub fn nearest<'a>(wrong: &str, names: impl Iterator<Item = &'a str>) -> Option<
     names
         .filter_map(|name| {
             let whole = plain(name);
-            let distance = distance(&wrong, &whole);
+            let distance = strsim::levenshtein(&wrong, &whole);
             let common = wrong.chars().zip(whole.chars()).take_while(|(a, b)| a == b).count();
             // Accepts beginnings of a name: `pay` for `payload`, `retry` for `retries`.
             let begun = common >= 3 && common + 1 >= wrong.len();
@@ -44,22 +44,6 @@ pub fn unknown_field(said: &str, help: &str) -> String {
 /// Removes separators and capitals from a name, so that `runTimeout`, `run-timeout` and `run_timeout` are equal.
 fn plain(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
-}
-
-/// Returns the Levenshtein distance between two words.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, to) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(from != *to);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]
