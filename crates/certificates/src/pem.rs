@@ -1,4 +1,8 @@
 //! Writes blocks of PEM files, and finds them, however the file was saved or pasted.
+//!
+//! The PEM reader of `rustls-pki-types` cannot find the blocks. It requires each marker to start a line, reports no line numbers,
+//! and skips labels that it does not know, such as `ENCRYPTED PRIVATE KEY`, `TRUSTED CERTIFICATE` and that of a bundle's
+//! ZooKeeper credentials.
 
 use base64::Engine as _;
 use base64::alphabet::STANDARD;

@@ -75,6 +75,15 @@ fn a_certificate_of_any_common_kind_says_what_it_is() {
 }
 
 #[test]
+fn a_key_that_tls_cannot_use_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    for kind in ["EC -pkeyopt ec_paramgen_curve:secp256k1", "RSA -pkeyopt rsa_keygen_bits:1024", "ED448"] {
+        let key = sh(dir.path(), &format!("openssl genpkey -algorithm {kind}"));
+        assert_eq!(read_key(key.as_bytes()).unwrap_err(), ReadError::KeyKind, "{kind}");
+    }
+}
+
+#[test]
 fn a_bundle_is_sorted_whatever_its_order() {
     let dir = pki(P256);
     for order in ["ca.pem n1.pem n1.key", "n1.key n1.pem ca.pem", "n1.pem ca.pem n1.key"] {
