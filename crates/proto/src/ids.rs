@@ -15,63 +15,75 @@ pub struct InvalidId {
     rule: &'static str,
 }
 
-/// Returns true if `text` is a DNS label in lower case.
-pub(crate) fn is_label(text: &str) -> bool {
-    (1..=63).contains(&text.len())
+/// Returns `text` if it is a DNS label in lower case.
+pub(crate) fn parse_label(what: &'static str, text: &str) -> Result<String, InvalidId> {
+    let is_label = (1..=63).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
         && !text.starts_with('-')
-        && !text.ends_with('-')
-}
-
-/// Builds the error for a `text` that is not a DNS label in lower case.
-pub(crate) fn not_a_label(what: &'static str, text: &str) -> InvalidId {
-    InvalidId {
+        && !text.ends_with('-');
+    is_label.then(|| text.to_owned()).ok_or_else(|| InvalidId {
         what,
         text: text.chars().take(80).collect(),
         rule: "use 1 to 63 of a-z, 0-9 and '-', with no '-' at either end",
-    }
+    })
 }
 
-/// A node's name: a DNS label, that is 1–63 of `a-z`, `0-9` and `-`, not starting or ending with `-`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(value_type = String, pattern = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$"))]
-#[serde(try_from = "String", into = "String")]
-pub struct NodeId(String);
+/// Defines a name that is a DNS label in lower case. Error messages call it `$what`.
+macro_rules! label_id {
+    ($(#[$doc:meta])* $name:ident, $what:literal) => {
+        $(#[$doc])*
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+        #[cfg_attr(
+            feature = "schema",
+            derive(utoipa::ToSchema),
+            schema(value_type = String, pattern = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")
+        )]
+        #[serde(try_from = "String", into = "String")]
+        pub struct $name(String);
 
-impl NodeId {
-    /// Returns the name as text.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
+        impl $name {
+            /// Returns the name as text.
+            pub fn as_str(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl std::str::FromStr for $name {
+            type Err = $crate::InvalidId;
+
+            fn from_str(text: &str) -> Result<Self, $crate::InvalidId> {
+                $crate::ids::parse_label($what, text).map(Self)
+            }
+        }
+
+        impl TryFrom<String> for $name {
+            type Error = $crate::InvalidId;
+
+            fn try_from(text: String) -> Result<Self, $crate::InvalidId> {
+                text.parse()
+            }
+        }
+
+        impl From<$name> for String {
+            fn from(id: $name) -> String {
+                id.0
+            }
+        }
+
+        impl std::fmt::Display for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.pad(&self.0)
+            }
+        }
+    };
 }
+pub(crate) use label_id;
 
-impl FromStr for NodeId {
-    type Err = InvalidId;
-
-    fn from_str(text: &str) -> Result<Self, InvalidId> {
-        if is_label(text) { Ok(Self(text.to_owned())) } else { Err(not_a_label("node id", text)) }
-    }
-}
-
-impl TryFrom<String> for NodeId {
-    type Error = InvalidId;
-
-    fn try_from(text: String) -> Result<Self, InvalidId> {
-        text.parse()
-    }
-}
-
-impl From<NodeId> for String {
-    fn from(id: NodeId) -> String {
-        id.0
-    }
-}
-
-impl fmt::Display for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&self.0)
-    }
-}
+label_id!(
+    /// A node's name: a DNS label, that is 1–63 of `a-z`, `0-9` and `-`, not starting or ending with `-`.
+    NodeId,
+    "node id"
+);
 
 macro_rules! uuid_id {
     ($(#[$doc:meta])* $name:ident, $what:literal) => {

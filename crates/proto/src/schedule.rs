@@ -1,57 +1,21 @@
 //! Schedules: tasks that repeat at the ticks of a cron expression.
 
 use std::fmt;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{InvalidId, is_label, not_a_label};
+use crate::ids::label_id;
 use crate::task::{InvalidSpec, Rules, TaskSpec, TaskState};
 use crate::{NodeId, ScheduleId, TaskId};
 
 /// Upper bound on the number of schedules in a cluster.
 pub const SCHEDULES_MAX: usize = 10_000;
 
-/// A schedule's name: 1–63 of `a-z`, `0-9`, `-`, not starting or ending with `-`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(value_type = String, pattern = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$"))]
-#[serde(try_from = "String", into = "String")]
-pub struct ScheduleName(String);
-
-impl ScheduleName {
-    /// Returns the name as text.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl FromStr for ScheduleName {
-    type Err = InvalidId;
-
-    fn from_str(text: &str) -> Result<Self, InvalidId> {
-        if is_label(text) { Ok(Self(text.to_owned())) } else { Err(not_a_label("schedule's name", text)) }
-    }
-}
-
-impl TryFrom<String> for ScheduleName {
-    type Error = InvalidId;
-
-    fn try_from(text: String) -> Result<Self, InvalidId> {
-        text.parse()
-    }
-}
-
-impl From<ScheduleName> for String {
-    fn from(name: ScheduleName) -> String {
-        name.0
-    }
-}
-
-impl fmt::Display for ScheduleName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&self.0)
-    }
-}
+label_id!(
+    /// A schedule's name: 1–63 of `a-z`, `0-9`, `-`, not starting or ending with `-`.
+    ScheduleName,
+    "schedule's name"
+);
 
 /// Description of a schedule, as the user submits it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

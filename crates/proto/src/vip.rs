@@ -1,58 +1,18 @@
 //! Virtual IPs: reports of the nodes, views for users, and operators' orders.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::IpAddr;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Incarnation, InvalidId, NodeId};
+use crate::ids::label_id;
+use crate::{Incarnation, NodeId};
 
-/// Name of a virtual IP service, which is a group of addresses that move together. Like a node's name, it is a DNS label.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(value_type = String, pattern = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$"))]
-#[serde(try_from = "String", into = "String")]
-pub struct ServiceName(String);
-
-impl ServiceName {
-    /// Returns the name as text.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl FromStr for ServiceName {
-    type Err = InvalidId;
-
-    fn from_str(text: &str) -> Result<Self, InvalidId> {
-        if crate::ids::is_label(text) {
-            Ok(Self(text.to_owned()))
-        } else {
-            Err(crate::ids::not_a_label("service name", text))
-        }
-    }
-}
-
-impl TryFrom<String> for ServiceName {
-    type Error = InvalidId;
-
-    fn try_from(text: String) -> Result<Self, InvalidId> {
-        text.parse()
-    }
-}
-
-impl From<ServiceName> for String {
-    fn from(name: ServiceName) -> String {
-        name.0
-    }
-}
-
-impl fmt::Display for ServiceName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&self.0)
-    }
-}
+label_id!(
+    /// Name of a virtual IP service, which is a group of addresses that move together. Like a node's name, it is a DNS label.
+    ServiceName,
+    "service name"
+);
 
 /// How a node changes the addresses of its network interfaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -182,9 +182,9 @@ fn no_session(node: &NodeId, reply: tokio::sync::oneshot::Sender<Result<String, 
 #[cfg(test)]
 mod tests {
     use proto::Incarnation;
-    use proto::vip::{Backend, NodeReport};
 
     use super::*;
+    use crate::placement::cases::report;
     use crate::store::{Found, Holder};
 
     #[test]
@@ -192,17 +192,7 @@ mod tests {
         let node = |name: &str| name.parse::<NodeId>().unwrap();
         let mut cluster = Cluster::new();
         for name in ["n1", "n2"] {
-            let report = NodeReport {
-                node: node(name),
-                incarnation: Incarnation::from_u128(1),
-                backend: Backend::Netlink,
-                why_dry: None,
-                unreadable: None,
-                stopping: false,
-                labels: BTreeMap::new(),
-                services: BTreeMap::new(),
-            };
-            cluster.reports.insert(node(name), report);
+            cluster.reports.insert(node(name), report(name));
         }
         for service in ["iscsi", "nfs"] {
             let value =
