@@ -3,6 +3,8 @@
 //! A browser sends requests in the name of its user, from this machine, whatever page asks for them. Two rules keep such pages
 //! out. `Host` must be an address or a name that belongs to this node, so that no foreign name can be pointed here (DNS
 //! rebinding). And a request that changes something must come from our own page, if a browser says where it comes from.
+//!
+//! Both headers are compared as text. `headers::Host` and `headers::Origin` would accept more, such as a user name before the host.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -106,9 +108,15 @@ mod tests {
         ] {
             assert_eq!(status(Method::GET, &[("host", host)]), 200, "{host}");
         }
-        for host in
-            ["evil.example", "127.0.0.1.evil.example", "localhost.evil.example:10680", "", "[evil]", "::1:x"]
-        {
+        for host in [
+            "evil.example",
+            "127.0.0.1.evil.example",
+            "localhost.evil.example:10680",
+            "",
+            "[evil]",
+            "::1:x",
+            "evil@localhost",
+        ] {
             assert_eq!(status(Method::GET, &[("host", host)]), 421, "{host}");
         }
     }
@@ -120,7 +128,13 @@ mod tests {
         assert_eq!(post(&[]), 200, "curl says nothing of its origin");
         assert_eq!(post(&[("origin", "http://127.0.0.1:10680"), ("sec-fetch-site", "same-origin")]), 200);
         assert_eq!(post(&[("origin", "https://127.0.0.1:10680")]), 200, "a proxy speaks TLS");
-        for origin in ["http://evil.example", "null", "http://127.0.0.1:8080", "http://localhost:10680"] {
+        for origin in [
+            "http://evil.example",
+            "null",
+            "http://127.0.0.1:8080",
+            "http://localhost:10680",
+            "http://evil@127.0.0.1:10680",
+        ] {
             assert_eq!(post(&[("origin", origin)]), 403, "{origin}");
         }
         assert_eq!(post(&[("sec-fetch-site", "cross-site")]), 403);

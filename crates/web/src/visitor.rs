@@ -6,6 +6,8 @@ use access::Role;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
+use headers::authorization::Bearer;
+use headers::{Authorization, HeaderMapExt as _};
 
 use proto::api::{ApiClient, ApiError};
 use tarpc::client::RpcError;
@@ -76,12 +78,9 @@ impl FromRequestParts<Site> for Visitor {
 
 /// Returns the token of a request. Other schemes than `Bearer` are for proxies, and say nothing here.
 fn token(headers: &HeaderMap) -> Option<String> {
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let bearer = text(header::AUTHORIZATION).and_then(|value| {
-        let (scheme, token) = value.split_once(' ')?;
-        scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
-    });
+    let bearer = headers.typed_get::<Authorization<Bearer>>().map(|bearer| bearer.token().trim().to_owned());
     bearer.or_else(|| {
+        // `headers::Cookie` would let an unmatched quote in another application's cookie hide the token.
         let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
         let mut pairs =
             cookies.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
@@ -105,6 +104,7 @@ mod tests {
         assert_eq!(of(header::AUTHORIZATION, "bearer  abc ").as_deref(), Some("abc"));
         assert_eq!(of(header::AUTHORIZATION, "Basic YTpi"), None, "a proxy's own");
         assert_eq!(of(header::COOKIE, "a=b; taskd-token=abc").as_deref(), Some("abc"));
+        assert_eq!(of(header::COOKIE, "size=5\"; taskd-token=abc").as_deref(), Some("abc"));
         assert_eq!(of(header::COOKIE, "not-taskd-token=abc"), None);
     }
 }
