@@ -124,6 +124,8 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     #[test]
