@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::net::{Acceptor, Duplex, SharedNetwork, Unread};
+use clock::LogLimiter;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -44,7 +45,7 @@ pub(crate) struct HttpPort {
     places: Arc<Semaphore>,
     /// Places that are left for health checks once all others are taken.
     for_checks: Arc<Semaphore>,
-    warned: Option<Instant>,
+    log_limiter: LogLimiter<Instant>,
 }
 
 impl std::fmt::Debug for HttpPort {
@@ -67,7 +68,7 @@ impl HttpPort {
                 );
                 let [places, for_checks] =
                     [CONNECTIONS_MAX, CHECKS_MAX].map(|max| Arc::new(Semaphore::new(max)));
-                Ok(Some(Self { acceptor, places, for_checks, warned: None }))
+                Ok(Some(Self { acceptor, places, for_checks, log_limiter: LogLimiter::new(LOG_PERIOD) }))
             }
             Err(error) if http.optional => {
                 tracing::info!(%address, %error, "this node serves no HTTP, because it cannot listen there; http.listen names another address");
@@ -95,9 +96,8 @@ impl HttpPort {
                     refuse(stream).await;
                 }
                 Err(error) => {
-                    if self.warned.is_none_or(|at| at.elapsed() >= LOG_PERIOD) {
-                        self.warned = Some(Instant::now());
-                        tracing::warn!(%error, "failed to accept an HTTP connection; going on");
+                    if let Some(suppressed) = self.log_limiter.due(Instant::now()) {
+                        tracing::warn!(%error, suppressed, "failed to accept an HTTP connection; going on");
                     }
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
