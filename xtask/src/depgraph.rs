@@ -108,8 +108,10 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "node is the composition root: only the program and its commands build on it"
             } else if to == "cli" && from != "taskd" {
                 "the command line belongs to the program"
-            } else if from == "client" && own.contains(to) && !["proto", "tls"].contains(&to) {
+            } else if from == "client" && own.contains(to) && !["proto", "task-spec", "tls"].contains(&to) {
                 "a program that only submits tasks builds nothing else of taskd"
+            } else if from == "task-spec" && own.contains(to) && !["proto", "text"].contains(&to) {
+                "clients and nodes share the task document, so it uses neither"
             } else if from == "access" && own.contains(to) && to != "text" {
                 "who may do what is decided without the cluster"
             } else if from == "addresses" && to == "coord" {

@@ -9,8 +9,6 @@ mod documents;
 mod events;
 mod history;
 mod operate;
-mod placing;
-mod running;
 mod schedule;
 mod task;
 mod token;
@@ -43,18 +41,14 @@ pub(super) use self::history::{
 pub(super) use self::operate::{
     DrainArgs, NodeArgs, NodeCommand, PauseArgs, QuotaArgs, QuotaCommand, SetQuotaArgs, Tasks,
 };
-pub(super) use self::placing::{PlacingArgs, placing};
-pub(super) use self::running::{RunningArgs, parse_umask};
 pub(super) use self::schedule::{AddArgs, ScheduleArgs, ScheduleCommand};
 pub(super) use self::task::{
-    CancelArgs, LogsArgs, RetryArgs, SubmitArgs, TaskArgs, TaskCommand, TaskId, WaitArgs, parse_condition,
+    CancelArgs, LogsArgs, RetryArgs, SubmitArgs, TaskArgs, TaskCommand, TaskId, WaitArgs,
 };
 pub(super) use self::token::{NewTokenArgs, TokenArgs, TokenCommand};
-pub(super) use self::values::duration;
-pub(super) use self::values::parse_bytes;
-use self::values::path;
+use self::values::{duration, path};
 pub(super) use self::vip::{ApplyArgs, CheckArgs, ConfigArgs, ConfigCommand, Expect, VipArgs, VipCommand};
-pub(super) use self::work::WorkArgs;
+pub(super) use self::work::{Value, WorkArgs};
 
 use crate::exit;
 

@@ -1,10 +1,8 @@
 //! `taskd task submit --batch`: submits many tasks from a file with one JSON object per task. Tasks may depend on each
 //! other.
 
-mod fields;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
-mod graph;
 mod lines;
 mod pieces;
 #[cfg(test)]
@@ -16,8 +14,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use client::Client;
-use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
+use proto::api::{ApiError, ApiErrorKind, Submitted};
 use serde_json::Value;
+use task_spec::graph::{self, Item, Source};
 
 use super::failure::Failure;
 use super::output::{self, Output};
@@ -25,19 +24,6 @@ use crate::exit::Exit;
 
 /// Upper bound on an error message, in bytes. Messages quote values of any length.
 const ERROR_BYTES_MAX: usize = 1_000;
-
-/// A task that `task submit --batch` submits. In a list of items, each task comes after the tasks that it depends on.
-#[derive(Debug)]
-struct Item {
-    /// Line of the batch file where the task begins, counted from 1.
-    line: usize,
-    /// True for a *join*: an additional task that is not in the file and waits for a part of another task's dependencies, because
-    /// one task can name only a limited number of dependencies itself.
-    join: bool,
-    /// Name that other tasks in the file use for this one, from the field `ref`.
-    name: Option<String>,
-    submission: Submission,
-}
 
 pub(super) async fn run(
     client: &Client,
@@ -56,8 +42,8 @@ pub(super) async fn run(
     };
     let items = items.map_err(|message| usage(format!("{shown}: {message}")))?;
     let late = |item: &&Item| super::submit::past(&item.submission.spec).is_some();
-    if let Some(first) = items.iter().filter(late).min_by_key(|item| item.line) {
-        let (count, line) = (items.iter().filter(late).count(), first.line);
+    if let Some(first) = items.iter().filter(late).min_by_key(|item| item.position) {
+        let (count, line) = (items.iter().filter(late).count(), first.position);
         let ago = super::submit::past(&first.submission.spec).unwrap_or_default();
         output::say(&match count {
             1 => format!("taskd: line {line}: \"at\" was {ago}: the task starts as soon as it can"),
@@ -86,8 +72,9 @@ pub(super) async fn run(
 }
 
 /// Reads a batch file, and returns its tasks in an order in which they can be submitted.
-fn parse(from: impl Read + 'static) -> Result<Vec<Item>, String> {
-    lines::parse(from).and_then(graph::build).map_err(|message| text::excerpt(&message, ERROR_BYTES_MAX))
+pub(super) fn parse(from: impl Read + 'static) -> Result<Vec<Item>, String> {
+    let items = lines::parse(from).and_then(|entries| graph::build(entries, Source::File));
+    items.map_err(|message| text::excerpt(&message, ERROR_BYTES_MAX))
 }
 
 /// Finds pairs of lines that use the same idempotency key for different tasks.
@@ -97,7 +84,7 @@ fn same_keys(items: &[Item]) -> Vec<(usize, usize)> {
     keyed
         .filter_map(|(key, item)| {
             let first = *seen.entry(key).or_insert(item);
-            (first.submission.spec != item.submission.spec).then_some((first.line, item.line))
+            (first.submission.spec != item.submission.spec).then_some((first.position, item.position))
         })
         .take(10)
         .collect()
@@ -131,7 +118,7 @@ fn report(output: Output, items: &[Item], answers: &[Submitted]) -> Result<Exit,
         if let Submitted::Refused(error) = answer {
             refused += 1;
             if refused <= 10 {
-                output::say(&format!("taskd: line {}: {}", item.line, output::clean(&error.message)));
+                output::say(&format!("taskd: line {}: {}", item.position, output::clean(&error.message)));
             }
             // A task with an unknown result determines the exit code; refused ones can simply be submitted again.
             if worst.is_none() || error.kind == ApiErrorKind::Unknown {
@@ -152,7 +139,7 @@ fn report(output: Output, items: &[Item], answers: &[Submitted]) -> Result<Exit,
 /// not in the file: if a join was refused, so was the task that depends on it.
 fn ordered<'a>(items: &'a [Item], answers: &'a [Submitted]) -> Vec<(&'a Item, &'a Submitted)> {
     let mut rows: Vec<_> = items.iter().zip(answers).filter(|(item, _)| !item.join).collect();
-    rows.sort_by_key(|(item, _)| item.line);
+    rows.sort_by_key(|(item, _)| item.position);
     rows
 }
 
@@ -169,7 +156,7 @@ fn print(output: Output, rows: &[(&Item, &Submitted)]) -> Result<(), Failure> {
                 };
                 let id = id.map(ToString::to_string);
                 serde_json::json!({
-                    "line": item.line, "ref": item.name, "id": id, "existing": existing, "error": error,
+                    "line": item.position, "ref": item.name, "id": id, "existing": existing, "error": error,
                 })
             })
             .collect();

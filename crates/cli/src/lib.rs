@@ -17,6 +17,8 @@ mod events;
 mod exit;
 mod failure;
 mod follow;
+#[cfg(test)]
+mod formats;
 mod hint;
 mod keeper;
 mod list;

@@ -8,10 +8,11 @@ use proto::NodeId;
 use proto::operate::{Drain, NodeState, NodeView, OperateDone, OperateOrder, Operations, QuotaView, Said};
 use serde_json::json;
 
+use task_spec::millis;
+
 use super::args::{DrainArgs, SetQuotaArgs, Tasks};
 use super::failure::Failure;
 use super::output::{self, Output, Tone, ago, bytes, date, fields, json, span, table};
-use super::submit::millis;
 use crate::exit::Exit;
 
 pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failure> {

@@ -6,11 +6,12 @@ use client::{Client, draw_id, draw_schedule_id};
 use proto::schedule::{Run, ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView, TickEnd};
 use proto::task::ExecPayload;
 use serde_json::json;
+use task_spec::millis;
 
 use super::args::AddArgs;
 use super::failure::Failure;
 use super::output::{self, Output, Tone, ago, date, fields, json, span, table};
-use super::submit::{millis, work};
+use super::submit::work;
 use crate::exit::Exit;
 
 pub(super) async fn add(client: &Client, output: Output, args: &AddArgs) -> Result<Exit, Failure> {
@@ -21,7 +22,7 @@ pub(super) async fn add(client: &Client, output: Output, args: &AddArgs) -> Resu
         misfire: args.misfire.into(),
         misfire_grace_ms: millis(args.misfire_grace),
         overlap: args.overlap.into(),
-        task: work(&args.work).map_err(usage)?,
+        task: work(&args.work).map_err(usage)?.0,
     };
     spec.check().map_err(|error| usage(error.to_string()))?;
     if args.replace

@@ -2,17 +2,15 @@
 
 use std::io::Read;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use client::{Client, draw_id};
 use proto::PAYLOAD_BYTES_MAX;
 use proto::api::{Submission, Submitted};
-use proto::task::{
-    AttemptEnd, Condition, Dependency, ExecPayload, Limit, Retries, Rules, TaskSpec, TaskState, TaskView,
-    secret,
-};
+use proto::task::{AttemptEnd, Condition, Dependency, TaskSpec, TaskState, TaskView};
+use task_spec::{Document, Invalid, Shape, TaskOption};
 
-use super::args::{SubmitArgs, WorkArgs};
+use super::args::{SubmitArgs, Value, WorkArgs};
 use super::failure::Failure;
 use super::follow::{From, follow};
 use super::output::{self, Output};
@@ -31,13 +29,12 @@ pub(super) async fn run(client: &Client, output: Output, args: &SubmitArgs) -> R
     if let Some(path) = &args.batch {
         return super::batch::run(client, output, path, args.submit_timeout).await;
     }
-    let mut spec = spec(args).map_err(usage)?;
-    wait_for(client, &mut spec, &args.after).await?;
+    let (mut spec, after) = work(&args.work).map_err(usage)?;
+    wait_for(client, &mut spec, &after).await?;
     if let Some(past) = past(&spec) {
         output::say(&format!("taskd: --at was {past}: the task starts as soon as it can"));
-    } else if let (Some(at), true) = (args.at, output::progress_is_seen()) {
+    } else if let (Some(at), true) = (spec.rules().start_at_ms, output::progress_is_seen()) {
         // Shown, because a time without an offset means UTC.
-        let at = since_1970(at);
         let left = output::span(at.saturating_sub(output::now_ms()));
         output::say(&format!("it starts at {}, in {left}", output::date(at)));
     }
@@ -135,151 +132,84 @@ async fn wait_for(
     spec.check().map_err(|error| Failure::new(Exit::Usage, error.to_string()))
 }
 
-pub(super) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-pub(super) fn since_1970(time: SystemTime) -> u64 {
-    millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
-}
-
 /// Returns how long ago the time was at which a task shall start. `None` if that time is in the future, or if no time is set.
 pub(super) fn past(spec: &TaskSpec) -> Option<String> {
     let at = spec.rules.as_ref()?.start_at_ms?;
     (at < output::now_ms()).then(|| format!("{} ago", output::ago(at)))
 }
 
-/// Refuses an empty user name, which comes from an unset shell variable.
-pub(super) fn user(given: Option<String>) -> Result<Option<String>, String> {
-    match given {
-        Some(user) if user.trim().is_empty() => {
-            Err("the user is empty (a variable that is not set?): leave it out to run as the node does"
-                .to_owned())
-        }
-        user => Ok(user),
-    }
-}
-
-/// Checks a task like the cluster does, before it is sent.
-pub(super) fn check(spec: &TaskSpec) -> Result<(), String> {
-    if spec.idempotency_key.as_deref() == Some("") {
-        return Err(TaskSpec::EMPTY_KEY.to_owned());
-    }
-    spec.check().map_err(|error| error.to_string())
-}
-
-/// Builds the task from the flags, and checks every limit.
-fn spec(args: &SubmitArgs) -> Result<TaskSpec, String> {
-    let mut spec = work(&args.work)?;
-    if let Some(at) = args.at {
-        spec.rules.get_or_insert_default().start_at_ms = Some(since_1970(at));
-    }
-    spec.idempotency_key.clone_from(&args.idempotency_key);
-    check(&spec)?;
-    Ok(spec)
-}
-
-/// Builds and checks the parts of a task that do not depend on whether it is submitted now or by a schedule.
-pub(super) fn work(args: &WorkArgs) -> Result<TaskSpec, String> {
-    let mut spec = TaskSpec::new(&args.kind, payload(args)?);
-    spec.name.clone_from(&args.name);
-    spec.priority = args.priority;
-    spec.labels = args.labels();
-    spec.retries = Retries { max: args.retries, ..Retries::default() };
-    if let Some(backoff) = args.retry_backoff {
-        spec.retries.backoff_ms = millis(backoff);
-    }
-    if let Some(max) = args.retry_backoff_max {
-        spec.retries.backoff_ms_max = millis(max);
-    }
-    let locks = args.locks.iter().map(|key| Limit { key: key.clone(), max: 1 });
-    let rules = Rules {
-        start_at_ms: None,
-        delay_ms: args.delay.map(millis),
-        queue_timeout_ms: args.queue_timeout.map(millis),
-        after: Vec::new(),
-        limits: locks.chain(args.limits.iter().cloned()).collect(),
-        permanent_exit_codes: args.no_retry_on.clone(),
-        progress_timeout_ms: args.progress_timeout.map(millis),
-        placing: args.placing.placing(),
-        on_failure: args.on_failure.clone(),
+/// Builds and checks the task that the flags describe. Returns its dependencies separately, because their ids may be shortened.
+pub(super) fn work<const SCHEDULE: bool>(
+    args: &WorkArgs<SCHEDULE>,
+) -> Result<(TaskSpec, Vec<(String, Condition)>), String> {
+    let explain = |problem: Invalid| match problem {
+        Invalid::NoCommand => "there is no command: put it after --, for example: -- uname -a".to_owned(),
+        Invalid::PayloadForExec => format!("{problem}: put it after --"),
+        _ => problem.to_string(),
     };
-    spec.rules = (rules != Rules::default()).then(|| Box::new(rules));
-    spec.run_timeout_ms = args.run_timeout.map(millis);
-    spec.on_lost = args.on_lost.into();
-    spec.check().map_err(|error| error.to_string())?;
-    Ok(spec)
+    let mut document = Document::default();
+    // Values from files come last, so that a mistake in the flags is reported without waiting for stdin.
+    let mut files = Vec::new();
+    for (option, value) in &args.values {
+        if document.spelling(option).is_none() {
+            document.give(option, &flag(option)).map_err(explain)?;
+        }
+        match value {
+            Value::Text(key, text) if option.shape != Shape::Payload => document.set(option, key, text)?,
+            _ => files.push((option, value)),
+        }
+    }
+    if let Some(problem) = document.problems().into_iter().next() {
+        return Err(explain(problem));
+    }
+    for (option, value) in files {
+        match value {
+            Value::Text(_, given) => document.set_payload(payload(given)?),
+            Value::File(path) => document.set(option, "", &content(&flag(option), path)?)?,
+        }
+    }
+    let after = document.take_after();
+    Ok((document.validate().map_err(explain)?, after))
 }
 
-fn payload(args: &WorkArgs) -> Result<Vec<u8>, String> {
-    if args.kind == "exec" {
-        if args.payload.is_some() {
-            return Err("a task of kind exec has a command instead of a payload: put it after --".to_owned());
-        }
-        if args.command.is_empty() {
-            return Err("there is no command: put it after --, for example: -- uname -a".to_owned());
-        }
-        let exec = ExecPayload {
-            argv: args.command.clone(),
-            env: args.env.iter().cloned().collect(),
-            cwd: args.cwd.clone(),
-            stdin: args.running.stdin.as_deref().map(stdin).transpose()?,
-            secrets: args.running.secrets.iter().cloned().collect(),
-            user: user(args.running.user.clone())?,
-            umask: args.running.umask,
-            resources: args.running.resources(),
-            task_limits: args.running.task_limits(),
-            pid_namespace: args.running.pid_namespace,
-        };
-        secret::check(&exec)?;
-        return serde_json::to_vec(&exec).map_err(|error| error.to_string());
-    }
-    if !args.running.is_empty() {
-        return Err(format!(
-            "--stdin, --secret, --user, --umask, --pid-namespace and limits are for the command of kind exec: give {:?} a --payload",
-            args.kind
-        ));
-    }
-    if !args.command.is_empty() || !args.env.is_empty() || args.cwd.is_some() {
-        return Err(format!(
-            "a command, --env and --cwd are for kind exec: give {:?} a --payload",
-            args.kind
-        ));
-    }
-    match args.payload.as_deref() {
-        None => Ok(Vec::new()),
-        Some("-") => read("stdin", std::io::stdin().lock()),
-        Some(given) => match given.strip_prefix('@') {
-            Some(path) => {
-                let wrong = |error: String| format!("the payload cannot be read: {error}");
-                let whole = text::from_home(Path::new(path), std::env::home_dir().as_deref());
-                let whole = whole.map_err(|error| wrong(error.to_string()))?;
-                let shown = whole.display().to_string();
-                let file = std::fs::File::open(whole).map_err(|error| wrong(format!("{shown}: {error}")))?;
-                read(&shown, file)
-            }
-            None => Ok(given.as_bytes().to_vec()),
-        },
+/// Returns an option as it is written on the command line.
+fn flag(option: &TaskOption) -> String {
+    match option.shape {
+        Shape::Arguments => format!("-- {}", option.placeholder),
+        _ => format!("--{}", option.name.replace('_', "-")),
     }
 }
 
-/// Reads the text that a task's command gets as standard input: from the file at `path`, or from this process's standard input if
-/// `path` is `-`.
-fn stdin(path: &Path) -> Result<String, String> {
+/// Returns the payload that the argument of `--payload` contains or names.
+fn payload(given: &str) -> Result<Vec<u8>, String> {
+    if given == "-" {
+        return read("stdin", std::io::stdin().lock());
+    }
+    let Some(path) = given.strip_prefix('@') else { return Ok(given.as_bytes().to_vec()) };
+    let wrong = |error: String| format!("the payload cannot be read: {error}");
+    let whole = text::from_home(Path::new(path), std::env::home_dir().as_deref());
+    let whole = whole.map_err(|error| wrong(error.to_string()))?;
+    let shown = whole.display().to_string();
+    let file = std::fs::File::open(whole).map_err(|error| wrong(format!("{shown}: {error}")))?;
+    read(&shown, file)
+}
+
+/// Reads the text for `flag` from the file at `path`, or from this process's standard input if `path` is `-`.
+fn content(flag: &str, path: &Path) -> Result<String, String> {
     let name = if path == Path::new("-") { "stdin".into() } else { path.to_string_lossy() };
     let bytes = if path == Path::new("-") {
         read(&name, std::io::stdin().lock())
     } else {
-        let file = std::fs::File::open(path).map_err(|error| format!("--stdin {name}: {error}"))?;
+        let file = std::fs::File::open(path).map_err(|error| format!("{flag} {name}: {error}"))?;
         read(&name, file)
     }?;
     if bytes.len() > PAYLOAD_BYTES_MAX {
         return Err(format!(
-            "--stdin {name} has more than {PAYLOAD_BYTES_MAX} bytes, the limit: put it on shared storage and pass its path"
+            "{flag} {name} has more than {PAYLOAD_BYTES_MAX} bytes, the limit: put it on shared storage and pass its path"
         ));
     }
     String::from_utf8(bytes)
-        .map_err(|_| format!("--stdin {name} is no text (UTF-8): put it on shared storage and pass its path"))
+        .map_err(|_| format!("{flag} {name} is no text (UTF-8): put it on shared storage and pass its path"))
 }
 
 /// Reads a payload, up to one byte more than the size limit. The additional byte shows the caller that the payload is too large.

@@ -27,6 +27,7 @@ pub mod net;
 
 mod audit;
 mod changes;
+mod command;
 mod handle;
 mod operate;
 mod schedules;
@@ -50,6 +51,7 @@ use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tokio::time::Instant;
 
+pub use command::Command;
 pub use handle::{Handle, ResultError, SubmitError};
 pub use schedules::{Schedule, draw_schedule_id};
 pub use submit::draw_id;

@@ -1,11 +1,7 @@
 //! Values as the flags of the command line take them, read from the keys of a section.
 
-use std::collections::BTreeMap;
-
 use sections::{Field, Problems, Section};
-
-/// Upper bound on the entries of a list or an inner table. The cluster's own limits are lower, except that of arguments.
-const ENTRIES_MAX: usize = 4_096;
+use task_spec::{millis, months_warning, parse_duration};
 
 /// A section that is being read, with the problems that it adds to.
 pub(crate) struct Keys<'k, 'a, 'i, 't> {
@@ -26,14 +22,6 @@ impl<'a, 'i> Keys<'_, 'a, 'i, '_> {
     pub(crate) fn refuse(&mut self, what: impl Into<String>) {
         let (span, key) = (self.section.span.clone(), self.section.key.clone());
         self.problems.add(&span, key, what);
-    }
-
-    pub(crate) fn text(&mut self, name: &'static str, wanted: &str) -> Option<String> {
-        self.take(name)?.text(self.problems, wanted).map(str::to_owned)
-    }
-
-    pub(crate) fn any_text(&mut self, name: &'static str, wanted: &str) -> Option<String> {
-        self.take(name)?.any_text(self.problems, wanted).map(str::to_owned)
     }
 
     pub(crate) fn parsed<T, E: ToString>(
@@ -86,66 +74,10 @@ impl<'a, 'i> Keys<'_, 'a, 'i, '_> {
         }
         field.parsed(self.problems, "a size, such as \"64MiB\"", text::parse_bytes)
     }
-
-    /// Returns the size of a key in bytes, which must not be zero.
-    pub(crate) fn limit(&mut self, name: &'static str) -> Option<u64> {
-        let field = self.take(name)?;
-        let bytes = self.size(name)?;
-        if bytes == 0 {
-            field.refuse(self.problems, "is nothing: give a size above 0");
-        }
-        Some(bytes)
-    }
-
-    /// Returns the elements of a list, each parsed by `parse`.
-    pub(crate) fn list<T>(
-        &mut self,
-        name: &'static str,
-        wanted: &str,
-        mut parse: impl FnMut(&Field<'a, 'i>, &mut Problems<'_>) -> Option<T>,
-    ) -> Vec<T> {
-        let Some(field) = self.take(name) else { return Vec::new() };
-        let list = field.list(self.problems, ENTRIES_MAX, wanted);
-        list.iter().filter_map(|field| parse(field, self.problems)).collect()
-    }
-
-    /// Returns the entries of an inner table whose keys are names that the operator chooses.
-    pub(crate) fn table<T>(
-        &mut self,
-        name: &'static str,
-        wanted: &str,
-        mut parse: impl FnMut(&Field<'a, 'i>, &mut Problems<'_>) -> Option<T>,
-    ) -> BTreeMap<String, T> {
-        let Some(section) = self.take(name).and_then(|field| field.table(self.problems, wanted)) else {
-            return BTreeMap::new();
-        };
-        let entries = section.entries().into_iter();
-        entries
-            .filter_map(|(name, _, field)| Some((name.to_owned(), parse(&field, self.problems)?)))
-            .collect()
-    }
-
-    /// Returns an inner table of texts, which may be empty.
-    pub(crate) fn texts(&mut self, name: &'static str, wanted: &str) -> BTreeMap<String, String> {
-        self.table(name, wanted, |field, problems| {
-            field.any_text(problems, "a text in quotes").map(str::to_owned)
-        })
-    }
 }
 
-/// Parses a duration as the flags do, into milliseconds. `10M` means ten months, and is nearly always a mistake for minutes.
+/// Parses a duration as the flags do, into milliseconds.
 fn milliseconds(text: &str) -> Result<u64, String> {
-    let text = text.trim();
-    let duration = humantime::parse_duration(text).map_err(|error| match text.parse::<f64>() {
-        Ok(_) => format!("{text} of what? Give the unit too, for example \"{text}s\""),
-        Err(_) => format!("{text:?}: {error}: write for example \"90s\", \"5m\" or \"2h\""),
-    })?;
-    let months = text.find('M').filter(|at| text[..*at].trim_end().ends_with(|c: char| c.is_ascii_digit()));
-    if let Some(at) = months {
-        let (before, after) = (&text[..at], &text[at + 1..]);
-        return Err(format!(
-            "{text} means months: write \"{before}m{after}\" for minutes, or \"{before}months{after}\""
-        ));
-    }
-    Ok(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+    let duration = parse_duration(text)?;
+    months_warning(text).map_or(Ok(millis(duration)), Err)
 }

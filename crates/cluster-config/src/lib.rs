@@ -12,7 +12,6 @@
 //!
 //! **Invariant:** [`write_schedule`] writes every key that [`parse`] reads, so that a schedule comes back as the same one.
 
-mod command;
 mod diff;
 mod keys;
 mod quota;
@@ -24,6 +23,7 @@ mod write;
 
 pub use diff::diff;
 use proto::config::Workload;
+use proto::level;
 pub use sections::{ConfigErrors, Problem};
 pub use vip::config::TEXT_BYTES_MAX;
 pub use write::{write_quota, write_schedule};
@@ -35,6 +35,20 @@ pub struct ClusterConfig {
     pub services: vip::config::Config,
     /// The `[schedule.NAME]` and `[quota.KIND]` sections.
     pub workload: Workload,
+    /// True if a schedule has a spelling that release 0.2.0 rejects.
+    has_new_spellings: bool,
+}
+
+impl ClusterConfig {
+    /// Returns the feature level at which every node can read the workload's text, and a description of the feature that needs it.
+    pub const fn workload_level(&self) -> (u32, &'static str) {
+        if self.has_new_spellings {
+            let feature = "the keys label, lock, limit and secret (unlike their plurals), and task_cpu_quota as a number";
+            (level::THIRD, feature)
+        } else {
+            (level::WORKLOAD, level::WORKLOAD_ARE)
+        }
+    }
 }
 
 /// Parses the text of a cluster's configuration. Cron expressions must have a tick after `now_ms`, a Unix time in milliseconds.
@@ -44,8 +58,9 @@ pub struct ClusterConfig {
 pub fn parse(text: &str, now_ms: u64) -> Result<ClusterConfig, ConfigErrors> {
     sections::read(text, TEXT_BYTES_MAX, |root, problems| {
         let services = vip::config::take(root, problems);
-        let schedules = schedule::take(root, now_ms, problems);
+        let mut has_new_spellings = false;
+        let schedules = schedule::take(root, now_ms, &mut has_new_spellings, problems);
         let quotas = quota::take(root, problems);
-        ClusterConfig { services, workload: Workload { schedules, quotas } }
+        ClusterConfig { services, workload: Workload { schedules, quotas }, has_new_spellings }
     })
 }

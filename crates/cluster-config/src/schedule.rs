@@ -23,6 +23,7 @@ pub(crate) const OVERLAPS: [(&str, Overlap); 3] =
 pub(crate) fn take(
     root: &mut Section<'_, '_>,
     now_ms: u64,
+    has_new_spellings: &mut bool,
     problems: &mut Problems<'_>,
 ) -> BTreeMap<ScheduleName, PlannedSchedule> {
     let all = root.take("schedule").and_then(|field| field.table(problems, WANTED));
@@ -35,7 +36,7 @@ pub(crate) fn take(
         let Some(mut section) = field.table(problems, WANTED) else { continue };
         // A table's own span is that of its header only in one of TOML's notations.
         section.span = span;
-        let planned = schedule(&mut Keys { section: &mut section, problems }, now_ms);
+        let planned = schedule(&mut Keys { section: &mut section, problems }, now_ms, has_new_spellings);
         section.end(problems);
         if let Ok(name) = name {
             schedules.insert(name, planned);
@@ -44,7 +45,7 @@ pub(crate) fn take(
     schedules
 }
 
-fn schedule(keys: &mut Keys<'_, '_, '_, '_>, now_ms: u64) -> PlannedSchedule {
+fn schedule(keys: &mut Keys<'_, '_, '_, '_>, now_ms: u64, has_new_spellings: &mut bool) -> PlannedSchedule {
     let before = keys.problems.count();
     let defaults = ScheduleSpec::new("", TaskSpec::new("noop", Vec::new()));
     let (cron, zone) = (keys.take("cron"), keys.take("tz"));
@@ -69,7 +70,7 @@ fn schedule(keys: &mut Keys<'_, '_, '_, '_>, now_ms: u64) -> PlannedSchedule {
         misfire: keys.word("misfire", &MISFIRES).unwrap_or_default(),
         misfire_grace_ms: keys.ms("misfire_grace").unwrap_or(defaults.misfire_grace_ms),
         overlap: keys.word("overlap", &OVERLAPS).unwrap_or_default(),
-        task: task::take(keys),
+        task: task::take(keys, has_new_spellings),
     };
     let paused = keys.has("paused").then(|| keys.section.flag(keys.problems, "paused", false));
     // What concerns several keys, or their limits. It would repeat what was found already.

@@ -1,97 +1,132 @@
-//! Keys of a schedule that describe its tasks: the flags that `taskd schedule add` shares with `taskd task submit`.
+//! Keys of a schedule that describe its tasks: the options of the task document.
 
 use std::collections::BTreeMap;
 
-use proto::placing::{Placing, Term};
-use proto::task::{Limit, LostPolicy, Retries, Rules, TaskSpec};
+use proto::task::TaskSpec;
 use sections::{Field, Problems};
+use task_spec::{Document, Form, Invalid, Scope, Shape, TaskOption, months_warning, options, released};
 use toml::de::DeValue;
 
-use crate::command;
 use crate::keys::Keys;
 
-/// Kind of the tasks that run commands.
-pub(crate) const EXEC: &str = "exec";
+/// Upper bound on the entries of a list. The cluster's own limits are lower, except that of arguments.
+const ENTRIES_MAX: usize = 4_096;
 
-pub(crate) const LOST: [(&str, LostPolicy); 3] =
-    [("requeue", LostPolicy::Requeue), ("requeue-now", LostPolicy::RequeueNow), ("fail", LostPolicy::Fail)];
+const ARGV: &str = "a program and its arguments, as [\"backup\", \"--all\"]";
 
-const TERMS: &str = "conditions on labels, as [\"disk=ssd\", \"zone!=b\"]";
-
-pub(crate) fn take(keys: &mut Keys<'_, '_, '_, '_>) -> TaskSpec {
-    let kind = keys.text("kind", "a kind of task, such as \"exec\"").unwrap_or_else(|| EXEC.to_owned());
-    let defaults = Retries::default();
-    let payload = if kind == EXEC { command::take(keys) } else { payload(keys, &kind) };
-    let mut spec = TaskSpec::new(kind, payload);
-    spec.name = keys.text("name", "a name for lists and messages");
-    spec.priority = keys.number("priority", -100, 100).unwrap_or(0);
-    spec.labels = keys.texts("labels", "labels that the node must have, as { site = \"a\" }");
-    spec.retries = Retries {
-        max: keys.number("retries", 0, 1_000).unwrap_or(defaults.max),
-        backoff_ms: keys.ms("retry_backoff").unwrap_or(defaults.backoff_ms),
-        backoff_ms_max: keys.ms("retry_backoff_max").unwrap_or(defaults.backoff_ms_max),
-    };
-    spec.run_timeout_ms = keys.ms("run_timeout");
-    spec.on_lost = keys.word("on_lost", &LOST).unwrap_or_default();
-    let rules = Rules {
-        start_at_ms: None,
-        delay_ms: keys.ms("delay"),
-        queue_timeout_ms: keys.ms("queue_timeout"),
-        after: Vec::new(),
-        limits: limits(keys),
-        permanent_exit_codes: keys.list("no_retry_on", "exit codes, as [2, 78]", |field, problems| {
-            field
-                .number(problems, i32::MIN.into()..=i32::MAX.into())
-                .and_then(|code| i32::try_from(code).ok())
-        }),
-        progress_timeout_ms: keys.ms("progress_timeout"),
-        placing: placing(keys),
-        on_failure: keys.any_text("on_failure", "a shell command, or \"\" for none"),
-    };
-    spec.rules = (rules != Rules::default()).then(|| Box::new(rules));
-    spec
-}
-
-fn limits(keys: &mut Keys<'_, '_, '_, '_>) -> Vec<Limit> {
-    let mut limits = keys.list("locks", "keys to lock, as [\"volume/v1\"]", |field, problems| {
-        field.text(problems, "a key").map(|key| Limit { key: key.to_owned(), max: 1 })
-    });
-    let shared =
-        keys.table("limits", "how many tasks may run for each key, as { tape = 2 }", |field, problems| {
-            field.number(problems, 1..=u32::MAX.into()).and_then(|max| u32::try_from(max).ok())
-        });
-    limits.extend(shared.into_iter().map(|(key, max)| Limit { key, max }));
-    limits
-}
-
-fn placing(keys: &mut Keys<'_, '_, '_, '_>) -> Option<Box<Placing>> {
-    let mut terms =
-        |name| keys.list(name, TERMS, |field, problems| field.parsed(problems, TERMS, str::parse::<Term>));
-    let require = terms("require");
-    let mut prefer = terms("prefer");
-    prefer.extend(terms("avoid").into_iter().map(Term::negated));
-    let placing = Placing {
-        require,
-        prefer,
-        spread: keys.text("spread", "a key that the tasks share"),
-        slots: keys.number("slots", 1, Placing::SLOTS_MAX).unwrap_or(1),
-        ..Placing::default()
-    };
-    (placing != Placing::default()).then(|| Box::new(placing))
-}
-
-/// Reads the payload of a kind other than `exec`: a text as it is, and any other value as JSON.
-fn payload(keys: &mut Keys<'_, '_, '_, '_>, kind: &str) -> Vec<u8> {
-    for name in command::KEYS {
-        if let Some(field) = keys.take(name) {
-            field.refuse(keys.problems, format!("is for commands: give the kind {kind:?} a payload"));
+/// Reads a schedule's task. Sets `has_new_spellings` if release 0.2.0 would reject a spelling.
+pub(crate) fn take(keys: &mut Keys<'_, '_, '_, '_>, has_new_spellings: &mut bool) -> TaskSpec {
+    let (mut document, mut fields) = (Document::default(), BTreeMap::new());
+    for option in options().filter(|option| option.scope != Scope::Submission) {
+        let plural = Some(released::plural(option.name)).filter(|plural| *plural != option.name);
+        for name in [option.name].into_iter().chain(plural) {
+            let Some(field) = keys.take(name) else { continue };
+            *has_new_spellings |= plural.is_some_and(|plural| plural != name)
+                || option.form == Form::Percent && field.value.get_ref().is_integer();
+            match document.give(option, name) {
+                Ok(()) => read(&mut document, option, &field, keys.problems),
+                Err(twice) => field.refuse(keys.problems, twice.to_string()),
+            }
+            fields.insert(name, field);
         }
     }
-    let Some(field) = keys.take("payload") else { return Vec::new() };
+    for problem in document.problems() {
+        let (name, message) = match &problem {
+            Invalid::NoCommand => (
+                "",
+                "has no command: write command = [\"backup\", \"--all\"], or another kind than exec".into(),
+            ),
+            Invalid::PayloadForExec => {
+                ("payload", "is for other kinds than exec, which has a command".into())
+            }
+            Invalid::NeedsExec { spelling, kind } => {
+                (spelling.as_str(), format!("is for commands: give the kind {kind:?} a payload"))
+            }
+            // Reported with the value.
+            Invalid::EmptyCommand => continue,
+            _ => ("", problem.to_string()),
+        };
+        match fields.get(name) {
+            Some(field) => field.refuse(keys.problems, message),
+            None => keys.refuse(message),
+        }
+    }
+    document.into_spec()
+}
+
+/// Reads the values of one option.
+fn read(document: &mut Document, option: &TaskOption, field: &Field<'_, '_>, problems: &mut Problems<'_>) {
+    let unkeyed = |fields: Vec<_>| fields.into_iter().map(|field| ("", field)).collect();
+    let values: Vec<_> = match option.shape {
+        Shape::Payload => return document.set_payload(payload(field, problems)),
+        Shape::One => vec![("", field.clone())],
+        Shape::Arguments => unkeyed(arguments(field, problems)),
+        Shape::List => {
+            let wanted = format!("a list, with each item {}", option.form.expected());
+            unkeyed(field.list(problems, ENTRIES_MAX, &wanted))
+        }
+        Shape::Table | Shape::Dependencies => {
+            let table = field
+                .table(problems, &format!("a table, as {{ {} }}", option.placeholder.replace('=', " = ")));
+            let entries = table.iter().flat_map(|table| table.entries()).map(|(key, _, field)| (key, field));
+            entries.collect::<BTreeMap<_, _>>().into_iter().collect()
+        }
+    };
+    for (key, field) in values {
+        if let Some(text) = text(option, &field, problems)
+            && let Err(error) = document.set(option, key, &text)
+        {
+            field.refuse(problems, error);
+        }
+    }
+}
+
+/// Returns a single value as the text that the option's syntax parses.
+fn text(option: &TaskOption, field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<String> {
+    let wanted = option.form.expected();
+    let range = match (option.form, option.shape) {
+        (Form::Range(min, max), _) => min..=max,
+        (Form::AtLeast(min), _) => min.into()..=i64::MAX,
+        (form, _) if form.accepts_number() && field.value.get_ref().is_integer() => 1..=i64::MAX,
+        (Form::Script | Form::Content, _) | (Form::Text, Shape::Table | Shape::Arguments) => {
+            return field.any_text(problems, &wanted).map(str::to_owned);
+        }
+        (form, _) => {
+            return field.parsed(problems, &wanted, |text| {
+                months_warning(text)
+                    .filter(|_| form == Form::Duration)
+                    .map_or_else(|| Ok(text.to_owned()), Err)
+            });
+        }
+    };
+    field.number(problems, range).map(|number| number.to_string())
+}
+
+fn arguments<'a, 'i>(field: &Field<'a, 'i>, problems: &mut Problems<'_>) -> Vec<Field<'a, 'i>> {
+    if let Some(line) = field.value.get_ref().as_str() {
+        let words: Vec<_> = line.split_whitespace().map(|word| format!("{word:?}")).collect();
+        let (words, line) = (words.join(", "), format!("{line:?}"));
+        field.refuse(
+            problems,
+            format!("is a text, and no shell reads it: write [{words}], or [\"sh\", \"-c\", {line}]"),
+        );
+        return Vec::new();
+    }
+    let is_blank = |program: &str| program.trim().is_empty();
+    if let Some(all) = field.value.get_ref().as_array()
+        && all.first().is_none_or(|program| program.get_ref().as_str().is_some_and(is_blank))
+    {
+        field.refuse(problems, format!("names no program: write {ARGV}"));
+    }
+    field.list(problems, ENTRIES_MAX, ARGV)
+}
+
+/// Reads a payload: a text as it is, and any other value as JSON.
+fn payload(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Vec<u8> {
     if let DeValue::String(text) = field.value.get_ref() {
         return text.as_bytes().to_vec();
     }
-    json(&field, keys.problems).map(|json| json.to_string().into_bytes()).unwrap_or_default()
+    json(field, problems).map(|json| json.to_string().into_bytes()).unwrap_or_default()
 }
 
 /// Converts a value to JSON.

@@ -75,6 +75,14 @@ fn what_people_write_has_several_forms() {
     assert_eq!(good(&noisy), good(text));
 }
 
+#[test]
+fn spellings_that_an_older_leader_rejects_need_a_higher_level() {
+    let level =
+        |key| good(&format!("[schedule.s]\ncron = '@daily'\ncommand = ['x']\n{key}")).workload_level().0;
+    assert_eq!(["lock = ['a']", "task_cpu_quota = 50"].map(level), [level::THIRD; 2]);
+    assert_eq!(good(include_str!("tests/every-key.toml")).workload_level().0, level::WORKLOAD);
+}
+
 /// What `taskd schedule add` sends is what the file means.
 #[test]
 fn a_file_describes_what_the_command_line_adds() {

@@ -1,19 +1,16 @@
 //! Schedules and quotas in the keys of the file.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use humantime::format_duration;
 use proto::operate::Quota;
-use proto::placing::{Placing, Term};
 use proto::schedule::{ScheduleName, ScheduleSpec};
-use proto::task::{ExecPayload, Retries, TaskSpec};
+use proto::task::TaskSpec;
+use task_spec::{Document, EXEC, Form, Scope, Shape, released};
 use toml::Value;
 
-use crate::command::NAMESPACES;
 use crate::schedule::{MISFIRES, OVERLAPS};
-use crate::task::{EXEC, LOST};
 
 /// A key of the file with its value, in TOML.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +24,7 @@ pub(crate) struct Entry {
 impl Entry {
     /// Returns true if the value may be confidential, and must not show in what CI prints. The names of files with secrets may.
     pub(crate) fn is_private(&self) -> bool {
-        ["env", "stdin", "payload"].contains(&self.key)
+        task_spec::option(self.key).is_some_and(|option| option.is_confidential)
     }
 }
 
@@ -64,22 +61,6 @@ impl Entries {
         self.some(key, ms.map(|ms| format_duration(Duration::from_millis(ms)).to_string()));
     }
 
-    fn list(&mut self, key: &'static str, list: Vec<Value>) {
-        if !list.is_empty() {
-            self.add(key, list);
-        }
-    }
-
-    fn table<'a>(&mut self, key: &'static str, table: impl IntoIterator<Item = (&'a String, Value)>) {
-        for (name, value) in table {
-            self.0.push(Entry { key, name: name.clone(), value: inline(&value) });
-        }
-    }
-
-    fn texts(&mut self, key: &'static str, texts: &BTreeMap<String, String>) {
-        self.table(key, texts.iter().map(|(name, text)| (name, text.as_str().into())));
-    }
-
     /// Adds a word unless it is the first one, which is the default.
     fn word<T: PartialEq + Default>(&mut self, key: &'static str, words: &[(&str, T)], value: &T) {
         let word = words.iter().find(|(_, known)| known == value).map(|(word, _)| *word);
@@ -101,60 +82,25 @@ pub(crate) fn entries(spec: &ScheduleSpec) -> Vec<Entry> {
 }
 
 fn task(all: &mut Entries, spec: &TaskSpec) {
-    let TaskSpec { kind, payload, name, priority, labels, retries, run_timeout_ms, on_lost, .. } = spec;
-    match serde_json::from_slice::<ExecPayload>(payload).ok().filter(|_| kind == EXEC) {
-        Some(command) => self::command(all, &command),
-        None => {
-            all.some("kind", Some(&**kind).filter(|kind| *kind != EXEC));
-            let text = String::from_utf8_lossy(payload);
-            all.some("payload", Some(&*text).filter(|text| !text.is_empty()));
+    for (option, values) in Document::export(spec) {
+        let key = released::plural(option.name);
+        let values = values.into_iter().map(|(name, text)| (name, value(option.form, text)));
+        match option.shape {
+            _ if option.scope == Scope::Submission => {}
+            Shape::List | Shape::Arguments => {
+                all.add(key, values.map(|(_, value)| value).collect::<Vec<_>>())
+            }
+            _ => all.0.extend(values.map(|(name, value)| Entry { key, name, value: inline(&value) })),
         }
     }
-    let (rules, usual) = (spec.rules(), Retries::default());
-    all.some("name", name.as_deref());
-    all.some("priority", Some(*priority).filter(|priority| *priority != 0));
-    all.texts("labels", labels);
-    all.number("retries", Some(retries.max.into()).filter(|max| *max != 0));
-    all.ms("retry_backoff", Some(retries.backoff_ms).filter(|ms| *ms != usual.backoff_ms));
-    all.ms("retry_backoff_max", Some(retries.backoff_ms_max).filter(|ms| *ms != usual.backoff_ms_max));
-    all.ms("run_timeout", *run_timeout_ms);
-    all.word("on_lost", &LOST, on_lost);
-    all.ms("delay", rules.delay_ms);
-    all.ms("queue_timeout", rules.queue_timeout_ms);
-    all.ms("progress_timeout", rules.progress_timeout_ms);
-    let (locks, limits): (Vec<_>, Vec<_>) = rules.limits.iter().partition(|limit| limit.max == 1);
-    all.list("locks", locks.iter().map(|limit| limit.key.as_str().into()).collect());
-    all.table("limits", limits.iter().map(|limit| (&limit.key, i64::from(limit.max).into())));
-    all.list("no_retry_on", rules.permanent_exit_codes.iter().map(|code| i64::from(*code).into()).collect());
-    let none = Placing::default();
-    let Placing { require, prefer, spread, slots, .. } = rules.placing.as_deref().unwrap_or(&none);
-    let terms = |terms: &[Term]| terms.iter().map(|term| term.to_string().into()).collect();
-    all.list("require", terms(require));
-    all.list("prefer", terms(prefer));
-    all.some("spread", spread.as_deref());
-    all.number("slots", Some(u64::from(*slots)).filter(|slots| *slots != 1));
-    all.some("on_failure", rules.on_failure.as_deref());
 }
 
-fn command(all: &mut Entries, command: &ExecPayload) {
-    let ExecPayload { argv, env, cwd, stdin, secrets, user, umask, resources, task_limits, pid_namespace } =
-        command;
-    all.list("command", argv.iter().map(|word| word.as_str().into()).collect());
-    all.texts("env", env);
-    all.texts("secrets", secrets);
-    all.some("cwd", cwd.as_deref());
-    all.some("stdin", stdin.as_deref());
-    all.some("user", user.as_deref());
-    all.some("umask", umask.map(|mask| format!("{mask:03o}")));
-    all.size("memory", resources.memory_bytes);
-    all.number("cpu_seconds", resources.cpu_seconds);
-    all.number("open_files", resources.open_files);
-    all.number("processes", resources.processes);
-    all.size("file_size", resources.file_bytes);
-    all.size("task_memory_max", task_limits.memory_bytes);
-    all.some("task_cpu_quota", task_limits.cpu_percent.map(|percent| format!("{percent}%")));
-    all.number("task_processes_max", task_limits.processes);
-    all.word("pid_namespace", &NAMESPACES, pid_namespace);
+/// Converts the text of an option's value to its type in TOML.
+fn value(form: Form, text: String) -> Value {
+    match text.parse::<i128>() {
+        Ok(number) if form.accepts_number() => i64::try_from(number).unwrap_or(i64::MAX).into(),
+        _ => text.into(),
+    }
 }
 
 /// Returns the keys of a quota.

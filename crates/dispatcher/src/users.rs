@@ -4,21 +4,11 @@
 //!
 //! A node that is away for a while still belongs to the cluster, so the log remembers what nodes have offered.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use proto::placing::Placing;
-use proto::task::{Ability, PidNamespace, TaskLimits, TaskSpec, secret};
-use serde::Deserialize;
-
-/// Kind of the tasks that run commands. Only their payloads name users and abilities.
-const KIND: &str = "exec";
-
-/// Texts of which at least one occurs in every payload that asks for a user or an ability. Payloads without them need not be
-/// parsed.
-const ASKING: [&str; 4] = ["\"user\"", "\"task_limits\"", "\"pid_namespace\"", "\"secrets\""];
-
-/// Maximum length of a user's name on Linux, in bytes. Runners refuse longer names.
-const NAME_BYTES_MAX: usize = 256;
+use proto::task::TaskSpec;
+use task_spec::Requirements as Asked;
 
 /// Time for which a user or ability is remembered after a node last offered it, in milliseconds.
 pub(crate) const REMEMBERED_MS: u64 = 7 * 24 * 3_600_000;
@@ -33,7 +23,7 @@ const USERS_MAX: usize = 256;
 /// finds them.
 pub(crate) fn take_out(spec: &mut TaskSpec) {
     let asked = Asked::of(spec);
-    if asked == Asked::written(spec) {
+    if asked == written(spec) {
         return;
     }
     let rules = spec.rules.get_or_insert_default();
@@ -47,58 +37,17 @@ pub(crate) fn take_out(spec: &mut TaskSpec) {
 /// Returns true if the user and the abilities that a command asks for still have to be copied from its payload. That is the case
 /// for tasks that an earlier release has accepted.
 pub(crate) fn is_hidden(spec: &TaskSpec) -> bool {
-    let written = Asked::written(spec);
+    let written = written(spec);
     written == Asked::default() && Asked::of(spec) != written
 }
 
-/// User and abilities that a command asks for.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Asked {
-    user: Option<String>,
-    abilities: Vec<String>,
-}
-
-impl Asked {
-    fn written(spec: &TaskSpec) -> Self {
-        let placing = spec.rules().placing.as_deref();
-        placing.map_or_else(Self::default, |placing| Self {
-            user: placing.user.clone(),
-            abilities: placing.abilities.clone(),
-        })
-    }
-
-    fn of(spec: &TaskSpec) -> Self {
-        #[derive(Deserialize)]
-        struct Named {
-            user: Option<String>,
-            #[serde(default)]
-            task_limits: TaskLimits,
-            #[serde(default)]
-            pid_namespace: PidNamespace,
-            #[serde(default)]
-            secrets: BTreeMap<String, String>,
-        }
-        let text = std::str::from_utf8(&spec.payload).ok().filter(|_| spec.kind == KIND);
-        // A payload beyond the limit is rejected anyway.
-        let text = text.filter(|text| text.len() <= proto::PAYLOAD_BYTES_MAX);
-        // Most payloads have none of the keys, and need not be parsed.
-        let asks = |text: &&str| ASKING.iter().any(|key| text.contains(key));
-        let Some(named) = text.filter(asks).and_then(|text| serde_json::from_str::<Named>(text).ok()) else {
-            return Self::default();
-        };
-        let abilities = Ability::of(&named.task_limits, named.pid_namespace);
-        // Runners refuse commands with other names, or with more secrets.
-        let files = named.secrets.into_values().filter(|file| secret::check_file(file).is_ok());
-        let files: BTreeSet<_> = files.take(secret::COUNT_MAX).collect();
-        Self {
-            user: named.user.filter(|user| user.len() <= NAME_BYTES_MAX),
-            abilities: abilities
-                .iter()
-                .map(ToString::to_string)
-                .chain(files.iter().map(|file| secret::ability(file)))
-                .collect(),
-        }
-    }
+/// Returns the requirements that were copied to the task's rules.
+fn written(spec: &TaskSpec) -> Asked {
+    let placing = spec.rules().placing.as_deref();
+    placing.map_or_else(Asked::default, |placing| Asked {
+        user: placing.user.clone(),
+        abilities: placing.abilities.clone(),
+    })
 }
 
 /// Returns true if the task runs a command that asks for abilities or secrets of its node. Nodes below the feature level

@@ -5,10 +5,11 @@ use std::convert::Infallible;
 use axum::body::Body;
 use client::net::Budget;
 use serde_json::Value;
+use task_spec::raw::compact;
 
 use crate::api::parse::{self, Tasks};
 use crate::problem::Problem;
-use crate::read::{compact, json, receive};
+use crate::read::{json, receive};
 
 /// The size limit of the check, above the size from which a body is large.
 const BYTES_MAX: usize = 2 * Budget::SMALL_BYTES_MAX;
@@ -48,7 +49,7 @@ pub fn check(input: &[u8]) {
     }
     let tasks = match parse::tasks(json, None) {
         Ok(Tasks::One(task)) => vec![*task],
-        Ok(Tasks::Several(tasks)) => tasks,
+        Ok(Tasks::Several(graph)) => graph.items.into_iter().map(|item| Ok(item.submission)).collect(),
         Err(problem) => return rejected(&problem),
     };
     assert!(tasks.len() <= proto::BATCH_TASKS_MAX);

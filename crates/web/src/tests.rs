@@ -1,6 +1,7 @@
 //! The translation of requests, with a node that writes down what it is asked.
 
 mod bodies;
+mod graphs;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -114,7 +114,7 @@ pub(crate) struct AddArgs {
     #[arg(long)]
     pub(crate) replace: bool,
     #[command(flatten)]
-    pub(crate) work: WorkArgs,
+    pub(crate) work: WorkArgs<true>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use proto::task::Condition;
 
 use super::values::{duration, path};
+use super::work::excluded_by_batch;
 use super::{Common, ListArgs, ManyArgs, ShowArgs, WorkArgs, parse_prefix};
 
 /// Submit tasks, inspect them, wait for them.
@@ -88,15 +88,13 @@ Examples:
 
 A file for --batch has a JSON object for each task, one per line or all in an array;
 \"ref\" names a task for the \"after\" of others in the same file, in any order:
-  {\"ref\": \"copy\", \"command\": [\"copy\", \"a\", \"b\"], \"locks\": [\"disk-b\"]}
+  {\"ref\": \"copy\", \"command\": [\"copy\", \"a\", \"b\"], \"lock\": [\"disk-b\"]}
   {\"ref\": \"undo\", \"command\": [\"rm\", \"b\"], \"after\": {\"copy\": \"failure\"}}
   {\"kind\": \"sleep\", \"payload\": {\"ms\": 5}, \"after\": {\"copy\": \"success\"},
-   \"delay\": \"5m\", \"priority\": 3, \"retries\": 2, \"limits\": {\"pool\": 4}}
+   \"delay\": \"5m\", \"priority\": 3, \"retries\": 2, \"limit\": {\"pool\": 4}}
   {\"command\": [\"report\"], \"after\": [\"copy*\"]}   all that begin like that, up to 10000
-The whole file is checked before anything is sent. Other fields: name, labels,
-retry_backoff, run_timeout, queue_timeout, at, no_retry_on, on_lost, on_failure,
-idempotency_key, env, cwd, progress_timeout, stdin, user, umask, resources,
-task_limits {\"memory_bytes\", \"cpu_percent\", \"processes\"}, pid_namespace, require, prefer, avoid, spread, slots.
+The whole file is checked before anything is sent. Every flag that describes
+the task is a field, with underscores for hyphens: see docs/tasks.md.
 
 A command reports progress by writing lines like {\"percent\": 40, \"message\":
 \"..\", \"checkpoint\": ..} to the file descriptor TASKD_PROGRESS_FD. The next
@@ -189,17 +187,7 @@ pub(crate) struct TasksArgs {
 #[derive(Debug, Args)]
 pub(crate) struct SubmitArgs {
     #[command(flatten)]
-    pub(crate) work: WorkArgs,
-    /// Start the task at this time, for example 2026-12-01T03:00:00Z or 2026-12-01T05:00+02:00
-    #[arg(long, value_name = "TIME", value_parser = text::parse_time, conflicts_with = "delay")]
-    pub(crate) at: Option<std::time::SystemTime>,
-    /// Start the task after this one has succeeded, failed, or ended in any way; cancel it if that cannot happen
-    /// (repeatable)
-    #[arg(long, value_name = "ID[:success|failure|always]", value_parser = parse_after)]
-    pub(crate) after: Vec<(String, Condition)>,
-    /// Return the existing task if one was submitted with the same key
-    #[arg(long, value_name = "KEY")]
-    pub(crate) idempotency_key: Option<String>,
+    pub(crate) work: WorkArgs<false>,
     /// Time to keep trying if no node or no leader answers
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(crate) submit_timeout: Duration,
@@ -207,13 +195,7 @@ pub(crate) struct SubmitArgs {
     #[arg(long)]
     pub(crate) wait: bool,
     /// Submit many tasks: a file with one JSON object per task, or - for stdin
-    #[arg(long, value_name = "FILE|-", conflicts_with_all = [
-        "kind", "payload", "name", "priority", "retries", "retry_backoff", "retry_backoff_max", "no_retry_on",
-        "run_timeout", "queue_timeout", "progress_timeout", "at", "delay", "after", "locks", "limits", "on_lost", "labels",
-        "on_failure", "idempotency_key", "wait", "env", "cwd", "command", "require", "prefer", "avoid", "spread", "slots",
-        "stdin", "user", "umask", "memory", "cpu_seconds", "open_files", "processes", "file_size", "task_memory_max",
-        "task_cpu_quota", "task_processes_max", "pid_namespace",
-    ], value_parser = path())]
+    #[arg(long, value_name = "FILE|-", conflicts_with_all = excluded_by_batch(), value_parser = path())]
     pub(crate) batch: Option<PathBuf>,
 }
 
@@ -237,18 +219,4 @@ pub(crate) struct WaitArgs {
     /// Longest time to wait [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) timeout: Option<Duration>,
-}
-
-fn parse_after(text: &str) -> Result<(String, Condition), String> {
-    let (id, on) = text.split_once(':').unwrap_or((text, "success"));
-    Ok((parse_prefix(id)?, parse_condition(on)?))
-}
-
-pub(crate) fn parse_condition(text: &str) -> Result<Condition, String> {
-    match text {
-        "success" => Ok(Condition::Success),
-        "failure" => Ok(Condition::Failure),
-        "always" => Ok(Condition::Always),
-        _ => Err(format!("{text:?} is no way to end: use success, failure or always")),
-    }
 }

@@ -1,111 +1,145 @@
-//! Definition of a task.
+//! The flags that define a task, derived from the options of the task document.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
-use proto::task::{Limit, LostPolicy};
+use clap::builder::{PossibleValuesParser, TypedValueParser as _, ValueParser};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
+use task_spec::{Document, Form, Scope, Shape, TaskOption, options, released};
 
-use super::values::duration;
-use super::{PlacingArgs, RunningArgs, parse_pair};
+use super::parse_prefix;
+use super::values::{duration, path};
 
-/// Flags that define a task, for single submissions and schedules.
-#[derive(Debug, Args)]
-pub(crate) struct WorkArgs {
-    /// Kind of task: exec, sleep, noop, or one that the nodes register
-    #[arg(long, default_value = "exec")]
-    pub(crate) kind: String,
-    /// Payload for the task's service: text, @FILE, or - for stdin. Not for exec, which gets the command
-    #[arg(long, value_name = "JSON|@FILE|-", conflicts_with = "command")]
-    pub(crate) payload: Option<String>,
-    /// Name, shown in lists and messages
-    #[arg(long)]
-    pub(crate) name: Option<String>,
-    /// Priority, -100 to 100; the highest runs first
-    #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-100..=100))]
-    pub(crate) priority: i32,
-    /// Number of retries after failed attempts. Attempts lost with their node are repeated up to max(N, 3) times
-    #[arg(long, alias = "retry", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1000))]
-    pub(crate) retries: u32,
-    /// Pause before the first retry; doubles each time, up to --retry-backoff-max
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) retry_backoff: Option<Duration>,
-    /// Time limit of one attempt, for example 90s or 2h [default: no limit]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) run_timeout: Option<Duration>,
-    /// Longest pause before a retry [default: 5m]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) retry_backoff_max: Option<Duration>,
-    /// Exit codes after which a retry cannot help (comma-separated)
-    #[arg(long, value_name = "CODE,…", value_delimiter = ',', allow_negative_numbers = true)]
-    pub(crate) no_retry_on: Vec<i32>,
-    /// Start the task this long after its submission
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) delay: Option<Duration>,
-    /// Longest wait for a free slot; then the task ends as timed_out [default: no limit]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) queue_timeout: Option<Duration>,
-    /// Longest time that an attempt may run without reporting progress (see --help); then it ends as timed_out [default: no
-    /// limit]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) progress_timeout: Option<Duration>,
-    /// Never run the task at the same time as another one with this key, on any node (repeatable)
-    #[arg(long = "lock", value_name = "KEY")]
-    pub(crate) locks: Vec<String>,
-    /// Run at most N tasks with this key at a time (repeatable)
-    #[arg(long = "limit", value_name = "KEY=N", value_parser = parse_limit)]
-    pub(crate) limits: Vec<Limit>,
-    /// Treatment of an attempt whose node is lost: `requeue` runs the task elsewhere once the old processes have certainly
-    /// ended, `requeue-now` at once (for work that may run twice), `fail` gives up
-    #[arg(long, value_enum, default_value_t = OnLost::Requeue, value_name = "POLICY")]
-    pub(crate) on_lost: OnLost,
-    /// Shell command that runs as a separate task if this one fails for good; '' for none. Its environment has
-    /// FAILED_TASK_ID, _NAME, _STATE, _REASON, _NODE and more [default: tasks.on_failure of the leader's configuration]
-    #[arg(long, value_name = "CMD", allow_hyphen_values = true)]
-    pub(crate) on_failure: Option<String>,
-    /// Run the task only on nodes with this label (repeatable)
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_pair)]
-    pub(crate) labels: Vec<(String, String)>,
-    #[command(flatten)]
-    pub(crate) placing: PlacingArgs,
-    /// Environment variable of the command (repeatable)
-    #[arg(long = "env", value_name = "NAME=VALUE", value_parser = parse_pair)]
-    pub(crate) env: Vec<(String, String)>,
-    /// Working directory of the command
-    #[arg(long, value_name = "DIR")]
-    pub(crate) cwd: Option<String>,
-    #[command(flatten)]
-    pub(crate) running: RunningArgs,
-    /// Program and its arguments; not interpreted by a shell
-    #[arg(last = true, value_name = "CMD")]
-    pub(crate) command: Vec<String>,
+/// Flags that define a task. `SCHEDULE` omits those that only a direct submission can have.
+#[derive(Debug)]
+pub(crate) struct WorkArgs<const SCHEDULE: bool> {
+    /// Each value that differs from the default, in the order of [`options`].
+    pub(crate) values: Vec<(&'static TaskOption, Value)>,
 }
 
-impl WorkArgs {
-    pub(crate) fn labels(&self) -> BTreeMap<String, String> {
-        self.labels.iter().cloned().collect()
+/// One value of a flag.
+#[derive(Clone, Debug)]
+pub(crate) enum Value {
+    /// A key, which is empty unless the option has keys, and the value's text.
+    Text(String, String),
+    /// The file that contains the value, or `-` for stdin.
+    File(PathBuf),
+}
+
+impl<const SCHEDULE: bool> WorkArgs<SCHEDULE> {
+    fn options() -> impl Iterator<Item = &'static TaskOption> + Clone {
+        options().filter(|option| !SCHEDULE || option.scope != Scope::Submission)
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum OnLost {
-    Requeue,
-    RequeueNow,
-    Fail,
+impl<const SCHEDULE: bool> Args for WorkArgs<SCHEDULE> {
+    fn augment_args(command: Command) -> Command {
+        let (of_command, of_task): (Vec<_>, _) =
+            Self::options().partition(|option| option.scope == Scope::Command);
+        command.args(of_task.into_iter().chain(of_command).map(flag))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
 }
 
-impl From<OnLost> for LostPolicy {
-    fn from(policy: OnLost) -> Self {
-        match policy {
-            OnLost::Requeue => Self::Requeue,
-            OnLost::RequeueNow => Self::RequeueNow,
-            OnLost::Fail => Self::Fail,
+impl<const SCHEDULE: bool> FromArgMatches for WorkArgs<SCHEDULE> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
+        let values = Self::options().flat_map(|option| {
+            let default = option.default_value();
+            let given = matches.get_many::<Value>(option.name).into_iter().flatten();
+            given
+                .filter(move |value| !matches!(value, Value::Text(_, text) if Some(text) == default.as_ref()))
+                .map(move |value| (option, value.clone()))
+        });
+        Ok(Self { values: values.collect() })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
+        Self::from_arg_matches(matches).map(|parsed| *self = parsed)
+    }
+}
+
+/// Returns the ids of the flags that `--batch` excludes. Releases have accepted and ignored `--secret` there.
+pub(super) fn excluded_by_batch() -> impl Iterator<Item = &'static str> {
+    options().map(|option| option.name).filter(|name| *name != "secret").chain(["wait"])
+}
+
+fn flag(option: &'static TaskOption) -> Arg {
+    let (usage, action) = match (option.shape, option.form) {
+        (Shape::Arguments, _) => ("", ArgAction::Append),
+        (Shape::Payload, _) => (", from the argument, @FILE, or - for stdin", ArgAction::Set),
+        (Shape::One, Form::Content) => (", from a local file, or - for stdin", ArgAction::Set),
+        (Shape::One, _) => ("", ArgAction::Set),
+        (Shape::List, Form::Range(..)) => (" (comma-separated)", ArgAction::Append),
+        (Shape::List | Shape::Table | Shape::Dependencies, _) => (" (repeatable)", ArgAction::Append),
+    };
+    let arg = Arg::new(option.name)
+        .help(format!("{}{usage}", option.description))
+        .value_name(option.placeholder)
+        .value_parser(parser(option))
+        .action(action);
+    if option.shape == Shape::Arguments {
+        return arg.num_args(1..).last(true);
+    }
+    arg.long(option.name.replace('_', "-"))
+        .aliases(released::flag_alias(option.name))
+        .default_values(option.default_value())
+        .value_delimiter(matches!((option.shape, option.form), (Shape::List, Form::Range(..))).then_some(','))
+        .allow_negative_numbers(matches!(option.form, Form::Range(..0, _)))
+        .allow_hyphen_values(option.form == Form::Script)
+}
+
+fn parser(option: &'static TaskOption) -> ValueParser {
+    let plain = |text: String| Value::Text(String::new(), text);
+    match (option.shape, option.form) {
+        (Shape::One, Form::Content) => path().map(Value::File).into(),
+        (Shape::One, Form::Word(words)) => PossibleValuesParser::new(words).map(plain).into(),
+        (Shape::One, Form::Range(min, max)) => {
+            clap::value_parser!(i64).range(min..=max).map(move |number| plain(number.to_string())).into()
         }
+        _ => ValueParser::new(move |text: &str| parse(option, text)),
     }
 }
 
-fn parse_limit(text: &str) -> Result<Limit, String> {
-    let wrong = || format!("{text:?} is no limit: use KEY=N, for example uploads=4");
-    let (key, max) = text.rsplit_once('=').ok_or_else(wrong)?;
-    Ok(Limit { key: key.to_owned(), max: max.parse().map_err(|_| wrong())? })
+/// Splits a flag's argument into key and value, and checks the value.
+fn parse(option: &TaskOption, argument: &str) -> Result<Value, String> {
+    let (key, text) = match option.shape {
+        Shape::Table => {
+            // A number contains no `=`, so its key may.
+            let pair =
+                if option.form.is_number() { argument.rsplit_once('=') } else { argument.split_once('=') };
+            let (key, text) = pair
+                .filter(|(key, _)| !key.is_empty())
+                .ok_or_else(|| format!("use {}", option.placeholder))?;
+            (key.to_owned(), text)
+        }
+        Shape::Dependencies => {
+            let (id, on) = argument.split_once(':').unwrap_or((argument, "success"));
+            (parse_prefix(id)?, on)
+        }
+        _ => (String::new(), argument),
+    };
+    if option.form == Form::Duration {
+        // Prints the warning about months.
+        duration(text)?;
+    }
+    Document::default().set(option, &key, text)?;
+    Ok(Value::Text(key, text.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pairs_are_split_into_key_and_value() {
+        let pair = |name, argument| match parse(task_spec::option(name).unwrap(), argument) {
+            Ok(Value::Text(key, text)) => format!("{key} {text}"),
+            other => other.unwrap_err(),
+        };
+        assert_eq!(pair("secret", "DB_PASSWORD=vault-db"), "DB_PASSWORD vault-db");
+        assert_eq!(["vault-db", "=f"].map(|bad| pair("secret", bad)), ["use NAME=FILE"; 2]);
+        assert_eq!([pair("env", "A=b=c"), pair("limit", "a=b=4")], ["A b=c", "a=b 4"]);
+    }
 }

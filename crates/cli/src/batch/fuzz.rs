@@ -21,7 +21,7 @@ pub fn check(input: &[u8]) {
     assert!(!items.is_empty() && positions.len() == items.len());
     for (at, item) in items.iter().enumerate() {
         assert_eq!(item.submission.spec.check(), Ok(()));
-        assert!((1..=input.len()).contains(&item.line));
+        assert!((1..=input.len()).contains(&item.position));
         for dependency in &item.submission.spec.rules().after {
             assert!(positions.get(&dependency.task).is_none_or(|other| *other < at));
         }
@@ -30,7 +30,7 @@ pub fn check(input: &[u8]) {
         let utf16: Vec<_> =
             "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
         let again = parse(Cursor::new(utf16)).expect("the same file in UTF-16");
-        let content = |item: super::Item| (item.line, item.name, item.submission.spec.payload);
+        let content = |item: super::Item| (item.position, item.name, item.submission.spec.payload);
         assert!(items.into_iter().map(content).eq(again.into_iter().map(content)));
     }
 }

@@ -19,7 +19,7 @@ fn a_graph_in_any_order_is_put_in_order() {
         {"ref": "a", "command": ["true"], "delay": "90s", "retries": 2, "no_retry_on": [2]}
     "#;
     let items = read(text).unwrap();
-    let names: Vec<_> = items.iter().map(|item| (item.name.as_deref().unwrap(), item.line)).collect();
+    let names: Vec<_> = items.iter().map(|item| (item.name.as_deref().unwrap(), item.position)).collect();
     assert_eq!(names, [("a", 5), ("b", 3), ("c", 2)]);
     let (a, b) = (items[0].submission.id, items[1].submission.id);
     let after = &items[2].submission.spec.rules().after;
@@ -37,7 +37,7 @@ fn what_is_wrong_is_said_with_its_line() {
     let rows = [
         ("", "it contains no task"),
         ("{\"kind\": \"noop\"}\n{\"kinds\": 1}", "line 2: there is no field `kinds`: did you mean `kind`?"),
-        ("{}", "line 1: a task of kind exec has a \"command\""),
+        ("{}", "line 1: there is no command: write \"command\""),
         ("{\"kind\": \"noop\", \"after\": {\"x\": \"success\"}}", "neither a \"ref\" of this file nor"),
         (
             "{\"kind\": \"noop\", \"ref\": \"a\", \"after\": {\"a\": \"always\"}}",
@@ -57,14 +57,17 @@ fn what_is_wrong_is_said_with_its_line() {
         ("{\"kind\": \"noop\", \"after\": [\"copy-*\"]}", "no \"ref\" of this file begins like that"),
         ("{\"kind\": \"noop\", \"ref\": \"a\"}\n{\"kind\": \"noop\", \"ref\": \"a\"}", "is line 1's already"),
         ("{\"kind\": \"noop\", \"priority\": 500}", "line 1: priority 500"),
-        ("{\"kind\": \"noop\", \"after\": {\"a\": \"maybe\"}}", "use success, failure or always"),
+        (
+            "{\"kind\": \"noop\", \"after\": {\"a\": \"maybe\"}}",
+            "is not one of \"success\", \"failure\", \"always\"",
+        ),
         ("{\"kind\": \"noop\", \"at\": \"tomorrow\"}", "use for example 2026"),
         (
             "{\"kind\": \"noop\"}\n\n{\"kind\": \"noop\", \"retrys\": 1}",
             "line 3: there is no field `retrys`: did you mean `retries`?",
         ),
         ("{\"kind\": \"noop\"}\n{\"kind\" \"noop\"}", "line 2, column 9: expected `:`"),
-        ("{}", "line 1: a task of kind exec has"),
+        ("{\"kind\": \"noop\", \"kind\": \"noop\"}", "line 1: duplicate field `kind`"),
         ("{\"kind\": \"noop\"}\n  {\"kind\": noop}", "line 2, column 13: expected ident"),
         (
             "[\n {\"kind\": \"noop\",\n  \"delay\": 5\n }]",

@@ -10,7 +10,6 @@ use cluster_config::ClusterConfig;
 use coord::LeaseTiming;
 use proto::api::{ApiError, ApiErrorKind, Via};
 use proto::config::{ConfigChange, PresentWorkload};
-use proto::level;
 use proto::vip::{Applied, ConfigEntry, ConfigText};
 use tarpc::context::Context;
 use vip::config::{Config, Moved};
@@ -65,10 +64,11 @@ impl ApiServer {
         if new.workload.is_empty() && old.workload.is_empty() {
             return self.change_here(&change, None).await;
         }
+        let (level, feature) = new.workload_level();
         if !new.workload.is_empty()
             && let Some(view) = self.node_state.view().filter(|view| view.cluster.is_some())
         {
-            view.levels().require(level::WORKLOAD, level::WORKLOAD_ARE)?;
+            view.levels().require(level, feature)?;
         }
         if via == Via::Peer {
             return self.change_as_leader(context, via, change).await;
@@ -82,7 +82,7 @@ impl ApiServer {
                 // Older releases could not read the revision. A node that has not joined yet does not know whether there are any.
                 if !change.dry_run && !new.workload.is_empty() {
                     let joined = self.node_state.view().filter(|view| view.cluster.is_some());
-                    joined.ok_or(error)?.levels().require(level::WORKLOAD, level::WORKLOAD_ARE)?;
+                    joined.ok_or(error)?.levels().require(level, feature)?;
                 }
                 self.change_here(&change, None).await
             }

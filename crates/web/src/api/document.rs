@@ -123,7 +123,7 @@ fn complete(path: &str, operation: &mut Value) {
     }
 }
 
-/// Adds the forms in which tasks are submitted: the fields of a command beside those of its task.
+/// Adds the forms in which tasks are submitted: the task document, and the fields of a stored task and of its command.
 fn inputs(schemas: &mut Map<String, Value>) {
     let mut task = schemas["TaskSpec"].clone();
     let command = schemas["ExecPayload"]["properties"].clone();
@@ -133,9 +133,23 @@ fn inputs(schemas: &mut Map<String, Value>) {
     let payload = json!({ "type": "object", "description": "JSON for the task's service." });
     fields["payload"]["oneOf"].as_array_mut().expect("forms").push(payload);
     fields.retain(|name, _| !["origin", "owner"].contains(&name.as_str()));
-    task["description"] = "A task: a command (`argv`), or a `kind` with its `payload`.".into();
+    let document = task_spec::schema();
+    for (name, option) in document["properties"].as_object().expect("options") {
+        match fields.get_mut(name) {
+            None => drop(fields.insert(name.clone(), option.clone())),
+            // These have another type in a stored task.
+            Some(stored) if ["retries", "umask"].contains(&name.as_str()) => {
+                *stored = json!({ "anyOf": [option, stored] });
+            }
+            Some(stored) => stored["description"] = option["description"].clone(),
+        }
+    }
+    task["description"] =
+        "A task: a `command`, or a `kind` with its `payload`. The fields of a stored task (`argv`, `rules` and others) are \
+         accepted too, but one option may not be given in two spellings."
+            .into();
     task["additionalProperties"] = false.into();
-    task["anyOf"] = json!([{ "required": ["argv"] }, { "required": ["kind"] }]);
+    task["anyOf"] = json!([{ "required": ["command"] }, { "required": ["argv"] }, { "required": ["kind"] }]);
     task.as_object_mut().expect("a schema").remove("required");
     let mut schedule = schemas["ScheduleSpec"].clone();
     schedule["properties"]["task"] = json!({ "$ref": "#/components/schemas/NewTask" });

@@ -1,14 +1,20 @@
 //! Converts the JSON of tasks and schedules, in time and memory linear in its size.
 
+use std::collections::BTreeMap;
+
 use client::draw_id;
 use proto::api::{ApiError, ApiErrorKind, Submission};
 use proto::schedule::ScheduleSpec;
 use proto::task::{Ability, ExecPayload, TaskSpec, secret};
 use proto::{BATCH_BYTES_MAX, BATCH_TASKS_MAX, TaskId};
 use serde_json::value::RawValue;
+use task_spec::graph::{self, Entry, Item, Source};
+use task_spec::json::{self, Dialect};
+use task_spec::raw::{self, Fields};
+use task_spec::{Document, released};
 
 use crate::problem::{Answer, Problem};
-use crate::read::{Fields, compact, field_names, fields, items, read, read_fields};
+use crate::read::{field_names, read, read_fields};
 
 /// Upper bound on the abilities that a command can need. The leader derives the list from the payload, whatever a client sends.
 const ABILITIES_MAX: usize = Ability::ALL.len() + secret::COUNT_MAX;
@@ -24,51 +30,83 @@ const UNCHECKED_BYTES_MAX: usize = 1 << 10;
 #[derive(Debug)]
 pub(crate) enum Tasks {
     One(Box<Checked>),
-    Several(Vec<Checked>),
+    Several(Graph),
+}
+
+/// The tasks of one request, which may depend on each other.
+#[derive(Debug)]
+pub(crate) struct Graph {
+    /// Tasks to submit, with their joins, each after its dependencies.
+    pub(crate) items: Vec<Item>,
+    /// Errors of the tasks that exceed a limit, by their index in the request.
+    pub(crate) rejected: BTreeMap<usize, ApiError>,
 }
 
 /// Reads one task, or several: `{"tasks": […]}`. `key` is the request's idempotency key.
 pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
     let mut outer = fields(json)?;
     let Some(list) = outer.remove("tasks") else {
-        return Ok(Tasks::One(Box::new(checked(submission(outer, None, key)?, json))));
+        drop(outer);
+        return task(json, None, key).map(|task| Tasks::One(Box::new(task)));
     };
     if let Some(other) = outer.keys().next() {
         return Err(Problem::invalid(format!("{other:?} is beside \"tasks\": write it into each of them")));
     }
-    let list = items(list).map_err(|problem| problem.within("tasks"))?;
+    let list = raw::items(list).map_err(|error| Problem::invalid(error).within("tasks"))?;
     if list.len() > BATCH_TASKS_MAX {
         return Err(Problem::invalid(format!(
             "these are {} tasks, and a request may have {BATCH_TASKS_MAX}: send several requests",
             list.len()
         )));
     }
-    let (mut tasks, mut bytes) = (Vec::with_capacity(list.len()), 0);
-    for (index, json) in list.into_iter().enumerate() {
-        let key = key.as_ref().map(|key| format!("{key}/{}", index + 1));
-        let task = fields(json).and_then(|fields| submission(fields, None, key));
-        let task = task.map_err(|problem| problem.within(&format!("tasks[{index}]")))?;
-        bytes += task.spec.payload.len();
-        tasks.push(checked(task, json));
+    let (mut entries, mut rejected) = (Vec::with_capacity(list.len()), BTreeMap::new());
+    let (mut bytes, mut dependencies) = (0, 0);
+    for (position, json) in list.into_iter().enumerate() {
+        let located = |problem: Problem| problem.within(&format!("tasks[{position}]"));
+        let key = key.as_ref().map(|key| format!("{key}/{}", position + 1));
+        let mut entry = Entry { position, ..entry(json, None, key).map_err(located)? };
+        let counted = Source::Request.count_dependencies(&mut dependencies, entry.after.len());
+        counted.map_err(|error| located(Problem::invalid(error)))?;
+        bytes += entry.submission.spec.payload.len();
+        if let Err(error) = check(&entry.submission.spec, json) {
+            // The name remains valid. The leader rejects the dependents, because it does not know this task.
+            entry.submission.spec = TaskSpec::new("", Vec::new());
+            rejected.insert(position, error);
+        }
+        entries.push(entry);
     }
     if bytes > BATCH_BYTES_MAX {
         return Err(Problem::invalid(format!(
             "the payloads have {bytes} bytes, and those of a request may have {BATCH_BYTES_MAX}: send several requests"
         )));
     }
-    Ok(Tasks::Several(tasks))
+    let mut items = graph::build(entries, Source::Request).map_err(Problem::invalid)?;
+    items.retain(|item| !rejected.contains_key(&item.position));
+    if items.len() > BATCH_TASKS_MAX {
+        return Err(Problem::invalid(format!(
+            "these are {} tasks with the joins for long lists in \"after\", and a request may have {BATCH_TASKS_MAX}: send \
+             several requests",
+            items.len()
+        )));
+    }
+    Ok(Tasks::Several(Graph { items, rejected }))
 }
 
 /// Reads one task. Its id and its idempotency key may be in the JSON, or come from the request.
 pub(crate) fn task(json: &RawValue, id: Option<TaskId>, key: Option<String>) -> Answer<Checked> {
-    submission(fields(json)?, id, key).map(|task| checked(task, json))
+    let Entry { after, mut submission, .. } = entry(json, id, key)?;
+    graph::add_by_id(&mut submission.spec, after).map_err(Problem::invalid)?;
+    Ok(check(&submission.spec, json).map(|()| submission))
 }
 
 /// Reads a schedule, whose task has the same forms as a submitted one.
 pub(crate) fn schedule(json: &RawValue) -> Answer<ScheduleSpec> {
     let mut outer = fields(json)?;
-    let task =
-        outer.get_mut("task").map(|task| spec(fields(std::mem::replace(task, literal(r#"{"kind":""}"#)))?));
+    let task = outer.get_mut("task").map(|task| {
+        let (mut document, _) = document(fields(std::mem::replace(task, literal(r#"{"kind":""}"#)))?)?;
+        let (after, mut spec) = (document.take_after(), document.into_spec());
+        graph::add_by_id(&mut spec, after).map(|()| spec).map_err(Problem::invalid)
+    });
     let task = task.transpose().map_err(|problem| problem.within("task"))?;
     let schedule: ScheduleSpec = read_fields(outer)?;
     Ok(ScheduleSpec { task: task.unwrap_or(schedule.task), ..schedule })
@@ -76,78 +114,66 @@ pub(crate) fn schedule(json: &RawValue) -> Answer<ScheduleSpec> {
 
 /// Rejects a large task that exceeds a limit, which frees its memory early. A small one is left to the leader, so that its rejection
 /// is counted and audited.
-fn checked(task: Submission, json: &RawValue) -> Checked {
-    if json.get().len() > UNCHECKED_BYTES_MAX {
-        task.spec.check().map_err(|error| ApiError::new(ApiErrorKind::Invalid, error.to_string()))?;
+fn check(spec: &TaskSpec, json: &RawValue) -> Result<(), ApiError> {
+    if json.get().len() <= UNCHECKED_BYTES_MAX {
+        return Ok(());
     }
-    Ok(task)
+    spec.check().map_err(|error| ApiError::new(ApiErrorKind::Invalid, error.to_string()))
 }
 
-fn submission(mut fields: Fields<'_>, id: Option<TaskId>, key: Option<String>) -> Answer<Submission> {
+fn entry(json: &RawValue, id: Option<TaskId>, key: Option<String>) -> Answer<Entry> {
+    let mut fields = fields(json)?;
     let own: Option<TaskId> =
         fields.remove("id").map(read).transpose().map_err(|problem| problem.within("id"))?;
     if id.is_some() && own.is_some() && id != own {
         return Err(Problem::invalid("the id in the body is not that of the URL: leave it out"));
     }
-    let mut spec = spec(fields)?;
+    let (mut document, name) = document(fields)?;
+    let (after, mut spec) = (document.take_after(), document.into_spec());
     if key.is_some() && spec.idempotency_key.is_some() && key != spec.idempotency_key {
         return Err(Problem::invalid(
             "idempotency_key is not the header's Idempotency-Key: leave one of them out",
         ));
     }
     spec.idempotency_key = spec.idempotency_key.or(key);
-    Ok(Submission { id: id.or(own).unwrap_or_else(draw_id), spec })
+    Ok(Entry {
+        position: 0,
+        name,
+        after,
+        submission: Submission { id: id.or(own).unwrap_or_else(draw_id), spec },
+    })
 }
 
-/// Reads the description of a task. In the short form of a command, the fields of the payload are among those of the task.
-fn spec(fields: Fields<'_>) -> Answer<TaskSpec> {
-    let names = field_names::<ExecPayload>();
-    let (command, mut task): (Fields<'_>, Fields<'_>) =
-        fields.into_iter().partition(|(name, _)| names.contains(&name.as_str()));
-    let given = task.remove("payload");
-    let payload = if let Some(name) = command.keys().next() {
-        if given.is_some() {
-            return Err(Problem::invalid(format!(
-                "{name:?} belongs into the payload: leave one of them out"
-            )));
-        }
-        let kind = *task.entry("kind".to_owned()).or_insert_with(|| literal(r#""exec""#));
-        if !read::<String>(kind).is_ok_and(|kind| kind == "exec") {
-            return Err(Problem::invalid(format!(
-                "{name:?} is for a command, and kind {kind} has a \"payload\""
-            )));
-        }
-        // Read here, where a mistake still has a name.
-        let command: ExecPayload = read_fields(command)?;
-        serde_json::to_vec(&command).unwrap_or_default()
-    } else if task.contains_key("kind") {
-        given.map_or(Ok(Vec::new()), payload).map_err(|problem| problem.within("payload"))?
-    } else {
-        let detail =
-            "there is no command: write {\"argv\": [\"uname\", \"-a\"]}, or a \"kind\" with its \"payload\"";
-        return Err(Problem::invalid(detail));
-    };
-    let mut spec = TaskSpec { payload, ..read_fields(task)? };
+/// Reads a task document and its `ref`. The fields of a stored task and of its command are valid too, so that the output of `GET`
+/// can be submitted again.
+fn document(fields: Fields<'_>) -> Answer<(Document, Option<String>)> {
+    let (of_task, of_command) = (field_names::<TaskSpec>(), field_names::<ExecPayload>());
+    let others = [of_task, of_command].concat();
+    let (stored, fields): (Fields<'_>, Fields<'_>) = fields.into_iter().partition(|(name, json)| {
+        others.contains(&name.as_str()) && task_spec::option(name).is_none()
+            || released::is_stored_form(name, json)
+    });
+    let (mut command, mut task): (Fields<'_>, Fields<'_>) =
+        stored.clone().into_iter().partition(|(name, _)| of_command.contains(&name.as_str()));
+    command.entry("argv".to_owned()).or_insert_with(|| literal("[]"));
+    task.insert("kind".to_owned(), literal(r#""exec""#));
+    let mut spec: TaskSpec = read_fields(task)?;
     if let Some(placing) = spec.rules.as_mut().and_then(|rules| rules.placing.as_mut()) {
         placing.abilities.truncate(ABILITIES_MAX);
         placing.abilities.shrink_to_fit();
     }
-    Ok(spec)
+    let mut document = Document::with_values(spec, read_fields(command)?);
+    released::give_paths(&mut document, &stored).map_err(invalid)?;
+    let name = json::read(&mut document, &fields, Dialect::Http, &others).map_err(invalid)?;
+    released::http_problem(&document).map_or(Ok((document, name)), |problem| Err(invalid(problem)))
 }
 
-/// Reads a payload: a JSON object, which is passed on as text, a string, or a list of bytes.
-fn payload(json: &RawValue) -> Answer<Vec<u8>> {
-    match json.get().as_bytes().first() {
-        Some(b'{') => compact(json),
-        Some(b'[') => {
-            // Checked first, because the parser's error would quote a string of any length.
-            let bytes = (!json.get().contains('"')).then(|| serde_json::from_str(json.get()).ok()).flatten();
-            bytes.ok_or_else(|| {
-                Problem::invalid("a list has to consist of bytes, 0 to 255: put other JSON into an object")
-            })
-        }
-        _ => read::<Option<String>>(json).map(|text| text.unwrap_or_default().into_bytes()),
-    }
+fn fields(json: &RawValue) -> Answer<Fields<'_>> {
+    raw::fields(json).map_err(Problem::invalid)
+}
+
+fn invalid(error: impl ToString) -> Problem {
+    Problem::invalid(error.to_string())
 }
 
 fn literal(json: &'static str) -> &'static RawValue {
@@ -188,14 +214,34 @@ mod tests {
         assert_eq!(spec(view::json(&short)), Ok(short));
         for (wrong, expected) in [
             (json!({}), "there is no command"),
-            (json!({ "argv": ["true"], "kind": "sleep" }), "\"argv\" is for a command, and kind \"sleep\""),
-            (json!({ "argv": ["true"], "payload": "" }), "\"argv\" belongs into the payload"),
+            (
+                json!({ "argv": ["true"], "kind": "sleep" }),
+                "`argv` is for the command of kind exec: give kind \"sleep\"",
+            ),
+            (json!({ "argv": ["true"], "payload": "" }), "has a command instead of a payload"),
             (json!({ "argv": "true" }), "argv: invalid type: string \"true\", expected a sequence"),
             (json!({ "argv": ["true"], "nam": "x" }), "there is no field `nam`: did you mean `name`?"),
             (json!({ "argv": ["true"], "id": 5 }), "id: invalid type"),
+            (json!({ "argv": ["true"], "command": ["true"] }), "`argv` and `command` set the same option"),
+            (
+                json!({ "kind": "noop", "slots": 2, "rules": { "placing": { "slots": 2 } } }),
+                "`rules.placing.slots` and `slots` set the same option",
+            ),
+            (json!({ "command": [] }), "the command is empty"),
+            (json!({ "command": ["true"], "secret": { "A": "" } }), "it is empty"),
+            (json!({ "command": ["true"], "secret": { "A": "../f" } }), "dot"),
+            (json!({ "kind": "noop", "after": ["a"] }), "\"after\" \"a\" is not a whole task id"),
         ] {
             let said = spec(wrong).unwrap_err();
             assert!(said.contains(expected), "{said:?} should contain {expected:?}");
+        }
+    }
+
+    #[test]
+    fn commands_that_a_release_left_to_the_runner_are_accepted() {
+        for task in [json!({ "kind": "exec" }), json!({ "argv": [] }), json!({ "argv": ["id"], "user": "" })]
+        {
+            assert!(spec(task.clone()).is_ok(), "{task}");
         }
     }
 
@@ -217,7 +263,7 @@ mod tests {
         let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
         for (text, expected) in [
             (format!(r#"{{"kind": "k", "{long}": 1}}"#), "/openapi.json names them all"),
-            (format!(r#"{{"kind": "k", "priority": "{long}"}}"#), "expected i32"),
+            (format!(r#"{{"kind": "k", "priority": "{long}"}}"#), "expected a number from -100 to 100"),
             (
                 format!(r#"{{"kind": "k", "name": "{}"}}"#, long.repeat(8)),
                 "name: the value has 1600002 bytes",

@@ -93,7 +93,7 @@ struct Changed {
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
     request_body(
         content = ref("#/components/schemas/NewSchedule"),
-        example = json!({"cron": "30 2 * * *", "zone": "Europe/Berlin", "task": {"argv": ["true"]}}),
+        example = json!({"cron": "30 2 * * *", "zone": "Europe/Berlin", "task": {"command": ["true"]}}),
     ),
     responses((status = 200, description = "The schedule after the order", body = Changed)),
 ))]

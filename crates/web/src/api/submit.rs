@@ -1,5 +1,7 @@
 //! Submissions: tasks as people write them with `curl`.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -8,7 +10,7 @@ use proto::api::{ApiError, ApiErrorKind, Submission, Submitted, Via};
 use serde::Serialize;
 
 use super::WRITE_WITHIN;
-use super::parse::{self, Checked, Tasks};
+use super::parse::{self, Checked, Graph, Tasks};
 use crate::problem::{Answer, Problem};
 use crate::read::{Named, Unread};
 use crate::visitor::Visitor;
@@ -44,6 +46,10 @@ impl From<Submitted> for Accepted {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Batch {
     tasks: Vec<Accepted>,
+    /// Id of each accepted task that has a `ref`, by that name. Omitted if there is none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(test, schema(required = false))]
+    refs: BTreeMap<String, TaskId>,
 }
 
 /// Submits a task under an id that the client has drawn, 32 hexadecimal digits. The request may be repeated.
@@ -60,7 +66,7 @@ pub(super) struct Batch {
     ),
     request_body(
         content = ref("#/components/schemas/NewTask"),
-        example = json!({"argv": ["sh", "-c", "echo hi"], "name": "hello"}),
+        example = json!({"command": ["sh", "-c", "echo hi"], "name": "hello"}),
     ),
     responses(
         (status = 201, description = "The task was accepted", body = Accepted),
@@ -78,8 +84,8 @@ pub(super) async fn one(
     alone(&visitor, task).await
 }
 
-/// Submits a task, or several: `{"tasks": […]}`. Each of several is accepted or refused on its own. With `Idempotency-Key`, the
-/// request may be repeated.
+/// Submits a task, or several: `{"tasks": […]}`. Each of several is accepted or refused on its own, and may name others in `after`
+/// by their `ref`. With `Idempotency-Key`, the request may be repeated.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/tasks",
@@ -92,7 +98,7 @@ pub(super) async fn one(
     ),
     request_body(
         content = ref("#/components/schemas/NewTasks"),
-        example = json!({"argv": ["sh", "-c", "echo hi"], "name": "hello"}),
+        example = json!({"command": ["sh", "-c", "echo hi"], "name": "hello"}),
     ),
     responses(
         (status = 201, description = "The task was accepted", body = Accepted),
@@ -105,18 +111,23 @@ pub(super) async fn one(
 ))]
 pub(super) async fn many(visitor: Visitor, headers: HeaderMap, body: Unread) -> Answer<Response> {
     let key = key(&headers);
-    let tasks = match body.json(move |json| parse::tasks(json, key?)).await? {
+    let Graph { items, rejected } = match body.json(move |json| parse::tasks(json, key?)).await? {
         Tasks::One(task) => return alone(&visitor, *task).await,
-        Tasks::Several(tasks) => tasks,
+        Tasks::Several(graph) => graph,
     };
-    let (mut valid, mut errors) = (Vec::new(), Vec::new());
-    for task in tasks {
-        errors.push(task.map(|task| valid.push(task)).err());
+    let (origins, tasks): (Vec<_>, Vec<_>) =
+        items.into_iter().map(|item| ((item.position, item.join, item.name), item.submission)).unzip();
+    let answers = if tasks.is_empty() { Vec::new() } else { submit(&visitor, tasks).await? };
+    let mut results: BTreeMap<_, Accepted> =
+        rejected.into_iter().map(|(position, error)| (position, Submitted::Refused(error).into())).collect();
+    let mut refs = BTreeMap::new();
+    // If a join was refused, so was the task that needs it.
+    for ((position, _, name), answer) in origins.into_iter().zip(answers).filter(|((_, join, _), _)| !join) {
+        let result = Accepted::from(answer);
+        refs.extend(name.zip(result.id));
+        results.insert(position, result);
     }
-    let mut answers = if valid.is_empty() { Vec::new() } else { submit(&visitor, valid).await? }.into_iter();
-    let answers =
-        errors.into_iter().filter_map(|error| error.map(Submitted::Refused).or_else(|| answers.next()));
-    Ok(Json(Batch { tasks: answers.map(Accepted::from).collect() }).into_response())
+    Ok(Json(Batch { tasks: results.into_values().collect(), refs }).into_response())
 }
 
 async fn alone(visitor: &Visitor, task: Checked) -> Answer<Response> {

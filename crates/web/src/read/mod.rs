@@ -2,7 +2,6 @@
 //! place and the remedy, and nothing is ignored silently.
 
 mod body;
-mod raw;
 mod routes;
 mod strict;
 mod values;
@@ -17,7 +16,6 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::body::{Body, Reserved, Text, Unread};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::body::{json, receive};
-pub(crate) use self::raw::{Fields, compact, fields, items};
 pub(crate) use self::strict::{field_names, read, read_fields};
 pub(crate) use self::values::{Flag, Labels, States};
 use crate::problem::{Answer, Problem};

@@ -10,8 +10,8 @@ use serde::de::{DeserializeOwned, Deserializer, Error as _, IntoDeserializer, Un
 use serde::forward_to_deserialize_any;
 use serde_json::value::RawValue;
 use serde_json::{Error, Value};
+use task_spec::raw::{self, Fields, message};
 
-use super::raw::{Fields, SCALAR_BYTES_MAX, message, split_list, split_object};
 use crate::problem::{Answer, Problem};
 
 /// Upper bound on the nesting of lists and objects. Each level scans its text again. The deepest type has 5.
@@ -59,7 +59,7 @@ impl<'a> Strict<'a> {
         match self.json {
             _ if self.depth > DEPTH_MAX => Err(Error::custom("the value is nested too deeply")),
             Json::Text(text) if text.get().starts_with('{') => {
-                Ok(Self { json: Json::Object(split_object(text)?), ..self })
+                Ok(Self { json: Json::Object(raw::fields(text).map_err(Error::custom)?), ..self })
             }
             _ => Ok(self),
         }
@@ -78,7 +78,10 @@ impl<'de> Deserializer<'de> for Strict<'_> {
         match json {
             Json::Object(fields) => entries(fields, depth).deserialize_any(visitor),
             Json::Text(list) if is_list(list) => {
-                let items = split_list(list)?.into_iter().map(|item| Strict::below(item, depth));
+                let items = raw::items(list)
+                    .map_err(Error::custom)?
+                    .into_iter()
+                    .map(|item| Strict::below(item, depth));
                 SeqDeserializer::new(items).deserialize_any(visitor)
             }
             Json::Text(text) => scalar(text)?.deserialize_any(visitor),
@@ -158,12 +161,8 @@ fn is_list(text: &RawValue) -> bool {
 
 /// Parses a value that is neither a list nor an object.
 fn scalar(text: &RawValue) -> Result<Value, Error> {
-    match text.get().len() {
-        ..=SCALAR_BYTES_MAX => serde_json::from_str(text.get()),
-        bytes => {
-            Err(Error::custom(format_args!("the value has {bytes} bytes, the limit is {SCALAR_BYTES_MAX}")))
-        }
-    }
+    raw::check_scalar(text).map_err(Error::custom)?;
+    serde_json::from_str(text.get())
 }
 
 fn entries<'de>(

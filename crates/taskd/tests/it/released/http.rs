@@ -37,6 +37,12 @@ impl<'a> Comparison<'a> {
             self.followed.remove(&key);
             return broken;
         }
+        // A request may gain alternatives to a released form.
+        if let (true, None, Some(forms)) = (request, was.get("anyOf"), now["anyOf"].as_array())
+            && forms.iter().any(|now| self.compare(was, now, place, request).is_empty())
+        {
+            return Vec::new();
+        }
         match (was, now) {
             (Value::Object(_), Value::Object(_)) => self.objects(was, now, place, request),
             (Value::Array(was), Value::Array(now)) => {

@@ -7,49 +7,75 @@ use serde::de::{Deserializer as _, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, Error};
 
-use crate::problem::{Answer, Problem};
-
 /// Upper bound on the entries of one list or object. The longest valid list is a command of 87,000 empty arguments.
 const ENTRIES_MAX: usize = 100_000;
 
 /// Upper bound on a string or a field's name, in bytes of JSON: the largest payload with every byte escaped.
-pub(super) const SCALAR_BYTES_MAX: usize = 6 * proto::PAYLOAD_BYTES_MAX + 2;
+const SCALAR_BYTES_MAX: usize = 6 * proto::PAYLOAD_BYTES_MAX + 2;
 
 /// The fields of an object, each as its text. Of two fields with the same name, the later one counts.
-pub(crate) type Fields<'a> = BTreeMap<String, &'a RawValue>;
+pub type Fields<'a> = BTreeMap<String, &'a RawValue>;
+
+/// The fields of an object in the order of the text, including repeated names.
+pub type Entries<'a> = Vec<(String, &'a RawValue)>;
+
+/// Parses the text of an object.
+///
+/// # Errors
+/// The text is not a JSON object, or has too many fields. The error has the position.
+pub fn parse(json: &[u8]) -> Result<Entries<'_>, Error> {
+    let mut text = Deserializer::from_slice(json);
+    let entries = text.deserialize_map(Object)?;
+    text.end().map(|()| entries)
+}
 
 /// Returns the fields of an object.
 ///
 /// # Errors
 /// The value is not an object, or has too many fields.
-pub(crate) fn fields(json: &RawValue) -> Answer<Fields<'_>> {
+pub fn fields(json: &RawValue) -> Result<Fields<'_>, String> {
+    entries(json).map(Fields::from_iter)
+}
+
+pub(crate) fn entries(json: &RawValue) -> Result<Entries<'_>, String> {
     if !json.get().starts_with('{') {
-        return Err(Problem::invalid("this has to be an object with named fields"));
+        return Err("this has to be an object with named fields".to_owned());
     }
-    split_object(json).map_err(|error| Problem::invalid(message(&error)))
+    Deserializer::from_str(json.get()).deserialize_map(Object).map_err(|error| message(&error))
 }
 
 /// Returns the items of a list.
 ///
 /// # Errors
 /// The value is not a list, or has too many items.
-pub(crate) fn items(json: &RawValue) -> Answer<Vec<&RawValue>> {
+pub fn items(json: &RawValue) -> Result<Vec<&RawValue>, String> {
     if !json.get().starts_with('[') {
-        return Err(Problem::invalid("this has to be a list"));
+        return Err("this has to be a list".to_owned());
     }
-    split_list(json).map_err(|error| Problem::invalid(message(&error)))
+    Deserializer::from_str(json.get()).deserialize_seq(List).map_err(|error| message(&error))
 }
 
-pub(super) fn split_object(json: &RawValue) -> Result<Fields<'_>, Error> {
-    Deserializer::from_str(json.get()).deserialize_map(Object)
+/// Checks the size of a value that is about to be parsed as a string, number or boolean.
+///
+/// # Errors
+/// The value is too long.
+pub fn check_scalar(json: &RawValue) -> Result<(), String> {
+    match json.get().len() {
+        ..=SCALAR_BYTES_MAX => Ok(()),
+        bytes => Err(format!("the value has {bytes} bytes, the limit is {SCALAR_BYTES_MAX}")),
+    }
 }
 
-pub(super) fn split_list(json: &RawValue) -> Result<Vec<&RawValue>, Error> {
-    Deserializer::from_str(json.get()).deserialize_seq(List)
+pub(crate) fn string(json: &RawValue) -> Result<String, String> {
+    serde_json::from_str(json.get()).map_err(|error| message(&error))
+}
+
+pub(crate) fn is_null(json: &RawValue) -> bool {
+    json.get() == "null"
 }
 
 /// Returns an error's message without its line and column, which count from the start of a slice.
-pub(super) fn message(error: &Error) -> String {
+pub fn message(error: &Error) -> String {
     let (mut said, place) =
         (error.to_string(), format!(" at line {} column {}", error.line(), error.column()));
     said.truncate(said.strip_suffix(&place).map_or(said.len(), str::len));
@@ -60,8 +86,8 @@ pub(super) fn message(error: &Error) -> String {
 ///
 /// # Errors
 /// A string has an escape that is not a character.
-pub(crate) fn compact(json: &RawValue) -> Answer<Vec<u8>> {
-    let invalid = |error: Error| Problem::invalid(message(&error));
+pub fn compact(json: &RawValue) -> Result<Vec<u8>, String> {
+    let invalid = |error: Error| message(&error);
     let (mut rest, mut out) = (json.get().as_bytes(), Vec::new());
     while let [first, tail @ ..] = rest {
         if *first != b'"' {
@@ -91,20 +117,20 @@ pub(crate) fn compact(json: &RawValue) -> Answer<Vec<u8>> {
 struct Object;
 
 impl<'de> Visitor<'de> for Object {
-    type Value = Fields<'de>;
+    type Value = Entries<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
-        let mut fields = Fields::new();
+        let mut fields = Entries::new();
         for _ in 0..=ENTRIES_MAX {
             let Some((name, value)) = entries.next_entry::<String, _>()? else { return Ok(fields) };
             if name.len() > proto::PAYLOAD_BYTES_MAX {
                 return Err(A::Error::custom(format_args!("a field's name has {} bytes", name.len())));
             }
-            fields.insert(name, value);
+            fields.push((name, value));
         }
         Err(A::Error::custom(format_args!(
             "the object has more than {ENTRIES_MAX} fields, which is the limit"

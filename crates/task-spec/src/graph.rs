@@ -1,20 +1,16 @@
-//! Dependency graph of a batch file: resolves names, sorts tasks behind their dependencies, and inserts joins where a task
-//! has more dependencies than a record can hold.
+//! Dependency graph of a batch file or an HTTP request: resolves names, sorts tasks behind their dependencies, and inserts joins
+//! where a task has more dependencies than a record can hold.
 //!
 //! A join is a task of kind `noop` that depends on some of them. A report on 500 copies, for example, gets eight joins. The
 //! end of a copy then changes one short record instead of a long one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::draw_id;
 use proto::TaskId;
 use proto::api::Submission;
 use proto::task::{Condition, Dependency, Rules, TaskSpec};
 
-use super::Item;
-use super::lines::Entry;
-
-/// Upper bound on the dependencies of one task in a batch file. If a task's own record cannot hold all of them, additional tasks
+/// Upper bound on the dependencies of one task in a graph. If a task's own record cannot hold all of them, additional tasks
 /// (*joins*) are inserted that each wait for a part of the dependencies.
 const AFTER_MAX: usize = 10_000;
 
@@ -26,10 +22,87 @@ const DEPENDENCIES_MAX: usize = 2_000_000;
 /// that waits for a part of the dependencies.) A longer key leaves no space for the number that is appended.
 const KEY_BYTES_MAX: usize = 240;
 
-/// A task of the batch, or a *join*: an additional task that waits for a part of another task's dependencies.
+/// Odd constant from which the ids of joins are derived: 2^128 divided by the golden ratio, whose multiples are evenly spread.
+const JOIN_ID_STEP: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
+
+/// Origin of a graph, which determines its limits and how errors name a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// A batch file. A task's position is the line where it begins, counted from 1.
+    File,
+    /// An HTTP request. A task's position is its index in `tasks`.
+    Request,
+}
+
+impl Source {
+    fn noun(self) -> &'static str {
+        match self {
+            Self::File => "file",
+            Self::Request => "request",
+        }
+    }
+
+    fn place(self, position: usize) -> String {
+        match self {
+            Self::File => format!("line {position}"),
+            Self::Request => format!("tasks[{position}]"),
+        }
+    }
+
+    /// Adds the dependencies of one task to the `total` of its graph.
+    ///
+    /// # Errors
+    /// The task or the graph has too many dependencies.
+    pub fn count_dependencies(self, total: &mut usize, more: usize) -> Result<(), String> {
+        let total_max = match self {
+            Self::File => DEPENDENCIES_MAX,
+            // As many as the records of one call can hold.
+            Self::Request => proto::BATCH_TASKS_MAX * Rules::AFTER_MAX,
+        };
+        *total += more;
+        if more > AFTER_MAX {
+            Err(format!("it waits for {more} tasks; the limit is {AFTER_MAX}"))
+        } else if *total > total_max {
+            Err(format!(
+                "the tasks up to here have more than {total_max} dependencies, which is the limit: let one task of kind noop \
+                 wait for a group, and the others for that task"
+            ))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// A task as it was read. Its dependencies are still names.
+#[derive(Debug)]
+pub struct Entry {
+    /// Position of the task in its [`Source`].
+    pub position: usize,
+    /// Name that other tasks of the graph use for this one, from the field `ref`.
+    pub name: Option<String>,
+    /// Tasks that this one depends on, each with the result to wait for. A task is named by its `ref` or its id; `copy-*` names
+    /// every task whose `ref` begins with `copy-`.
+    pub after: Vec<(String, Condition)>,
+    /// The task, without these dependencies.
+    pub submission: Submission,
+}
+
+/// A task that is ready to be submitted.
+#[derive(Debug)]
+pub struct Item {
+    /// Position of the task in its [`Source`]. A join has the position of the task that needs it.
+    pub position: usize,
+    /// True for a *join*, which is not in the source.
+    pub join: bool,
+    /// Name that other tasks of the graph use for this one, from the field `ref`.
+    pub name: Option<String>,
+    /// The task, with the ids of its dependencies.
+    pub submission: Submission,
+}
+
+/// A task of the source, or a *join*: an additional task that waits for a part of another task's dependencies.
 struct Node {
-    /// Line of the batch file where the task begins, counted from 1. A join has the line of the task that needs it.
-    line: usize,
+    position: usize,
     name: Option<String>,
     join: bool,
     after: Vec<(On, Condition)>,
@@ -39,27 +112,42 @@ struct Node {
 /// A task that another task depends on.
 #[derive(Clone, Copy)]
 enum On {
-    /// Task in the same batch file, by its index in the list of the file's tasks.
+    /// Task of the same graph, by its index.
     Here(usize),
     /// Task that was submitted to the cluster earlier.
     There(TaskId),
 }
 
-/// Turns the entries of a batch file into tasks that can be submitted in this order: each one comes after its dependencies.
+/// Turns entries into tasks that can be submitted in this order: each one comes after its dependencies.
 /// Inserts additional tasks (*joins*) where a task has more dependencies than its record can hold.
-pub(super) fn build(entries: Vec<Entry>) -> Result<Vec<Item>, String> {
-    let mut nodes = resolve(entries)?;
+///
+/// # Errors
+/// A name is unknown or ambiguous, the graph has a cycle, or it exceeds a limit.
+pub fn build(entries: Vec<Entry>, source: Source) -> Result<Vec<Item>, String> {
+    let mut nodes = resolve(entries, source)?;
     for index in 0..nodes.len() {
         join(&mut nodes, index);
     }
-    let order = in_order(&nodes)?;
+    let order = in_order(&nodes, source)?;
     let ids: Vec<TaskId> = nodes.iter().map(|node| node.submission.id).collect();
     let mut items: Vec<Option<Item>> = nodes.into_iter().map(|node| Some(item(node, &ids))).collect();
     Ok(order.into_iter().filter_map(|index| items[index].take()).collect())
 }
 
+/// Adds dependencies to a task that is not part of a graph, and so names them by id.
+///
+/// # Errors
+/// A name is not a task id.
+pub fn add_by_id(spec: &mut TaskSpec, after: Vec<(String, Condition)>) -> Result<(), String> {
+    for (name, on) in after {
+        let task = name.parse().map_err(|_| format!("\"after\" {name:?} is not a whole task id"))?;
+        spec.rules.get_or_insert_default().after.push(Dependency { task, on });
+    }
+    Ok(())
+}
+
 fn item(node: Node, ids: &[TaskId]) -> Item {
-    let Node { line, name, join, after, mut submission } = node;
+    let Node { position, name, join, after, mut submission } = node;
     if !after.is_empty() {
         let after = after.into_iter().map(|(on, condition)| {
             let task = match on {
@@ -70,55 +158,45 @@ fn item(node: Node, ids: &[TaskId]) -> Item {
         });
         submission.spec.rules.get_or_insert_default().after = after.collect();
     }
-    Item { line, join, name, submission }
+    Item { position, join, name, submission }
 }
 
-fn resolve(entries: Vec<Entry>) -> Result<Vec<Node>, String> {
+fn resolve(entries: Vec<Entry>, source: Source) -> Result<Vec<Node>, String> {
     let mut by_name: BTreeMap<&str, usize> = BTreeMap::new();
-    for (index, Entry { line, name, .. }) in entries.iter().enumerate() {
+    for (index, Entry { position, name, .. }) in entries.iter().enumerate() {
         if let Some(name) = name
             && let Some(other) = by_name.insert(name, index)
         {
-            return Err(format!("line {line}: \"ref\" {name:?} is line {}'s already", entries[other].line));
+            let (place, other) = (source.place(*position), source.place(entries[other].position));
+            return Err(format!("{place}: \"ref\" {name:?} is {other}'s already"));
         }
     }
-    let mut names = Names { sorted: by_name.into_iter().collect(), named_by: vec![None; entries.len()] };
+    let mut names = Names {
+        source,
+        sorted: by_name.into_iter().collect(),
+        by_id: entries.iter().enumerate().map(|(index, entry)| (entry.submission.id, index)).collect(),
+        named_by: vec![None; entries.len()],
+    };
     let (mut resolved, mut dependencies) = (Vec::with_capacity(entries.len()), 0);
     for (index, entry) in entries.iter().enumerate() {
-        let in_line = |message| format!("line {}: {message}", entry.line);
-        let after = names.after(entry, index).map_err(in_line)?;
-        count_dependencies(&mut dependencies, after.len()).map_err(in_line)?;
+        let located = |message| format!("{}: {message}", source.place(entry.position));
+        let after = names.after(entry, index).map_err(located)?;
+        source.count_dependencies(&mut dependencies, after.len()).map_err(located)?;
         resolved.push(after);
     }
-    let nodes = entries.into_iter().zip(resolved).map(|(Entry { line, name, after: _, spec }, after)| Node {
-        line,
-        name,
-        join: false,
-        after,
-        submission: Submission { id: draw_id(), spec },
+    let nodes = entries.into_iter().zip(resolved).map(|(Entry { position, name, submission, .. }, after)| {
+        Node { position, name, join: false, after, submission }
     });
     Ok(nodes.collect())
 }
 
-/// Adds the dependencies of one task to the `total` of its file.
-pub(super) fn count_dependencies(total: &mut usize, more: usize) -> Result<(), String> {
-    *total += more;
-    if more > AFTER_MAX {
-        Err(format!("it waits for {more} tasks; the limit is {AFTER_MAX}"))
-    } else if *total > DEPENDENCIES_MAX {
-        Err(format!(
-            "the tasks up to here have more than {DEPENDENCIES_MAX} dependencies, which is the limit: let one task of kind noop \
-             wait for a group, and the others for that task"
-        ))
-    } else {
-        Ok(())
-    }
-}
-
-/// The names of a file's tasks.
+/// The names of a graph's tasks.
 struct Names<'a> {
+    source: Source,
     /// Each `ref` with the index of its task, sorted.
     sorted: Vec<(&'a str, usize)>,
+    /// The index of each task by its id, which a request may choose and refer to.
+    by_id: BTreeMap<TaskId, usize>,
     /// For each task, the last task that depends on it.
     named_by: Vec<Option<usize>>,
 }
@@ -127,7 +205,7 @@ impl Names<'_> {
     /// Finds the tasks that `entry` depends on. `index` is the entry's own position, because a pattern such as `copy-*` must not
     /// match the entry itself.
     fn after(&mut self, entry: &Entry, index: usize) -> Result<Vec<(On, Condition)>, String> {
-        let mut after = Vec::new();
+        let (mut after, noun) = (Vec::new(), self.source.noun());
         let mut earlier = BTreeSet::new();
         for (name, condition) in &entry.after {
             let twice = || format!("\"after\" names the same task twice, the second time by {name:?}");
@@ -140,12 +218,15 @@ impl Names<'_> {
                 }
                 (_, None) => {
                     let id = name.parse().map_err(|_| {
-                        format!("\"after\" {name:?} is neither a \"ref\" of this file nor a whole task id")
+                        format!("\"after\" {name:?} is neither a \"ref\" of this {noun} nor a whole task id")
                     })?;
-                    if !earlier.insert(id) {
+                    let here = self.by_id.get(&id).copied();
+                    let is_named =
+                        here.is_some_and(|other| self.named_by[other].replace(index) == Some(index));
+                    if is_named || !earlier.insert(id) {
                         return Err(twice());
                     }
-                    after.push((On::There(id), *condition));
+                    after.push((here.map_or(On::There(id), On::Here), *condition));
                     continue;
                 }
             };
@@ -157,7 +238,7 @@ impl Names<'_> {
                 after.push((On::Here(other), *condition));
             }
             if after.len() == before {
-                return Err(format!("\"after\" {name:?}: no \"ref\" of this file begins like that"));
+                return Err(format!("\"after\" {name:?}: no \"ref\" of this {noun} begins like that"));
             }
         }
         after.shrink_to_fit();
@@ -181,16 +262,18 @@ fn join(nodes: &mut Vec<Node>, index: usize) {
             // With derived keys, a repeated submission of the file finds the joins of the first.
             let key = of.idempotency_key.as_ref().filter(|key| key.len() < KEY_BYTES_MAX);
             spec.idempotency_key = key.map(|key| format!("{key}/join-{joins}"));
+            // Derived ids do the same for a request that chooses the ids of its tasks.
+            let id = nodes[index].submission.id.as_u128() ^ JOIN_ID_STEP.wrapping_mul(joins);
             joins += 1;
-            let line = nodes[index].line;
-            let submission = Submission { id: draw_id(), spec };
-            nodes.push(Node { line, name: None, join: true, after: some.to_vec(), submission });
+            let position = nodes[index].position;
+            let submission = Submission { id: TaskId::from_u128(id), spec };
+            nodes.push(Node { position, name: None, join: true, after: some.to_vec(), submission });
             nodes[index].after.push((On::Here(number), Condition::Success));
         }
     }
 }
 
-fn in_order(nodes: &[Node]) -> Result<Vec<usize>, String> {
+fn in_order(nodes: &[Node], source: Source) -> Result<Vec<usize>, String> {
     let here = |node: &Node| -> Vec<usize> {
         let here = node.after.iter().filter_map(|(on, _)| match on {
             On::Here(other) => Some(*other),
@@ -230,14 +313,14 @@ fn in_order(nodes: &[Node]) -> Result<Vec<usize>, String> {
         }
     }
     let circle = way.iter().skip_while(|&&index| index != stuck).filter(|&&index| !nodes[index].join);
-    let mut lines: Vec<usize> = circle.map(|&index| nodes[index].line).collect();
-    lines.sort_unstable();
-    Err(match lines.as_slice() {
-        [line] => format!("line {line}: it waits for itself"),
-        lines => {
-            let shown: Vec<_> = lines.iter().take(10).map(ToString::to_string).collect();
-            let more = if lines.len() > shown.len() { " and more" } else { "" };
-            format!("lines {}{more} wait for one another", shown.join(", "))
-        }
-    })
+    let mut positions: Vec<usize> = circle.map(|&index| nodes[index].position).collect();
+    positions.sort_unstable();
+    let shown = positions.iter().take(10);
+    let more = if positions.len() > shown.len() { " and more" } else { "" };
+    let places = match (positions.as_slice(), source) {
+        ([position], _) => return Err(format!("{}: it waits for itself", source.place(*position))),
+        (_, Source::File) => format!("lines {}", shown.map(usize::to_string).collect::<Vec<_>>().join(", ")),
+        (_, Source::Request) => shown.map(|index| source.place(*index)).collect::<Vec<_>>().join(", "),
+    };
+    Err(format!("{places}{more} wait for one another"))
 }

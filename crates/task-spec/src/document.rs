@@ -1,0 +1,180 @@
+//! The options of one task: their validation, and their conversion to and from [`TaskSpec`].
+
+use proto::task::{Condition, ExecPayload, InvalidSpec, TaskSpec, secret};
+
+use crate::options::{COMMAND, PAYLOAD};
+use crate::{EXEC, Scope, TaskOption};
+
+/// The options of one task, as a format has read them.
+#[derive(Debug)]
+pub struct Document {
+    pub(crate) spec: TaskSpec,
+    pub(crate) command: ExecPayload,
+    pub(crate) after: Vec<(String, Condition)>,
+    /// Options that occur in the input, each with its spelling there.
+    given: Vec<(&'static TaskOption, String)>,
+}
+
+/// Reason for rejecting a [`Document`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Invalid {
+    /// One option is given under two names.
+    #[error("`{0}` and `{1}` set the same option: remove one of them")]
+    TwoSpellings(String, String),
+    /// A task of kind `exec` has no command.
+    #[error(
+        "there is no command: write \"command\": [\"uname\", \"-a\"], or a \"kind\" with its \"payload\""
+    )]
+    NoCommand,
+    /// The command is an empty list.
+    #[error("the command is empty: name a program")]
+    EmptyCommand,
+    /// A task of kind `exec` has a payload.
+    #[error("a task of kind exec has a command instead of a payload")]
+    PayloadForExec,
+    /// A task of another kind has an option of commands.
+    #[error("`{spelling}` is for the command of kind exec: give kind {kind:?} a payload")]
+    NeedsExec {
+        /// The option as it is written in the input.
+        spelling: String,
+        /// The task's kind.
+        kind: String,
+    },
+    /// The user is blank, which usually comes from an unset shell variable.
+    #[error("the user is empty (a variable that is not set?): leave it out to run as the node does")]
+    EmptyUser,
+    /// The idempotency key is empty.
+    #[error("{}", TaskSpec::EMPTY_KEY)]
+    EmptyKey,
+    /// A secret has an invalid variable or file.
+    #[error("{0}")]
+    Secret(String),
+    /// The task exceeds a limit of the cluster.
+    #[error(transparent)]
+    Limit(#[from] InvalidSpec),
+}
+
+impl Default for Document {
+    fn default() -> Self {
+        Self::with_values(TaskSpec::new(EXEC, Vec::new()), ExecPayload::default())
+    }
+}
+
+impl Document {
+    /// Creates a document with the values of `spec` and `command`. No option counts as given yet.
+    pub const fn with_values(spec: TaskSpec, command: ExecPayload) -> Self {
+        Self { spec, command, after: Vec::new(), given: Vec::new() }
+    }
+
+    /// Returns the values of every option of `spec` that differs from its default, as text with keys.
+    pub fn export(spec: &TaskSpec) -> Vec<(&'static TaskOption, Vec<(String, String)>)> {
+        let mut document = Self::with_values(spec.clone(), ExecPayload::default());
+        if let (EXEC, Ok(command)) = (spec.kind.as_str(), serde_json::from_slice(&spec.payload)) {
+            (document.command, document.spec.payload) = (command, Vec::new());
+        }
+        let defaults = Self::default();
+        let values = crate::options().map(|option| (option, (option.get)(&document)));
+        values.filter(|(option, values)| *values != (option.get)(&defaults)).collect()
+    }
+
+    /// Records that the input has `option` under the name `spelling`, whether or not its value is valid.
+    ///
+    /// # Errors
+    /// The option was given before.
+    pub fn give(&mut self, option: &'static TaskOption, spelling: &str) -> Result<(), Invalid> {
+        if let Some(first) = self.spelling(option) {
+            return Err(Invalid::TwoSpellings(first.to_owned(), spelling.to_owned()));
+        }
+        self.given.push((option, spelling.to_owned()));
+        Ok(())
+    }
+
+    /// Returns the name under which `option` was given.
+    pub fn spelling(&self, option: &TaskOption) -> Option<&str> {
+        self.given.iter().find(|(given, _)| given.name == option.name).map(|(_, spelling)| spelling.as_str())
+    }
+
+    /// Returns true if an option of commands was given.
+    pub fn has_command_options(&self) -> bool {
+        self.command_options().next().is_some()
+    }
+
+    /// Parses and stores one value. `key` is empty unless the option has keys.
+    ///
+    /// # Errors
+    /// The text is not a value of the option's form.
+    pub fn set(&mut self, option: &TaskOption, key: &str, text: &str) -> Result<(), String> {
+        (option.set)(self, key, text)
+    }
+
+    /// Stores the payload, which need not be text.
+    pub fn set_payload(&mut self, payload: Vec<u8>) {
+        self.spec.payload = payload;
+    }
+
+    /// Removes and returns the dependencies. They are not part of the converted task, because the caller has to resolve their names.
+    pub fn take_after(&mut self) -> Vec<(String, Condition)> {
+        std::mem::take(&mut self.after)
+    }
+
+    /// Returns everything that is wrong with the combination of options. The cluster's limits are checked after the conversion.
+    pub fn problems(&self) -> Vec<Invalid> {
+        let mut problems = Vec::new();
+        if self.spec.kind == EXEC {
+            problems.extend(self.spelling(&PAYLOAD).map(|_| Invalid::PayloadForExec));
+            match self.spelling(&COMMAND) {
+                None => problems.push(Invalid::NoCommand),
+                Some(_) if self.command.argv.is_empty() => problems.push(Invalid::EmptyCommand),
+                Some(_) => {}
+            }
+            if self.command.user.as_ref().is_some_and(|user| user.trim().is_empty()) {
+                problems.push(Invalid::EmptyUser);
+            }
+            problems.extend(secret::check(&self.command).err().map(Invalid::Secret));
+        } else {
+            problems.extend(self.command_options().map(|spelling| Invalid::NeedsExec {
+                spelling: spelling.to_owned(),
+                kind: text::excerpt(&self.spec.kind, KIND_BYTES_SHOWN),
+            }));
+        }
+        if self.spec.idempotency_key.as_deref() == Some("") {
+            problems.push(Invalid::EmptyKey);
+        }
+        problems
+    }
+
+    /// Checks the options and the cluster's limits, and returns the task.
+    ///
+    /// # Errors
+    /// Returns the first problem.
+    pub fn validate(self) -> Result<TaskSpec, Invalid> {
+        if let Some(problem) = self.problems().into_iter().next() {
+            return Err(problem);
+        }
+        let spec = self.into_spec();
+        spec.check()?;
+        Ok(spec)
+    }
+
+    /// Converts the document without checking it.
+    pub fn into_spec(mut self) -> TaskSpec {
+        if self.spelling(&COMMAND).is_some() {
+            self.spec.payload = Self::command_payload(&self.command);
+        }
+        self.spec
+    }
+
+    /// Encodes a command as the payload of kind `exec`.
+    pub fn command_payload(command: &ExecPayload) -> Vec<u8> {
+        // Fails only for maps whose keys are not strings.
+        serde_json::to_vec(command).unwrap_or_default()
+    }
+
+    fn command_options(&self) -> impl Iterator<Item = &str> {
+        let given = self.given.iter().filter(|(option, _)| option.scope == Scope::Command);
+        given.map(|(_, spelling)| spelling.as_str())
+    }
+}
+
+/// Upper bound on a kind in messages, in bytes. Each option of commands repeats it, and its length is not checked yet.
+const KIND_BYTES_SHOWN: usize = 128;

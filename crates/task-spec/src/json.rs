@@ -1,0 +1,289 @@
+//! The document as a JSON object, in batch files and HTTP requests.
+
+use std::fmt;
+
+use serde_json::value::RawValue;
+
+use crate::raw::{self, Fields};
+use crate::{Document, Form, Invalid, Shape, TaskOption, months_warning, option, options, released};
+
+/// Name of the field that names a task within a [graph](crate::graph).
+pub const REF: &str = "ref";
+
+/// Source of a JSON document. Input that matches the schema is valid in both.
+#[derive(Clone, Copy, Debug)]
+pub enum Dialect {
+    /// A batch file, which may come from a script or a spreadsheet: `"5"` is a number, `5` is a string, and a single value is a
+    /// list. The payload is retained byte for byte. The function prints a warning.
+    Batch(fn(&str)),
+    /// An HTTP request. The payload loses its white space, and a list is a payload's bytes.
+    Http,
+}
+
+/// Error in a field of a document.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Error {
+    /// Name of the top-level field.
+    pub field: String,
+    /// Path of the value, such as `command[1]`; empty if the message names the field.
+    pub path: String,
+    /// Description of the error.
+    pub message: String,
+}
+
+impl Error {
+    pub(crate) fn in_value(field: &str, message: String) -> Self {
+        Self { field: field.to_owned(), path: field.to_owned(), message }
+    }
+
+    pub(crate) fn in_name(field: &str, message: &impl ToString) -> Self {
+        Self { field: field.to_owned(), path: String::new(), message: message.to_string() }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.path.is_empty() { "" } else { ": " };
+        write!(f, "{}{separator}{}", self.path, self.message)
+    }
+}
+
+/// Reads `fields` into `document`, and returns the task's [`REF`]. A field that is `null` counts as missing. `others` are the names
+/// that the caller has already taken out, for suggestions.
+///
+/// # Errors
+/// A field is unknown, repeats an option, or has an invalid value.
+pub fn read(
+    document: &mut Document,
+    fields: &Fields<'_>,
+    dialect: Dialect,
+    others: &[&str],
+) -> Result<Option<String>, Error> {
+    let (mut given, mut reference) = (Vec::new(), None);
+    for (name, &json) in fields {
+        match option(name) {
+            None if name != REF => return Err(Error::in_name(name, &dialect.unknown(name, others))),
+            _ if raw::is_null(json) => {}
+            None => {
+                reference = Some(dialect.text(Form::Text, json).map_err(|why| Error::in_value(name, why))?)
+            }
+            Some(option) => given.push((option, name, json)),
+        }
+    }
+    given.sort_by_cached_key(|(given, ..)| options().position(|option| option.name == given.name));
+    for (option, name, json) in given {
+        document.give(option, name).map_err(|twice: Invalid| Error::in_name(name, &twice))?;
+        let mut path = name.clone();
+        let read = dialect.option(document, option, json, &mut path);
+        read.map_err(|message| Error { field: name.clone(), path, message })?;
+    }
+    Ok(reference)
+}
+
+impl Dialect {
+    const fn is_batch(self) -> bool {
+        matches!(self, Self::Batch(_))
+    }
+
+    fn unknown(self, name: &str, others: &[&str]) -> String {
+        let names = options().flat_map(|option| [option.name, released::plural(option.name)]);
+        let hint = match text::nearest(
+            name,
+            names.chain([REF]).map(|name| name as &str).chain(others.iter().copied()),
+        ) {
+            Some(near) => format!("did you mean `{near}`?"),
+            None if self.is_batch() => "`taskd task submit --help` names them all".to_owned(),
+            None => "/openapi.json names them all".to_owned(),
+        };
+        format!("there is no field `{name}`: {hint}")
+    }
+
+    /// Reads the values of one option. After an error, `path` names the invalid item.
+    fn option(
+        self,
+        document: &mut Document,
+        option: &TaskOption,
+        json: &RawValue,
+        path: &mut String,
+    ) -> Result<(), String> {
+        let form = option.form;
+        match (option.shape, json.get().as_bytes().first()) {
+            (Shape::Payload, _) => document.set_payload(self.payload(json)?),
+            (Shape::One, _) => document.set(option, "", &self.text(form, json)?)?,
+            (Shape::List | Shape::Arguments | Shape::Dependencies, Some(b'[')) => {
+                for (index, item) in raw::items(json)?.into_iter().enumerate() {
+                    self.item(document, option, item).inspect_err(|_| *path += &format!("[{index}]"))?;
+                }
+            }
+            (Shape::Table, Some(b'{')) => {
+                for (key, value) in raw::fields(json)? {
+                    if !(self.is_batch() && raw::is_null(value)) {
+                        let set = self.text(form, value).and_then(|text| document.set(option, &key, &text));
+                        set.inspect_err(|_| *path += &format!(".{key}"))?;
+                    }
+                }
+            }
+            // Retains the order, and both of two equal names.
+            (Shape::Dependencies, Some(b'{')) => {
+                for (task, on) in raw::entries(json)? {
+                    let on = if raw::is_null(on) { SUCCESS.to_owned() } else { self.text(form, on)? };
+                    document.set(option, &task, &on)?;
+                }
+            }
+            (Shape::List | Shape::Dependencies, _) if self.is_batch() => self.item(document, option, json)?,
+            (Shape::Arguments, _) => {
+                return Err(format!("a command is an array, for example [\"sh\", \"-c\", {}]", json.get()));
+            }
+            (Shape::List, _) => return Err(invalid_type(json, "an array")),
+            (Shape::Table, _) => return Err(invalid_type(json, "an object")),
+            (Shape::Dependencies, _) => {
+                return Err(invalid_type(
+                    json,
+                    "an object like {\"copy\": \"success\"}, or an array of names",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn item(self, document: &mut Document, option: &TaskOption, json: &RawValue) -> Result<(), String> {
+        match option.shape {
+            Shape::Dependencies => document.set(option, &self.text(Form::Text, json)?, SUCCESS),
+            _ => document.set(option, "", &self.text(option.form, json)?),
+        }
+    }
+
+    /// Returns a single value as the text that the option's syntax parses.
+    pub(crate) fn text(self, form: Form, json: &RawValue) -> Result<String, String> {
+        raw::check_scalar(json)?;
+        let text = match json.get().as_bytes().first() {
+            Some(b'"') if self.is_batch() || !form.is_number() => raw::string(json)?,
+            Some(b'-' | b'0'..=b'9') if self.is_batch() || form.accepts_number() => json.get().to_owned(),
+            Some(b't' | b'f') if self.is_batch() => json.get().to_owned(),
+            _ => return Err(invalid_type(json, &form.expected())),
+        };
+        if form == Form::Duration
+            && let Some(warning) = months_warning(&text)
+        {
+            let Self::Batch(warn) = self else { return Err(warning) };
+            warn(&warning);
+        }
+        let number = form.accepts_number().then(|| whole(text.trim())).flatten();
+        Ok(number.map_or(text, |number| number.to_string()))
+    }
+
+    /// Converts a payload. A string becomes its text. Other JSON is never parsed into values, so numbers and the order of keys are
+    /// retained.
+    fn payload(self, json: &RawValue) -> Result<Vec<u8>, String> {
+        match (self, json.get().as_bytes().first()) {
+            (Self::Batch(_), _) => {
+                Ok(raw::string(json).map_or_else(|_| json.get().into(), String::into_bytes))
+            }
+            (Self::Http, Some(b'{')) => raw::compact(json),
+            (Self::Http, Some(b'[')) => {
+                // Checked first, because the parser's error would quote a string of any length.
+                let bytes =
+                    (!json.get().contains('"')).then(|| serde_json::from_str(json.get()).ok()).flatten();
+                bytes.ok_or_else(|| {
+                    "a list has to consist of bytes, 0 to 255: put other JSON into an object".into()
+                })
+            }
+            (Self::Http, _) => self.text(Form::Content, json).map(String::into_bytes),
+        }
+    }
+}
+
+/// Condition of a dependency that names none.
+const SUCCESS: &str = "success";
+
+/// Parses a whole number in any of JSON's notations.
+pub(crate) fn whole(text: &str) -> Option<i64> {
+    text.parse().ok().or_else(|| {
+        let number: f64 = text.parse().ok()?;
+        // Within the range in which every whole number has its own `f64`.
+        (number.fract() == 0.0 && number.abs() < 9e15).then_some(number as i64)
+    })
+}
+
+fn invalid_type(json: &RawValue, expected: &str) -> String {
+    let found = match json.get().as_bytes().first() {
+        Some(b'"') => "string",
+        Some(b'[') => "array",
+        Some(b'{') => "object",
+        Some(b't' | b'f') => "boolean",
+        Some(b'n') => "null",
+        _ => "number",
+    };
+    format!("invalid type: {found}, expected {expected}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BATCH: Dialect = Dialect::Batch(|_| ());
+
+    /// Returns the values of a document's only option, separated by spaces, or the error.
+    fn values(dialect: Dialect, field: &str, value: &str) -> String {
+        let (json, mut document) = (format!("{{\"{field}\": {value}}}"), Document::default());
+        match read(&mut document, &raw::parse(json.as_bytes()).unwrap().into_iter().collect(), dialect, &[]) {
+            Ok(_) => {
+                (option(field).unwrap().get)(&document).iter().map(|(_, value)| format!("{value} ")).collect()
+            }
+            Err(error) => error.to_string(),
+        }
+    }
+
+    #[test]
+    fn batch_files_convert_between_numbers_strings_and_lists() {
+        for (field, value, expected) in [
+            ("priority", "5", "5"),
+            ("priority", "5.0", "5"),
+            ("priority", "5e0", "5"),
+            ("priority", "\"5\"", "5"),
+            ("priority", "-3", "-3"),
+            ("retries", "1e3", "1000"),
+            ("retries", "-1", "retries: -1 is out of range: use a number from 0 to 1000"),
+            ("retries", "1.5", "retries: \"1.5\" is not a whole number"),
+            ("name", "\"a\\nb\"", "a\nb"),
+            ("name", "1.10", "1.10"),
+            ("name", "true", "true"),
+            ("name", "12345678901234567890123", "12345678901234567890123"),
+            ("name", "{}", "name: invalid type: object, expected a string"),
+            ("lock", "\"a\"", "a"),
+            ("no_retry_on", "[7, 8.0]", "7 8"),
+            ("umask", "27", "027"),
+            ("delay", "\"1m 30s\"", "1m 30s"),
+            ("delay", "\"1M\"", "1month"),
+            ("delay", "30", "delay: 30 of what? Give the unit too, for example 30s"),
+            ("delay", "\"soon\"", "delay: expected number at 0: use for example 90s, 5m or 2h"),
+            ("command", "[\"sleep\", 5]", "sleep 5"),
+            (
+                "command",
+                "\"echo hi\"",
+                "command: a command is an array, for example [\"sh\", \"-c\", \"echo hi\"]",
+            ),
+            ("payload", "[1.10, 1e400]", "[1.10, 1e400]"),
+        ] {
+            assert_eq!(values(BATCH, field, value).trim_end(), expected, "{field}: {value}");
+        }
+    }
+
+    #[test]
+    fn requests_follow_the_schema() {
+        for (field, value, expected) in [
+            ("priority", "5.0", "5"),
+            ("memory", "1024", "1KiB"),
+            ("priority", "\"5\"", "priority: invalid type: string, expected a number from -100 to 100"),
+            ("command", "[\"sleep\", 5]", "command[1]: invalid type: number, expected a string"),
+            ("env", "{\"A\": null}", "env.A: invalid type: null, expected a string"),
+            ("lock", "\"a\"", "lock: invalid type: string, expected an array"),
+            ("open_files", "2", "open_files: 2 is out of range: use a number from 3"),
+            ("delay", "\"1M\"", "delay: 1M means months: write \"1m\" for minutes, or \"1months\""),
+            ("lock", "[], \"locks\": []", "`lock` and `locks` set the same option: remove one of them"),
+            ("comand", "null", "there is no field `comand`: did you mean `command`?"),
+        ] {
+            assert_eq!(values(Dialect::Http, field, value).trim_end(), expected, "{field}: {value}");
+        }
+    }
+}

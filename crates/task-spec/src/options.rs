@@ -1,0 +1,314 @@
+//! The declaration of all task options.
+//!
+//! ```text
+//! /// Description, valid for every format
+//! name[key](value: TypeInTheBuilder): Shape(SYNTAX, "PLACEHOLDER").modifier() {
+//!     set: stores one value,
+//!     get: returns the stored values,
+//! }
+//! ```
+//!
+//! Only a `Table` has a `[key]`. Options are applied and exported in the order of their declaration.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use proto::placing::{Placing, Term};
+use proto::task::{ExecPayload, Limit, LostPolicy, PidNamespace, Rules, TaskSpec};
+
+use crate::declare::declare;
+use crate::syntax::{
+    CONDITION, CONTENT, DURATION, LOST_POLICY, MODE, PERCENT, PID_NAMESPACE, SCRIPT, SIZE, TERM, TEXT, TIME,
+    at_least, millis, range,
+};
+use crate::{Form, Scope, Shape, TaskOption, released};
+
+/// Returns all options, in the order in which formats apply them.
+pub fn options() -> impl Iterator<Item = &'static TaskOption> + Clone {
+    [&KIND, &PAYLOAD, &COMMAND].into_iter().chain(COMMAND_OPTIONS).chain(TASK_OPTIONS).chain([&AFTER])
+}
+
+/// Returns the option that has this name or [plural](released::plural).
+pub fn option(name: &str) -> Option<&'static TaskOption> {
+    let name = released::singular(name);
+    options().find(|option| option.name == name)
+}
+
+declare! {
+    TASK_OPTIONS, task_methods, Scope::Task, spec: TaskSpec;
+
+    /// Name, shown in lists and messages
+    name(name: impl Into<String>): One(TEXT, "NAME") {
+        set: |task| task.name = Some(name.into()),
+        get: |task| task.name.as_ref(),
+    }
+    /// Priority, -100 to 100; the highest runs first
+    priority(priority: i32): One(range::<i32>(-100, 100), "PRIORITY") {
+        set: |task| task.priority = priority,
+        get: |task| [task.priority],
+    }
+    /// Labels that the node must have
+    label[key](value: impl Into<String>): Table(TEXT, "KEY=VALUE") {
+        set: |task| task.labels.insert(key.into(), value.into()),
+        get: |task| task.labels.iter(),
+    }
+    /// Number of retries after failed attempts. Attempts lost with their node are repeated up to max(N, 3) times
+    retries(retries: u32): One(range::<u32>(0, 1_000), "N") {
+        set: |task| task.retries.max = retries,
+        get: |task| [task.retries.max],
+    }
+    /// Pause before the first retry; doubles with each further retry
+    retry_backoff(pause: Duration): One(DURATION, "DURATION") {
+        set: |task| task.retries.backoff_ms = millis(pause),
+        get: |task| [Duration::from_millis(task.retries.backoff_ms)],
+    }
+    /// Longest pause before a retry
+    retry_backoff_max(pause: Duration): One(DURATION, "DURATION") {
+        set: |task| task.retries.backoff_ms_max = millis(pause),
+        get: |task| [Duration::from_millis(task.retries.backoff_ms_max)],
+    }
+    /// Time limit of one attempt, for example 90s or 2h; unlimited by default
+    run_timeout(timeout: Duration): One(DURATION, "DURATION") {
+        set: |task| task.run_timeout_ms = Some(millis(timeout)),
+        get: |task| task.run_timeout_ms.map(Duration::from_millis),
+    }
+    /// Policy for an attempt whose node is lost: `requeue` runs the task elsewhere once the old processes have certainly
+    /// exited, `requeue-now` immediately (for work that may run twice), `fail` does not run it again
+    on_lost(policy: LostPolicy): One(LOST_POLICY, "POLICY") {
+        set: |task| task.on_lost = policy,
+        get: |task| [task.on_lost],
+    }
+    /// Time between the submission and the earliest start
+    delay(delay: Duration): One(DURATION, "DURATION") {
+        set: |task| rules(task).delay_ms = Some(millis(delay)),
+        get: |task| task.rules().delay_ms.map(Duration::from_millis),
+    }
+    /// Longest wait for a free slot, after which the task is `timed_out`; unlimited by default
+    queue_timeout(timeout: Duration): One(DURATION, "DURATION") {
+        set: |task| rules(task).queue_timeout_ms = Some(millis(timeout)),
+        get: |task| task.rules().queue_timeout_ms.map(Duration::from_millis),
+    }
+    /// Longest time that an attempt may run without reporting progress, after which it is `timed_out`; unlimited by default
+    progress_timeout(timeout: Duration): One(DURATION, "DURATION") {
+        set: |task| rules(task).progress_timeout_ms = Some(millis(timeout)),
+        get: |task| task.rules().progress_timeout_ms.map(Duration::from_millis),
+    }
+    /// Keys to lock: tasks with the same key never run at the same time, on any node
+    lock(key: impl Into<String>): List(TEXT, "KEY") {
+        set: |task| rules(task).limits.push(Limit { key: key.into(), max: 1 }),
+        get: |task| task.rules().limits.iter().filter(|limit| limit.max == 1).map(|limit| &limit.key),
+    }
+    /// Concurrency limits: the task starts only while fewer than N tasks with the same key are running
+    limit[key](max: u32): Table(range::<u32>(1, u32::MAX as i64), "KEY=N") {
+        set: |task| rules(task).limits.push(Limit { key: key.into(), max }),
+        get: |task| task.rules().limits.iter().filter(|limit| limit.max != 1).map(|limit| (&limit.key, limit.max)),
+    }
+    /// Exit codes after which the task is not retried
+    no_retry_on(code: i32): List(range::<i32>(i32::MIN as i64, i32::MAX as i64), "CODE,…") {
+        set: |task| rules(task).permanent_exit_codes.push(code),
+        get: |task| task.rules().permanent_exit_codes.iter(),
+    }
+    /// Conditions that the node's labels must meet, for example `disk=ssd`, `zone!=b`, `zone=a|b` or `!spare`
+    require(term: Term): List(TERM, "TERM") {
+        set: |task| placement_mut(task).require.push(term),
+        get: |task| placement(task).map_or(&[][..], |placement| &placement.require).iter(),
+    }
+    /// Conditions on labels that select the preferred nodes, if one has a free slot
+    prefer(term: Term): List(TERM, "TERM") {
+        set: |task| placement_mut(task).prefer.push(term),
+        get: |task| placement(task).map_or(&[][..], |placement| &placement.prefer).iter(),
+    }
+    /// Conditions on labels that select the nodes to avoid, if another one has a free slot
+    avoid(term: Term): List(TERM, "TERM") {
+        set: |task| placement_mut(task).prefer.push(term.negated()),
+        // Exported as `prefer`.
+        get: |_task| None::<Term>,
+    }
+    /// Key to spread by: the node that runs the fewest tasks with the same key is preferred
+    spread(key: impl Into<String>): One(TEXT, "KEY") {
+        set: |task| placement_mut(task).spread = Some(key.into()),
+        get: |task| placement(task).and_then(|placement| placement.spread.as_ref()),
+    }
+    /// Number of the node's slots that the task occupies
+    slots(slots: u32): One(range::<u32>(1, Placing::SLOTS_MAX as i64), "N") {
+        // The default alone creates no placement rules.
+        set: |task| if slots != 1 || placement(task).is_some() { placement_mut(task).slots = slots },
+        get: |task| [placement(task).map_or(1, |placement| placement.slots)],
+    }
+    /// Shell command that runs as a separate task if this one fails permanently; empty for none. Its environment has
+    /// `FAILED_TASK_ID`, `_NAME`, `_STATE`, `_REASON`, `_NODE` and more. Replaces `tasks.on_failure` of the leader's
+    /// configuration
+    on_failure(command: impl Into<String>): One(SCRIPT, "CMD") {
+        set: |task| rules(task).on_failure = Some(command.into()),
+        get: |task| task.rules().on_failure.as_ref(),
+    }
+    /// Earliest start by the leader's clock, for example 2026-12-01T03:00:00Z or 2026-12-01T05:00+02:00
+    at(time: SystemTime): One(TIME, "TIME").not_in_schedules() {
+        set: |task| rules(task).start_at_ms = Some(millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())),
+        get: |task| task.rules().start_at_ms.map(|ms| UNIX_EPOCH + Duration::from_millis(ms.min(Rules::START_MS_MAX))),
+    }
+    /// Key that makes a repeated submission return the existing task instead of creating another
+    idempotency_key(key: impl Into<String>): One(TEXT, "KEY").not_in_schedules() {
+        set: |task| task.idempotency_key = Some(key.into()),
+        get: |task| task.idempotency_key.as_ref(),
+    }
+}
+
+declare! {
+    COMMAND_OPTIONS, command_methods, Scope::Command, command: ExecPayload;
+
+    /// Environment variables of the command
+    env[name](value: impl Into<String>): Table(TEXT, "NAME=VALUE").confidential() {
+        set: |command| command.env.insert(name.into(), value.into()),
+        get: |command| command.env.iter(),
+    }
+    /// Environment variables that get the content of a file in the directory `exec.secrets` of the node that runs the
+    /// command. The cluster stores only the file's name
+    secret[name](file: impl Into<String>): Table(TEXT, "NAME=FILE") {
+        set: |command| command.secrets.insert(name.into(), file.into()),
+        get: |command| command.secrets.iter(),
+    }
+    /// Working directory of the command
+    cwd(directory: impl Into<String>): One(TEXT, "DIR") {
+        set: |command| command.cwd = Some(directory.into()),
+        get: |command| command.cwd.as_ref(),
+    }
+    /// Text for the command's standard input, stored with the task
+    stdin(text: impl Into<String>): One(CONTENT, "FILE|-").confidential() {
+        set: |command| command.stdin = Some(text.into()),
+        get: |command| command.stdin.as_ref(),
+    }
+    /// User that runs the command, instead of the node's `exec.user`. The node must run as root and permit the user in
+    /// `exec.users`
+    user(user: impl Into<String>): One(TEXT, "NAME|UID") {
+        set: |command| command.user = Some(user.into()),
+        get: |command| command.user.as_ref(),
+    }
+    /// File mode creation mask of the command, in octal
+    umask(mask: u32): One(MODE, "MODE") {
+        set: |command| command.umask = Some(mask),
+        get: |command| command.umask,
+    }
+    /// Memory (address space) of each of the command's processes, for example 512M or 2G
+    memory(bytes: u64): One(SIZE, "BYTES") {
+        set: |command| command.resources.memory_bytes = Some(bytes),
+        get: |command| command.resources.memory_bytes,
+    }
+    /// CPU time of each of the command's processes, in seconds; then SIGXCPU
+    cpu_seconds(seconds: u64): One(at_least(1), "SECONDS") {
+        set: |command| command.resources.cpu_seconds = Some(seconds),
+        get: |command| command.resources.cpu_seconds,
+    }
+    /// Number of files that each of the command's processes may have open
+    open_files(count: u64): One(at_least(3), "N") {
+        set: |command| command.resources.open_files = Some(count),
+        get: |command| command.resources.open_files,
+    }
+    /// Number of processes that the command's user may have when it forks; does not limit root
+    processes(count: u64): One(at_least(1), "N") {
+        set: |command| command.resources.processes = Some(count),
+        get: |command| command.resources.processes,
+    }
+    /// Size of each file that the command writes, for example 10G; then SIGXFSZ
+    file_size(bytes: u64): One(SIZE, "BYTES") {
+        set: |command| command.resources.file_bytes = Some(bytes),
+        get: |command| command.resources.file_bytes,
+    }
+    /// Memory of all of the task's processes together, for example 2G; beyond it the kernel kills them
+    task_memory_max(bytes: u64): One(SIZE, "BYTES") {
+        set: |command| command.task_limits.memory_bytes = Some(bytes),
+        get: |command| command.task_limits.memory_bytes,
+    }
+    /// CPU time of all of the task's processes together, in percent of one CPU, for example 150%
+    task_cpu_quota(percent: u64): One(PERCENT, "PERCENT") {
+        set: |command| command.task_limits.cpu_percent = Some(percent),
+        get: |command| command.task_limits.cpu_percent,
+    }
+    /// Number of processes and threads of the whole task
+    task_processes_max(count: u64): One(at_least(1), "N") {
+        set: |command| command.task_limits.processes = Some(count),
+        get: |command| command.task_limits.processes,
+    }
+    /// Process isolation: `auto` uses the node's setting; `never` lets the task see and signal the machine's processes, if
+    /// the node's `exec.machine_processes` permits that. Leftover processes are then terminated less reliably
+    pid_namespace(isolation: PidNamespace): One(PID_NAMESPACE, "POLICY") {
+        set: |command| command.pid_namespace = isolation,
+        get: |command| [command.pid_namespace],
+    }
+}
+
+// The builder takes the next three options in its constructors, and dependencies by id.
+
+static KIND: TaskOption = TaskOption {
+    name: "kind",
+    description: "Kind of task: `exec`, `sleep`, `noop`, or one that the nodes register",
+    shape: Shape::One,
+    form: Form::Text,
+    scope: Scope::Task,
+    placeholder: "KIND",
+    is_confidential: false,
+    set: |document, _, kind| {
+        kind.clone_into(&mut document.spec.kind);
+        Ok(())
+    },
+    get: |document| vec![(String::new(), document.spec.kind.clone())],
+};
+
+pub(crate) static PAYLOAD: TaskOption = TaskOption {
+    name: "payload",
+    description: "Input for a kind other than `exec`: text or JSON",
+    shape: Shape::Payload,
+    form: Form::Content,
+    placeholder: "JSON|@FILE|-",
+    is_confidential: true,
+    set: |document, _, text| {
+        document.set_payload(text.into());
+        Ok(())
+    },
+    get: |document| {
+        let payload = Some(&document.spec.payload).filter(|payload| !payload.is_empty());
+        payload.iter().map(|bytes| (String::new(), String::from_utf8_lossy(bytes).into_owned())).collect()
+    },
+    ..KIND
+};
+
+pub(crate) static COMMAND: TaskOption = TaskOption {
+    name: "command",
+    description: "Program and its arguments; not interpreted by a shell",
+    shape: Shape::Arguments,
+    scope: Scope::Command,
+    placeholder: "CMD",
+    set: |document, _, argument| {
+        document.command.argv.push(argument.to_owned());
+        Ok(())
+    },
+    get: |document| document.command.argv.iter().map(|argument| (String::new(), argument.clone())).collect(),
+    ..KIND
+};
+
+static AFTER: TaskOption = TaskOption {
+    name: "after",
+    description: "Tasks that must finish first, each with the required result: `success` (the default), `failure` or \
+                  `always`. The task is cancelled if a condition can no longer be met",
+    shape: Shape::Dependencies,
+    form: CONDITION.form,
+    scope: Scope::Submission,
+    placeholder: "ID[:success|failure|always]",
+    set: |document, task, condition| {
+        document.after.push((task.to_owned(), CONDITION.parse(condition)?));
+        Ok(())
+    },
+    get: |document| document.after.iter().map(|(task, on)| (task.clone(), CONDITION.print(on))).collect(),
+    ..KIND
+};
+
+fn rules(task: &mut TaskSpec) -> &mut Rules {
+    task.rules.get_or_insert_default()
+}
+
+fn placement(task: &TaskSpec) -> Option<&Placing> {
+    task.rules().placing.as_deref()
+}
+
+fn placement_mut(task: &mut TaskSpec) -> &mut Placing {
+    rules(task).placing.get_or_insert_default()
+}

@@ -1,0 +1,138 @@
+//! The JSON Schema of the document. A test writes it and the table of options to `docs/`.
+
+use serde_json::{Map, Value, json};
+
+use crate::json::REF;
+use crate::{Form, Scope, Shape, TaskOption, options, released};
+
+/// Returns the JSON Schema of a task in a batch file or an HTTP request.
+pub fn schema() -> Value {
+    let mut properties = Map::new();
+    for option in options() {
+        properties.insert(option.name.to_owned(), property(option));
+        let plural = released::plural(option.name);
+        if plural != option.name {
+            let mut alias = property(option);
+            alias["description"] = format!("Alias of `{}`.", option.name).into();
+            properties.insert(plural.to_owned(), alias);
+        }
+    }
+    let reference = "Name by which other tasks of the same file or request refer to this one in `after`.";
+    properties.insert(REF.to_owned(), json!({ "type": "string", "description": reference }));
+    json!({
+        "$schema": "https://json-schema.org/draft/2020-12/schema",
+        "title": "taskd task",
+        "description": "A task: a `command`, or a `kind` with its `payload`.",
+        "type": "object",
+        "properties": properties,
+        "additionalProperties": false,
+        "anyOf": [{ "required": ["command"] }, { "required": ["kind"] }],
+    })
+}
+
+fn property(option: &TaskOption) -> Value {
+    let value = value(option.form);
+    let mut schema = match option.shape {
+        Shape::One => value,
+        Shape::List => json!({ "type": "array", "items": value }),
+        Shape::Table => json!({ "type": "object", "additionalProperties": value }),
+        Shape::Arguments => json!({ "type": "array", "items": value, "minItems": 1 }),
+        Shape::Payload => json!({ "type": ["string", "object"] }),
+        Shape::Dependencies => {
+            json!({ "type": ["array", "object"], "items": { "type": "string" }, "additionalProperties": value })
+        }
+    };
+    schema["description"] = description(option).into();
+    if let Some(default) = option.default_value() {
+        schema["default"] = default.parse::<i64>().map_or_else(|_| default.into(), Value::from);
+    }
+    schema
+}
+
+fn description(option: &TaskOption) -> String {
+    let scope = match option.scope {
+        Scope::Task => "",
+        Scope::Command => " Only for kind `exec`.",
+        Scope::Submission => " Not in schedules.",
+    };
+    format!("{}.{scope}", option.description)
+}
+
+fn value(form: Form) -> Value {
+    match form {
+        Form::Text | Form::Script | Form::Content | Form::Term | Form::Time => json!({ "type": "string" }),
+        Form::Range(min, max) => json!({ "type": "integer", "minimum": min, "maximum": max }),
+        Form::AtLeast(min) => json!({ "type": "integer", "minimum": min }),
+        Form::Duration => json!({ "type": "string", "pattern": "^ *([0-9.]+ *[A-Za-zµ]+ *)+$|^0$" }),
+        Form::Size => {
+            json!({ "type": ["integer", "string"], "minimum": 1, "pattern": "^[0-9.]+ *([Bb]|[KMGTkmgt]([Ii][Bb])?)?$" })
+        }
+        Form::Percent => json!({ "type": ["integer", "string"], "minimum": 1, "pattern": "^[0-9]+%?$" }),
+        Form::Mode => json!({ "type": "string", "pattern": "^0*[0-7]{1,3}$" }),
+        Form::Word(words) => json!({ "type": "string", "enum": words }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    /// Variable with which the tests write the documents instead of comparing them, as for `docs/openapi.json`.
+    const WRITE: &str = "TASKD_WRITE_OPENAPI";
+
+    const HEADER: &str = "| option | value | default | description |\n|---|---|---|---|\n";
+
+    /// Compares a file in `docs/` with the text that `update` derives from it.
+    fn check(name: &str, update: impl FnOnce(&str) -> String) {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
+        let committed = std::fs::read_to_string(&path).unwrap_or_default();
+        let written = update(&committed);
+        if std::env::var_os(WRITE).is_some() {
+            return std::fs::write(&path, written).unwrap();
+        }
+        assert!(
+            written == committed,
+            "docs/{name} is out of date: {WRITE}=1 cargo test -p task-spec -p web committed"
+        );
+    }
+
+    fn row(option: &TaskOption) -> String {
+        let value = match option.form {
+            Form::Text | Form::Script | Form::Content => "string",
+            Form::Range(..) | Form::AtLeast(_) => "integer",
+            Form::Duration => "duration",
+            Form::Time => "time",
+            Form::Size => "size",
+            Form::Percent => "percentage",
+            Form::Mode => "octal string",
+            Form::Term => "condition",
+            Form::Word(_) => "keyword",
+        };
+        let value = match option.shape {
+            Shape::One => value.to_owned(),
+            Shape::List | Shape::Arguments => format!("list of {value}s"),
+            Shape::Table => format!("map of {value}s"),
+            Shape::Payload => "string or object".to_owned(),
+            Shape::Dependencies => "list or map".to_owned(),
+        };
+        let default = option.default_value().map(|default| format!("`{default}` ")).unwrap_or_default();
+        format!("| `{}` | {value} | {default}| {} |\n", option.name, description(option).replace('|', "\\|"))
+    }
+
+    #[test]
+    fn the_committed_schema_is_that_of_the_declaration() {
+        check("task.schema.json", |_| format!("{:#}\n", schema()));
+    }
+
+    #[test]
+    fn the_committed_table_of_options_is_that_of_the_declaration() {
+        check("tasks.md", |page| {
+            let (before, table) = page.split_once(HEADER).unwrap();
+            let after: String =
+                table.split_inclusive('\n').skip_while(|line| line.starts_with('|')).collect();
+            format!("{before}{HEADER}{}{after}", options().map(row).collect::<String>())
+        });
+    }
+}
