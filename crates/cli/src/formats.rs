@@ -68,7 +68,7 @@ fn rows() -> Vec<Row> {
         ("progress_timeout", "9s", r#""9s""#, task().progress_timeout(seconds(9)), &[r#""rules": {"progress_timeout_ms": 9000}"#]),
         ("lock", "disk", r#"["disk"]"#, task().lock("disk"), &[r#""locks": ["disk"]"#, r#""rules": {"limits": [{"key": "disk"}]}"#]),
         ("limit", "pool=4", r#"{"pool": 4}"#, task().limit("pool", 4), &[r#""limits": {"pool": 4}"#, r#""rules": {"limits": [{"key": "pool", "max": 4}]}"#]),
-        ("no_retry_on", "-1,78", "[-1, 78]", task().no_retry_on(-1).no_retry_on(78), &[r#""rules": {"permanent_exit_codes": [-1, 78]}"#]),
+        ("no_retry_on", "78,-1", "[78, -1]", task().no_retry_on(78).no_retry_on(-1), &[r#""rules": {"permanent_exit_codes": [78, -1]}"#]),
         ("require", "a=b|c", r#"["a=b|c"]"#, task().require(term("a=b|c")), &[r#""rules": {"placing": {"require": ["a=b|c"]}}"#]),
         ("prefer", "!a", r#"["!a"]"#, task().prefer(term("!a")), &[r#""rules": {"placing": {"prefer": ["!a"]}}"#]),
         ("avoid", "a=b", r#"["a=b"]"#, task().prefer(term("a!=b")), &[]),
