@@ -129,8 +129,13 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "components get their own options from the node, not its configuration"
             } else if to == "cli" && from != "taskd" {
                 "the command line belongs to the program"
-            } else if from == "client" && own.contains(to) && !["clock", "proto", "tls"].contains(&to) {
+            } else if from == "client"
+                && own.contains(to)
+                && !["clock", "proto", "task-spec", "tls"].contains(&to)
+            {
                 "a program that only submits tasks builds nothing else of taskd"
+            } else if from == "task-spec" && own.contains(to) && !["proto", "text"].contains(&to) {
+                "clients and nodes share the task document, so it uses neither"
             } else if from == "access" && own.contains(to) && to != "text" {
                 "who may do what is decided without the cluster"
             } else if from == "addresses" && to == "coord" {
