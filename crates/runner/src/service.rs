@@ -2,6 +2,7 @@
 
 mod builtin;
 mod exec;
+mod execution;
 mod inside;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 pub use builtin::{Noop, Sleep};
 pub(crate) use exec::TaskOptions;
 pub use exec::{Exec, ExecPolicy};
+pub(crate) use execution::Execution;
 pub use inside::{Hold, Holds, LatestReports, Reports, Right, WorkError};
 
 /// Service that executes tasks of one kind.
@@ -63,7 +65,8 @@ pub struct Task {
     pub holds: Holds,
 }
 
-/// Work of one attempt.
+/// Work of one attempt, as a [`TaskService`] returns it.
+// Released as exhaustive, so it cannot gain variants: extend `Execution` instead.
 pub enum Work {
     /// A command. A process of its own, the shim, supervises the command's processes, so that they can outlive the daemon.
     Process(Process),

@@ -20,7 +20,7 @@ use crate::in_process::{self, Begun, InProcessAttempt, Together};
 use crate::ledger::UNACKNOWLEDGED_MAX;
 use crate::process;
 use crate::readers::Read;
-use crate::service::{Holds, Reports, Right, Task, TaskOptions, Work};
+use crate::service::{Execution, Holds, Reports, Right, Task};
 use crate::shim::capture;
 use crate::store;
 
@@ -120,7 +120,6 @@ impl Driver {
             store: self.shims.store.clone(),
             output_bytes_max: self.options.output_bytes_max,
         };
-        let task_options = TaskOptions::of(&spec.kind, &spec.payload);
         let task = Task {
             attempt,
             token,
@@ -134,19 +133,17 @@ impl Driver {
             holds: inside.holds.clone(),
         };
         // A panic in an embedder's service must not end the loop, which supervises all other attempts.
-        let prepared = catch_unwind(AssertUnwindSafe(|| {
-            self.options.services.get(&spec.kind).and_then(|service| service.prepare(task))
-        }));
-        let work = match prepared {
-            Ok(Ok(work)) => work,
+        let prepared = catch_unwind(AssertUnwindSafe(|| self.options.services.prepare(&spec.kind, task)));
+        let execution = match prepared {
+            Ok(Ok(execution)) => execution,
             Ok(Err(unfit)) => return refused(unfit.to_string()),
             Err(_) => {
                 tracing::error!(%attempt, kind = spec.kind, "a task service crashed");
                 return refused("its task service crashed on the payload".to_owned());
             }
         };
-        if matches!(work, Work::Process(_)) {
-            let asked = Ability::of(&task_options.task_limits, task_options.pid_namespace);
+        if let Execution::Command { options, .. } = &execution {
+            let asked = Ability::of(&options.task_limits, options.pid_namespace);
             let lacking = asked.iter().find_map(|ability| Some((ability, self.lacks(*ability)?)));
             if let Some((ability, why)) = lacking {
                 return refused(format!("this node cannot do {ability}: {why}"));
@@ -154,12 +151,12 @@ impl Driver {
         }
         let (end, end_seen) = watch::channel(None);
         let control = Control { fence: self.deadline.subscribe(), end: end_seen, clock };
-        let in_process = matches!(work, Work::InProcess(_));
-        match work {
-            Work::InProcess(work) => {
+        let in_process = matches!(execution, Execution::InProcess(_));
+        match execution {
+            Execution::InProcess(work) => {
                 together.push((attempt, Box::pin(in_process::run(inside, work, control))))
             }
-            Work::Process(process) => {
+            Execution::Command { process, options: task_options } => {
                 let files = task_options.secrets.clone();
                 let secrets = match self.secrets.wanted(files, self.options.node.as_str()) {
                     Ok(secrets) => secrets,
@@ -169,7 +166,7 @@ impl Driver {
                 let shims = Arc::clone(&self.shims);
                 let params = process::ProcessParams {
                     token,
-                    process,
+                    process: *process,
                     task_options,
                     secrets,
                     private_name: process::private_name(&mut self.names),

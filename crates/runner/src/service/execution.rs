@@ -1,0 +1,26 @@
+//! The runner's own description of an attempt's work.
+
+use futures::future::BoxFuture;
+
+use super::exec::TaskOptions;
+use super::{Process, Services, Task, Unfit, Work, WorkError};
+
+/// How the runner executes an attempt. Unlike [`Work`], which released programs match exhaustively, this type can gain variants
+/// and fields.
+pub(crate) enum Execution {
+    /// A command under a shim.
+    Command { process: Box<Process>, options: TaskOptions },
+    /// A future on the daemon's runtime.
+    InProcess(BoxFuture<'static, Result<Vec<u8>, WorkError>>),
+}
+
+impl Services {
+    /// Prepares an attempt with the service for `kind`. This is the only place where the runner reads a [`Work`].
+    pub(crate) fn prepare(&self, kind: &str, task: Task) -> Result<Execution, Unfit> {
+        let options = TaskOptions::of(kind, &task.payload);
+        Ok(match self.get(kind)?.prepare(task)? {
+            Work::Process(process) => Execution::Command { process: Box::new(process), options },
+            Work::InProcess(future) => Execution::InProcess(future),
+        })
+    }
+}
