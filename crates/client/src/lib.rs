@@ -1,27 +1,6 @@
 //! Client of a cluster, through any of its nodes. The command line and programs that embed taskd use it.
 //!
-//! ```no_run
-//! # mod taskd { pub use ::client; }
-//! use taskd::client::{Client, Task};
-//!
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let client = Client::connect("10.0.0.1:10601,10.0.0.2:10601".parse()?).await?;
-//! let scrub = client.submit(Task::new("scrub", &"v1")?.priority(10).lock("volume/v1")).await?;
-//! let report = client.submit(Task::new("report", &"v1")?.after(scrub.id())).await?;
-//! report.wait().await?;
-//! let lines: u64 = report.result().await?;
-//! client.close().await;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! A [`Client`] knows several addresses and uses one that answers. Calls that may safely be repeated are retried, also at
-//! other addresses, until their deadline. Submissions are among them: the client chooses the task's id, and a node reports a
-//! task that it already has as [`Existing`](proto::api::Submitted::Existing).
-//!
-//! # Cancel safety
-//! Every call may be dropped; the client stays usable. The request may or may not have been executed then. Repeating it is
-//! harmless, except for [`retry`](Client::retry), [`handover`](Client::handover) and removing a schedule.
+//! `crates/taskd/src/client.rs` documents retries and cancel safety, and lists the items that are public API.
 
 pub mod net;
 
@@ -175,6 +154,7 @@ impl Client {
 
     /// Creates a client that connects over `network` instead of the operating system's TCP. Unix sockets are always the operating
     /// system's.
+    #[doc(hidden)]
     pub fn over(network: SharedNetwork, addresses: Addresses) -> Self {
         Self {
             peers: Peers::new(Arc::new(WithSockets(network)), Identity::client(), CONNECT_DEADLINE),

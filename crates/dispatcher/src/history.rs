@@ -42,7 +42,7 @@ impl Task {
     pub(crate) fn note_leftovers(&mut self, number: u32, leftovers: &Leftovers) {
         if let Some(attempt) = self.attempts.iter_mut().find(|attempt| attempt.number == number) {
             attempt.leftovers =
-                Some(Box::new(Leftovers::new(leftovers.count, leftovers.names.iter().cloned())));
+                Some(Box::new(proto::task::leftovers(leftovers.count, leftovers.names.iter().cloned())));
         }
     }
 

@@ -129,7 +129,9 @@ impl Core {
 
     /// Returns the error for a submission when the task log has no room left.
     pub(crate) fn log_is_full(&self) -> ApiError {
-        let keys = self.measured.and_then(|(log, _)| Some((log.dominant_key_bytes()?, log.budget_bytes)));
+        let keys = self
+            .measured
+            .and_then(|(log, _)| Some((proto::status::dominant_key_bytes(&log)?, log.budget_bytes)));
         let Some((key_bytes, budget_bytes)) = keys else { return full() };
         let message = format!(
             "the task log's budget is used up by the idempotency keys of finished tasks ({} of {} bytes): nothing was queued; \

@@ -132,6 +132,7 @@ impl Builder {
     }
 
     /// Adds a kind of task like [`service`](Self::service), for a service that needs the payload as bytes or runs processes.
+    #[doc(hidden)]
     #[must_use]
     pub fn task_service(
         mut self,
@@ -150,7 +151,8 @@ impl Builder {
     }
 
     /// Sets the program that removes this node's virtual IPs when the node's process dies. That program has to call
-    /// [`vip::guard::main`]. Without it, the kernel removes the addresses some seconds later, when their lifetime ends.
+    /// [`guard::main`](vip::guard::main). Without it, the kernel removes the addresses some seconds later, when their
+    /// lifetime ends.
     #[must_use]
     pub fn vip_guard(mut self, guard: vip::GuardProgram) -> Self {
         self.vip_guard = Some(guard);
@@ -172,12 +174,14 @@ impl Builder {
     }
 
     /// Alias of [`on_hang`](Self::on_hang), from the first release.
+    #[doc(hidden)]
     #[must_use]
     pub fn last_rung(self, policy: Arc<dyn HangPolicy>) -> Self {
         self.on_hang(policy)
     }
 
     /// Replaces the machine's clock, for example by a simulated clock in tests.
+    #[doc(hidden)]
     #[must_use]
     pub fn clock(mut self, clock: SharedClock) -> Self {
         self.clock = clock;
@@ -185,6 +189,7 @@ impl Builder {
     }
 
     /// Replaces the machine's TCP, for example by a simulated network in tests.
+    #[doc(hidden)]
     #[must_use]
     pub fn network(mut self, network: SharedNetwork) -> Self {
         self.network = network;
@@ -192,6 +197,7 @@ impl Builder {
     }
 
     /// Sets faults to be injected, for tests. Has no effect in a normal build.
+    #[doc(hidden)]
     #[must_use]
     pub fn failpoints(mut self, failpoints: Failpoints) -> Self {
         self.failpoints = failpoints;
@@ -199,6 +205,7 @@ impl Builder {
     }
 
     /// Alias of [`failpoints`](Self::failpoints), from the first release.
+    #[doc(hidden)]
     #[must_use]
     pub fn drill(self, failpoints: Failpoints) -> Self {
         self.failpoints(failpoints)

@@ -27,7 +27,6 @@ use crate::api::{ApiError, ApiErrorKind};
 pub const FIRST: u32 = 1;
 
 /// The level of release 0.3.0, which all of its features share.
-#[doc(hidden)]
 pub const THIRD: u32 = 3;
 
 /// Lowest level at which tasks can name a command to run after their failure

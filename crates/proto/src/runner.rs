@@ -36,7 +36,6 @@ pub trait RunnerRpc {
 }
 
 /// Reason with which runners of all releases reject the start of an attempt that they have reported as unknown.
-#[doc(hidden)]
 pub const GIVEN_UP: &str = "this node was told to give the attempt up before it started";
 
 /// A request to start attempts.

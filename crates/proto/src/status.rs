@@ -479,10 +479,7 @@ pub struct LogStatus {
     pub key_bytes: Option<u64>,
 }
 
-impl LogStatus {
-    /// Returns the size of the idempotency keys if they are at least half of the live records.
-    #[doc(hidden)]
-    pub fn dominant_key_bytes(&self) -> Option<u64> {
-        self.key_bytes.filter(|bytes| *bytes > 0 && *bytes >= self.live_bytes / 2)
-    }
+/// Returns the size of the log's idempotency keys if they are at least half of its live records.
+pub fn dominant_key_bytes(log: &LogStatus) -> Option<u64> {
+    log.key_bytes.filter(|bytes| *bytes > 0 && *bytes >= log.live_bytes / 2)
 }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub use self::check::InvalidSpec;
 pub use self::command::{Ability, ExecPayload, PidNamespace, ResourceLimits, TaskLimits};
 pub use self::encoding::without_defaults;
-pub use self::leftovers::Leftovers;
+pub use self::leftovers::{Leftovers, leftovers};
 pub use self::rules::{Condition, Dependency, Limit, Rules};
 use crate::history::Steps;
 use crate::progress::{Checkpoint, Progress};

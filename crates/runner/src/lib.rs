@@ -82,7 +82,6 @@ pub use service::{
     Exec, ExecPolicy, Hold, Holds, LatestReports, Noop, Process, Reports, Right, Services, Sleep, Task,
     TaskService, Unfit, Work, WorkError,
 };
-#[doc(hidden)]
 pub use space::make_room;
 
 /// Alias of [`LatestReports`], from the first release.

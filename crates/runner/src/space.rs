@@ -32,7 +32,6 @@ const REMOVAL_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Frees space in a data directory whose disk is full or nearly full. Call it before anything else writes there, and only while
 /// no runner uses the directory. Leaves outcomes, output and running attempts alone. Never fails: a later write reports the error.
-#[doc(hidden)]
 pub async fn make_room(data_dir: PathBuf) {
     let made = blocking(move || {
         // Processes carry the canonical path of their attempt.

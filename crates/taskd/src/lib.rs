@@ -1,33 +1,51 @@
-//! taskd as a library: runs a node inside of a process, and connects to any node as a client.
+//! Durable tasks and virtual IPs for a cluster of Linux machines.
 //!
-//! | module | contents |
+//! An application can run a node in its own process, with task kinds written in Rust, and can be a client of any node.
+//!
+//! | to | use |
 //! |---|---|
-//! | [`node`] | a node: build it, start it, stop it |
-//! | [`config`] | the configuration, and its sources |
-//! | [`service`] | task services written in Rust |
-//! | [`client`] | client of any node of a cluster |
-//! | [`net`] | sockets, handshake, codec, pooled connections |
+//! | run a node | [`Node::builder`] with a [`Config`], then the [`NodeHandle`] |
+//! | execute tasks in Rust | [`service::Service`], registered with [`Builder::service`] |
+//! | submit tasks and administer a cluster | [`client::Client`] and [`client::Task`] |
+//! | run commands or virtual IPs on an embedded node | [`shim`] and [`guard`] |
 //!
-//! The crate only re-exports others. Programs use these paths, and they stay the same in later releases.
+//! A node installs no signal handler and no log subscriber, and never exits the process. If it hangs, it calls the
+//! application's [`HangPolicy`].
+//!
+//! A program that compiles with one release compiles with every later one. Structs may gain fields, so build them from another
+//! value and match them with `..`.
 
-pub use client::{self, net};
-pub use failpoints;
-pub use node::{
-    self, Builder, Config, DataDirError, HangPolicy, LogOnly, Node, NodeHandle, Reloaded, Reloader,
-    StartError, StopCause, StopReport, StopRequester, Wedge, config, service, telemetry,
+// Every export is listed by name, so that a new `pub` item of an internal crate does not become public API. See ADR 19.
+
+pub mod client;
+pub mod config;
+pub mod proto;
+pub mod service;
+pub mod telemetry;
+
+#[doc(hidden)]
+mod frozen;
+
+pub use ::node::{
+    Builder, Config, DataDirError, HangPolicy, LogOnly, Node, NodeHandle, Reloaded, Reloader, StartError,
+    StopCause, StopReport, StopRequester, Summaries, Wedge,
 };
-pub use proto;
-pub use runner;
-pub use vip;
 
-/// Alias of [`HangPolicy`] under its name in the first release.
-#[doc(no_inline)]
-pub use node::HangPolicy as LastRung;
-
-/// Aliases of [`failpoints`] under their names in the first release.
-pub mod drill {
-    pub use failpoints::{Bug, Failpoints as Drill, HISTORY_VAR, SPEC_VAR, SpecError};
+/// The helper process that supervises a command. Required by nodes that run tasks of the kind `exec`; see [`Builder::shim`].
+pub mod shim {
+    pub use ::runner::ShimProgram;
+    pub use ::runner::shim::main;
 }
+
+/// The helper process that removes a node's virtual IPs if the node dies or hangs; see [`Builder::vip_guard`].
+pub mod guard {
+    pub use ::vip::guard::{GuardProgram, main};
+}
+
+#[doc(hidden)]
+pub use ::node::HangPolicy as LastRung;
+#[doc(hidden)]
+pub use frozen::{drill, failpoints, net, node, runner, vip};
 
 // Compiles the examples of docs/library.md as doctests.
 #[cfg(doctest)]

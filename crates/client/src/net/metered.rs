@@ -28,7 +28,7 @@ const FRAME_WITHIN: Duration = Duration::from_secs(30);
 /// about 600 in each of its 1,000 tasks.
 const VALUES_MAX: usize = 1_000_000;
 
-/// Serves the requests of one connection like [`serve`](super::serve), and charges the large ones to `caller` until they are
+/// Serves the requests of one connection like [`serve`](super::serve()), and charges the large ones to `caller` until they are
 /// answered. Closes the connection if a request exceeds a limit, or if the budget does not become available in time.
 pub async fn serve_metered<S>(incoming: Incoming, answers: S, budget: Budget, caller: String)
 where

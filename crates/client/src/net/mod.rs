@@ -52,7 +52,6 @@ pub(crate) mod unix;
 pub use address::parse_address;
 pub(crate) use address::parse_client_address;
 pub use arrival::{Admission, Arrival, Door, Incoming, Unread, Visitor};
-#[doc(hidden)]
 pub use budget::{Budget, Busy, Reservation};
 pub use codec::MessagePack;
 pub use connect::{
@@ -61,7 +60,6 @@ pub use connect::{
 pub use encrypted::{Dialing, Encrypted, is_loopback};
 pub use handshake::{Identity, IdentityConflict, Peer};
 pub use listener::{Limits, Listener};
-#[doc(hidden)]
 pub use metered::serve_metered;
 pub use origin::Origin;
 pub use peers::Peers;

@@ -334,7 +334,7 @@ fn stuffed(n: u64) -> Task {
             started_ms: Some(u64::MAX),
             ended_ms: None,
             end: None,
-            leftovers: Some(Box::new(proto::task::Leftovers::new(
+            leftovers: Some(Box::new(proto::task::leftovers(
                 u32::MAX,
                 (0..9).map(|n| n.to_string().repeat(99)),
             ))),

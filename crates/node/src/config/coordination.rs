@@ -89,6 +89,7 @@ impl Coordination {
     }
 
     /// Returns the options of a ZooKeeper session with `hosts`, without credentials.
+    #[doc(hidden)]
     pub fn options(&self, hosts: String, root: String) -> coord::Options {
         coord::Options {
             session_timeout: self.session_timeout,

@@ -39,7 +39,7 @@ pub(super) fn finding(input: &StatusInput) -> Option<Finding> {
     if percent < BUDGET_ALARM {
         return None;
     }
-    if let Some(key_bytes) = log.dominant_key_bytes() {
+    if let Some(key_bytes) = proto::status::dominant_key_bytes(log) {
         let keys = key_bytes.saturating_mul(100) / log.budget_bytes.max(1);
         // Outdated records count too, so submissions fail somewhat before the live records fill the budget.
         return Some(Finding::new(

@@ -22,15 +22,12 @@ pub struct Leftovers {
     pub names: Vec<String>,
 }
 
-impl Leftovers {
-    /// Describes `count` processes. Limits the number and length of `names`, and replaces their control characters.
-    #[doc(hidden)]
-    pub fn new(count: u32, names: impl IntoIterator<Item = String>) -> Self {
-        let printable =
-            |name: String| name[..name.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, "?");
-        let names: BTreeSet<String> = names.into_iter().map(printable).collect();
-        Self { count, names: names.into_iter().take(NAMES_MAX).collect() }
-    }
+/// Describes `count` leftover processes. Limits the number and length of `names`, and replaces their control characters.
+pub fn leftovers(count: u32, names: impl IntoIterator<Item = String>) -> Leftovers {
+    let printable =
+        |name: String| name[..name.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, "?");
+    let names: BTreeSet<String> = names.into_iter().map(printable).collect();
+    Leftovers { count, names: names.into_iter().take(NAMES_MAX).collect() }
 }
 
 impl fmt::Display for Leftovers {
@@ -54,7 +51,7 @@ mod tests {
             (1, &[], "killed 1 leftover process"),
         ];
         for (count, names, text) in rows {
-            assert_eq!(Leftovers::new(count, names.iter().map(|name| (*name).to_owned())).to_string(), text);
+            assert_eq!(leftovers(count, names.iter().map(|name| (*name).to_owned())).to_string(), text);
         }
     }
 }

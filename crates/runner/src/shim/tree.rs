@@ -250,7 +250,7 @@ impl Tree {
     /// Describes the processes of the task that still run; none if there are none.
     pub(super) fn leftovers(&self) -> Option<Leftovers> {
         // The tree is not gone, so at least one process is left.
-        let Ok(table) = proc::table() else { return Some(Leftovers::new(1, [])) };
+        let Ok(table) = proc::table() else { return Some(proto::task::leftovers(1, [])) };
         let descendants = proc::descendants(&[std::process::id().cast_signed()], &table);
         let mut pids: BTreeSet<i32> = descendants.iter().map(|process| process.pid).collect();
         pids.extend(self.group.iter().flat_map(|group| group.pids().unwrap_or_default()));
@@ -258,7 +258,7 @@ impl Tree {
             pids.remove(&self.root.as_raw());
         }
         let count = u32::try_from(pids.len()).unwrap_or(u32::MAX);
-        (count > 0).then(|| Leftovers::new(count, pids.into_iter().filter_map(proc::name)))
+        (count > 0).then(|| proto::task::leftovers(count, pids.into_iter().filter_map(proc::name)))
     }
 
     fn signal_all(&self, signal: Signal) -> Vec<ProcessId> {

@@ -5,7 +5,7 @@ use std::path::Path;
 use futures::future::join_all;
 use nix::unistd::geteuid;
 use proto::runner::Presence;
-use proto::task::{AttemptEnd, Leftovers};
+use proto::task::AttemptEnd;
 use runner::Options;
 use tempfile::TempDir;
 
@@ -164,7 +164,7 @@ async fn leftovers_that_outlast_the_grace_are_killed_and_reported() {
         assert_eq!(node.link.end_of(attempt(1)).await, AttemptEnd::Exited { code: 7 }, "{mode:?}");
         assert!(sleeper.is_gone(), "{mode:?}: reported before the tree was gone");
         let leftovers = node.link.outcome(attempt(1)).unwrap().leftovers;
-        assert_eq!(leftovers.as_deref(), Some(&Leftovers::new(2, ["sleep".to_owned()])), "{mode:?}");
+        assert_eq!(leftovers.as_deref(), Some(&proto::task::leftovers(2, ["sleep".to_owned()])), "{mode:?}");
         node.stop().await;
     });
     join_all(cases).await;

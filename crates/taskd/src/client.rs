@@ -1,0 +1,32 @@
+//! Client that submits tasks and administers a cluster through any of its nodes.
+//!
+//! ```no_run
+//! use taskd::client::{Client, Task};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let client = Client::connect("10.0.0.1:10601,10.0.0.2:10601".parse()?).await?;
+//! let scrub = client.submit(Task::new("scrub", &"v1")?.priority(10).lock("volume/v1")).await?;
+//! let report = client.submit(Task::new("report", &"v1")?.after(scrub.id())).await?;
+//! report.wait().await?;
+//! let lines: u64 = report.result().await?;
+//! client.close().await;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! A [`Client`] knows several addresses and uses one that answers. Calls that may safely be repeated are retried, also at
+//! other addresses, until their deadline. Submissions are among them: the client chooses the task's id, and a node reports a
+//! task that it already has as [`Existing`](crate::proto::api::Submitted::Existing).
+//!
+//! # Cancel safety
+//! Every call may be dropped; the client stays usable. The request may or may not have been executed then. Repeating it is
+//! harmless, except for [`retry`](Client::retry), [`handover`](Client::handover) and removing a schedule.
+
+pub use ::client::net::ConnectError;
+pub use ::client::{
+    Addresses, CALL_DEADLINE, CallError, Client, Handle, InvalidAddresses, PayloadError, ResultError,
+    Schedule, SubmitError, Task, Unreachable, draw_id, draw_schedule_id,
+};
+
+#[doc(hidden)]
+pub use crate::frozen::net;

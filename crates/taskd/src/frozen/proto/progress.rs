@@ -1,0 +1,4 @@
+// Frozen items of `taskd::proto::progress`.
+
+#[doc(hidden)]
+pub use ::proto::progress::{AttemptReport};
