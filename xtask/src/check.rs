@@ -12,12 +12,12 @@ use clap::{Args, ValueEnum};
 use harness::{process, stats};
 
 use crate::shell;
-use crate::workspace::Workspace;
+use crate::workspace::{Profile, Workspace, builds_for_tests};
 use crate::{depgraph, install};
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Accept the dependency graph as it is now, as the new snapshot
+    /// Accept the current dependency graph and the current additions to the public API
     #[arg(long)]
     bless: bool,
     /// Also what takes too long for every change, before a release: each crate alone, and the long proofs. Takes hours
@@ -37,11 +37,11 @@ enum Step {
     Lock,
     /// No lint, in tests neither
     Clippy,
-    /// The docs build without a warning
+    /// The docs of every crate build without a warning; only when named, or with --all
     Docs,
     /// The daemon compiles by itself, without failpoints; with --all, each crate
     Alone,
-    /// Programs written for a release compile with this library
+    /// The public API is compatible with every release, has only accepted additions, and its docs have no warning
     Face,
     /// Rules, dashboard and docs name the metrics that a node exports, and Prometheus understands them
     Metrics,
@@ -75,9 +75,9 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
             Step::Graph => depgraph::check(workspace, options.bless).map(passed),
             Step::Lock => lock_file(workspace).map(passed),
             Step::Clippy => clippy(workspace).map(passed),
-            Step::Docs => docs(workspace).map(passed),
+            Step::Docs => docs(workspace, options.all || options.steps.contains(step)),
             Step::Alone => alone(workspace, options.all || options.steps.contains(step)).map(passed),
-            Step::Face => face(workspace).map(passed),
+            Step::Face => face(workspace, options.bless).map(passed),
             Step::Metrics => metrics::check(workspace),
             Step::Deny => deny(workspace),
             Step::Zones => zones(workspace),
@@ -126,9 +126,14 @@ fn clippy(workspace: &Workspace) -> Result<()> {
     cargo(workspace, &["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"])
 }
 
-fn docs(workspace: &Workspace) -> Result<()> {
+/// Renders the documentation of every crate if `requested`. That takes minutes, and [`face`] covers the crates of the public API.
+fn docs(workspace: &Workspace, requested: bool) -> Result<Outcome> {
+    if !requested {
+        return Ok(Outcome::Skipped("runs with --all, or as `cargo xtask check docs`".to_owned()));
+    }
     let mut command = workspace.cargo(&["doc", "--quiet", "--workspace", "--no-deps"]);
-    shell::run("cargo doc", linted::no_more(&mut command).env("RUSTDOCFLAGS", "-D warnings"))
+    shell::run("cargo doc", linted::no_more(&mut command).env("RUSTDOCFLAGS", "-D warnings"))?;
+    Ok(Outcome::Passed)
 }
 
 /// The daemon, as its users build it: without what tests turn on. With `each`, every crate of the workspace.
@@ -164,10 +169,15 @@ fn has_no_failpoints(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-/// Compares the library face with that of every release. After the other steps, whose artefacts it uses.
-pub(crate) fn face(workspace: &Workspace) -> Result<()> {
+/// Compares the public API with that of every release and with the accepted additions, which `bless` updates. Also fails on
+/// rustdoc's warnings in the crates that the API reaches.
+pub(crate) fn face(workspace: &Workspace, bless: bool) -> Result<()> {
+    // The environment must remain that of the build, or cargo would compile the workspace again.
     let mut command = workspace.program("face", None)?;
-    shell::run("the library face", linted::no_more(&mut command))
+    if builds_for_tests(Profile::Dev) {
+        command.arg("--all-targets");
+    }
+    shell::run("the public API", command.arg(if bless { "bless" } else { "check" }))
 }
 
 /// cargo-deny. Advisories come from a repository outside the crate registry, which some places cannot reach: then the

@@ -52,7 +52,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let nextest = nextest(workspace)?;
     if options.args.is_empty() && !options.only_zookeeper && !options.only_tests {
         shell::run("doctests", &mut workspace.cargo(&["test", "--quiet", "--workspace", "--doc"]))?;
-        check::face(workspace)?;
+        check::face(workspace, false)?;
     }
     let on_zookeeper = if on_ensembles {
         let nextest = nextest.as_ref().context("the pass on real ensembles needs cargo-nextest")?;

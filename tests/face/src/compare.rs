@@ -4,7 +4,7 @@
 //! |---|---|
 //! | an item is gone, or its signature, type or kind differs | breaks |
 //! | an item moved, and its old path still leads to it (`pub use`; for structs with named fields a type alias too) | fine |
-//! | a new item | fine |
+//! | a new item | fine here; `additions` checks it |
 //! | a new variant | breaks programs that match on the enum, unless it is `non_exhaustive` |
 //! | a new public field | breaks programs that can build the struct only by naming every field; others write `..base` |
 //! | a new private field | breaks `..base` as well |
@@ -20,6 +20,7 @@ use crate::entry::{
     CLOSED, DYN, Detail, EACH_FIELD, Face, GROWS, Kind, ON_BASE, PUBLIC, UNIT, paths, split_params,
 };
 use crate::names::Names;
+use crate::signature::UNNAMED;
 
 /// A reason why programs no longer compile.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,10 +31,20 @@ pub(crate) struct Break {
     pub(crate) what: String,
 }
 
+/// The result of comparing the current API with a release.
+#[derive(Debug)]
+pub(crate) struct Compared {
+    pub(crate) breaks: Vec<Break>,
+    /// The current entries that correspond to an entry of the release.
+    pub(crate) matched: BTreeSet<(String, Kind)>,
+    /// The current paths of the types that had a public path in the release.
+    pub(crate) named: BTreeSet<String>,
+}
+
 type Entry<'a> = (&'a str, Kind, &'a Detail);
 
 /// Finds everything in `new` that breaks programs written for `old`.
-pub(crate) fn compare(old: &Face, new: &Face) -> Vec<Break> {
+pub(crate) fn compare(old: &Face, new: &Face) -> Compared {
     let mut comparison = Comparison {
         new,
         names: Names::new(old, new),
@@ -47,7 +58,12 @@ pub(crate) fn compare(old: &Face, new: &Face) -> Vec<Break> {
     entries().filter(|(_, kind, _)| kind.is_type()).for_each(|entry| comparison.type_(entry));
     entries().filter(|(_, kind, _)| !kind.is_type()).for_each(|entry| comparison.item(entry));
     comparison.additions();
-    comparison.breaks.into_iter().collect()
+    let named = entries().filter(|(path, kind, _)| kind.is_type() && !path.starts_with(UNNAMED));
+    Compared {
+        named: named.map(|(path, ..)| comparison.names.resolve(path)).collect(),
+        breaks: comparison.breaks.into_iter().collect(),
+        matched: comparison.met,
+    }
 }
 
 #[derive(Debug)]

@@ -22,7 +22,7 @@ pub(crate) enum Found<'a> {
 }
 
 /// Every documented crate.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Documents {
     crates: Vec<Documented>,
 }
@@ -35,15 +35,27 @@ struct Documented {
     by_path: HashMap<(Vec<String>, ItemKind), Id>,
 }
 
+impl Documented {
+    /// Finds an item by the path of its definition, or else by its name if that is unique. Other crates may have been compiled
+    /// with a test feature that defines the item in another module, as `failpoints/enabled` does.
+    fn lookup(&self, path: &[String], kind: ItemKind) -> Option<Id> {
+        self.by_path.get(&(path.to_vec(), kind)).copied().or_else(|| {
+            let mut found =
+                self.by_path.iter().filter(|(key, _)| key.1 == kind && key.0.last() == path.last());
+            found.next().filter(|_| found.next().is_none()).map(|(_, id)| *id)
+        })
+    }
+}
+
 impl Documents {
-    /// Joins crates, given by name, whose documentation includes private items.
-    pub(crate) fn new(crates: Vec<(String, Crate)>) -> Self {
+    /// Adds crates, given by name, whose documentation includes private and hidden items.
+    pub(crate) fn add(&mut self, crates: Vec<(String, Crate)>) {
         let crates = crates.into_iter().map(|(name, content)| {
             let own = content.paths.iter().filter(|(_, summary)| summary.crate_id == 0);
             let by_path = own.map(|(id, summary)| ((summary.path.clone(), summary.kind), *id)).collect();
             Documented { name, content, by_path }
         });
-        Self { crates: crates.collect() }
+        self.crates.extend(crates);
     }
 
     /// The root module of a crate.
@@ -52,8 +64,7 @@ impl Documents {
         Some(Key { krate, id: self.crates[krate].content.root })
     }
 
-    /// The item itself; `None` for `doc(hidden)` items, which rustdoc leaves out. Ours are the methods by which
-    /// `typestate-derive` explains a call in the wrong phase: no program that compiles calls one.
+    /// Returns the item for `key`.
     pub(crate) fn item(&self, key: Key) -> Option<&Item> {
         self.crates.get(key.krate)?.content.index.get(&key.id)
     }
@@ -71,7 +82,7 @@ impl Documents {
         };
         let ours = self.crates.iter().enumerate().find(|(_, one)| one.name == *name);
         let found = ours.and_then(|(krate, one)| {
-            let id = *one.by_path.get(&(summary.path.clone(), summary.kind))?;
+            let id = one.lookup(&summary.path, summary.kind)?;
             one.content.index.contains_key(&id).then_some(Found::Ours(Key { krate, id }))
         });
         Some(found.unwrap_or(Found::Foreign(&summary.path)))

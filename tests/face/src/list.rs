@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use rustdoc_types::{
-    Attribute, Enum, Function, Generics, Id, Impl, Item, ItemEnum, Struct, StructKind, Trait, Type, Variant,
-    VariantKind, Visibility,
+    Attribute, Enum, Function, GenericBound, Generics, Id, Impl, Item, ItemEnum, Struct, StructKind, Trait,
+    Type, Variant, VariantKind, Visibility, WherePredicate,
 };
 
 use crate::documents::{Documents, Found, Key};
@@ -16,6 +16,9 @@ use crate::signature::{Scope, UNNAMED, Writer};
 
 /// Traits that the compiler implements by itself and that stable programs can ask for.
 const AUTO_TRAITS: [&str; 5] = ["Send", "Sync", "Unpin", "UnwindSafe", "RefUnwindSafe"];
+
+/// Unstable traits that the standard derives implement as a side effect.
+const DERIVE_MARKERS: [&str; 2] = ["StructuralPartialEq", "TrivialClone"];
 
 /// Traits whose methods make a value of the type.
 const MAKERS: [&str; 4] = ["Default", "From", "TryFrom", "FromStr"];
@@ -67,6 +70,15 @@ pub(crate) fn list(documents: &Documents, root: Key, name: &str) -> Face {
 
 fn takes_self(function: &Function) -> bool {
     function.sig.inputs.first().is_some_and(|(name, _)| name == "self")
+}
+
+/// Returns whether `typestate-derive` generated the method to explain a call in the wrong phase. No program that compiles calls
+/// such a method, because its bound never holds.
+fn is_wrong_phase(function: &Function) -> bool {
+    let is_edge = |bound: &GenericBound| matches!(bound, GenericBound::TraitBound { trait_, .. } if trait_.path.starts_with("__edges::"));
+    function.generics.where_predicates.iter().any(|predicate| {
+        matches!(predicate, WherePredicate::BoundPredicate { bounds, .. } if bounds.iter().any(is_edge))
+    })
 }
 
 impl<'a> Lister<'a> {
@@ -272,7 +284,7 @@ impl<'a> Lister<'a> {
                 let path = format!("{owner}::{name}");
                 self.writer.mentions.clear();
                 match &item.inner {
-                    ItemEnum::Function(function) => {
+                    ItemEnum::Function(function) if !is_wrong_phase(function) => {
                         let (text, own) = self.writer.function(&scope, function);
                         self.reach.call(has_self.then_some(key), &self.writer.mentions);
                         let bounds = bounds.union(&own).cloned().collect();
@@ -387,7 +399,7 @@ impl<'a> Lister<'a> {
         let last = name.split('<').next().and_then(|path| path.rsplit("::").next()).unwrap_or_default();
         // What a macro hides in bounds is nothing that a program could mean.
         let hidden = bounds.iter().any(|bound| bound.contains("::__"));
-        if hidden || one.is_synthetic && !AUTO_TRAITS.contains(&last) || last == "StructuralPartialEq" {
+        if hidden || one.is_synthetic && !AUTO_TRAITS.contains(&last) || DERIVE_MARKERS.contains(&last) {
             return true;
         }
         if let Some(key) = this_key {

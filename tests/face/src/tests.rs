@@ -6,14 +6,17 @@ use std::process::Command;
 use crate::compare::compare;
 use crate::documents::Documents;
 use crate::entry::Face;
-use crate::{ROOT, list, rustdoc};
+use crate::{ROOT, additions, list, rustdoc};
 
 /// `expected` is what every break has to say, in order.
 #[track_caller]
 fn check(old: &str, new: &str, expected: &[&str]) {
     let faces = [old, new].map(|text| Face::parse(text).unwrap());
-    let found: Vec<String> =
-        compare(&faces[0], &faces[1]).into_iter().map(|one| format!("{} {}", one.path, one.what)).collect();
+    let found: Vec<String> = compare(&faces[0], &faces[1])
+        .breaks
+        .into_iter()
+        .map(|one| format!("{} {}", one.path, one.what))
+        .collect();
     let fits = found.len() == expected.len()
         && found.iter().zip(expected).all(|(found, expected)| found.contains(expected));
     assert!(fits, "{old}\n→\n{new}\nfound: {found:#?}\nexpected: {expected:#?}");
@@ -121,6 +124,69 @@ fn who_implements_a_trait_needs_its_methods_as_they_were() {
     check(&closed, &closed.replace("  where T0: Clone", "").replace("provided", "required"), &[]);
 }
 
+/// Returns the additions of `new` over `old`, and the paths of the new types that cannot grow.
+fn added(old: &str, new: &str) -> (String, Vec<String>) {
+    let [old, new] = [old, new].map(|text| Face::parse(text).unwrap());
+    let compared = compare(&old, &new);
+    let releases = [(old, compared)];
+    let exhaustive = additions::exhaustive(&new, &releases).into_iter().map(|one| one.path).collect();
+    (additions::find(&new, &releases).to_string(), exhaustive)
+}
+
+#[test]
+fn every_unreleased_entry_is_an_addition() {
+    let old = "struct taskd::m::A  {..}\nimpl taskd::m::A  Clone\nfn taskd::m::A::f  fn()\n";
+    assert_eq!(added(old, old).0, "");
+    for line in [
+        "fn taskd::g  fn()\n",
+        "fn taskd::m::A::g  fn()\n",
+        "field taskd::m::A::x  u8\n",
+        "impl taskd::m::A  Debug\n",
+        "use taskd::z::A  taskd::m::A\n",
+        "struct unnamed::B\n",
+    ] {
+        assert_eq!(added(old, &format!("{old}{line}")).0, line);
+    }
+    // A shorter path becomes the type's name in the list. Only that path is new, not the type or its members.
+    let moved = format!("{}use taskd::m::A  taskd::A", old.replace("m::A", "A"));
+    assert_eq!(added(old, &moved), ("struct taskd::A  {..}\n".to_owned(), Vec::new()));
+}
+
+#[test]
+fn additions_must_equal_the_accepted_list() {
+    let [accepted, actual] =
+        ["fn taskd::f  fn()\nfn taskd::g  fn()", "fn taskd::f  fn(u8)\nfn taskd::g  fn()\nmod taskd::m"]
+            .map(|text| Face::parse(text).unwrap());
+    assert!(additions::diff(&actual, &actual).is_empty());
+    assert_eq!(
+        additions::diff(&accepted, &actual),
+        ["- fn taskd::f  fn()", "+ fn taskd::f  fn(u8)", "+ mod taskd::m"]
+    );
+}
+
+#[test]
+fn new_types_must_be_able_to_grow() {
+    let rows = [
+        ("enum taskd::T", true),
+        ("enum taskd::T  <T0>", true),
+        ("enum taskd::T  <T0> grows", false),
+        ("struct taskd::T  {}", true),
+        ("struct taskd::T  {..}", true),
+        ("struct taskd::T  public", true),
+        ("struct taskd::T  unit", true),
+        ("struct taskd::T  (u8)", true),
+        ("struct taskd::T", false),
+        ("enum unnamed::T", false),
+    ];
+    for (new, is_rejected) in rows {
+        assert_eq!(!added("", new).1.is_empty(), is_rejected, "{new}");
+        assert!(added(new, new).1.is_empty(), "released: {new}");
+    }
+    // Programs can match a released type only once it has a public path.
+    let unnamed = "fn taskd::f  fn() -> unnamed::T\nenum unnamed::T";
+    assert_eq!(added(unnamed, &unnamed.replace("unnamed", "taskd")).1, ["taskd::T"]);
+}
+
 /// Below `taskd`, as `proto` is.
 const INNER: &str = r#"
     pub mod deep {
@@ -140,6 +206,7 @@ const INNER: &str = r#"
         pub enum Kind { A, B { size: u8 } }
     }
     pub use private::Kind;
+    #[doc(hidden)]
     pub fn hidden() -> private::Hidden { private::Hidden }
     pub fn never(_: private::OutOfReach) {}
     pub type Shared<T> = std::sync::Arc<T>;
@@ -147,6 +214,7 @@ const INNER: &str = r#"
 "#;
 
 const OUTER: &str = r#"
+    #[doc(hidden)]
     pub use inner;
     pub use inner::deep::Filter;
     pub use work::*;
@@ -229,11 +297,12 @@ fn a_face_reaches_across_crates() {
             assert!(status.unwrap().success(), "{program} of {name}");
         };
         tool("rustc", &["--emit=metadata"]);
-        tool("rustdoc", &["-Zunstable-options", "--output-format=json", "--document-private-items"]);
+        tool("rustdoc", &rustdoc::JSON);
         let described = rustdoc::read(Path::new(&folder.path().join(format!("doc/{name}.json"))));
         (name.to_owned(), described.unwrap())
     });
-    let documents = Documents::new(crates.into());
+    let mut documents = Documents::default();
+    documents.add(crates.into());
     let face = list::list(&documents, documents.root(ROOT).unwrap(), ROOT);
     assert_eq!(face.to_string(), FACE);
     assert_eq!(Face::parse(FACE).unwrap(), face);
