@@ -57,7 +57,7 @@ const ATTEMPT: Duration = Duration::from_secs(5);
 pub struct Addresses(Vec<String>);
 
 impl Addresses {
-    /// Returns the address of this machine's own node: that of its Unix socket, [`net::DEFAULT_SOCKET`], if root or the calling
+    /// Returns the address of this machine's own node: that of its Unix socket, `/run/taskd/taskd.sock`, if root or the calling
     /// user listens there, otherwise `127.0.0.1:10601`. Has to be awaited inside of a tokio runtime.
     pub async fn of_this_machine() -> Self {
         Self(vec![own_node(Path::new(net::DEFAULT_SOCKET)).await])

@@ -86,7 +86,7 @@ pub struct FinishUpgrade {
     pub without: Vec<NodeId>,
 }
 
-/// Result of [`FinishUpgrade`].
+/// Result of finishing an upgrade.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeFinished {
     /// The cluster's level now.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Result of [`Api::accept_rollback`](crate::api::Api::accept_rollback).
+/// Result of accepting a rollback.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RollbackAccepted {

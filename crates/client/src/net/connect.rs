@@ -90,7 +90,7 @@ pub enum ConnectError {
         /// This process's cluster.
         ours: ClusterId,
     },
-    /// The pool of connections, [`Peers`](super::Peers), was closed before.
+    /// The pool of connections is closed.
     #[error("not connecting to {address}: shutting down")]
     Closed {
         /// The address.
