@@ -1,4 +1,4 @@
-//! `cargo xtask check`: the gate that every change passes.
+//! `cargo xtask check`: static checks of the workspace.
 
 mod linted;
 mod proofs;
@@ -19,33 +19,38 @@ pub(crate) struct Options {
     /// Accept the current dependency graph and the current additions to the public API
     #[arg(long)]
     bless: bool,
-    /// Also what takes too long for every change, before a release: each crate alone, and the long proofs. Takes hours
+    /// Run every step and then every long suite, before a release. Takes hours
     #[arg(long, conflicts_with = "steps")]
     all: bool,
     /// Run only these steps
     steps: Vec<Step>,
 }
 
-#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+/// A check. They run in this order, the cheapest first.
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     /// rustfmt has nothing to change
     Format,
-    /// The crates depend on each other as written down, and as the rules allow
+    /// Crates and modules depend on each other as recorded, and as the rules allow
     Graph,
-    /// Cargo.lock fits the manifests
+    /// Cargo.lock matches the manifests
     Lock,
-    /// No lint, in tests neither
-    Clippy,
-    /// The docs of every crate build without a warning; only when named, or with --all
-    Docs,
-    /// The daemon compiles by itself, without failpoints; with --all, each crate
-    Alone,
-    /// The public API is compatible with every release, has only accepted additions, and its docs have no warning
-    Face,
+    /// A plain `cargo build` has no fault injection
+    Failpoints,
     /// Licences, banned crates, sources, advisories
     Deny,
-    /// Newer time zones than those of Cargo.lock are announced; this never fails
+    /// Reports newer time zone rules than those in Cargo.lock; never fails
     Zones,
+    /// No compiler or clippy warning, in tests either
+    Clippy,
+    /// The public API is compatible with every release, has only accepted additions, and its docs have no warning
+    Face,
+    /// The binary compiles without the features that tests enable; only when named, or with --all
+    Product,
+    /// The docs of every crate build without a warning; only when named, or with --all
+    Docs,
+    /// Each crate compiles alone; only when named, or with --all
+    Alone,
 }
 
 /// End of a step that did not fail.
@@ -58,11 +63,15 @@ enum Outcome {
     Noticed(String),
 }
 
-/// Runs every step, also after one has failed, and names those that failed.
+/// Runs the steps, also after one has failed, and names those that failed. After a failure, nothing more is compiled.
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let steps = if options.steps.is_empty() { Step::value_variants() } else { &options.steps };
+    let is_selected = |step: &&Step| **step <= Step::Face || options.all || options.steps.contains(step);
     let mut failed = Vec::new();
-    for step in steps {
+    for step in steps.iter().filter(is_selected) {
+        if *step >= Step::Clippy && !failed.is_empty() {
+            break;
+        }
         let name = format!("{step:?}").to_lowercase();
         println!("== {name}");
         let start = Instant::now();
@@ -72,8 +81,12 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
             Step::Graph => depgraph::check(workspace, options.bless).map(passed),
             Step::Lock => lock_file(workspace).map(passed),
             Step::Clippy => clippy(workspace).map(passed),
-            Step::Docs => docs(workspace, options.all || options.steps.contains(step)),
-            Step::Alone => alone(workspace, options.all || options.steps.contains(step)).map(passed),
+            Step::Failpoints => has_no_failpoints(workspace).map(passed),
+            Step::Product => alone(workspace, "taskd").map(passed),
+            Step::Docs => docs(workspace).map(passed),
+            Step::Alone => {
+                workspace.packages.iter().try_for_each(|package| alone(workspace, &package.name)).map(passed)
+            }
             Step::Face => face(workspace, options.bless).map(passed),
             Step::Deny => deny(workspace),
             Step::Zones => zones(workspace),
@@ -89,6 +102,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         }
     }
     if options.all
+        && failed.is_empty()
         && let Err(error) = proofs::run(workspace)
     {
         failed.push(error.to_string());
@@ -114,7 +128,7 @@ fn lock_file(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-/// The gate has clippy in the compiler's place: it lints whatever is built, and a second compilation would say the same.
+/// Runs clippy, or only builds if clippy is the compiler, as in CI.
 fn clippy(workspace: &Workspace) -> Result<()> {
     if linted::while_building() {
         return cargo(workspace, &["build", "--quiet", "--workspace", "--all-targets"]);
@@ -122,27 +136,16 @@ fn clippy(workspace: &Workspace) -> Result<()> {
     cargo(workspace, &["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"])
 }
 
-/// Renders the documentation of every crate if `requested`. That takes minutes, and [`face`] covers the crates of the public API.
-fn docs(workspace: &Workspace, requested: bool) -> Result<Outcome> {
-    if !requested {
-        return Ok(Outcome::Skipped("runs with --all, or as `cargo xtask check docs`".to_owned()));
-    }
+/// Renders the documentation of every crate. That takes minutes, and [`face`] covers the crates of the public API.
+fn docs(workspace: &Workspace) -> Result<()> {
     let mut command = workspace.cargo(&["doc", "--quiet", "--workspace", "--no-deps"]);
-    shell::run("cargo doc", linted::no_more(&mut command).env("RUSTDOCFLAGS", "-D warnings"))?;
-    Ok(Outcome::Passed)
+    shell::run("cargo doc", linted::no_more(&mut command).env("RUSTDOCFLAGS", "-D warnings"))
 }
 
-/// The daemon, as its users build it: without what tests turn on. With `each`, every crate of the workspace.
-///
-/// A crate that compiles only because another one turns a feature on is broken for whoever uses it alone. Without its
-/// tests, whose dependencies turn on more. Nobody uses those alone, and clippy has compiled them with all the others'.
-fn alone(workspace: &Workspace, each: bool) -> Result<()> {
-    has_no_failpoints(workspace)?;
-    for package in workspace.packages.iter().filter(|package| each || package.name == "taskd") {
-        let mut command = workspace.cargo(&["check", "--quiet", "--package", &package.name]);
-        shell::run(&format!("cargo check --package {}", package.name), linted::no_more(&mut command))?;
-    }
-    Ok(())
+/// Compiles a package without its tests and without the rest of the workspace, both of which enable more features.
+fn alone(workspace: &Workspace, package: &str) -> Result<()> {
+    let mut command = workspace.cargo(&["check", "--quiet", "--package", package]);
+    shell::run(&format!("cargo check --package {package}"), linted::no_more(&mut command))
 }
 
 /// What a plain `cargo build` builds has no fault to switch on, by cargo's own account of its features. The same account of a
@@ -167,7 +170,7 @@ fn has_no_failpoints(workspace: &Workspace) -> Result<()> {
 
 /// Compares the public API with that of every release and with the accepted additions, which `bless` updates. Also fails on
 /// rustdoc's warnings in the crates that the API reaches.
-pub(crate) fn face(workspace: &Workspace, bless: bool) -> Result<()> {
+fn face(workspace: &Workspace, bless: bool) -> Result<()> {
     // The environment must remain that of the build, or cargo would compile the workspace again.
     let mut command = workspace.program("face", None)?;
     if builds_for_tests(Profile::Dev) {

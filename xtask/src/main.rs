@@ -27,9 +27,9 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// The gate: format, lints, docs, licences, dependency graph, each crate alone
+    /// Static checks: format, dependency graph, licences, lints, public API
     Check(check::Options),
-    /// Every test, on a fresh machine too
+    /// The tests; installs the tools that they need
     Test(test::Options),
     /// A local cluster of real processes; Ctrl-C stops it
     Run(RunArgs),

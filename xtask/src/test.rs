@@ -33,7 +33,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         install::zookeeper()?;
         install::curator()?;
     }
-    shell::run("the build", &mut workspace.cargo(&["build", "--workspace", "--all-targets"]))?;
+    let binaries = workspace.build_for_tests()?;
     if options.args.is_empty() && !options.long && !options.zookeeper {
         shell::run("the doctests", &mut workspace.cargo(&["test", "--quiet", "--workspace", "--doc"]))?;
     }
@@ -44,17 +44,19 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
             println!("using cargo test, without time limits; {}", install::NEXTEST.remedy());
             workspace.cargo(&["test", "--workspace", "--lib", "--bins", "--tests"])
         }
-        nextest => with_nextest(workspace, &nextest.context("these tests need cargo-nextest")?, options),
+        nextest => {
+            with_nextest(workspace, &binaries, &nextest.context("these tests need cargo-nextest")?, options)
+        }
     };
     command.envs(promtool.map(|path: PathBuf| ("TASKD_PROMTOOL", path)));
     shell::run("the tests", command.args(&options.args))
 }
 
-fn with_nextest(workspace: &Workspace, nextest: &Path, options: &Options) -> Command {
+fn with_nextest(workspace: &Workspace, binaries: &Path, nextest: &Path, options: &Options) -> Command {
     let mut command = Command::new(nextest);
     if options.zookeeper {
         // The example starts one ensemble for all tests that do not need their own.
-        command = Command::new(workspace.target.join("debug/examples/ensemble"));
+        command = Command::new(binaries.join("examples/ensemble"));
         command.arg(nextest);
     }
     // Always the whole workspace: a selection of packages has other features, and would be compiled again.

@@ -48,7 +48,11 @@ pub fn run(workspace: &Workspace) -> Result<()> {
         }
     }
     command.args(targets.iter().flatten());
-    command.args(["-E", &format!("test({PREFIX}) | (package(chaos) & binary(planted))")]);
+    command.args([
+        "--ignore-default-filter",
+        "-E",
+        &format!("test({PREFIX}) | (package(chaos) & binary(planted))"),
+    ]);
     let (ran, ok) = watch(&mut command)?;
     println!("\n{}", table(&bugs, &ran));
     let wrong = wrong(&bugs, &ran);

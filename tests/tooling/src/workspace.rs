@@ -86,12 +86,11 @@ struct Metadata {
     target_directory: PathBuf,
 }
 
-/// Set by the gate once it has built everything that the tests use. Cargo is not asked again then: another part of the gate may
-/// hold its lock for minutes.
+/// Set to run a suite on existing binaries, without calling cargo.
 const BUILT: &str = "TASKD_BUILT";
 
 /// Returns whether everything is built that the tests use.
-pub fn is_built() -> bool {
+fn is_built() -> bool {
     std::env::var_os(BUILT).is_some()
 }
 
@@ -171,8 +170,8 @@ impl Workspace {
         Err(error).with_context(|| format!("failed to start {suite}"))
     }
 
-    /// Builds what the tests use, unless the gate has, and says in which folder the programs are.
-    fn build_for_tests(&self) -> Result<PathBuf> {
+    /// Builds every target of the workspace with the tests' features, and returns the directory of the binaries.
+    pub fn build_for_tests(&self) -> Result<PathBuf> {
         if !is_built() {
             shell::run("build", &mut self.cargo(&["build", "--workspace", "--all-targets"]))?;
         }

@@ -1,4 +1,4 @@
-//! The gate compiles and lints at once: cargo calls clippy's driver, which is a whole compiler, for the workspace's own crates.
+//! CI compiles and lints in one pass: cargo calls clippy's driver, which is a whole compiler, for the workspace's own crates.
 //! `.ci/run` sets the variables, the same for every call of cargo, which otherwise compiles everything again.
 
 use std::process::Command;
