@@ -25,6 +25,10 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      # The browser test needs a newer Node.js than Debian 12 has.
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
       # With pip, cargo-nextest and cargo-deny are installed as binaries instead of being compiled.
       - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends python3-pip
       - run: .ci/run

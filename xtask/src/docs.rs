@@ -81,3 +81,24 @@ fn what_does_not_exist_is_found() {
     let found: Vec<_> = quoted(text).filter(|quoted| is_reference(quoted)).collect();
     assert_eq!(found, ["crates/a", "xtask/c", "docs/e.md"]);
 }
+
+/// Crates without examples set `doctest = false`, which saves a run of rustdoc each. An example in such a crate would never run.
+#[test]
+fn crates_with_examples_run_their_doctests() {
+    for package in crate::workspace::Workspace::load().unwrap().packages {
+        let manifest = std::fs::read_to_string(package.folder.join("Cargo.toml")).unwrap();
+        let mut paths =
+            Vec::from_iter(manifest.contains("doctest = false").then(|| package.folder.join("src")));
+        while let Some(path) = paths.pop() {
+            paths.extend(std::fs::read_dir(&path).into_iter().flatten().map(|entry| entry.unwrap().path()));
+            let source = std::fs::read_to_string(&path).unwrap_or_default();
+            let docs = source
+                .lines()
+                .filter_map(|line| ["///", "//!"].iter().find_map(|mark| line.trim().strip_prefix(mark)));
+            let mut languages = docs.filter_map(|line| line.trim().strip_prefix("```")).step_by(2);
+            let has_example =
+                languages.any(|name| !["text", "console", "toml", "json", "sh"].contains(&name));
+            assert!(!has_example, "{} has an example: remove `doctest = false`", path.display());
+        }
+    }
+}

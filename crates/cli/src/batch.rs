@@ -136,9 +136,10 @@ fn report(output: Output, items: &[Item], answers: &[Submitted]) -> Result<Exit,
 }
 
 /// Pairs each task of the file with its answer, in the order of the file. Leaves out joins, which are additional tasks that are
-/// not in the file: if a join was refused, so was the task that depends on it.
+/// not in the file.
 fn ordered<'a>(items: &'a [Item], answers: &'a [Submitted]) -> Vec<(&'a Item, &'a Submitted)> {
-    let mut rows: Vec<_> = items.iter().zip(answers).filter(|(item, _)| !item.join).collect();
+    let mut rows =
+        task_spec::graph::without_joins(items.iter().map(|item| (item, item.position, item.join)), answers);
     rows.sort_by_key(|(item, _)| item.position);
     rows
 }

@@ -4,8 +4,6 @@
 //!
 //! A node that is away for a while still belongs to the cluster, so the log remembers what nodes have offered.
 
-use std::collections::BTreeMap;
-
 use proto::placing::Placing;
 use proto::task::TaskSpec;
 use task_spec::Requirements as Asked;

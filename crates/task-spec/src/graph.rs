@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::TaskId;
-use proto::api::Submission;
+use proto::api::{Submission, Submitted};
 use proto::task::{Condition, Dependency, Rules, TaskSpec};
 
 /// Upper bound on the dependencies of one task in a graph. If a task's own record cannot hold all of them, additional tasks
@@ -132,6 +132,28 @@ pub fn build(entries: Vec<Entry>, source: Source) -> Result<Vec<Item>, String> {
     let ids: Vec<TaskId> = nodes.iter().map(|node| node.submission.id).collect();
     let mut items: Vec<Option<Item>> = nodes.into_iter().map(|node| Some(item(node, &ids))).collect();
     Ok(order.into_iter().filter_map(|index| items[index].take()).collect())
+}
+
+/// Returns the response for each item that is not a join, given each item's position and whether it is one, in submission order.
+/// If a task was rejected because one of its joins was, the task gets the join's error: that is the cause.
+pub fn without_joins<T>(
+    items: impl IntoIterator<Item = (T, usize, bool)>,
+    responses: &[Submitted],
+) -> Vec<(T, &Submitted)> {
+    let (mut rejected_joins, mut tasks) = (BTreeMap::new(), Vec::new());
+    for ((item, position, is_join), response) in items.into_iter().zip(responses) {
+        match (is_join, response) {
+            (true, Submitted::Refused(_)) => {
+                rejected_joins.entry(position).or_insert(response);
+            }
+            (true, _) => {}
+            (false, Submitted::Refused(_)) => {
+                tasks.push((item, rejected_joins.remove(&position).unwrap_or(response)))
+            }
+            (false, _) => tasks.push((item, response)),
+        }
+    }
+    tasks
 }
 
 /// Adds dependencies to a task that is not part of a graph, and so names them by id.
@@ -259,11 +281,23 @@ fn join(nodes: &mut Vec<Node>, index: usize) {
             let whose = of.name.as_deref().or(nodes[index].name.as_deref()).unwrap_or("a task");
             spec.name = Some(format!("join for {}", whose.chars().take(40).collect::<String>()));
             spec.priority = of.priority;
-            // With derived keys, a repeated submission of the file finds the joins of the first.
+            // A repeated submission finds the joins of the first by their derived keys or ids. It must find them only if it
+            // also finds their dependencies: otherwise the task would wait for those of the first submission.
+            let is_found_again = |(on, _): &(On, Condition)| match *on {
+                On::Here(other) => nodes[other].submission.spec.idempotency_key.is_some(),
+                On::There(_) => true,
+            };
             let key = of.idempotency_key.as_ref().filter(|key| key.len() < KEY_BYTES_MAX);
+            let key = key.filter(|_| some.iter().all(is_found_again));
             spec.idempotency_key = key.map(|key| format!("{key}/join-{joins}"));
-            // Derived ids do the same for a request that chooses the ids of its tasks.
-            let id = nodes[index].submission.id.as_u128() ^ JOIN_ID_STEP.wrapping_mul(joins);
+            let seed = nodes[index].submission.id.as_u128() ^ JOIN_ID_STEP.wrapping_mul(joins);
+            let id = some.iter().fold(seed, |id, &(on, condition)| {
+                let task = match on {
+                    On::Here(other) => nodes[other].submission.id,
+                    On::There(task) => task,
+                };
+                mix(mix(id, task.as_u128()), condition as u128)
+            });
             joins += 1;
             let position = nodes[index].position;
             let submission = Submission { id: TaskId::from_u128(id), spec };
@@ -273,20 +307,30 @@ fn join(nodes: &mut Vec<Node>, index: usize) {
     }
 }
 
+/// Combines `value` with the state of a hash that is the same in every release.
+fn mix(state: u128, value: u128) -> u128 {
+    (state ^ value).wrapping_mul(JOIN_ID_STEP).rotate_left(64)
+}
+
 fn in_order(nodes: &[Node], source: Source) -> Result<Vec<usize>, String> {
-    let here = |node: &Node| -> Vec<usize> {
-        let here = node.after.iter().filter_map(|(on, _)| match on {
+    let by_id: BTreeMap<TaskId, usize> =
+        nodes.iter().enumerate().rev().map(|(index, node)| (node.submission.id, index)).collect();
+    let here = |index: usize| -> Vec<usize> {
+        let named = nodes[index].after.iter().filter_map(|(on, _)| match on {
             On::Here(other) => Some(*other),
             On::There(_) => None,
         });
-        here.collect()
+        // The released field `rules.after` can refer only to earlier tasks.
+        let by_rules = nodes[index].submission.spec.rules().after.iter();
+        let earlier = by_rules.filter_map(|on| by_id.get(&on.task).copied()).filter(|&other| other < index);
+        named.chain(earlier).collect()
     };
     // Number of dependencies of each task, and the tasks that depend on it.
     let mut waits = vec![0_usize; nodes.len()];
     let mut behind: Vec<Vec<usize>> = vec![Vec::new(); nodes.len()];
-    for (index, node) in nodes.iter().enumerate() {
-        for other in here(node) {
-            waits[index] += 1;
+    for (index, waits) in waits.iter_mut().enumerate() {
+        for other in here(index) {
+            *waits += 1;
             behind[other].push(index);
         }
     }
@@ -307,7 +351,7 @@ fn in_order(nodes: &[Node], source: Source) -> Result<Vec<usize>, String> {
     let (mut way, mut visited) = (Vec::new(), vec![false; nodes.len()]);
     while !std::mem::replace(&mut visited[stuck], true) {
         way.push(stuck);
-        match here(&nodes[stuck]).into_iter().find(|&other| waits[other] > 0) {
+        match here(stuck).into_iter().find(|&other| waits[other] > 0) {
             Some(other) => stuck = other,
             None => break,
         }
@@ -323,4 +367,57 @@ fn in_order(nodes: &[Node], source: Source) -> Result<Vec<usize>, String> {
         (_, Source::Request) => shown.map(|index| source.place(*index)).collect::<Vec<_>>().join(", "),
     };
     Err(format!("{places}{more} wait for one another"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(id: u128, name: &str, after: &[&str], key: Option<String>) -> Entry {
+        let mut spec = TaskSpec::new("noop", Vec::new());
+        spec.idempotency_key = key;
+        Entry {
+            position: 0,
+            name: Some(name.to_owned()),
+            after: after.iter().map(|name| ((*name).to_owned(), Condition::Success)).collect(),
+            submission: Submission { id: TaskId::from_u128(id), spec },
+        }
+    }
+
+    /// Returns the ids and keys of the joins of a task with a fixed id and key, whose 65 dependencies have ids from `first`.
+    fn joins(first: u128, are_keyed: bool) -> Vec<(TaskId, Option<String>)> {
+        let dependency = |n| entry(first + n, &format!("n{n}"), &[], are_keyed.then(|| format!("k{n}")));
+        let entries = (0..65).map(dependency).chain([entry(1, "x", &["n*"], Some("x".to_owned()))]);
+        let joins = build(entries.collect(), Source::Request).unwrap().into_iter().filter(|item| item.join);
+        joins.map(|item| (item.submission.id, item.submission.spec.idempotency_key)).collect()
+    }
+
+    #[test]
+    fn a_repeated_graph_shares_joins_only_if_it_shares_their_dependencies() {
+        let (first, second) = (joins(100, false), joins(200, false));
+        assert_eq!((first.len(), &first), (2, &joins(100, false)));
+        assert!(second.iter().all(|(id, key)| key.is_none() && first.iter().all(|(other, _)| other != id)));
+        let keys: Vec<_> = joins(200, true).into_iter().filter_map(|(_, key)| key).collect();
+        assert_eq!(keys, ["x/join-1", "x/join-2"]);
+    }
+
+    #[test]
+    fn a_task_reports_the_error_of_its_join() {
+        use proto::api::{ApiError, ApiErrorKind};
+        let rejected = |message| Submitted::Refused(ApiError::new(ApiErrorKind::Invalid, message));
+        let responses = [rejected("quota"), rejected("other"), rejected("unknown dependency")];
+        let tasks = without_joins([("join", 7, true), ("a", 3, false), ("b", 7, false)], &responses);
+        assert_eq!(tasks, [("a", &responses[1]), ("b", &responses[0])]);
+    }
+
+    #[test]
+    fn a_dependency_in_the_released_spelling_stays_before_its_dependent() {
+        let mut second = entry(2, "b", &[], None);
+        let on_first = Dependency { task: TaskId::from_u128(1), on: Condition::Success };
+        second.submission.spec.rules.get_or_insert_default().after.push(on_first);
+        let items =
+            build(vec![entry(1, "a", &["c"], None), second, entry(3, "c", &[], None)], Source::Request);
+        let names: Vec<_> = items.unwrap().into_iter().filter_map(|item| item.name).collect();
+        assert_eq!(names, ["c", "a", "b"]);
+    }
 }

@@ -10,7 +10,7 @@ use crate::{Document, Form, Invalid, Shape, TaskOption, months_warning, option, 
 /// Name of the field that names a task within a [graph](crate::graph).
 pub const REF: &str = "ref";
 
-/// Source of a JSON document. Input that matches the schema is valid in both.
+/// Source of a JSON document.
 #[derive(Clone, Copy, Debug)]
 pub enum Dialect {
     /// A batch file, which may come from a script or a spreadsheet: `"5"` is a number, `5` is a string, and a single value is a

@@ -114,7 +114,8 @@ pub(crate) const PERCENT: Syntax<u64> = Syntax {
     form: Form::Percent,
     parse: |_, text| {
         let percent = text.strip_suffix('%').unwrap_or(text).parse().ok().filter(|percent| *percent > 0);
-        percent.ok_or_else(|| format!("{text:?} is not a share of a CPU: use for example 50% or 150%"))
+        percent
+            .ok_or_else(|| format!("{text:?} is not a share of a CPU: use for example \"50%\" or \"150%\""))
     },
     print: |percent| format!("{percent}%"),
 };
@@ -123,7 +124,7 @@ pub(crate) const MODE: Syntax<u32> = Syntax {
     form: Form::Mode,
     parse: |_, text| {
         let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
-        mode.ok_or_else(|| format!("{text:?} is not a file mode: use 0 to 777, octal, for example 027"))
+        mode.ok_or_else(|| format!("{text:?} is not a file mode: use 0 to 777, octal, for example \"027\""))
     },
     print: |mode| format!("{mode:03o}"),
 };

@@ -1,12 +1,13 @@
 //! Client that submits tasks and administers a cluster through any of its nodes.
 //!
 //! ```no_run
-//! use taskd::client::{Client, Task};
+//! use taskd::client::{Client, Command, Task};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let client = Client::connect("10.0.0.1:10601,10.0.0.2:10601".parse()?).await?;
 //! let scrub = client.submit(Task::new("scrub", &"v1")?.priority(10).lock("volume/v1")).await?;
 //! let report = client.submit(Task::new("report", &"v1")?.after(scrub.id())).await?;
+//! client.submit(Task::from(Command::new(["sync"]).env("LANG", "C")).after(report.id())).await?;
 //! report.wait().await?;
 //! let lines: u64 = report.result().await?;
 //! client.close().await;
@@ -24,8 +25,8 @@
 
 pub use ::client::net::ConnectError;
 pub use ::client::{
-    Addresses, CALL_DEADLINE, CallError, Client, Handle, InvalidAddresses, PayloadError, ResultError,
-    Schedule, SubmitError, Task, Unreachable, draw_id, draw_schedule_id,
+    Addresses, CALL_DEADLINE, CallError, Client, Command, Handle, InvalidAddresses, PayloadError,
+    ResultError, Schedule, SubmitError, Task, Unreachable, draw_id, draw_schedule_id,
 };
 
 #[doc(hidden)]

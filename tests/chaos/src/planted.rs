@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
@@ -37,17 +36,7 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     let mut command = Command::new(nextest);
     command.current_dir(&workspace.root).args(["nextest", "run", "--no-fail-fast", "--color", "never"]);
     command.args(["--status-level", "pass", "--final-status-level", "none", "--failure-output", "final"]);
-    // Where the registry of them is, which fails when one is missing, and where they are: nothing else is built.
-    let mut targets =
-        BTreeSet::from([["--package", "chaos"], ["--test", "planted"]].map(|arg| arg.map(str::to_owned)));
-    for package in &workspace.packages {
-        let own = targets_with_finders(&package.folder);
-        if !own.is_empty() {
-            targets.insert(["--package".to_owned(), package.name.clone()]);
-            targets.extend(own.into_iter().map(|test| ["--test".to_owned(), test]));
-        }
-    }
-    command.args(targets.iter().flatten());
+    command.arg("--workspace");
     command.args([
         "--ignore-default-filter",
         "-E",
@@ -69,23 +58,6 @@ pub fn run(workspace: &Workspace) -> Result<()> {
 fn bugs(source: &str) -> Vec<String> {
     let names = source.lines().filter_map(|line| line.trim().strip_prefix("Self::")?.split_once("=> \""));
     names.filter_map(|(_, rest)| rest.split('"').next()).map(str::to_owned).collect()
-}
-
-/// The integration tests of a package, by name, that find a planted bug.
-fn targets_with_finders(package: &Path) -> Vec<String> {
-    let Ok(entries) = fs::read_dir(package.join("tests")) else { return Vec::new() };
-    let paths = entries.flatten().map(|entry| entry.path()).filter(|path| has_finders(path));
-    paths.filter_map(|path| Some(path.file_stem()?.to_string_lossy().into_owned())).collect()
-}
-
-/// Returns whether a Rust file, or one below a folder, has a test that finds a planted bug.
-fn has_finders(path: &Path) -> bool {
-    if path.is_dir() {
-        let Ok(entries) = fs::read_dir(path) else { return false };
-        return entries.flatten().any(|entry| has_finders(&entry.path()));
-    }
-    let is_rust = path.extension().is_some_and(|extension| extension == "rs");
-    is_rust && fs::read_to_string(path).is_ok_and(|text| text.contains(&format!("fn {PREFIX}")))
 }
 
 /// Runs nextest, shows what it says, and gathers what ran; and whether all of it passed.

@@ -90,7 +90,7 @@ struct Metadata {
 const BUILT: &str = "TASKD_BUILT";
 
 /// Returns whether everything is built that the tests use.
-fn is_built() -> bool {
+pub fn is_built() -> bool {
     std::env::var_os(BUILT).is_some()
 }
 

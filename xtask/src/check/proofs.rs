@@ -20,11 +20,16 @@ const fn proof(what: &'static str, command: &'static str) -> Proof {
     Proof { what, command, with: None }
 }
 
-const PROOFS: [Proof; 18] = [
+const PROOFS: &[Proof] = &[
+    proof("Tests that need a JVM or the whole machine; simulations at full size", "cargo xtask test --long"),
     proof(
-        "Every test of a crate that talks to ZooKeeper, on Debian's ZooKeeper",
-        "cargo xtask test --zookeeper --only-zookeeper",
+        "The integration tests on Debian's ZooKeeper instead of the keeper",
+        "cargo xtask test --zookeeper",
     ),
+    proof("The web UI in Chromium", "cargo xtask acceptance page"),
+    proof("The HTTP API against its OpenAPI document", "cargo xtask conformance http"),
+    proof("The keeper under kazoo's test suite", "cargo xtask conformance kazoo"),
+    proof("The README's demonstration", "cargo xtask run --demo"),
     Proof {
         what: "An upgrade from each release and back, under 1,000 tasks and a schedule",
         command: "cargo xtask test -E 'test(/^released::upgrade/)'",
@@ -64,7 +69,7 @@ const PROOFS: [Proof; 18] = [
 /// Runs every proof, also after one has failed, and prints the rows of docs/verification.md.
 pub(super) fn run(workspace: &Workspace) -> Result<()> {
     let (mut rows, mut failed) = (Vec::new(), Vec::new());
-    for proof in &PROOFS {
+    for proof in PROOFS {
         println!("== {}", proof.command);
         let result = proof.run(workspace).unwrap_or_else(|error| {
             eprintln!("FAILED: {error:#}");
@@ -125,7 +130,7 @@ mod tests {
     #[test]
     fn the_manual_shows_every_proof() {
         let page = include_str!("../../../docs/verification.md");
-        for proof in &PROOFS {
+        for proof in PROOFS {
             assert!(page.contains(proof.what) && page.contains(proof.command), "{}", proof.command);
         }
     }

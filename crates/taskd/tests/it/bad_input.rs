@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::{Cluster, Node, NodeConfig, SOON, free_addresses, run, run_at};
 use harness::until;

@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted, Via};
 use serde::Serialize;
+use task_spec::graph;
 
 use super::WRITE_WITHIN;
 use super::parse::{self, Checked, Graph, Tasks};
@@ -115,15 +116,16 @@ pub(super) async fn many(visitor: Visitor, headers: HeaderMap, body: Unread) -> 
         Tasks::One(task) => return alone(&visitor, *task).await,
         Tasks::Several(graph) => graph,
     };
-    let (origins, tasks): (Vec<_>, Vec<_>) =
-        items.into_iter().map(|item| ((item.position, item.join, item.name), item.submission)).unzip();
+    let (origins, tasks): (Vec<_>, Vec<_>) = items
+        .into_iter()
+        .map(|item| (((item.position, item.name), item.position, item.join), item.submission))
+        .unzip();
     let answers = if tasks.is_empty() { Vec::new() } else { submit(&visitor, tasks).await? };
     let mut results: BTreeMap<_, Accepted> =
         rejected.into_iter().map(|(position, error)| (position, Submitted::Refused(error).into())).collect();
     let mut refs = BTreeMap::new();
-    // If a join was refused, so was the task that needs it.
-    for ((position, _, name), answer) in origins.into_iter().zip(answers).filter(|((_, join, _), _)| !join) {
-        let result = Accepted::from(answer);
+    for ((position, name), answer) in graph::without_joins(origins, &answers) {
+        let result = Accepted::from(answer.clone());
         refs.extend(name.zip(result.id));
         results.insert(position, result);
     }
