@@ -25,12 +25,13 @@ async fn a_restarted_node_removes_its_old_session_nodes_and_leads_without_their_
     // As by kill -9, only worse: its session goes on pinging and would never expire.
     drop(quorum);
 
+    let started = Instant::now();
     let again = Node::start_in(options(&coordinator.hosts(), "n1", dir.path()), dir).await;
     again.handle.set_ready(Readiness::Ready);
     let nodes = [again];
     let (_, later) = leader(&nodes).await;
     assert!(later > epoch, "{later:?} after {epoch:?}");
-    assert!(control.sync("/").await.is_ok(), "the old session is still open");
+    assert!(started.elapsed() < crate::node::TIMEOUT, "it may have waited for the old session to expire");
     nodes[0].see("itself alone", |view| view.members.len() == 1 && view.candidates.len() == 1).await;
     let control = nodes[0].view().control.clone().expect("it has a session");
     assert!(!held(&control, &vips).await, "it may take over from its own earlier life");

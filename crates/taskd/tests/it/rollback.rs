@@ -44,7 +44,12 @@ async fn run_task(cluster: &Cluster) -> u64 {
     epoch_of(&ran.stdout)
 }
 
-/// Returns the newest log segment in the mark of `node`.
+/// Returns whether `node` has seen a log segment beyond those in `stats`. Marks count segments, which are numbered from 0.
+fn has_seen_more(node: &Node, stats: &Value) -> bool {
+    marked_segment(node) > stats["tail"].as_u64().unwrap() + 1
+}
+
+/// Returns the number of log segments in the mark of `node`.
 fn marked_segment(node: &Node) -> u64 {
     let slots = lines(&node.data_dir.join("mark"));
     let slots = slots.iter().filter_map(|line| serde_json::from_str::<Value>(line.split_once(' ')?.1).ok());
@@ -74,7 +79,7 @@ async fn after_a_restore_work_resumes_with_higher_tokens_and_without_overlap() {
     let on_leader = format!("node={leader}");
     let lost = cluster.submit(&["--lock", "disk", "--require", &on_leader, "--", "sh", "-c", &holder]).await;
     until("the holder runs, and the follower has seen the log grow", SOON, async || {
-        let has_seen = marked_segment(cluster.node(follower)) > stats["tail"].as_u64().unwrap();
+        let has_seen = has_seen_more(cluster.node(follower), &stats);
         (has_seen && !lines(&journal).is_empty()).then_some(())
     })
     .await;
@@ -112,10 +117,7 @@ async fn a_second_restore_during_the_wait_fails_the_command() {
     let config = node.config_path().to_str().unwrap();
     let stats = crate::support::run(&["db", "stats", "-o", "json", "--config", config]).await.json();
     run_task(&cluster).await;
-    until("the node has seen the log grow", SOON, async || {
-        (marked_segment(node) > stats["tail"].as_u64().unwrap()).then_some(())
-    })
-    .await;
+    until("the node has seen the log grow", SOON, async || has_seen_more(node, &stats).then_some(())).await;
     keeper.restore(backup.path()).await;
     reports_rollback(node).await;
 

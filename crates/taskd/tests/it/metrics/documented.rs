@@ -33,12 +33,20 @@ async fn rules_dashboard_and_docs_match_the_exported_metrics() {
     problems.extend(without_runbook(&rules, &docs));
     assert!(problems.is_empty(), "{problems:#?}");
 
-    let promtool = || Command::new(std::env::var_os("TASKD_PROMTOOL").unwrap_or("promtool".into()));
-    if !process::succeeds(promtool().arg("--version")) {
+    promtool(&["check", "metrics"], &text);
+}
+
+#[test]
+fn the_alert_rules_pass_their_tests() {
+    promtool(&["test", "rules", TESTS], "");
+}
+
+fn promtool(args: &[&str], input: &str) {
+    let command = || Command::new(std::env::var_os("TASKD_PROMTOOL").unwrap_or("promtool".into()));
+    if !process::succeeds(command().arg("--version")) {
         return harness::skip("promtool is missing: `cargo xtask test` installs it");
     }
-    process::run(promtool().args(["check", "metrics"]), &text).unwrap();
-    process::run(promtool().args(["test", "rules", TESTS]).current_dir(ROOT), "").unwrap();
+    process::run(command().args(args).current_dir(ROOT), input).unwrap();
 }
 
 /// Returns the metrics of a leader that has a task, a schedule and a virtual IP.
