@@ -53,10 +53,10 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
 }
 
 fn with_nextest(workspace: &Workspace, binaries: &Path, nextest: &Path, options: &Options) -> Command {
-    let mut command = Command::new(nextest);
+    let mut command = shell::command(nextest);
     if options.zookeeper {
         // The example starts one ensemble for all tests that do not need their own.
-        command = Command::new(binaries.join("examples/ensemble"));
+        command = shell::command(binaries.join("examples/ensemble"));
         command.arg(nextest);
     }
     // Always the whole workspace: a selection of packages has other features, and would be compiled again.

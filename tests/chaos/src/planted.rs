@@ -33,7 +33,7 @@ pub fn run(workspace: &Workspace) -> Result<()> {
         bail!("crates/failpoints/src/bug.rs names no bug");
     }
     let nextest = install::NEXTEST.ensure(workspace).context("the planted bugs need cargo-nextest")?;
-    let mut command = Command::new(nextest);
+    let mut command = tooling::shell::command(nextest);
     command.current_dir(&workspace.root).args(["nextest", "run", "--no-fail-fast", "--color", "never"]);
     command.args(["--status-level", "pass", "--final-status-level", "none", "--failure-output", "final"]);
     command.arg("--workspace");

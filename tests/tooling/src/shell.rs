@@ -1,5 +1,6 @@
 //! Cargo and other programs whose output the caller sees.
 
+use std::ffi::OsStr;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
@@ -7,6 +8,18 @@ use anyhow::{Context, Result, bail};
 /// The cargo that started us, or the one on the path.
 pub fn cargo() -> String {
     std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned())
+}
+
+/// Creates a command for a program that may call cargo. It does not inherit the package variables of `cargo run`: ring's build
+/// script depends on them, so each switch between `cargo xtask` and plain `cargo` would compile half of the workspace again.
+pub fn command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    command
 }
 
 /// Returns whether a missing tool or service is a failure rather than a reason to skip: in CI, or when asked for.

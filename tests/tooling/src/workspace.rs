@@ -128,7 +128,7 @@ impl Workspace {
 
     /// A cargo command at the workspace's root.
     pub fn cargo(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(shell::cargo());
+        let mut command = shell::command(shell::cargo());
         command.args(args).current_dir(&self.root);
         command
     }
@@ -166,7 +166,7 @@ impl Workspace {
         profile: Profile,
         args: impl IntoIterator<Item: AsRef<OsStr>>,
     ) -> Result<()> {
-        let error = Command::new(self.build(suite, profile)?).args(args).exec();
+        let error = shell::command(self.build(suite, profile)?).args(args).exec();
         Err(error).with_context(|| format!("failed to start {suite}"))
     }
 
@@ -184,7 +184,7 @@ impl Workspace {
             let folder = self.build_for_tests()?;
             let path =
                 example.map_or_else(|| folder.join(package), |name| folder.join("examples").join(name));
-            let mut command = Command::new(path);
+            let mut command = shell::command(path);
             command.current_dir(&self.root);
             return Ok(command);
         }
