@@ -18,7 +18,7 @@ mod exit;
 mod failure;
 mod follow;
 #[cfg(test)]
-mod formats;
+mod format_tests;
 mod hint;
 mod keeper;
 mod list;

@@ -37,7 +37,7 @@ pub struct StatusInput {
     pub unrecorded: Option<String>,
     /// One row for each member.
     pub members: Vec<MemberStatus>,
-    /// What members that do not answer have said against it, by their addresses.
+    /// Objections from members that do not respond, by their addresses.
     pub refusals: BTreeMap<String, String>,
     /// Reason why everybody can use the cluster's data in ZooKeeper although nodes have credentials, and what to do:
     /// "PROBLEM: REMEDY".
