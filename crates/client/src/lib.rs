@@ -422,7 +422,10 @@ impl Client {
                 Repeat::No => patience.deadline,
             };
             context.deadline = by.into_std();
-            match make(api, context).await {
+            // tarpc enforces the deadline only once it has written the request. A request would wait for ever behind a full
+            // socket, or if it was queued just as the connection ended.
+            let response = tokio::time::timeout_at(by, make(api, context)).await;
+            match response.unwrap_or(Err(RpcError::DeadlineExceeded)) {
                 // "Nothing was done" is true of this attempt, but not of an earlier one whose answer was lost.
                 Ok(Err(error)) if error.kind == ApiErrorKind::NoLeader && lost_at.is_some() => {
                     return Err(CallError::NoAnswer { address, within: begun.elapsed() });

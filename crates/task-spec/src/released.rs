@@ -68,9 +68,14 @@ pub fn flag_alias(name: &str) -> Option<&'static str> {
 }
 
 /// Returns true if a field of an HTTP request has the name of an option, but the type of the stored form: `retries` as an object,
-/// or `umask` as a decimal number.
-pub fn is_stored_form(name: &str, json: &RawValue) -> bool {
-    matches!((name, json.get().as_bytes().first()), ("retries", Some(b'{')) | ("umask", Some(b'0'..=b'9')))
+/// or `umask` as a decimal number. The latter does not apply beside `command`, which no release accepted: the same document would
+/// mean another mode in a batch file.
+pub fn is_stored_form(name: &str, json: &RawValue, has_command: bool) -> bool {
+    match (name, json.get().as_bytes().first()) {
+        ("retries", Some(b'{')) => true,
+        ("umask", Some(b'0'..=b'9')) => !has_command,
+        _ => false,
+    }
 }
 
 /// Records the options that `fields` of the stored form set, so that another spelling of one of them is rejected.

@@ -524,3 +524,28 @@ fn a_process_has_one_cluster() {
     assert_eq!(identity.set_cluster(ClusterId::from_u128(1)), Ok(()));
     assert!(identity.clone().set_cluster(ClusterId::from_u128(2)).is_err());
 }
+
+#[tokio::test]
+async fn calls_end_by_their_deadline_when_the_node_stops_reading() {
+    let address = "127.0.0.1:0".parse().unwrap();
+    let bound = Listener::bind(&Tcp::shared(), address, identity("server", 1), Limits::default()).await;
+    let mut listener = bound.unwrap();
+    let client = crate::Client::new(listener.local_addr().unwrap().to_string().parse().unwrap());
+    let stalled = async {
+        let mut connections = Vec::new();
+        loop {
+            connections.push(listener.accept().await);
+        }
+    };
+    // Together more than the sockets' buffers hold, so that some requests are never written.
+    let spec = proto::task::TaskSpec::new("noop", vec![0; proto::PAYLOAD_BYTES_MAX]);
+    let calls = (0..(32 << 20) / proto::PAYLOAD_BYTES_MAX)
+        .map(|_| client.submit_spec(spec.clone(), Duration::from_secs(1)));
+    tokio::select! {
+        () = stalled => {}
+        results = timeout(SOON * 6, futures::future::join_all(calls)) => {
+            let results = results.expect("a call has no deadline");
+            assert!(results.iter().all(|result| !matches!(result, Ok(proto::api::Submitted::Accepted { .. }))));
+        }
+    }
+}

@@ -63,7 +63,11 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
     let (mut bytes, mut dependencies) = (0, 0);
     for (position, json) in list.into_iter().enumerate() {
         let located = |problem: Problem| problem.within(&format!("tasks[{position}]"));
-        let key = key.as_ref().map(|key| format!("{key}/{}", position + 1));
+        // With its name in the key, a task is recognized in a repeated request even if the order differs.
+        let key = |name: Option<&str>| match name {
+            Some(name) => key.as_ref().map(|key| format!("{key}/ref:{name}")),
+            None => key.as_ref().map(|key| format!("{key}/{}", position + 1)),
+        };
         let mut entry = Entry { position, ..entry(json, None, key).map_err(located)? };
         let counted = Source::Request.count_dependencies(&mut dependencies, entry.after.len());
         counted.map_err(|error| located(Problem::invalid(error)))?;
@@ -94,7 +98,7 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
 
 /// Reads one task. Its id and its idempotency key may be in the JSON, or come from the request.
 pub(crate) fn task(json: &RawValue, id: Option<TaskId>, key: Option<String>) -> Answer<Checked> {
-    let Entry { after, mut submission, .. } = entry(json, id, key)?;
+    let Entry { after, mut submission, .. } = entry(json, id, |_| key)?;
     graph::add_by_id(&mut submission.spec, after).map_err(Problem::invalid)?;
     Ok(check(&submission.spec, json).map(|()| submission))
 }
@@ -121,7 +125,12 @@ fn check(spec: &TaskSpec, json: &RawValue) -> Result<(), ApiError> {
     spec.check().map_err(|error| ApiError::new(ApiErrorKind::Invalid, error.to_string()))
 }
 
-fn entry(json: &RawValue, id: Option<TaskId>, key: Option<String>) -> Answer<Entry> {
+/// Reads a task. `key` derives its idempotency key from the request's, given the task's `ref`.
+fn entry(
+    json: &RawValue,
+    id: Option<TaskId>,
+    key: impl FnOnce(Option<&str>) -> Option<String>,
+) -> Answer<Entry> {
     let mut fields = fields(json)?;
     let own: Option<TaskId> =
         fields.remove("id").map(read).transpose().map_err(|problem| problem.within("id"))?;
@@ -130,6 +139,7 @@ fn entry(json: &RawValue, id: Option<TaskId>, key: Option<String>) -> Answer<Ent
     }
     let (mut document, name) = document(fields)?;
     let (after, mut spec) = (document.take_after(), document.into_spec());
+    let key = key(name.as_deref());
     if key.is_some() && spec.idempotency_key.is_some() && key != spec.idempotency_key {
         return Err(Problem::invalid(
             "idempotency_key is not the header's Idempotency-Key: leave one of them out",
@@ -149,9 +159,10 @@ fn entry(json: &RawValue, id: Option<TaskId>, key: Option<String>) -> Answer<Ent
 fn document(fields: Fields<'_>) -> Answer<(Document, Option<String>)> {
     let (of_task, of_command) = (field_names::<TaskSpec>(), field_names::<ExecPayload>());
     let others = [of_task, of_command].concat();
+    let has_command = fields.contains_key("command");
     let (stored, fields): (Fields<'_>, Fields<'_>) = fields.into_iter().partition(|(name, json)| {
         others.contains(&name.as_str()) && task_spec::option(name).is_none()
-            || released::is_stored_form(name, json)
+            || released::is_stored_form(name, json, has_command)
     });
     let (mut command, mut task): (Fields<'_>, Fields<'_>) =
         stored.clone().into_iter().partition(|(name, _)| of_command.contains(&name.as_str()));

@@ -29,7 +29,7 @@ async fn dependencies_are_submitted_first_and_results_keep_the_order_of_the_requ
     ]);
     let (status, response, submitted) = submit("idempotency-key: k", tasks).await;
     let keys: Vec<_> = submitted.iter().map(|task| task.spec.idempotency_key.as_deref().unwrap()).collect();
-    assert_eq!((status, keys), (200, vec!["k/3", "k/2", "k/1"]));
+    assert_eq!((status, keys), (200, vec!["k/3", "k/ref:copy", "k/ref:undo"]));
     let (copy, undo) = (submitted[1].id, submitted[2].id);
     assert_eq!(json!(submitted[2].spec.rules().after), json!([{ "task": copy, "on": "failure" }]));
     let results = [json!(undo), json!(copy), json!(TASK)].map(|id| json!({ "id": id, "existing": false }));
@@ -51,6 +51,7 @@ async fn an_invalid_graph_submits_nothing() {
     let all = |count| vec![json!({ "kind": "noop", "after": ["n*"] }); count];
     for (tasks, expected) in [
         (vec![noop("a", "b"), noop("b", "a")], "tasks[0], tasks[1] wait for one another"),
+        (vec![json!({ "command": ["true"], "umask": 22 })], "umask"),
         (vec![noop("a", "a")], "tasks[0]: it waits for itself"),
         (vec![noop("a", "x")], "tasks[0]: \"after\" \"x\" is neither a \"ref\" of this request"),
         (vec![noop("a", TASK), noop("a", TASK)], "tasks[1]: \"ref\" \"a\" is tasks[0]'s already"),
