@@ -119,7 +119,9 @@ async fn every_option_gives_the_same_task_in_every_format() {
         }
         let current = format!("\"{name}\": {value}");
         for field in [&*current].iter().chain(released) {
-            let json = format!("{{{field}{other_field}}}");
+            // The decimal form is valid only beside the released name of the command.
+            let json = format!("{{{field}{other_field}}}")
+                .replace(r#""umask": 23, "command""#, r#""umask": 23, "argv""#);
             let key = field.split('"').nth(1).unwrap();
             assert_eq!(http("POST /v1/tasks", &json).await.as_ref(), Ok(&expected), "{json}");
             if in_schedules {

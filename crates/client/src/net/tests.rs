@@ -543,8 +543,8 @@ async fn calls_end_by_their_deadline_when_the_node_stops_reading() {
         .map(|_| client.submit_spec(spec.clone(), Duration::from_secs(1)));
     tokio::select! {
         () = stalled => {}
-        results = timeout(SOON * 6, futures::future::join_all(calls)) => {
-            let results = results.expect("a call has no deadline");
+        results = timeout(SOON, futures::future::join_all(calls)) => {
+            let results = results.expect("a call waited for the TCP timeout instead of its deadline");
             assert!(results.iter().all(|result| !matches!(result, Ok(proto::api::Submitted::Accepted { .. }))));
         }
     }
