@@ -42,6 +42,20 @@ pub enum Bug {
     TickTwice,
     /// An attempt that failed because of a fault of its node uses up one of the task's retries.
     ChargeNodeFaults,
+    /// A leader stays in office although another candidate reaches more members.
+    IgnoreUnreachable,
+    /// A leader stays in office although its log does not commit and another candidate can use ZooKeeper.
+    IgnoreStall,
+    /// A node is a candidate although the other members deny its certificate, or require TLS that it lacks.
+    IgnoreTlsState,
+    /// A start that its node has not confirmed is never revoked.
+    KeepUnconfirmedStarts,
+    /// A node that cannot be given work continues to get tasks.
+    NoQuarantine,
+    /// Each new leader restarts the fence of a silent node.
+    RestartFence,
+    /// The status is healthy although commits are stalled or members are unreachable.
+    HideStall,
 }
 
 impl Bug {
@@ -66,6 +80,13 @@ impl Bug {
         Self::AckUncommitted,
         Self::TickTwice,
         Self::ChargeNodeFaults,
+        Self::IgnoreUnreachable,
+        Self::IgnoreStall,
+        Self::IgnoreTlsState,
+        Self::KeepUnconfirmedStarts,
+        Self::NoQuarantine,
+        Self::RestartFence,
+        Self::HideStall,
     ];
 
     /// The first 18 bugs of [`Bug::EVERY`]. This array never grows, because its length is part of its type and existing programs
@@ -97,6 +118,13 @@ impl Bug {
             Self::AckUncommitted => "ack-uncommitted",
             Self::TickTwice => "tick-twice",
             Self::ChargeNodeFaults => "charge-node-faults",
+            Self::IgnoreUnreachable => "ignore-unreachable",
+            Self::IgnoreStall => "ignore-stall",
+            Self::IgnoreTlsState => "ignore-tls-state",
+            Self::KeepUnconfirmedStarts => "keep-unconfirmed-starts",
+            Self::NoQuarantine => "no-quarantine",
+            Self::RestartFence => "restart-fence",
+            Self::HideStall => "hide-stall",
         }
     }
 
