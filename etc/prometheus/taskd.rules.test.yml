@@ -56,6 +56,37 @@ tests:
         runbook: docs/operations.md#taskdrollback
   - {eval_time: 60s, alertname: TaskdRollback, exp_alerts: []}
 
+# n1 stalls at 10 s and hands over to n2 at 20 s. From 60 s on, n2 stalls too and misses a member.
+- interval: 5s
+  input_series:
+  - {series: 'taskd_log_stalled_seconds{job="taskd",instance="n1"}', values: '0 0 5 10 stale'}
+  - {series: 'taskd_log_stalled_seconds{job="taskd",instance="n2"}', values: '_x4 0x7 5+5x20'}
+  - {series: 'taskd_members_unreachable{job="taskd",instance="n2"}', values: '_x4 0x7 1x20'}
+  alert_rule_test:
+  - {eval_time: 50s, alertname: TaskdLogStalled, exp_alerts: []}
+  - {eval_time: 85s, alertname: TaskdLogStalled, exp_alerts: []}
+  - eval_time: 90s
+    alertname: TaskdLogStalled
+    exp_alerts:
+    - exp_labels: {job: taskd, severity: critical}
+      exp_annotations:
+        summary: The leader of taskd cannot write to the coordination service
+        description: >-
+          Tasks are not accepted or started, and no other node does better. Check the MTU and packet loss on the way to ZooKeeper,
+          and its disk and load.
+        runbook: docs/operations.md#taskdlogstalled
+  - {eval_time: 115s, alertname: TaskdMemberUnreachable, exp_alerts: []}
+  - eval_time: 120s
+    alertname: TaskdMemberUnreachable
+    exp_alerts:
+    - exp_labels: {job: taskd, severity: warning}
+      exp_annotations:
+        summary: The leader of taskd cannot work with 1 of its members
+        description: >-
+          The members reach ZooKeeper, but connections between them and the leader fail. taskd cluster status names them. Check
+          firewalls, routes and MTU in both directions.
+        runbook: docs/operations.md#taskdmemberunreachable
+
 # No node answers at all, and two nodes say that they lead.
 - interval: 5s
   input_series:

@@ -36,6 +36,28 @@ groups:
         again.
       runbook: docs/operations.md#taskdnodelost
 
+  - alert: TaskdLogStalled
+    expr: max by (job) (taskd_log_stalled_seconds) > 0
+    for: 30s
+    labels: {severity: critical}
+    annotations:
+      summary: The leader of {{ $labels.job }} cannot write to the coordination service
+      description: >-
+        Tasks are not accepted or started, and no other node does better. Check the MTU and packet loss on the way to ZooKeeper,
+        and its disk and load.
+      runbook: docs/operations.md#taskdlogstalled
+
+  - alert: TaskdMemberUnreachable
+    expr: max by (job) (taskd_members_unreachable) > 0
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: The leader of {{ $labels.job }} cannot work with {{ $value }} of its members
+      description: >-
+        The members reach ZooKeeper, but connections between them and the leader fail. taskd cluster status names them. Check
+        firewalls, routes and MTU in both directions.
+      runbook: docs/operations.md#taskdmemberunreachable
+
   - alert: TaskdQueueStands
     expr: >-
       max by (job) (taskd_queue_oldest_seconds) > 600

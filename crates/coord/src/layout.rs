@@ -5,6 +5,7 @@
 //! | `cluster` | persistent | the cluster's id, the format's version, the feature level |
 //! | `members/_c_<uuid>-z-<sequence>` | ephemeral, sequential | node id, incarnation, addresses, labels, version |
 //! | `candidates/_c_<uuid>-<node>` | ephemeral | exists while that node is ready to lead |
+//! | `candidates/_r_<uuid>-<node>` | ephemeral | that candidate's reachability report, while it or the leader is impaired |
 //! | `priority` | persistent | priority for leading of each node |
 //! | `leader` | ephemeral | node id, incarnation, epoch; a persistent placeholder while a rollback is not resolved |
 //! | `epoch` | persistent | its version is the epoch; its data the node that a handover is meant for |

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use proto::operate::{Drain, Said};
 use proto::schedule::SchedulesAhead;
-use proto::status::{AbsentNode, CoordinationKind, FenceStatus, LogStatus, MemberStatus, ServerStatus};
+use proto::status::{
+    AbsentNode, CoordinationKind, FenceStatus, LogStatus, MemberStatus, ServerStatus, Stalls,
+};
 use proto::{Epoch, NodeId};
 
 /// Everything that this node knows about the cluster when it is asked for the status. Durations count from that moment.
@@ -56,6 +58,8 @@ pub struct StatusInput {
     pub absent: Vec<AbsentNode>,
     /// Size and limits of the task log, as the leader reports them.
     pub log: Option<LogStatus>,
+    /// Failures that keep the leader from making progress, as it reports them.
+    pub stalls: Stalls,
     /// Nodes that have joined repeatedly.
     pub flapping: Vec<Flapping>,
     /// State of the virtual IPs.

@@ -18,7 +18,7 @@
 //! | `summary` | [`complete`]: the cluster's health, summary and remedy |
 //! | `condition` | this node's description of its own state |
 //! | `leaderless` | the reason why a cluster has no leader |
-//! | `problems`, `encryption`, `log_space` | problems of a cluster that has a leader |
+//! | `problems`, `stalls`, `encryption`, `log_space` | problems of a cluster that has a leader |
 //! | `notes` | facts that are not problems |
 //! | [`health`] | liveness, readiness and leadership checks |
 //! | `finding`, `remedy`, `phrases` | the parts of which sentences are built |
@@ -36,6 +36,7 @@ mod notes;
 mod phrases;
 mod problems;
 mod remedy;
+mod stalls;
 mod summary;
 #[cfg(test)]
 mod tests;

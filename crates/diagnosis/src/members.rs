@@ -95,6 +95,7 @@ pub fn merge_response(
         status.leader = Some(LeaderStatus { sequence, ..leader.clone() });
     }
     input.absent.clone_from(&theirs.absent);
+    input.stalls = theirs.stalls.clone().unwrap_or_default();
     if theirs.log.is_some() {
         input.log = theirs.log;
         input.fences.clone_from(&theirs.fences);

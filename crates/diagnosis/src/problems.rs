@@ -23,7 +23,7 @@ const CLOCKS_ALIKE_MS: u64 = 5_000;
 
 /// Returns the problems of a cluster that has a leader, the most urgent first.
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let mut findings = crate::stalls::findings(input);
     if input.serving.as_ref().is_some_and(|(node, _)| *node != input.node)
         && let Some(condition) = own_condition(input)
         && condition.kind < ConditionKind::NotACandidate

@@ -1,6 +1,6 @@
 //! The cluster's health: one sentence with the problem, its duration and the next automatic step, and one with the remedy.
 
-use proto::status::{ClusterStatus, Health};
+use proto::status::{ClusterStatus, Health, Stalls};
 
 use crate::condition::own_condition;
 use crate::finding::Finding;
@@ -28,6 +28,7 @@ pub fn complete(mut status: ClusterStatus, mut input: StatusInput) -> ClusterSta
         leader.serving = diagnosis.health != Health::NoLeader
             && input.serving.as_ref().is_none_or(|(node, _)| *node == leader.node);
     }
+    status.stalls = Some(input.stalls).filter(|stalls| *stalls != Stalls::default());
     status.coordination.servers = input.service.servers;
     (status.members, status.fences, status.log) = (input.members, input.fences, input.log);
     status.schedules_ahead = input.schedules_ahead;

@@ -96,6 +96,7 @@ fn healthy() -> StatusInput {
             limit: None,
             key_bytes: None,
         }),
+        stalls: proto::status::Stalls::default(),
         flapping: Vec::new(),
         vips: Vips::default(),
         timing: Timing {
@@ -581,6 +582,21 @@ fn texts() {
     input.members[2].note = Some(TWINS.to_owned());
     input.members.push(twin);
     row("two members share an id", &input);
+    let failure = |error: &str| {
+        let mut failure = proto::status::ProbeFailure::default();
+        (failure.for_ms, failure.error) = (7_000, error.to_owned());
+        failure
+    };
+    let mut input = healthy();
+    input.stalls.commit_ms = Some(6_000);
+    row("commits are stalled", &input);
+    input.stalls.coordination = Some(failure("no answer within 2s"));
+    row("large packets to ZooKeeper are dropped", &input);
+    let mut input = healthy();
+    input.stalls.members = [(node("n3"), failure("10.0.0.3:10601 did not answer within 4s"))].into();
+    row("only the leader cannot reach a member", &input);
+    silent(&mut input.members[2]);
+    row("nobody reaches a member", &input);
     let mut input = healthy();
     input.log = Some(LogStatus {
         bytes: 99 << 20,

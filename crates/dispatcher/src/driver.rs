@@ -84,6 +84,8 @@ pub(crate) struct Parts {
     /// submissions would be answered too late, and the runner would have to end its tasks.
     pub(crate) reports: mpsc::Receiver<Event>,
     pub(crate) failed: watch::Sender<Option<String>>,
+    /// See [`Handle::progress_at`](crate::Handle::progress_at).
+    pub(crate) progressed: watch::Sender<clock::Instant>,
     /// Cancelled when the dispatcher has to stop accepting and assigning tasks.
     pub(crate) drain: CancellationToken,
     /// Cancelled when the loop has to end.
@@ -320,6 +322,10 @@ impl Driver {
             return;
         }
         let now = self.now();
+        // A limit of ZooKeeper is no stall: it would stop every other leader too, and the status names it.
+        if self.groups.is_empty() || self.refusing.is_some() {
+            self.parts.progressed.send_replace(now.at);
+        }
         self.failures.count_rest(now.at);
         // Without the lease no heartbeat is answered, and no attempt may be given up: a newer leader may know better.
         if self.parts.lease.holds() {

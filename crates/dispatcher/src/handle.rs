@@ -49,6 +49,7 @@ pub struct Handle {
     /// Limits the size of the submissions that wait at the same time. One permit is one KiB.
     pub(crate) submissions: Arc<Semaphore>,
     pub(crate) failed: watch::Receiver<Option<String>>,
+    pub(crate) progress_at: watch::Receiver<clock::Instant>,
     pub(crate) clients: Arc<Clients>,
 }
 
@@ -390,6 +391,11 @@ impl Handle {
     pub async fn gauges(&self, within: Duration) -> Option<Gauges> {
         // Not behind clients' requests, which wait while the task log does not keep up. That is when these numbers matter.
         self.call(&self.reports, within, Event::Gauges).await.ok()
+    }
+
+    /// Returns the last time at which the task log committed a change, or the loop found that none was outstanding.
+    pub fn progress_at(&self) -> clock::Instant {
+        *self.progress_at.borrow()
     }
 
     /// Returns a channel that receives a reason if the dispatcher fails for good. The caller should then give up the leadership

@@ -161,6 +161,7 @@ async fn begin(
     let (events_in, events) = mpsc::channel(EVENTS_MAX);
     let (reports_in, reports) = mpsc::channel(EVENTS_MAX);
     let (failed, failures) = watch::channel(None);
+    let (progressed, progress_at) = watch::channel(config.clock.now());
     let (drain, stop) = (CancellationToken::new(), CancellationToken::new());
     let parts = Parts {
         node: config.node.clone(),
@@ -174,6 +175,7 @@ async fn begin(
         events,
         reports,
         failed,
+        progressed,
         drain: drain.clone(),
         stop: stop.clone(),
         stalls: config.stalls.clone(),
@@ -190,6 +192,7 @@ async fn begin(
         reports: reports_in,
         submissions: Arc::new(Semaphore::new(SUBMISSIONS_KIB_MAX as usize)),
         failed: failures,
+        progress_at,
         clients,
     };
     Ok(Loop { epoch: token.epoch, handle, owner, drain, stop, config: config.clone() })

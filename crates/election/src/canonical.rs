@@ -98,7 +98,7 @@ impl Election {
             frame.keep(since, settings.claim_grace * line_max);
         }
         frame.due(&mut self.survey_due);
-        self.holds.instants().for_each(|until| frame.due(until));
+        self.holds.instants().for_each(|until| frame.keep(until, settings.forgive_after));
         self.tickets.iter_mut().for_each(|ticket| frame.due(&mut ticket.until));
         self.yielding_until.iter_mut().for_each(|until| frame.due(until));
         frame.due(&mut self.terms_retry);

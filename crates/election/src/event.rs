@@ -6,6 +6,7 @@ use std::time::Duration;
 use failpoints::Failpoints;
 use proto::{Epoch, Incarnation, NodeId};
 
+use crate::progress::Reach;
 use crate::record::{LeaderRecord, Terms};
 
 /// Number of a session of this node, counted from 1. Every answer carries the number of its session, so that late answers
@@ -32,7 +33,7 @@ pub struct Settings {
     pub serve_deadline: Duration,
     /// Time within which everything that was started for a term must end after the node has resigned.
     pub end_deadline: Duration,
-    /// Time for which a candidate that is preferred to the leader must have been present before the leader hands over to it.
+    /// Time for which a candidate must have been better than the leader before the leader hands over to it.
     pub hysteresis: Duration,
     /// Upper bound on the time for which a term may be suspended. After that, the node resigns.
     pub suspend_max: Duration,
@@ -334,6 +335,8 @@ pub struct Candidate {
     pub mine: bool,
     /// Set if the candidate reports that its wall clock is wrong. It then leads only if no other node can.
     pub clock_off: bool,
+    /// The candidate's report about its connections, if it has published one.
+    pub reach: Option<Reach>,
 }
 
 /// Error from a handover request.

@@ -35,11 +35,13 @@
 //! 8. The time between election and serving is limited: to `serve_deadline` without progress, and to a multiple of it in any case.
 //! 9. The driver never waits for another component.
 //! 10. An ephemeral znode is deleted early only after everything that it fences has ended.
+//! 11. An impaired leader hands over if, and only if, another candidate reports that it does better; see [`Reach`].
 
 #[cfg(feature = "canonical")]
 mod canonical;
 mod event;
 mod order;
+mod progress;
 mod queries;
 mod record;
 mod resign;
@@ -59,6 +61,7 @@ pub use event::{
     TermsChange,
 };
 pub use order::{HoldDowns, Ranked};
+pub use progress::Reach;
 pub use record::{FailedTerm, HoldDown, InvalidUuid, LeaderRecord, MemberUuid, TermRecord, Terms};
 pub use resign::{ResignReason, Resignation};
 
@@ -140,7 +143,7 @@ struct Tenure {
     /// Set once the znode `terms` records that this term serves.
     recorded: bool,
     lease_held: bool,
-    /// Candidate that is preferred to this node as leader, and the time since which it has been present.
+    /// Candidate that would be a better leader than this node, and the time since which that has been so.
     better_since: Option<(NodeId, Instant)>,
 }
 

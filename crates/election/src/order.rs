@@ -1,5 +1,5 @@
-//! Order of the candidates: nodes not held down first, then by correct clock, handover target, priority (descending) and
-//! member sequence (ascending).
+//! Order of the candidates: nodes not held down first, then by connections, correct clock, handover target, priority
+//! (descending) and member sequence (ascending).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use clock::Instant;
 use proto::{Epoch, Incarnation, NodeId};
 
 use super::event::Survey;
+use crate::progress::Reach;
 use crate::record::Terms;
 
 /// Upper bound on a hold-down, the time for which a node may not claim leadership after a failed term. Without this limit, a
@@ -29,6 +30,8 @@ pub struct Ranked {
     pub mine: bool,
     /// Set if the node's wall clock is wrong. It then leads only if no other node can.
     pub clock_off: bool,
+    /// The node's report about its connections, if it has published one.
+    pub reach: Option<Reach>,
     /// Time until which the node may not claim leadership, because its last term failed.
     pub held_until: Option<Instant>,
 }
@@ -67,6 +70,16 @@ impl HoldDowns {
         self.0.get(node).map(|(_, until)| *until).filter(|until| *until > now)
     }
 
+    /// Returns whether the hold-down of a node is active, or ended less than `span` ago.
+    pub(crate) fn is_recent(&self, node: &NodeId, span: Duration, now: Instant) -> bool {
+        self.0.get(node).is_some_and(|(_, until)| now < *until + span)
+    }
+
+    /// Returns whether the hold-down of any node [is recent](Self::is_recent).
+    pub(crate) fn any_recent(&self, span: Duration, now: Instant) -> bool {
+        self.0.keys().any(|node| self.is_recent(node, span, now))
+    }
+
     #[cfg(feature = "canonical")]
     pub(super) fn instants(&mut self) -> impl Iterator<Item = &mut Instant> {
         self.0.values_mut().map(|(_, until)| until)
@@ -90,13 +103,15 @@ pub(crate) fn line(survey: &Survey, holds: &HoldDowns, now: Instant) -> Vec<Rank
             priority: survey.priorities.get(&candidate.node).copied().unwrap_or_default(),
             mine: candidate.mine,
             clock_off: candidate.clock_off,
+            reach: candidate.reach,
             held_until: holds.until(&candidate.node, now),
         })
         .collect();
     line.sort_by_key(|ranked| {
         let targeted = survey.target.as_ref() == Some(&ranked.node);
         let priority = -i64::from(ranked.priority);
-        (ranked.held_until.is_some(), ranked.clock_off, !targeted, priority, ranked.sequence)
+        let impairment = ranked.reach.filter(|_| !targeted).unwrap_or_default().impairment();
+        (ranked.held_until.is_some(), impairment, ranked.clock_off, !targeted, priority, ranked.sequence)
     });
     line
 }
@@ -136,6 +151,7 @@ mod tests {
                     sequence: *sequence,
                     mine: false,
                     clock_off: false,
+                    reach: None,
                 })
                 .collect(),
             priorities: priorities.iter().map(|(name, priority)| (node(name), *priority)).collect(),
@@ -209,6 +225,7 @@ mod tests {
     fn each_candidate_waits_one_grace_period_per_rank() {
         let grace = Duration::from_millis(500);
         let ranked = |held_until| Ranked {
+            reach: None,
             node: node("a"),
             incarnation: INCARNATION,
             sequence: 1,

@@ -82,7 +82,7 @@ impl Election {
         }
     }
 
-    /// Returns the node to which this leader hands over soon, because that node is preferred.
+    /// Returns the node to which this leader hands over soon, because that node is preferred or does better.
     pub fn successor(&self) -> Option<&NodeId> {
         match &self.state {
             State::Elected(tenure) => tenure.better_since.as_ref().map(|(node, _)| node),

@@ -25,6 +25,15 @@ pub enum ResignReason {
         /// The node that is to lead.
         to: NodeId,
     },
+    /// Another node is to lead, because it does better than this impaired one.
+    Outdone {
+        /// The node that is to lead.
+        to: NodeId,
+        /// The impairment, as a clause.
+        why: String,
+    },
+    /// The task log does not commit, and another node is to try.
+    Stalled,
     /// Another node leads, or has changed the znodes `leader` or `epoch`. Contains the details, for messages.
     Deposed(String),
     /// The term was suspended for longer than [`Settings::suspend_max`](crate::Settings::suspend_max).
@@ -41,12 +50,20 @@ impl ResignReason {
         matches!(self, Self::GivenUp(_) | Self::Deposed(_) | Self::SuspendedTooLong | Self::SessionLost(_))
     }
 
+    /// Returns the node that is to lead next, if this is a handover.
+    pub fn successor(&self) -> Option<&NodeId> {
+        match self {
+            Self::Handover { to } | Self::Outdone { to, .. } => Some(to),
+            _ => None,
+        }
+    }
+
     fn release(&self) -> Release {
         match self {
-            Self::NotServing | Self::Asked(_) | Self::GivenUp(_) => {
+            Self::NotServing | Self::Stalled | Self::Asked(_) | Self::GivenUp(_) => {
                 Release::Failed { reason: self.to_string() }
             }
-            Self::Handover { to } => Release::Handover { to: to.clone() },
+            Self::Handover { to } | Self::Outdone { to, .. } => Release::Handover { to: to.clone() },
             _ => Release::Plain,
         }
     }
@@ -63,6 +80,8 @@ impl std::fmt::Display for ResignReason {
             | Self::SessionLost(reason) => f.write_str(reason),
             Self::EffectsEnded => f.write_str("its effects were ended"),
             Self::Handover { to } => write!(f, "it hands over to {to}"),
+            Self::Outdone { to, why } => write!(f, "{why}, so it hands over to {to}"),
+            Self::Stalled => f.write_str("its task log did not commit"),
             Self::SuspendedTooLong => f.write_str("it was suspended for too long"),
             Self::Stopping => f.write_str("the node is stopping"),
         }
@@ -338,49 +357,6 @@ impl Election {
         }
     }
 
-    /// Hands over to a candidate that is preferred to this node, once the candidate has been present and this node has
-    /// served for at least `hysteresis`.
-    fn yield_to_better(&mut self, now: Instant, out: &mut Vec<Effect>) {
-        let (hysteresis, retry) = (self.settings.hysteresis, self.settings.retry);
-        let line = self.line(now);
-        let priority = |survey: &super::Survey| survey.priorities.get(&self.settings.node).copied();
-        let own = (!self.clock_off, self.survey.as_ref().and_then(priority).unwrap_or_default());
-        // Does not hand over to a node whose last term failed in its present incarnation. It would probably fail again and
-        // again, and the cluster would have no leader meanwhile. It gets another chance by a restart, a handover request,
-        // or the end of this term.
-        let failed = |other: &Ranked| {
-            let terms = self.survey.as_ref().map(|survey| &survey.terms.failed);
-            terms
-                .and_then(|failed| failed.get(&other.node))
-                .is_some_and(|failed| failed.incarnation == other.incarnation)
-        };
-        let better = line
-            .into_iter()
-            .find(|other| {
-                other.node != self.settings.node
-                    && other.preference() > own
-                    && other.held_until.is_none()
-                    && !failed(other)
-            })
-            .map(|other| other.node);
-        let Some(tenure) = self.tenure_mut() else { return };
-        tenure.better_since = match (better, tenure.better_since.take()) {
-            (Some(node), Some((known, since))) if known == node => Some((node, since)),
-            (Some(node), _) => Some((node, now)),
-            (None, _) => None,
-        };
-        let Some(tenure) = self.tenure_mut() else { return };
-        let Some((to, since)) = tenure.better_since.clone() else { return };
-        let (epoch, serving) = (tenure.epoch, tenure.serving);
-        let due = since.max(serving.unwrap_or(now)) + hysteresis;
-        if serving.is_some() && due <= now {
-            self.resign(epoch, ResignReason::Handover { to }, now, out);
-        } else {
-            // The next survey after this time hands over.
-            self.survey_due = self.survey_due.min(due.max(now + retry));
-        }
-    }
-
     pub(super) fn advance_resignation(&mut self, now: Instant, out: &mut Vec<Effect>) {
         let connected = self.connected();
         let (answer, retry) = (self.settings.answer, self.settings.retry);
@@ -432,7 +408,7 @@ impl Election {
         if resignation.epoch != epoch {
             return;
         }
-        let handed_over = matches!(resignation.why, ResignReason::Handover { .. }) && !resignation.plain;
+        let handed_over = resignation.why.successor().is_some() && !resignation.plain;
         resignation.leader_gone = true;
         resignation.releasing = None;
         if handed_over {

@@ -9,6 +9,7 @@ use super::event::{Candidate, HandoverError, Release, TermsChange};
 use super::*;
 use crate::record::{HoldDown, LeaderRecord, MemberUuid, Terms};
 
+mod progress;
 mod simulation;
 
 const REGISTER: Effect = Effect::Register { clock_off: false };
@@ -53,6 +54,7 @@ fn survey(epoch: i32, candidates: &[&str]) -> Survey {
         incarnation: INCARNATION,
         sequence: sequence as u64,
         mine: *name == "me",
+        reach: None,
         clock_off: false,
     };
     Survey { epoch, candidates: candidates.iter().enumerate().map(candidate).collect(), ..Survey::default() }

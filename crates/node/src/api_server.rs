@@ -35,7 +35,7 @@ use proto::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPag
 use proto::{Incarnation, NodeId, TaskId};
 use tarpc::context::Context;
 
-use self::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done, relay};
+use self::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done};
 use self::leadership::priority_failed;
 use crate::config::Coordination;
 use crate::node_state::StateWatch;
@@ -188,7 +188,7 @@ impl Api for ApiServer {
             via,
             Watch,
             |handle| handle.watch(tasks.clone(), patience),
-            |client, context| { client.watch(context, Via::Peer, tasks.clone(), patience_ms) }
+            |client, context| client.watch(context, Via::Peer, tasks.clone(), patience_ms)
         )
     }
 

@@ -56,6 +56,7 @@ mod metrics;
 mod node_state;
 mod owner;
 mod peer_history;
+mod reach;
 mod reload;
 mod run;
 mod settler;

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use clock::SharedClock;
 use futures::future::BoxFuture;
-use proto::leader::{Heartbeat, HeartbeatReply, LeaderRpc, LeaderRpcClient, NotLeading, OutcomeReport};
+use proto::leader::{
+    Heartbeat, HeartbeatReply, LeaderRpc, LeaderRpcClient, NotLeading, OutcomeReport, Padding,
+};
 use proto::placing::NODE_LABEL;
 use proto::{AttemptId, NodeId};
 use quorum::{Marks, View};
@@ -14,6 +16,7 @@ use tarpc::client::RpcError;
 use tarpc::context::Context;
 
 use crate::node_state::StateWatch;
+use crate::reach::MemberProbe;
 use crate::standby::{self, StandbyHandle};
 use client::net::Peers;
 
@@ -25,7 +28,7 @@ const REPORT_WITHIN: Duration = Duration::from_secs(3);
 /// leading yet", the runner would start no task before its next heartbeat.
 const SERVES_SOON: Duration = Duration::from_secs(1);
 
-fn context_for(within: Duration) -> Context {
+pub(crate) fn context_for(within: Duration) -> Context {
     let mut context = tarpc::context::current();
     context.deadline = Instant::now() + within;
     context
@@ -191,6 +194,7 @@ pub(crate) struct LeaderServer {
     /// `HOST:PORT` at which other nodes reach this one.
     pub(crate) address: String,
     pub(crate) standby: StandbyHandle,
+    pub(crate) probe: MemberProbe,
     pub(crate) marks: Arc<Marks>,
     pub(crate) clock: SharedClock,
 }
@@ -236,6 +240,10 @@ impl LeaderRpc for LeaderServer {
             return Err("this node is stopping as well".to_owned());
         }
         self.standby.prepare().await
+    }
+
+    async fn probe(self, _: Context, _: Padding, call_back: Option<String>) -> Result<Padding, String> {
+        self.probe.respond(call_back).await
     }
 
     async fn outcomes(self, _: Context, report: OutcomeReport) -> Result<Vec<AttemptId>, NotLeading> {

@@ -26,6 +26,7 @@ use crate::links::LeaderServer;
 use crate::listeners::Listeners;
 use crate::metrics::{Connections, Entrance, Metrics};
 use crate::node_state::StateWatch;
+use crate::reach::Prober;
 use crate::settler::Settler;
 use crate::standby::Reader;
 use crate::supervisor::stall_detectors::StallDetectors;
@@ -52,6 +53,7 @@ pub(crate) struct NodeTask {
     pub(crate) audit: audit::Writer,
     pub(crate) reader: Reader,
     pub(crate) settler: Settler,
+    pub(crate) prober: Prober,
     pub(crate) stalls: StallDetectors,
     pub(crate) clock: SharedClock,
     pub(crate) failpoints: Failpoints,
@@ -72,7 +74,7 @@ pub(crate) struct Exclusive {
 impl NodeTask {
     /// Runs the supervisor, and answers connections until it has ended.
     pub(crate) async fn run(self, stop: StopRequester) -> StopReport {
-        let Self { supervisor, components, mut listeners, servers, reader, settler, .. } = self;
+        let Self { supervisor, components, mut listeners, servers, reader, settler, prober, .. } = self;
         let Self { audit, stalls, clock, failpoints, watchdog, exclusive, .. } = self;
         let (mut connections, mut visits) = (JoinSet::new(), JoinSet::new());
         let http = servers.http.clone();
@@ -80,6 +82,7 @@ impl NodeTask {
         let ending = CancellationToken::new();
         reading.spawn(stalls.dispatcher.watch("its standby", reader.run(ending.clone())));
         reading.spawn(stalls.dispatcher.watch("its configuration", settler.run(ending.clone())));
+        reading.spawn(stalls.quorum.watch("its probes", prober.run(ending.clone())));
         reading.spawn(servers.encryption.clone().keep(Arc::clone(&clock), ending.clone()));
         supervisor::record(&failpoints, &clock, "open", "listener");
         stalls.listener.phase("Listening", clock.now());

@@ -27,6 +27,7 @@ use crate::links::{LeaderServer, ToLeader};
 use crate::listeners::Listeners;
 use crate::metrics::{self, Counters, Metrics};
 use crate::node_state::{NodeState, StateWatch};
+use crate::reach::{CoordinationProbe, MemberProbe, Prober};
 use crate::reload::Reloader;
 use crate::run::{Exclusive, NodeTask, Servers};
 use crate::settler::{self, SettlerHandle};
@@ -122,8 +123,10 @@ impl Resources {
             settler::new(node_state.clone(), layout, Arc::clone(clock), self.failpoints.clone());
 
         // Servers of incoming connections.
-        let metrics = self.metrics(&node_state);
-        let servers = self.servers(&node_state, &peers, (standby.clone(), settles), metrics.clone(), marks);
+        let prober = self.prober(&node_state);
+        let metrics = self.metrics(&node_state, &prober);
+        let servers =
+            self.servers(&node_state, &peers, (standby.clone(), settles, &prober), metrics.clone(), marks);
 
         // The supervisor, and the task that runs it.
         let on_stop = watch::Sender::new(config.tasks.on_stop);
@@ -160,6 +163,7 @@ impl Resources {
             audit: self.audit,
             reader,
             settler,
+            prober,
             stalls: self.stalls.clone(),
             clock: self.clock,
             failpoints: self.failpoints,
@@ -181,7 +185,7 @@ impl Resources {
         &self,
         node_state: &StateWatch,
         peers: &Peers,
-        (standby, settler): (StandbyHandle, SettlerHandle),
+        (standby, settler, prober): (StandbyHandle, SettlerHandle, &Prober),
         metrics: Metrics,
         marks: Arc<quorum::Marks>,
     ) -> Servers {
@@ -199,6 +203,7 @@ impl Resources {
             ways: self.tunnel.as_ref().map(tunnel::routes).unwrap_or_default().into(),
             audit: self.audit.audit(),
             machine: status::Machine::default(),
+            stalls: prober.stalls.subscribe(),
         };
         let api = api_server::Options {
             node: node.clone(),
@@ -220,6 +225,7 @@ impl Resources {
                 node,
                 address,
                 standby,
+                probe: prober.members.clone(),
                 marks,
                 clock: Arc::clone(clock),
             },
@@ -235,8 +241,27 @@ impl Resources {
         }
     }
 
-    fn metrics(&self, node_state: &StateWatch) -> Metrics {
+    fn prober(&self, node_state: &StateWatch) -> Prober {
+        let options = self.coord_options(&self.stalls.quorum);
+        Prober {
+            unit: reachability::unit(self.config.tasks.fence_after),
+            node_state: node_state.clone(),
+            gate: self.gate.clone(),
+            clock: Arc::clone(&self.clock),
+            members: MemberProbe {
+                network: self.encryption.network(),
+                identity: self.net_identity.clone(),
+                address: self.config.node.address(),
+            },
+            coordination: CoordinationProbe::new(options, Arc::clone(&self.runtime), Arc::clone(&self.clock)),
+            stalls: watch::Sender::default(),
+            failpoints: self.failpoints.clone(),
+        }
+    }
+
+    fn metrics(&self, node_state: &StateWatch, prober: &Prober) -> Metrics {
         let sources = metrics::Sources {
+            leader_stalls: prober.stalls.subscribe(),
             node_state: node_state.clone(),
             gate: self.gate.clone(),
             encryption: self.encryption.clone(),

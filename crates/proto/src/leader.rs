@@ -20,7 +20,16 @@ pub trait LeaderRpc {
     /// Prepares a node to lead next: the node reads the task log and follows it for some seconds. Returns when the node has
     /// caught up with the log. Optional: an unprepared node can lead too, but starts more slowly.
     async fn prepare() -> Result<(), String>;
+
+    /// Checks that large messages pass in both directions. With `call_back`, the node first makes the same call to that address,
+    /// over a new connection. Every node responds, whether it leads or not. Since release 0.3.0.
+    async fn probe(padding: Padding, call_back: Option<String>) -> Result<Padding, String>;
 }
+
+/// Bytes that only give a message its size.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Padding(#[serde(with = "serde_bytes")] pub Vec<u8>);
 
 /// A runner's heartbeat.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -71,6 +71,36 @@ pub struct ClusterStatus {
     /// Access rules of the answering node. None if it runs a release before 0.2.0, which lets everybody in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessStatus>,
+    /// Failures that keep the leader from making progress. None if it has none, or without the leader's answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stalls: Option<Stalls>,
+}
+
+/// Failures that keep the leader from making progress although it holds its lease. Each has lasted for several seconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Stalls {
+    /// Milliseconds for which the task log has had outstanding changes without committing any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit_ms: Option<u64>,
+    /// Failure of the leader's large requests to the coordination service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coordination: Option<ProbeFailure>,
+    /// Members that the leader cannot reach, or that cannot reach the leader.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub members: BTreeMap<NodeId, ProbeFailure>,
+}
+
+/// Consecutive failures of the leader's probes of one destination.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ProbeFailure {
+    /// Milliseconds since the first failed probe.
+    pub for_ms: u64,
+    /// Error of the last probe.
+    pub error: String,
 }
 
 /// A command that solves the cluster's problem.

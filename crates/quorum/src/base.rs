@@ -55,6 +55,7 @@ impl Base {
             absent: Vec::new(),
             candidates: Vec::new(),
             line: Vec::new(),
+            reports: BTreeMap::new(),
             held_down: Vec::new(),
             priorities: BTreeMap::new(),
             terms: Terms::default(),

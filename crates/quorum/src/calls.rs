@@ -19,7 +19,7 @@ use crate::join::{self, OwnMember};
 use crate::protection::fingerprint;
 use crate::record::{
     CandidateRecord, EpochRecord, FEATURE_LEVEL, MemberRecord, PriorityRecord, candidate_name,
-    decode_or_default, encode, parse_candidate, parse_member,
+    decode_or_default, encode, parse_candidate, parse_member, report_name,
 };
 use crate::rollback::VerifyError;
 use crate::view::Member;
@@ -41,6 +41,11 @@ pub(crate) struct Calls {
 impl Calls {
     pub(crate) fn candidate_path(&self) -> String {
         format!("{}/{}", self.layout.candidates(), candidate_name(self.member.uuid, &self.options.node))
+    }
+
+    pub(crate) fn report_path(&self) -> String {
+        let name = report_name(&candidate_name(self.member.uuid, &self.options.node));
+        format!("{}/{name}", self.layout.candidates())
     }
 
     /// Describes this node as a member of the cluster.
@@ -132,8 +137,9 @@ impl Calls {
     async fn candidates(&self) -> Result<Vec<Candidate>, CallError> {
         let dir = self.layout.candidates();
         let mut candidates = Vec::new();
-        for name in self.link.children(&dir).await? {
-            if parse_candidate(&name).is_none() {
+        let names = self.link.children(&dir).await?;
+        for name in &names {
+            if parse_candidate(name).is_none() {
                 continue;
             }
             let Some(node) = self.link.get(&format!("{dir}/{name}")).await? else { continue };
@@ -143,6 +149,9 @@ impl Calls {
                 tracing::warn!(%name, "ignoring a candidate that is not ephemeral; delete it");
                 continue;
             }
+            let report = report_name(name);
+            let report =
+                if names.contains(&report) { self.link.get(&format!("{dir}/{report}")).await? } else { None };
             match serde_json::from_slice::<CandidateRecord>(&node.data) {
                 Ok(record) => candidates.push(Candidate {
                     node: record.node,
@@ -150,6 +159,7 @@ impl Calls {
                     sequence: record.sequence,
                     mine: node.stat.ephemeral_owner == Some(self.link.session_id()),
                     clock_off: record.clock_off,
+                    reach: report.and_then(|report| serde_json::from_slice(&report.data).ok()),
                 }),
                 Err(error) => tracing::warn!(%name, %error, "ignoring a candidate that cannot be read"),
             }

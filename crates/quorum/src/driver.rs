@@ -157,6 +157,7 @@ impl Driver {
                 ended: None,
                 resign: None,
                 keep: None,
+                reach: None,
             },
             election,
             uuids,
@@ -395,7 +396,10 @@ impl Driver {
             Observation::Members(generation) if generation == self.election.generation() => {
                 self.members_due = Timer::now();
             }
-            Observation::Members(_) => {}
+            Observation::Reports(generation) if self.election.may_be_candidate() => {
+                self.feed_seen(generation, Seen::Stir);
+            }
+            Observation::Members(_) | Observation::Reports(_) => {}
             Observation::Cluster(generation, node) if generation == self.election.generation() => {
                 self.take_cluster(node.as_ref());
             }

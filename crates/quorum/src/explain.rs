@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clock::Instant;
-use election::{Election, Generation, ResignReason};
+use election::{Election, Generation};
 use text::seconds;
 
 use crate::view::{Leader, Pause, Place, Readiness, Sessionless, View};
@@ -21,6 +21,7 @@ pub(crate) fn fill(view: &mut View, election: &Election, now: Instant) {
     view.as_of = now;
     view.generation = election.generation();
     view.line = places.collect();
+    view.reports = line.iter().filter_map(|ranked| Some((ranked.node.clone(), ranked.reach?))).collect();
     view.candidates = line.into_iter().map(|ranked| ranked.node).collect();
     view.held_down =
         election.holds().active(now).map(|(node, until)| (node.clone(), until.since(now))).collect();
@@ -72,10 +73,7 @@ fn pause(election: &Election) -> Option<Pause> {
         return Some(Pause::Suspended { since, until });
     }
     let resignation = election.resigning().filter(|resignation| !resignation.ended)?;
-    let to = match &resignation.why {
-        ResignReason::Handover { to } => Some(to.clone()),
-        _ => None,
-    };
+    let to = resignation.why.successor().cloned();
     Some(Pause::Resigning {
         why: resignation.why.to_string(),
         to,
@@ -151,6 +149,9 @@ pub(crate) fn log_changes(before: &View, after: &View) {
         let epoch = after.role.term().or(before.role.term()).map(|term| term.token.epoch);
         let epoch = epoch.map(|epoch| format!(" (epoch {epoch})")).unwrap_or_default();
         tracing::info!("role change: {} -> {}{epoch}", before.role.name(), after.role.name());
+        if let Some(Pause::Resigning { why, .. }) = &after.pause {
+            tracing::info!("this node resigns: {why}");
+        }
     }
     let who = |view: &View| view.leader.as_ref().map(|leader| (leader.epoch, leader.incarnation));
     if who(before) != who(after) {

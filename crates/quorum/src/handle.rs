@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use election::HandoverError;
+use election::{HandoverError, Reach};
 use proto::level::UpgradeFinished;
 use proto::rollback::RollbackAccepted;
 use proto::{Epoch, NodeId};
@@ -43,6 +43,7 @@ pub(crate) struct ReportedState {
     pub(crate) resign: Option<(u64, String)>,
     /// Reason why the session must stay open at the end; `None` if it may be closed.
     pub(crate) keep: Option<String>,
+    pub(crate) reach: Option<Reach>,
 }
 
 impl ReportedState {
@@ -83,6 +84,7 @@ impl Handle {
             ended: None,
             resign: None,
             keep: None,
+            reach: None,
         };
         let (reported, inbox_reported) = watch::channel(first);
         let (requests, inbox_requests) = mpsc::channel(REQUESTS_MAX);
@@ -106,6 +108,11 @@ impl Handle {
     /// Reports whether this node can lead. If it cannot, it is no longer a candidate, and it resigns if it leads.
     pub fn set_ready(&self, readiness: Readiness) {
         self.tell(|reported| reported.readiness = readiness);
+    }
+
+    /// Publishes this node's report about its connections for the election, or withdraws the report.
+    pub fn report(&self, reach: Option<Reach>) {
+        self.tell(|reported| reported.reach = reach);
     }
 
     /// Gives up leadership at once. This node does not lead again before [`take_back`](Self::take_back) is called.

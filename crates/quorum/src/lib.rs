@@ -6,6 +6,7 @@
 //!      election sans-IO, a crate of its own: events in, effects out; decides everything
 //!      calls    effects as reads and writes on one session
 //!      watchers what others change, as events
+//!      reports  publishes how well this node is connected, and watches the reports of others
 //!      rollback compares what this node has seen with what ZooKeeper holds
 //!  Handle       how the supervisor tells (ready, serving, effects ended) and asks (handover, priority)
 //!  View         what everybody else sees, published by `watch`
@@ -62,7 +63,7 @@ mod error;
 pub use error::{ConnectFailure, ForgetError, JoinError, JoinFailure, PriorityError, UpgradeError};
 
 pub use election::{
-    FailedTerm, Generation, HandoverError, HoldDown, InvalidUuid, MemberUuid, TermRecord, Terms,
+    FailedTerm, Generation, HandoverError, HoldDown, InvalidUuid, MemberUuid, Reach, TermRecord, Terms,
 };
 
 mod calls;
@@ -73,5 +74,6 @@ mod leave;
 pub use leave::Report;
 mod protection;
 pub use protection::{ProtectError, protect, unprotect};
+mod reports;
 mod upgrade;
 mod watchers;

@@ -116,6 +116,16 @@ pub(crate) fn candidate_name(uuid: MemberUuid, node: &NodeId) -> String {
     format!("_c_{uuid}-{node}")
 }
 
+/// Returns the name of the report that belongs to the candidate's ZooKeeper node with this name.
+pub(crate) fn report_name(candidate: &str) -> String {
+    candidate.replacen("_c_", "_r_", 1)
+}
+
+/// Returns whether a child of `<root>/candidates` is a report.
+pub(crate) fn is_report(name: &str) -> bool {
+    name.starts_with("_r_")
+}
+
 /// Returns the random id and the sequence in the name of a member's ZooKeeper node.
 pub(crate) fn parse_member(name: &str) -> Option<(MemberUuid, u64)> {
     let (uuid, sequence) = name.strip_prefix("_c_")?.split_once("-z-")?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clock::Instant;
 use coord::{Link, LinkState, SessionId, Term};
-use election::{Generation, Terms};
+use election::{Generation, Reach, Terms};
 use proto::level::{Levels, MemberLevel};
 use proto::status::AbsentNode;
 use proto::{ClusterId, Epoch, FencingToken, Incarnation, NodeId};
@@ -212,6 +212,8 @@ pub struct View {
     pub candidates: Vec<NodeId>,
     /// The same candidates, with the reasons for their order.
     pub line: Vec<Place>,
+    /// Reports of the candidates about their connections. Empty unless the leader or a former leader is impaired.
+    pub reports: BTreeMap<NodeId, Reach>,
     /// Nodes that may not lead at present because they have recently failed as a leader, and for how much longer.
     pub held_down: Vec<(NodeId, Duration)>,
     /// Priorities for leading that were set. All other nodes have priority 0.

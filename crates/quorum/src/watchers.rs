@@ -16,6 +16,8 @@ pub(crate) enum Observation {
     Seen(Generation, Seen),
     /// Nodes may have joined or left the cluster.
     Members(Generation),
+    /// A candidate has published or withdrawn a report about its connections.
+    Reports(Generation),
     /// The record that identifies the cluster has changed, or was read for the first time.
     Cluster(Generation, Option<coord::Node>),
     /// The clocks were compared. The number says by how many milliseconds this node's clock is ahead of the ZooKeeper

@@ -88,7 +88,8 @@ pub mod status {
     pub use ::proto::status::{
         AbsentNode, AccessStatus, ClusterStatus, Condition, ConditionKind, CoordinationKind,
         CoordinationService, CoordinationStatus, EncryptionStatus, FenceStatus, Health, LeaderStatus,
-        LogLimit, LogStatus, MachineStatus, MemberStatus, RemedyCommand, ServerState, ServerStatus, Slots,
+        LogLimit, LogStatus, MachineStatus, MemberStatus, ProbeFailure, RemedyCommand, ServerState,
+        ServerStatus, Slots, Stalls,
     };
 }
 

@@ -38,6 +38,18 @@ fn finds_planted_early_delete() {
     insta::assert_snapshot!("early-delete", shortest(Bug::EarlyDelete, bounds, ours::FENCE_LAST));
 }
 
+#[test]
+fn finds_planted_ignore_unreachable() {
+    let bounds = Bounds::new(Start::Warm, 1).kinds(&[Kind::Isolate, Kind::Sever]);
+    assert!(shortest(Bug::IgnoreUnreachable, bounds, ours::BEST_LEADS).contains("FAULT: n"));
+}
+
+#[test]
+fn finds_planted_ignore_stall() {
+    let bounds = Bounds::new(Start::Warm, 1).kinds(&[Kind::Choke]);
+    assert!(shortest(Bug::IgnoreStall, bounds, ours::BEST_LEADS).contains("n1 cannot send large requests"));
+}
+
 /// No bug of ours, but one of the assumption that all leases rest on: that no session ends before the lease that its last
 /// probe gave. What follows is what the model is for.
 #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use proto::hello::{Hello, MAGIC, PROTOCOL, Service, Welcome};
-use proto::leader::{Heartbeat, HeartbeatReply, LeaderRpc, NotLeading, OutcomeReport};
+use proto::leader::{Heartbeat, HeartbeatReply, LeaderRpc, NotLeading, OutcomeReport, Padding};
 use proto::{AttemptId, ClusterId, NodeId};
 use tarpc::context::Context;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -49,6 +49,10 @@ impl LeaderRpc for Follower {
 
     async fn prepare(self, _: Context) -> Result<(), String> {
         Err("it never leads".to_owned())
+    }
+
+    async fn probe(self, _: Context, padding: Padding, _: Option<String>) -> Result<Padding, String> {
+        Ok(padding)
     }
 
     async fn outcomes(self, _: Context, report: OutcomeReport) -> Result<Vec<AttemptId>, NotLeading> {

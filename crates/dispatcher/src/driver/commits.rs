@@ -99,7 +99,9 @@ impl Driver {
         match result {
             Ok(()) => {
                 self.committed_ms = group.decided_ms;
-                self.parts.metrics.log_commit.observe(self.parts.clock.now().since(group.since));
+                let now = self.parts.clock.now();
+                self.parts.progressed.send_replace(now);
+                self.parts.metrics.log_commit.observe(now.since(group.since));
                 for release in group.releases {
                     self.release(release);
                 }

@@ -16,7 +16,7 @@ use vip::config::{Config, Moved};
 use vip::store::{ApplyError, ReadError, Store, StoreError};
 
 use super::ApiServer;
-use super::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done, relay};
+use super::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done};
 use super::vips::{read_failed, store_failed};
 use crate::settler::aside;
 

@@ -25,6 +25,9 @@ pub(super) const ASK_AGAIN_FIRST: Duration = Duration::from_millis(2);
 /// Upper bound on the pause before a call is sent again.
 const ASK_AGAIN_MAX: Duration = Duration::from_millis(50);
 
+/// Time for which responses of a former leader may still be in transit after another node has taken over.
+const LAST_RESPONSES: Duration = Duration::from_millis(500);
+
 /// Purpose of a forwarded call. Decides how long the call waits for a leader, and the error message if no leader answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallKind {
@@ -89,10 +92,10 @@ impl CallKind {
     }
 }
 
-/// The leader's dispatcher: in this process, or on another node that an RPC client reaches.
+/// The leader's dispatcher: in this process, or on the node at an address, which an RPC client reaches.
 pub(super) enum Leader {
     Here(dispatcher::Handle),
-    There(ApiClient, Context),
+    There(ApiClient, Context, String),
 }
 
 impl ApiServer {
@@ -122,7 +125,7 @@ impl ApiServer {
                 }
                 (Via::Client, Some(address)) if address != self.options.address => {
                     match self.options.peers.api(&address).await {
-                        Ok(client) => return Ok(Leader::There(client, *context)),
+                        Ok(client) => return Ok(Leader::There(client, *context, address)),
                         Err(error) => {
                             trouble = Some(format!("the leader at {address} does not answer: {error}"));
                         }
@@ -139,6 +142,41 @@ impl ApiServer {
             // A leader that does not answer may be replaced before this node's view changes, so the wait is short.
             drop(tokio::time::timeout(left.min(Duration::from_millis(200)), node_state.changed()).await);
         }
+    }
+
+    /// Waits for the response to a call that was forwarded to the leader at `address`. If that leader has become unreachable, the
+    /// wait ends when another node takes over, not at the caller's deadline.
+    pub(super) async fn forward<T>(
+        &self,
+        address: &str,
+        call: impl Future<Output = Result<Result<T, ApiError>, RpcError>>,
+        kind: CallKind,
+    ) -> Result<T, ApiError> {
+        let mut node_state = self.node_state.clone();
+        let replaced = async {
+            while node_state.leader_address().is_none_or(|leader| leader == address) {
+                node_state.changed().await;
+            }
+            tokio::time::sleep(LAST_RESPONSES).await;
+        };
+        let response = tokio::select! {
+            biased;
+            response = call => response,
+            // The response to a handover follows the change of leader.
+            () = replaced, if kind != CallKind::Lead => {
+                let replaced = "the leader was replaced before it responded";
+                return Err(match kind {
+                    // This kind makes the caller repeat the call, which is safe for reads.
+                    CallKind::Read | CallKind::Watch => ApiError::new(ApiErrorKind::NoLeader, replaced),
+                    _ => ApiError::new(ApiErrorKind::Unknown, format!("{replaced}; {}", kind.after_a_loss())),
+                });
+            }
+        };
+        if response.is_err() {
+            // A request that is stuck in the connection would block all later ones.
+            self.options.peers.forget(address);
+        }
+        relay(response, kind)
     }
 }
 
@@ -205,7 +243,7 @@ macro_rules! at_leader {
         loop {
             let answer = match $self.leader(&$context, $via, CallKind::$need).await? {
                 Leader::Here($handle) => $here.await,
-                Leader::There($client, $inner) => relay($there.await, CallKind::$need),
+                Leader::There($client, $inner, address) => $self.forward(&address, $there, CallKind::$need).await,
             };
             match answer {
                 Err(error) if error.kind == ApiErrorKind::NoLeader && $via == Via::Client => {

@@ -57,6 +57,8 @@ impl Counters {
 /// Parts of the node from which the gauges are read.
 #[derive(Debug)]
 pub(crate) struct Sources {
+    /// Failures that this node has as the leader.
+    pub(crate) leader_stalls: tokio::sync::watch::Receiver<proto::status::Stalls>,
     pub(crate) node_state: StateWatch,
     pub(crate) gate: Gate,
     pub(crate) encryption: Encryption,

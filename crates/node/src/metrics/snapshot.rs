@@ -13,7 +13,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use proto::NodeId;
 use proto::operate::NodeState as State;
-use proto::status::AbsentNode;
+use proto::status::{AbsentNode, Stalls};
 use proto::vip::LocalPhase;
 use quorum::Role;
 
@@ -83,6 +83,7 @@ impl Snapshot {
         if dispatcher.is_some() {
             let absent = published.view.as_ref().map_or(&[][..], |view| view.absent.as_slice());
             gauges.extend(led.into_iter().flat_map(|led| of_leader(&led, absent)));
+            gauges.extend(of_stalls(&sources.leader_stalls.borrow()));
         }
         Self { dispatches: dispatcher.is_some(), gauges }
     }
@@ -197,6 +198,23 @@ fn of_leader(led: &Gauges, absent: &[AbsentNode]) -> Vec<Gauge> {
             "Ticks that failed or were skipped since the last one whose task succeeded",
             "schedule",
             since_success,
+        ),
+    ]
+}
+
+/// Returns the gauges for the leader's failures. They do not depend on a response from its dispatcher, which may be what is stalled.
+pub(super) fn of_stalls(stalls: &Stalls) -> Vec<Gauge> {
+    let coordination_ms = stalls.coordination.as_ref().map(|failure| failure.for_ms);
+    vec![
+        one(
+            "log_stalled_seconds",
+            "Time for which the task log has not committed, or large requests to the coordination service have failed",
+            Some(number(stalls.commit_ms.max(coordination_ms).unwrap_or(0)) / 1_000.0),
+        ),
+        one(
+            "members_unreachable",
+            "Members that the leader cannot reach, or that cannot reach the leader",
+            Some(number(stalls.members.len() as u64)),
         ),
     ]
 }

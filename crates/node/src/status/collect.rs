@@ -59,6 +59,7 @@ pub(super) fn input(identity: &Identity, published: &NodeState, now: Instant) ->
         schedules_ahead: None,
         absent: view.map_or_else(Vec::new, |view| view.absent.clone()),
         log: None,
+        stalls: proto::status::Stalls::default(),
         flapping: published.peer_history.flapping(now),
         vips: vips(published),
         timing: Timing {

@@ -22,7 +22,8 @@ use futures::StreamExt;
 use futures::stream;
 use proto::NodeId;
 use proto::api::Via;
-use proto::status::{ClusterStatus, CoordinationStatus, Health, ServerStatus};
+use proto::status::{ClusterStatus, CoordinationStatus, Health, ServerStatus, Stalls};
+use tokio::sync::watch;
 
 pub(crate) use self::machine::Machine;
 pub(crate) use self::members::leader;
@@ -92,6 +93,8 @@ pub(crate) struct Reporter {
     pub(crate) ways: Arc<[(String, String)]>,
     pub(crate) audit: Audit,
     pub(crate) machine: Machine,
+    /// Failures that this node has as the leader.
+    pub(crate) stalls: watch::Receiver<Stalls>,
 }
 
 impl Reporter {
@@ -101,6 +104,7 @@ impl Reporter {
         let now = self.clock.now();
         let mut input = collect::input(&self.identity, &published, now);
         input.wall_ms = self.clock.wall().0;
+        input.stalls.clone_from(&self.stalls.borrow());
         let mut status = frame(&self.identity, &published, now);
         let access = self.gate.status();
         if let Some(me) = input.members.iter_mut().find(|member| member.address == self.address) {
@@ -272,6 +276,7 @@ fn frame(identity: &Identity, published: &NodeState, now: Instant) -> ClusterSta
         schedules_ahead: None,
         absent: Vec::new(),
         access: None,
+        stalls: None,
     }
 }
 

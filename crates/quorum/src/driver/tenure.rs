@@ -11,7 +11,7 @@ use tokio::time::Instant as Timer;
 use super::{Driver, Held, Leading, TaskResult};
 use crate::calls::Calls;
 use crate::join::{self, JoinInputs, Membership};
-use crate::watchers;
+use crate::{reports, watchers};
 
 impl Driver {
     /// Replaces the membership, and the ZooKeeper session with it, after this node has joined or joined again.
@@ -27,6 +27,14 @@ impl Driver {
         };
         self.watchers = JoinSet::new();
         watchers::follow(&mut self.watchers, &calls, self.election.generation(), &self.observations.0);
+        if self.options.eligible {
+            let (generation, to) = (self.election.generation(), &self.observations.0);
+            let publish =
+                reports::publish(calls.clone(), self.inbox.reported.clone(), generation, to.clone());
+            self.watchers.spawn(self.options.stalls.watch("its reachability report", publish));
+            let follow = reports::follow(calls.clone(), generation, to.clone());
+            self.watchers.spawn(self.options.stalls.watch("the watch on the reachability reports", follow));
+        }
         self.held = Some(Held { session, calls });
         self.members_pending = false;
         self.members_due = Timer::now();

@@ -146,6 +146,7 @@ impl Driver {
         for path in own {
             // Nodes of virtual IPs are audited by the code that holds them.
             let known = *path == member
+                || *path == calls.report_path()
                 || calls.layout.is_vip(path)
                 || (!settled && path.starts_with(&members))
                 || (*path == candidate && self.election.may_be_candidate())

@@ -52,6 +52,8 @@ pub enum Action {
     Expire(u8),
     /// ZooKeeper has a majority again.
     Return,
+    /// A partial failure of the network ends.
+    Mend,
     /// The process goes on.
     Resume(usize),
     /// The process is started again.
@@ -90,6 +92,9 @@ impl World {
         }
         if self.outage.is_some_and(|age| age < OUTAGE_MAX) {
             out.push(Action::Return);
+        }
+        if !self.zk.reports.is_empty() {
+            out.push(Action::Mend);
         }
         if self.faults > 0 {
             self.faults(bounds, out);
@@ -342,6 +347,7 @@ impl World {
                     }
                 }
             }
+            Action::Mend => next.mend(),
             Action::Resume(index) => {
                 let node = next.node(index);
                 (node.paused, node.groggy) = (false, true);

@@ -42,11 +42,17 @@ pub enum Kind {
     Priority,
     /// Something blocks a thread of the leader: the watchdog gives its term up, and its effects do not end.
     Wedge,
+    /// A node reaches ZooKeeper and no other node.
+    Isolate,
+    /// The link between two nodes fails.
+    Sever,
+    /// A node's large requests to ZooKeeper fail, while its lease holds.
+    Choke,
 }
 
 impl Kind {
     /// Every kind of fault.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 19] = [
         Self::Crash,
         Self::Cut,
         Self::Outage,
@@ -63,6 +69,9 @@ impl Kind {
         Self::Resign,
         Self::Priority,
         Self::Wedge,
+        Self::Isolate,
+        Self::Sever,
+        Self::Choke,
     ];
 }
 
@@ -166,6 +175,13 @@ impl Bounds {
             Self::new(Start::Cold, 0),
             Self::new(Start::Warm, 1),
             Self::new(Start::Warm, 2).kinds(&calls),
+            Self::new(Start::Warm, 2).kinds(&[
+                Kind::Isolate,
+                Kind::Sever,
+                Kind::Choke,
+                Kind::Priority,
+                Kind::Handover,
+            ]),
             any_two,
         ]
     }

@@ -46,6 +46,7 @@ impl World {
             Kind::Handover => matches!(node.core.standing(), Standing::Elected(_)),
             Kind::Resign | Kind::Wedge => Self::holds_term(node),
             Kind::Priority => self.zk.priorities.is_empty() && index == 1 && self.outage.is_none(),
+            Kind::Isolate | Kind::Sever | Kind::Choke => self.zk.reports.is_empty() && self.outage.is_none(),
             Kind::Outage | Kind::LoseAnswer | Kind::LoseRequest | Kind::LateWrite | Kind::Slow => false,
         }
     }
@@ -89,6 +90,7 @@ impl World {
                 self.node(index).slow_end = true;
                 self.step(index, Event::GiveUp { reason: "wedged".into() });
             }
+            Kind::Isolate | Kind::Sever | Kind::Choke => self.impair(kind, index),
             Kind::LoseAnswer | Kind::LoseRequest | Kind::LateWrite | Kind::Slow => {}
         }
     }

@@ -15,6 +15,7 @@
 mod act;
 mod bounds;
 mod fault;
+mod links;
 mod node;
 mod tell;
 mod world;
@@ -70,6 +71,10 @@ pub const NO_ORPHAN: &str = "(7) at rest, no live session owns an ephemeral that
 pub const SERVES_OR_RESIGNS: &str = "(8) elected and not serving is bounded";
 /// Invariant 10 of [`election`].
 pub const FENCE_LAST: &str = "(10) `leader` goes after the effects, or after the lease when they are overdue";
+/// Invariant 11 of [`election`].
+pub const BEST_LEADS: &str = "(11) at rest, no healthy node is better connected than the leader";
+/// Invariant 11 of [`election`].
+pub const NO_FLAPPING: &str = "(11) a partial failure causes one handover to a better node, or none";
 /// The purpose of it all.
 pub const RECOVERS: &str = "a healthy node is there, so one serves";
 
@@ -116,6 +121,10 @@ impl Model for Ours {
                 world.nodes.iter().all(|node| node.unserved <= model.bounds.serve)
             }),
             Property::always(FENCE_LAST, |_, world: &World| world.broken != Some(FENCE_LAST)),
+            Property::always(BEST_LEADS, |model: &Self, world: &World| {
+                world.is_led_by_the_best(&model.bounds)
+            }),
+            Property::always(NO_FLAPPING, |model: &Self, world: &World| world.does_not_flap(&model.bounds)),
             Property::always(RECOVERS, |model: &Self, world: &World| world.recovers(&model.bounds)),
         ];
         for (index, name) in REACHED.into_iter().enumerate() {

@@ -107,6 +107,7 @@ fn words(world: &World, action: Action) -> String {
         Action::Return => "ZooKeeper has a majority again".to_owned(),
         Action::Resume(node) => format!("{} goes on", name(node)),
         Action::Restart(node) => format!("{} is started again", name(node)),
+        Action::Mend => "the network is repaired".to_owned(),
         Action::Fault(Kind::Outage, _) => "FAULT: ZooKeeper loses its majority".to_owned(),
         Action::Fault(kind, node) => format!("FAULT: {} {}", name(node), fault(kind)),
         Action::Spoil(kind, node, at) => format!("FAULT: {} {}", what(node, at), spoiled(kind)),
@@ -125,6 +126,9 @@ fn fault(kind: Kind) -> &'static str {
         Kind::Handover => "is told to hand over",
         Kind::Resign => "has to give its term up",
         Kind::Priority => "gets a higher priority",
+        Kind::Isolate => "reaches no other node",
+        Kind::Sever => "loses its link to the next node",
+        Kind::Choke => "cannot send large requests to ZooKeeper",
         Kind::Wedge => "is wedged: its watchdog gives its term up",
         _ => "goes wrong",
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clock::Instant;
 use election::{
-    Candidate, Effect, LeaderRecord, LeaderSeen, MemberUuid, Release, Seen, Survey, Terms, TermsChange,
+    Candidate, Effect, LeaderRecord, LeaderSeen, MemberUuid, Reach, Release, Seen, Survey, Terms, TermsChange,
 };
 use proto::{Epoch, Incarnation, NodeId};
 
@@ -24,6 +24,8 @@ pub struct Zk {
     pub leader: Option<(SessionId, LeaderRecord)>,
     /// Candidate nodes by the session that owns them.
     pub candidates: BTreeMap<SessionId, Candidate>,
+    /// Reports of the nodes about their connections.
+    pub reports: BTreeMap<NodeId, Reach>,
     /// `priority`.
     pub priorities: BTreeMap<NodeId, i32>,
     /// `terms`.
@@ -118,7 +120,11 @@ impl Zk {
                 candidates: self
                     .candidates
                     .iter()
-                    .map(|(owner, candidate)| Candidate { mine: *owner == session, ..candidate.clone() })
+                    .map(|(owner, candidate)| Candidate {
+                        mine: *owner == session,
+                        reach: self.reports.get(&candidate.node).copied(),
+                        ..candidate.clone()
+                    })
                     .collect(),
                 priorities: self.priorities.clone(),
                 terms: self.terms.clone(),
@@ -130,6 +136,7 @@ impl Zk {
                     sequence: asker.sequence,
                     mine: false,
                     clock_off: *clock_off,
+                    reach: None,
                 };
                 changed.line = self.candidates.insert(session, candidate).is_none();
                 Seen::Registered

@@ -81,6 +81,7 @@ impl Simulation {
                     .candidates
                     .iter()
                     .map(|(owner, (node, incarnation, sequence, clock_off))| Candidate {
+                        reach: None,
                         node: node.clone(),
                         incarnation: *incarnation,
                         sequence: *sequence,

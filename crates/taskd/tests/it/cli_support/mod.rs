@@ -360,6 +360,7 @@ impl Api for Fake {
             fences: Vec::new(),
             paused: None,
             schedules_ahead: None,
+            stalls: None,
             drained: Default::default(),
         })
     }

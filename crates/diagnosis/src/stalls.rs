@@ -1,0 +1,50 @@
+//! Failures that keep the leader from making progress although it holds its lease.
+
+use std::time::Duration;
+
+use proto::NodeId;
+use proto::level::names;
+
+use crate::finding::Finding;
+use crate::input::StatusInput;
+use crate::members::UNREACHABLE;
+use crate::phrases::span;
+
+/// The automatic response to each of these failures.
+const HANDOVER: &str = "the leader hands over if another node does better";
+
+/// Returns a finding for each kind of failure that the leader reports.
+pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
+    let Some((leader, _)) = input.serving_leader() else { return Vec::new() };
+    let stalls = &input.stalls;
+    let lasting = |ms| span(Duration::from_millis(ms));
+    let path = format!("the network between {leader} and ZooKeeper (MTU, packet loss, bandwidth)");
+    let mut found = Vec::new();
+    found.extend(stalls.commit_ms.map(|ms| {
+        Finding::new(
+            format!("the task log has not committed for {}, so no task is accepted or started", lasting(ms)),
+            format!("check {path}, and the disk and load of ZooKeeper; {HANDOVER}"),
+        )
+    }));
+    found.extend(stalls.coordination.as_ref().map(|failure| {
+        let (since, error) = (lasting(failure.for_ms), &failure.error);
+        Finding::new(
+            format!("large requests from {leader} to ZooKeeper have failed for {since} ({error})"),
+            format!("check {path}; {HANDOVER}"),
+        )
+    }));
+    // A member that does not respond to this node either has a finding of its own.
+    let responds = |node: &NodeId| input.member(node).is_some_and(|member| member.phase != UNREACHABLE);
+    let missed = || stalls.members.iter().filter(|(node, _)| responds(node));
+    if let Some((first, failure)) = missed().max_by_key(|(_, failure)| failure.for_ms) {
+        let nodes = names(missed().map(|(node, _)| node));
+        let (since, error) = (lasting(failure.for_ms), &failure.error);
+        found.push(Finding::new(
+            format!("{leader} has been unable to work with {nodes} for {since} ({first}: {error})"),
+            format!(
+                "check firewalls, routes and MTU between {leader} and {nodes}, in both directions; {HANDOVER}"
+            ),
+        ));
+    }
+    found
+}

@@ -1,0 +1,137 @@
+//! Invariant 11: an impaired leader hands over if, and only if, another candidate does better.
+
+use failpoints::Bug;
+
+use super::*;
+
+const FINE: Reach = Reach { reached: 2, unreachable: 0, coordination_fails: false, stalled: false };
+const MISSES_ONE: Reach = Reach { reached: 1, unreachable: 1, ..FINE };
+const ISOLATED: Reach = Reach { reached: 0, unreachable: 2, ..FINE };
+const CANNOT_WRITE: Reach = Reach { coordination_fails: true, ..FINE };
+const STALLED: Reach = Reach { stalled: true, ..FINE };
+
+/// A survey in which `me` leads, with the reports of `me`, `a` and `b`.
+fn reported(reports: [Option<Reach>; 3]) -> Survey {
+    let mut survey = Survey { leader: leader("me", 1), ..survey(1, &["me", "a", "b"]) };
+    survey.candidates.iter_mut().zip(reports).for_each(|(candidate, reach)| candidate.reach = reach);
+    survey
+}
+
+/// Shows a leader the same survey for longer than the hysteresis, and returns why it resigns.
+fn verdict(mut bench: Bench, survey: &Survey) -> Option<ResignReason> {
+    bench.surveyed(survey.clone());
+    assert_eq!(bench.core.resigning(), None, "one survey is not enough");
+    bench.pass(ms(2_000));
+    bench.surveyed(survey.clone());
+    bench.core.resigning().map(|resignation| resignation.why.clone())
+}
+
+fn successor(survey: &Survey) -> Option<String> {
+    verdict(Bench::serving(), survey).map(|why| why.successor().unwrap().to_string())
+}
+
+fn failed(mut survey: Survey, node: &str, times: u64) -> Survey {
+    for epoch in 0..times {
+        let hold = HoldDown { first: ms(0), max: ms(0) };
+        survey.terms.fail(&node.parse().unwrap(), INCARNATION, Epoch(epoch), "it failed", hold);
+    }
+    survey
+}
+
+#[test]
+fn a_leader_hands_over_only_to_a_candidate_that_does_strictly_better() {
+    let unaware = Reach { reached: 1, ..FINE };
+    for (reports, expected) in [
+        ([Some(ISOLATED), Some(MISSES_ONE), Some(MISSES_ONE)], Some("a")),
+        ([Some(MISSES_ONE), Some(MISSES_ONE), Some(FINE)], Some("b")),
+        ([Some(ISOLATED), Some(MISSES_ONE), Some(FINE)], Some("b")),
+        ([Some(CANNOT_WRITE), Some(CANNOT_WRITE), Some(MISSES_ONE)], Some("b")),
+        // One broken follower, whatever it reports about itself.
+        ([Some(MISSES_ONE), Some(MISSES_ONE), Some(ISOLATED)], None),
+        ([None, Some(FINE), Some(ISOLATED)], None),
+        // ZooKeeper fails for all.
+        ([Some(Reach { stalled: true, ..CANNOT_WRITE }), Some(CANNOT_WRITE), Some(CANNOT_WRITE)], None),
+        ([Some(ISOLATED), Some(CANNOT_WRITE), Some(CANNOT_WRITE)], None),
+        // Candidates of an older release, or that have not measured yet.
+        ([Some(ISOLATED), None, None], None),
+        // A candidate that does not know the member that the leader misses.
+        ([Some(MISSES_ONE), Some(unaware), None], None),
+    ] {
+        assert_eq!(successor(&reported(reports)).as_deref(), expected, "{reports:?}");
+    }
+}
+
+#[test]
+fn a_leader_that_recovers_within_the_hysteresis_stays() {
+    let mut bench = Bench::serving();
+    let outdone = reported([Some(ISOLATED), Some(FINE), None]);
+    for _ in 0..10 {
+        bench.surveyed(outdone.clone());
+        assert!(bench.pass(ms(1_500)).contains(&Effect::Survey), "it polls the reports");
+        bench.surveyed(reported([None, Some(FINE), None]));
+        bench.pass(ms(500));
+    }
+    assert_eq!(bench.core.standing(), Standing::Elected(Epoch(1)));
+}
+
+#[test]
+fn a_priority_does_not_bring_an_impaired_node_back() {
+    let preferred = |reports| Survey { priorities: [("a".parse().unwrap(), 9)].into(), ..reported(reports) };
+    assert_eq!(successor(&preferred([None, Some(MISSES_ONE), None])), None);
+    assert_eq!(successor(&preferred([Some(MISSES_ONE), Some(ISOLATED), None])), None);
+    assert_eq!(successor(&preferred([Some(MISSES_ONE), None, None])), None);
+    assert_eq!(successor(&preferred([Some(MISSES_ONE), Some(MISSES_ONE), None])).as_deref(), Some("a"));
+    assert_eq!(successor(&preferred([None, None, None])).as_deref(), Some("a"));
+}
+
+#[test]
+fn impaired_candidates_are_last_in_line_unless_an_operator_names_them() {
+    let mut survey = reported([Some(CANNOT_WRITE), Some(ISOLATED), None]);
+    let line = |survey: &Survey| {
+        let line = order::line(survey, &HoldDowns::default(), Instant::default());
+        line.iter().map(|ranked| ranked.node.to_string()).collect::<Vec<_>>()
+    };
+    assert_eq!(line(&survey), ["b", "a", "me"]);
+    survey.target = Some("a".parse().unwrap());
+    assert_eq!(line(&survey), ["a", "b", "me"]);
+}
+
+#[test]
+fn an_unexplained_stall_causes_one_attempt_and_no_storm() {
+    let stalled = reported([Some(STALLED), Some(FINE), Some(FINE)]);
+    assert_eq!(verdict(Bench::serving(), &stalled), Some(ResignReason::Stalled));
+
+    let tried = failed(stalled, "a", 1);
+    assert_eq!(verdict(Bench::serving(), &tried), None);
+    let mut bench = Bench::serving();
+    bench.surveyed(tried.clone());
+    bench.pass(ms(120_000));
+    assert_eq!(verdict(bench, &tried), Some(ResignReason::Stalled));
+}
+
+#[test]
+fn a_candidate_that_repeatedly_failed_to_serve_is_passed_over() {
+    let outdone = reported([Some(ISOLATED), Some(FINE), Some(MISSES_ONE)]);
+    assert_eq!(successor(&failed(outdone.clone(), "a", 1)).as_deref(), Some("a"));
+    assert_eq!(successor(&failed(outdone, "a", 2)).as_deref(), Some("b"));
+}
+
+fn planted(bug: Bug) -> Bench {
+    let mut bench = Bench::serving();
+    bench.core.settings = Arc::new(Settings { failpoints: bug.planted(), ..settings("me") });
+    bench
+}
+
+#[test]
+fn finds_planted_ignore_unreachable() {
+    let survey = reported([Some(ISOLATED), Some(MISSES_ONE), None]);
+    assert!(successor(&survey).is_some());
+    assert_eq!(verdict(planted(Bug::IgnoreUnreachable), &survey), None);
+}
+
+#[test]
+fn finds_planted_ignore_stall() {
+    let survey = reported([Some(Reach { stalled: true, ..CANNOT_WRITE }), Some(FINE), None]);
+    assert!(successor(&survey).is_some());
+    assert_eq!(verdict(planted(Bug::IgnoreStall), &survey), None);
+}

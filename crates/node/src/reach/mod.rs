@@ -1,0 +1,194 @@
+//! Measures whether this node could do the work of a leader. Runs the probes that [`reachability`] schedules, and passes the results
+//! to the election and to the status.
+
+mod probes;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clock::{Instant, SharedClock};
+use coord::LinkState;
+use failpoints::{Bug, Failpoints};
+use futures::StreamExt;
+use futures::future::{BoxFuture, FutureExt};
+use futures::stream::FuturesUnordered;
+use proto::NodeId;
+use proto::status::{ProbeFailure, Stalls};
+use quorum::{Member, Readiness, View};
+use reachability::{Monitor, Probe, Role, Target};
+use tokio::sync::watch;
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::probes::{CoordinationProbe, MemberProbe};
+use crate::guard::{Gate, Mode};
+use crate::node_state::{NodeState, StateWatch};
+
+/// Number of turns of the loop per unit of [`reachability`].
+const TURNS_PER_UNIT: u32 = 4;
+
+/// Units between two reads of the members by a candidate, or of the heartbeats by the leader of a large cluster.
+const REFRESH: u32 = 2;
+
+/// Result of work that ran beside the loop.
+enum Done {
+    Probed(Probe, Result<(), String>),
+    /// The nodes whose heartbeats are missing.
+    Silent(Vec<NodeId>),
+}
+
+/// The task that measures this node's connections.
+#[derive(Debug)]
+pub(crate) struct Prober {
+    pub(crate) unit: Duration,
+    pub(crate) node_state: StateWatch,
+    pub(crate) gate: Gate,
+    pub(crate) clock: SharedClock,
+    pub(crate) members: MemberProbe,
+    pub(crate) coordination: CoordinationProbe,
+    /// Receives the failures that this node has as the leader.
+    pub(crate) stalls: watch::Sender<Stalls>,
+    pub(crate) failpoints: Failpoints,
+}
+
+impl Prober {
+    /// Probes until `stop` is cancelled, or the node begins to stop.
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        stop.run_until_cancelled(self.measure()).await;
+        self.coordination.close().await;
+    }
+
+    async fn measure(&self) {
+        let mut monitor = Monitor::new(self.unit);
+        let mut work: FuturesUnordered<BoxFuture<'_, Done>> = FuturesUnordered::new();
+        let mut turns = tokio::time::interval(self.unit / TURNS_PER_UNIT);
+        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut silent, mut refresh_at) = (Vec::new(), Instant::default());
+        loop {
+            tokio::select! {
+                biased;
+                Some(done) = work.next() => {
+                    match done {
+                        Done::Probed(probe, result) => monitor.finished(probe, result),
+                        Done::Silent(nodes) => silent = nodes,
+                    }
+                    if !work.is_empty() {
+                        continue;
+                    }
+                }
+                _ = turns.tick() => {}
+            }
+            let (state, now) = (self.node_state.snapshot(), self.clock.now());
+            if state.ending.is_some() {
+                return;
+            }
+            let (Some(view), Some(quorum)) = (&state.view, &state.quorum) else { continue };
+            let (role, members) = (role(&state, view, now), self.others(view));
+            let connected_since = match view.link {
+                LinkState::Connected { since, .. } => Some(since),
+                LinkState::Disconnected { .. } | LinkState::Ended(_) => None,
+            };
+            monitor.observe(role, &members.keys().copied().collect::<Vec<_>>(), connected_since, now);
+            if !monitor.is_active() {
+                self.coordination.close().await;
+            }
+
+            if refresh_at <= now {
+                refresh_at = now + self.unit * REFRESH;
+                match &state.dispatcher {
+                    Some((_, dispatcher)) if monitor.is_sampling() => {
+                        work.push(self.silent(dispatcher.clone()).boxed());
+                    }
+                    // Only the leader watches the members.
+                    None if monitor.report(now).is_some()
+                        || role == (Role::Candidate { leader_impaired: true }) =>
+                    {
+                        quorum.refresh();
+                    }
+                    _ => silent.clear(),
+                }
+            }
+            let suspects = members.values().filter(|member| silent.contains(&member.node));
+            for probe in monitor.due(&suspects.map(|member| member.sequence).collect::<Vec<_>>(), now) {
+                let probing = match probe.target {
+                    Target::Coordination => self.coordination.run(state.hosts.clone()).boxed(),
+                    Target::Member(sequence) => {
+                        let member = members.get(&sequence).copied().cloned();
+                        async move { self.members.run(&member.ok_or("it has left")?).await }.boxed()
+                    }
+                };
+                work.push(probing.map(|result| Done::Probed(probe, result)).boxed());
+            }
+            quorum.report(monitor.report(now));
+            self.publish(stalls(&monitor, &members, now));
+        }
+    }
+
+    /// Returns the other members by their sequence numbers. A member that this node denies is no member that it misses.
+    fn others<'a>(&self, view: &'a Arc<View>) -> BTreeMap<u64, &'a Member> {
+        let denied = match &*self.gate.mode() {
+            Mode::File(_, rules) => rules.denied_certificates(),
+            Mode::Open | Mode::Private => Default::default(),
+        };
+        let others = view.members.iter().filter(|member| {
+            member.node != view.node && !denied.contains(&member.node.as_str().to_ascii_lowercase())
+        });
+        others.map(|member| (member.sequence, member)).collect()
+    }
+
+    async fn silent(&self, dispatcher: dispatcher::Handle) -> Done {
+        let within = self.unit * REFRESH;
+        let runners = tokio::time::timeout(within, dispatcher.capacities()).await.unwrap_or_default();
+        let silent = runners.into_iter().filter(|runner| runner.heard.is_none_or(|heard| heard > within));
+        Done::Silent(silent.map(|runner| runner.node).collect())
+    }
+
+    /// Publishes the failures, and logs those that are new.
+    fn publish(&self, stalls: Stalls) {
+        if self.failpoints.injects(Bug::HideStall) {
+            return;
+        }
+        let before = self.stalls.send_replace(stalls.clone());
+        for (node, failure) in stalls.members.iter().filter(|(node, _)| !before.members.contains_key(*node)) {
+            tracing::warn!(%node, error = failure.error, "the leader cannot reach a member");
+        }
+        if let (None, Some(failure)) = (&before.coordination, &stalls.coordination) {
+            tracing::warn!(error = failure.error, "large requests to the coordination service fail");
+        }
+        if before.commit_ms.is_none() && stalls.commit_ms.is_some() {
+            tracing::warn!("the task log does not commit");
+        }
+    }
+}
+
+fn role(state: &NodeState, view: &View, now: Instant) -> Role {
+    if view.role.term().is_some() {
+        let progress = state.dispatcher.as_ref().map(|(_, dispatcher)| dispatcher.progress_at());
+        Role::Leader { uncommitted_for: progress.map(|at| now.since(at)).unwrap_or_default() }
+    } else if view.obstacle.is_some() || view.readiness != Readiness::Ready {
+        Role::Bystander
+    } else {
+        // A former leader is no candidate for a moment after its handover, and has to retain its report.
+        let asked = view.candidates.contains(&view.node);
+        let leader = view.leader.as_ref().and_then(|leader| view.reports.get(&leader.node));
+        Role::Candidate { leader_impaired: asked && leader.is_some_and(quorum::Reach::is_impaired) }
+    }
+}
+
+fn stalls(monitor: &Monitor, members: &BTreeMap<u64, &Member>, now: Instant) -> Stalls {
+    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+    let mut stalls = Stalls::default();
+    stalls.commit_ms = monitor.stall().map(millis);
+    for (target, span, error) in monitor.failures(now) {
+        let mut failure = ProbeFailure::default();
+        (failure.for_ms, failure.error) = (millis(span), error.to_owned());
+        match target {
+            Target::Coordination => stalls.coordination = Some(failure),
+            Target::Member(sequence) => {
+                stalls.members.extend(members.get(&sequence).map(|member| (member.node.clone(), failure)));
+            }
+        }
+    }
+    stalls
+}

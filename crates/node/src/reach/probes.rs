@@ -1,0 +1,129 @@
+//! The probes: large messages over new connections, because small ones on established connections often survive a fault.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::net::{Connection, Identity, SharedNetwork, connect_leader};
+use clock::SharedClock;
+use coord::{Layout, Session};
+use proto::leader::Padding;
+use quorum::Member;
+use tokio::sync::Mutex;
+
+use crate::links::context_for;
+
+/// Size of a probe in each direction, in bytes. Larger than a jumbo frame.
+const PADDING_BYTES: usize = 10 * 1024;
+
+/// Timeout of a probe. Long enough for TCP to retransmit a lost handshake packet twice.
+const TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Timeout of closing the session of the probes, which owns no znode and may expire instead.
+const CLOSE_WITHIN: Duration = Duration::from_millis(150);
+
+/// Probes other members, and responds to their probes. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct MemberProbe {
+    pub(crate) network: SharedNetwork,
+    pub(crate) identity: Identity,
+    /// `HOST:PORT` at which other nodes reach this one.
+    pub(crate) address: String,
+}
+
+impl MemberProbe {
+    /// Checks that this node could lead `member`: each can connect to the other and exchange large messages.
+    pub(crate) async fn run(&self, member: &Member) -> Result<(), String> {
+        if member.level < proto::level::THIRD {
+            // Older releases close the connection at an unknown request.
+            let connected = connect_leader(&self.network, &member.address, &self.identity, TIMEOUT).await;
+            return connected.map(drop).map_err(|error| text::with_causes(&error));
+        }
+        self.exchange(&member.address, Some(self.address.clone()), TIMEOUT).await
+    }
+
+    /// Responds to a probe. Probes the sender first if it has named its address.
+    pub(crate) async fn respond(&self, call_back: Option<String>) -> Result<Padding, String> {
+        if let Some(address) = call_back {
+            // The shorter timeout lets the sender learn which direction fails.
+            let called = self.exchange(&address, None, TIMEOUT.mul_f32(0.9)).await;
+            called.map_err(|error| format!("it cannot call back: {error}"))?;
+        }
+        Ok(Padding(vec![0; PADDING_BYTES]))
+    }
+
+    async fn exchange(
+        &self,
+        address: &str,
+        call_back: Option<String>,
+        within: Duration,
+    ) -> Result<(), String> {
+        let deadline = tokio::time::Instant::now() + within;
+        let connected = connect_leader(&self.network, address, &self.identity, within).await;
+        let Connection { client, dispatch, .. } = connected.map_err(|error| text::with_causes(&error))?;
+        let call = client.probe(context_for(TIMEOUT * 2), Padding(vec![0; PADDING_BYTES]), call_back);
+        tokio::select! {
+            biased;
+            response = call => response.map_err(|error| error.to_string())?.map(drop),
+            () = dispatch => Err(format!("{address} closed the connection")),
+            () = tokio::time::sleep_until(deadline) => {
+                Err(format!("{address} accepts connections, but a request of 10 KB times out"))
+            }
+        }
+    }
+}
+
+/// Probes ZooKeeper over a session of its own, so that a probe that gets stuck blocks neither the lease nor the task log.
+#[derive(Debug)]
+pub(crate) struct CoordinationProbe {
+    options: coord::Options,
+    runtime: Arc<coord::ClientRuntime>,
+    clock: SharedClock,
+    session: Mutex<Option<Session>>,
+}
+
+impl CoordinationProbe {
+    pub(crate) fn new(
+        options: coord::Options,
+        runtime: Arc<coord::ClientRuntime>,
+        clock: SharedClock,
+    ) -> Self {
+        Self { options, runtime, clock, session: Mutex::default() }
+    }
+
+    /// Checks that a large request reaches ZooKeeper, and that a large response returns.
+    pub(crate) async fn run(&self, hosts: String) -> Result<(), String> {
+        let probe = async {
+            let link = self.link(hosts).await?;
+            // The response to `sync` repeats the path, which need not exist. So nothing is written.
+            let path = format!("{}/{}", Layout::of(&self.options).probes(), "x".repeat(PADDING_BYTES));
+            link.sync(&path).await.map_err(|error| error.failure.to_string())
+        };
+        tokio::time::timeout(TIMEOUT, probe).await.unwrap_or_else(|_| Err("no session".to_owned()))
+    }
+
+    async fn link(&self, hosts: String) -> Result<coord::Link, String> {
+        let mut session = self.session.lock().await;
+        if let Some(ended) = session.take_if(|session| session.link().state().borrow().ended().is_some()) {
+            close(ended).await;
+        }
+        if let Some(session) = &*session {
+            return Ok(session.link());
+        }
+        let options = coord::Options { hosts, ..self.options.clone() };
+        let opened = Session::connect(&options, Arc::clone(&self.runtime), Arc::clone(&self.clock)).await;
+        Ok(session.insert(opened.map_err(|error| error.to_string())?).link())
+    }
+
+    /// Closes the session, unless a probe is opening one.
+    pub(crate) async fn close(&self) {
+        if let Some(session) = self.session.try_lock().ok().and_then(|mut session| session.take()) {
+            close(session).await;
+        }
+    }
+}
+
+async fn close(session: Session) {
+    if let Err(error) = session.close(CLOSE_WITHIN).await {
+        tracing::debug!(%error, "the session of the probes is left to expire");
+    }
+}

@@ -1,0 +1,223 @@
+//! Decides which members a node probes, and what it reports about its connections. Does no IO: the node runs the probes and passes
+//! in their results and the time.
+//!
+//! ```text
+//!  leader      probes always ──► impaired for 5 units ──► report ──┐
+//!                                                                  ▼ ZooKeeper
+//!  candidate   idle ──► probes while the leader has a report ──► report ──► the leader's election compares
+//! ```
+//!
+//! **Invariant:** doubt favours the present leader. A leader misses a target only after every probe has failed for
+//! 5 units. A candidate reaches a target only after 3 consecutive successes, or 10 if it has seen a failure. So a target that works
+//! intermittently, or fails for both nodes, makes no candidate look better.
+//!
+//! **Invariant:** an impaired node continues to probe and to report until it has recovered, so it is not elected again meanwhile.
+
+mod history;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clock::Instant;
+use election::Reach;
+
+use crate::history::History;
+
+/// Units without a successful probe, or without a commit, after which a leader is impaired.
+const FAILS_AFTER: u32 = 5;
+
+/// Consecutive successful probes, one unit apart, after which a candidate reaches a target.
+const PROVEN_AFTER: u32 = 3;
+
+/// Units between two probes of a target that works.
+const ROUTINE: u32 = 2;
+
+/// Units for which a candidate continues to probe after the leader has recovered, so that it remembers intermittent failures.
+const LINGER: u32 = 30;
+
+/// Upper bound on the routine probes per unit. In a large cluster, each member is therefore probed less often.
+const ROUTINE_RATE_MAX: u32 = 8;
+
+/// Upper bound on pending probes. Routine probes use at most half, so that failing targets are always examined.
+const PENDING_MAX: usize = 128;
+
+/// Returns the unit of all intervals. A handover takes about 13 units, and must end before tasks reach their fence.
+pub fn unit(fence_after: Duration) -> Duration {
+    (fence_after / 30).clamp(Duration::from_millis(500), Duration::from_secs(1))
+}
+
+/// Destination of a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Target {
+    /// ZooKeeper.
+    Coordination,
+    /// The member with this sequence number.
+    Member(u64),
+}
+
+/// A probe that the caller has to run, and to pass to [`Monitor::finished`] exactly once.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Probe {
+    /// Destination of the probe.
+    pub target: Target,
+    started: Instant,
+}
+
+/// This node's part in the election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// The node leads.
+    Leader {
+        /// Time for which its task log has had outstanding changes without committing any.
+        uncommitted_for: Duration,
+    },
+    /// The node may lead.
+    Candidate {
+        /// Set while the leader reports that it is impaired.
+        leader_impaired: bool,
+    },
+    /// The node cannot lead, so it has nothing to measure.
+    Bystander,
+}
+
+/// Schedule and results of a node's probes.
+#[derive(Debug)]
+pub struct Monitor {
+    unit: Duration,
+    role: Role,
+    targets: BTreeMap<Target, History>,
+    pending: usize,
+    /// Start of the measurement, and the time at which it ends unless it is still needed. `None` while the node is idle.
+    active: Option<(Instant, Instant)>,
+    /// Start of the present connection to ZooKeeper. `None` while the node is disconnected.
+    connected_since: Option<Instant>,
+}
+
+impl Monitor {
+    /// Creates an idle monitor with the given [`unit`](unit()).
+    pub fn new(unit: Duration) -> Self {
+        let targets = BTreeMap::new();
+        Self { unit, role: Role::Bystander, targets, pending: 0, active: None, connected_since: None }
+    }
+
+    /// Updates the node's role, the sequence numbers of the other members, and the start of its connection to ZooKeeper.
+    pub fn observe(&mut self, role: Role, members: &[u64], connected_since: Option<Instant>, now: Instant) {
+        let needed = match role {
+            Role::Leader { .. } | Role::Candidate { leader_impaired: true } => true,
+            Role::Candidate { .. } => self.report(now).is_some_and(|report| report.is_impaired()),
+            Role::Bystander => false,
+        };
+        (self.role, self.connected_since) = (role, connected_since);
+        if needed {
+            self.active = Some((self.active.map_or(now, |(since, _)| since), now + self.unit * LINGER));
+        }
+        // A node that is alone has no member to reach, and no candidate to compare itself with.
+        self.active = self.active.filter(|(_, until)| now < *until && !members.is_empty());
+        let mut known = std::mem::take(&mut self.targets);
+        if self.active.is_some() {
+            let targets = members.iter().copied().map(Target::Member).chain([Target::Coordination]);
+            self.targets =
+                targets.map(|target| (target, known.remove(&target).unwrap_or_default())).collect();
+        }
+    }
+
+    /// Returns whether the node probes at present.
+    pub fn is_active(&self) -> bool {
+        self.active.is_some()
+    }
+
+    /// Returns whether the cluster is so large that routine probes alone would find a broken link too late.
+    pub fn is_sampling(&self) -> bool {
+        self.routine() > self.unit * ROUTINE
+    }
+
+    fn routine(&self) -> Duration {
+        let count = u32::try_from(self.targets.len()).unwrap_or(u32::MAX);
+        self.unit.saturating_mul(ROUTINE.max(count / ROUTINE_RATE_MAX))
+    }
+
+    fn leads(&self) -> bool {
+        matches!(self.role, Role::Leader { .. })
+    }
+
+    /// Starts the probes that are due. The members in `suspects`, whose heartbeats are missing, are probed at the highest rate.
+    pub fn due(&mut self, suspects: &[u64], now: Instant) -> Vec<Probe> {
+        let (unit, routine, leads) = (self.unit, self.routine(), self.leads());
+        let mut probes = Vec::new();
+        for (target, history) in &mut self.targets {
+            let unsure = history.is_doubted() || !(leads || history.is_proven(unit, now));
+            let interval = match target {
+                _ if unsure => unit,
+                Target::Member(sequence) if !suspects.contains(sequence) => routine,
+                Target::Member(_) | Target::Coordination => unit * ROUTINE,
+            };
+            let pending_max = if history.is_doubted() { PENDING_MAX } else { PENDING_MAX / 2 };
+            if self.pending < pending_max && history.last_start().is_none_or(|at| at + interval <= now) {
+                history.start(now);
+                self.pending += 1;
+                probes.push(Probe { target: *target, started: now });
+            }
+        }
+        probes
+    }
+
+    /// Records the result of a probe.
+    pub fn finished(&mut self, probe: Probe, result: Result<(), String>) {
+        self.pending = self.pending.saturating_sub(1);
+        if let Some(history) = self.targets.get_mut(&probe.target) {
+            history.finish(probe.started, result);
+        }
+    }
+
+    /// Returns the targets that this leader cannot reach, each with the duration of the failure and the last error.
+    pub fn failures(&self, now: Instant) -> impl Iterator<Item = (Target, Duration, &str)> {
+        let targets = self.targets.iter().filter(|_| self.leads());
+        targets.filter_map(move |(target, history)| {
+            let (span, error) = history.failure(self.unit, now)?;
+            Some((*target, span, error))
+        })
+    }
+
+    /// Returns the time for which this leader's log has not committed, if that is long enough to count as a stall.
+    pub fn stall(&self) -> Option<Duration> {
+        let Role::Leader { uncommitted_for } = self.role else { return None };
+        Some(uncommitted_for).filter(|span| *span >= self.unit * FAILS_AFTER)
+    }
+
+    /// Returns the report that this node has to publish, if any.
+    pub fn report(&self, now: Instant) -> Option<Reach> {
+        let (since, _) = self.active?;
+        let works = |history: &History| {
+            if self.leads() {
+                history.failure(self.unit, now).is_none()
+            } else {
+                history.is_proven(self.unit, now)
+            }
+        };
+        let mut report = Reach { stalled: self.stall().is_some(), ..Reach::default() };
+        for (target, history) in &self.targets {
+            match target {
+                Target::Coordination => report.coordination_fails = !works(history),
+                Target::Member(_) if works(history) => report.reached += 1,
+                Target::Member(_) => report.unreachable += 1,
+            }
+        }
+        match self.role {
+            Role::Leader { .. } => {
+                // An outage of ZooKeeper is no fault of the leader, whose other sessions may reconnect after those of a candidate.
+                if self.connected_since.is_none_or(|since| now.since(since) < self.unit * FAILS_AFTER) {
+                    (report.coordination_fails, report.stalled) = (false, false);
+                }
+                report.is_impaired().then_some(report)
+            }
+            // A candidate that has only begun to probe would look impaired.
+            Role::Candidate { .. } if report.is_impaired() => {
+                (now.since(since) >= self.unit * PROVEN_AFTER).then_some(report)
+            }
+            Role::Candidate { leader_impaired } => leader_impaired.then_some(report),
+            Role::Bystander => None,
+        }
+    }
+}
