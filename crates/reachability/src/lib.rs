@@ -144,17 +144,22 @@ impl Monitor {
 
     /// Starts the probes that are due. The members in `suspects`, whose heartbeats are missing, are probed at the highest rate.
     pub fn due(&mut self, suspects: &[u64], now: Instant) -> Vec<Probe> {
-        let (unit, routine, leads) = (self.unit, self.routine(), self.leads());
+        let (unit, routine, sampling, leads) = (self.unit, self.routine(), self.is_sampling(), self.leads());
         let mut probes = Vec::new();
         for (target, history) in &mut self.targets {
             let unsure = history.is_doubted() || !(leads || history.is_proven(unit, now));
-            let interval = match target {
-                _ if unsure => unit,
-                Target::Member(sequence) if !suspects.contains(sequence) => routine,
-                Target::Member(_) | Target::Coordination => unit * ROUTINE,
+            let is_due = |last: Instant| match target {
+                _ if unsure => last + unit <= now,
+                Target::Member(sequence) if sampling && !suspects.contains(sequence) => {
+                    // Each member has its own phase, so that a fault of this node shows at once and not after a whole round.
+                    let phase = (unit / ROUTINE_RATE_MAX).as_nanos() * u128::from(*sequence);
+                    let round = |at: Instant| (u128::from(at.as_nanos()) + phase) / routine.as_nanos().max(1);
+                    round(last) < round(now)
+                }
+                Target::Member(_) | Target::Coordination => last + unit * ROUTINE <= now,
             };
             let pending_max = if history.is_doubted() { PENDING_MAX } else { PENDING_MAX / 2 };
-            if self.pending < pending_max && history.last_start().is_none_or(|at| at + interval <= now) {
+            if self.pending < pending_max && history.last_start().is_none_or(is_due) {
                 history.start(now);
                 self.pending += 1;
                 probes.push(Probe { target: *target, started: now });

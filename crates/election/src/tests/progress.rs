@@ -66,8 +66,8 @@ fn a_leader_that_recovers_within_the_hysteresis_stays() {
     let mut bench = Bench::serving();
     let outdone = reported([Some(ISOLATED), Some(FINE), None]);
     for _ in 0..10 {
-        bench.surveyed(outdone.clone());
-        assert!(bench.pass(ms(1_500)).contains(&Effect::Survey), "it polls the reports");
+        let effects = [bench.surveyed(outdone.clone()), bench.pass(ms(1_500))].concat();
+        assert!(effects.contains(&Effect::Survey), "it polls the reports");
         bench.surveyed(reported([None, Some(FINE), None]));
         bench.pass(ms(500));
     }

@@ -136,7 +136,7 @@ impl Supervisor {
         let Some((node, address)) = successor.and_then(|to| links::next_leader(view, Some(to))) else {
             return;
         };
-        tracing::info!(%node, "handing over soon, since that node is preferred; it reads the task log ahead");
+        tracing::info!(%node, "handing over soon to a better candidate, which reads the task log ahead");
         let (peers, within) = (self.options.peers.clone(), self.share(EXTENDED_BY));
         self.begin(Part::Background, "the preferred leader's standby", async move {
             let preparing = links::prepare(&peers, &address, within);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::node::{Node, PATIENCE, TICK, TIMEOUT, id, leader, options};
 use clock::BootClock;
-use quorum::{HandoverError, PriorityError, Readiness, Report, Role};
+use quorum::{HandoverError, PriorityError, Reach, Readiness, Report, Role};
 
 async fn three(hosts: &str) -> Vec<Node> {
     let mut nodes = Vec::new();
@@ -216,6 +216,31 @@ async fn a_restart_of_zookeeper_resumes_or_elects_again() {
             node.see("all members", |view| view.members.len() == 3 && view.candidates.len() == 3).await;
         }
     }
+    for node in nodes {
+        assert_eq!(node.stop().await.0, Report::Closed);
+    }
+}
+
+#[tokio::test]
+async fn an_impaired_leader_hands_over_to_the_candidate_with_the_best_report() {
+    let coordinator = harness::coordinator().await;
+    let nodes = three(&coordinator.hosts()).await;
+    let (first, _) = leader(&nodes).await;
+    let (worse, best) = ((first + 1) % 3, (first + 2) % 3);
+    let reach = |reached| Some(Reach { reached, unreachable: 2 - reached, ..Reach::default() });
+
+    nodes[first].handle.report(reach(1));
+    for candidate in [worse, best] {
+        nodes[candidate].see("the leader's report", |view| view.reports.contains_key(&nodes[first].id)).await;
+        nodes[candidate].handle.report(reach(0));
+    }
+    nodes[first].see("all reports", |view| view.reports.len() == 3).await;
+    assert!(nodes[first].leads().is_some());
+
+    nodes[best].handle.report(reach(2));
+    harness::until("the best node leads", PATIENCE, async || nodes[best].leads()).await;
+    nodes.iter().for_each(|node| node.handle.report(None));
+    nodes[best].see("no report", |view| view.reports.is_empty() && view.candidates.len() == 3).await;
     for node in nodes {
         assert_eq!(node.stop().await.0, Report::Closed);
     }

@@ -51,6 +51,7 @@ mod services;
 mod snapshot;
 mod sockets;
 mod spawned;
+mod stalls;
 mod stop;
 mod support;
 mod sweep;
