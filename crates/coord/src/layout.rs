@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `cluster` | persistent | the cluster's id, the format's version, the feature level |
 //! | `members/_c_<uuid>-z-<sequence>` | ephemeral, sequential | node id, incarnation, addresses, labels, version |
+//! | `tls`, `tls/_c_<uuid>-z-<revision>` | persistent, ephemeral | written when members' TLS settings conflict; a member's TLS state after a reload |
 //! | `candidates/_c_<uuid>-<node>` | ephemeral | exists while that node is ready to lead |
 //! | `priority` | persistent | priority for leading of each node |
 //! | `leader` | ephemeral | node id, incarnation, epoch; a persistent placeholder while a rollback is not resolved |
@@ -55,6 +56,11 @@ impl Layout {
     /// Parent of the ephemeral nodes that stand for the running members of the cluster.
     pub fn members(&self) -> String {
         self.under("members")
+    }
+
+    /// Parent of the ephemeral nodes with members' changed TLS states. The `quorum` crate creates it when it is first needed.
+    pub fn tls(&self) -> String {
+        self.under("tls")
     }
 
     /// Parent of the ephemeral nodes that stand for the candidates for leadership.

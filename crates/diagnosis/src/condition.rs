@@ -149,6 +149,9 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
     if let Some(obstacle) = &input.obstacle {
         return condition(ConditionKind::Barred, format!("it takes no part: {obstacle}"), None);
     }
+    if let Some(own) = crate::exclusion::own(input) {
+        return condition(ConditionKind::Barred, format!("it {}", own.problem), Some(own.remedy.clone()));
+    }
     if !own.eligible {
         return condition(
             ConditionKind::NotACandidate,

@@ -39,6 +39,8 @@ pub struct StatusInput {
     pub members: Vec<MemberStatus>,
     /// Objections from members that do not respond, by their addresses.
     pub refusals: BTreeMap<String, String>,
+    /// Members that the others deny, or that lack required TLS.
+    pub excluded: Vec<Excluded>,
     /// Reason why everybody can use the cluster's data in ZooKeeper although nodes have credentials, and what to do:
     /// "PROBLEM: REMEDY".
     pub exposed: Option<String>,
@@ -66,6 +68,21 @@ pub struct StatusInput {
     pub service: Service,
     /// Systemd unit of the daemon, if this one has been started by systemd.
     pub unit: Option<String>,
+}
+
+/// A member that neither leads nor accepts tasks because of the members' TLS settings.
+#[derive(Clone, Debug)]
+pub struct Excluded {
+    /// Name of the node.
+    pub node: NodeId,
+    /// Address of the node's RPC server.
+    pub address: String,
+    /// True if the member is the node that responds.
+    pub is_own: bool,
+    /// The cause, as a clause that follows the node's name.
+    pub problem: String,
+    /// Advice for the operator.
+    pub remedy: String,
 }
 
 /// A rollback of the cluster's state, from which the cluster has not resumed yet.

@@ -33,7 +33,7 @@ pub(crate) fn leaderless(input: &StatusInput) -> Finding {
         return cut_off(input);
     }
     match &input.leader {
-        Some(leader) => held(input, leader),
+        Some(leader) => crate::exclusion::cut_off(input).unwrap_or_else(|| held(input, leader)),
         None => no_holder(input),
     }
 }

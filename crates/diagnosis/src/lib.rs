@@ -19,6 +19,7 @@
 //! | `condition` | this node's description of its own state |
 //! | `leaderless` | the reason why a cluster has no leader |
 //! | `problems`, `encryption`, `log_space` | problems of a cluster that has a leader |
+//! | `exclusion` | members that are denied or lack required TLS |
 //! | `notes` | facts that are not problems |
 //! | [`health`] | liveness, readiness and leadership checks |
 //! | `finding`, `remedy`, `phrases` | the parts of which sentences are built |
@@ -28,6 +29,7 @@ pub mod input;
 
 mod condition;
 mod encryption;
+mod exclusion;
 mod finding;
 mod leaderless;
 mod log_space;

@@ -117,6 +117,7 @@ pub(crate) fn finish(input: &mut StatusInput) {
     let serving = input.serving.clone();
     let service = format!("{}'s", clock_of(&input.service));
     for member in &mut input.members {
+        let excluded = input.excluded.iter().find(|excluded| excluded.address == member.address);
         let kind = member.condition.as_ref().map(|condition| condition.kind);
         let serves = serving.as_ref().is_some_and(|(node, _)| *node == member.node);
         // A member that does not answer may still lead.
@@ -127,6 +128,7 @@ pub(crate) fn finish(input: &mut StatusInput) {
         let was = (member.role == "was leader").then(|| "lease gone".to_owned());
         let silent = (member.phase == UNREACHABLE).then(|| "does not answer on its address".to_owned());
         let says = member.condition.as_ref().map(|condition: &Condition| condition.words.clone());
+        let says = says.or_else(|| excluded.map(|excluded| format!("it {}", excluded.problem)));
         let clock = member.clock_off_ms.map(|off_ms| format!("its clock is {}", apart(off_ms, &service)));
         let unfit = member.fault.as_ref().map(|_| UNFIT.to_owned());
         let parts: Vec<_> =

@@ -15,7 +15,7 @@ use crate::input::StatusInput;
 use crate::members::{OPEN, TWINS, UNFIT, UNREACHABLE};
 use crate::phrases::{about, apart, clock_of, problem_and_remedy, span};
 use crate::remedy::Remedy;
-use crate::{encryption, log_space};
+use crate::{encryption, exclusion, log_space};
 
 /// Largest difference between the errors of all nodes' clocks, in milliseconds, at which the coordination service's own clock is
 /// reported as wrong.
@@ -23,15 +23,17 @@ const CLOCKS_ALIKE_MS: u64 = 5_000;
 
 /// Returns the problems of a cluster that has a leader, the most urgent first.
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let mut findings: Vec<_> = exclusion::findings(input).collect();
+    let included = || input.members.iter().filter(|member| !exclusion::covers(input, member));
     if input.serving.as_ref().is_some_and(|(node, _)| *node != input.node)
+        && (exclusion::own(input).is_none() || !input.is_connected())
         && let Some(condition) = own_condition(input)
         && condition.kind < ConditionKind::NotACandidate
     {
         let words = format!("here, {}", about(input.node.as_str(), &condition.words));
         findings.push(Finding { words, remedy: condition.remedy.map(Remedy::from) });
     }
-    for member in input.members.iter().filter(|member| member.node != input.node) {
+    for member in included().filter(|member| member.node != input.node) {
         if member.phase == UNREACHABLE {
             let heard = member
                 .heard_ms
@@ -61,7 +63,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         }
     }
     findings.extend(missing(input));
-    findings.extend(input.members.iter().filter_map(|member| unfit(input, member)));
+    findings.extend(included().filter_map(|member| unfit(input, member)));
     findings.extend(input.members.iter().filter_map(unrecorded));
     findings.extend(twins(&input.members));
     findings.extend(access_differs(&input.members));

@@ -59,7 +59,8 @@ pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
     let mut settings = operator_settings(input);
     let Some((leader, epoch)) = input.serving_leader() else {
         let Finding { words, remedy } = leaderless(input);
-        let known_here = if input.is_connected() || is_own(input) { "" } else { " known here" };
+        let is_informed = input.is_connected() && crate::exclusion::cut_off(input).is_none();
+        let known_here = if is_informed || is_own(input) { "" } else { " known here" };
         let span = match input.leaderless_for {
             Some(since) if input.leader.is_none() => format!(" for {}", span(since)),
             _ => String::new(),

@@ -14,8 +14,8 @@ use proto::{Epoch, NodeId};
 
 use crate::condition;
 use crate::input::{
-    EndingFor, Flapping, Holder, InLine, Link, Own, OwnTerm, Rollback, Service, StatusInput, TermState,
-    Timing, VipProblem, Vips, WedgedFor, Work,
+    EndingFor, Excluded, Flapping, Holder, InLine, Link, Own, OwnTerm, Rollback, Service, StatusInput,
+    TermState, Timing, VipProblem, Vips, WedgedFor, Work,
 };
 use crate::members::{self, TWINS, UNREACHABLE};
 use crate::remedy::Remedy;
@@ -80,6 +80,7 @@ fn healthy() -> StatusInput {
         rollback: None,
         unrecorded: None,
         refusals: BTreeMap::new(),
+        excluded: Vec::new(),
         members: vec![member("n1", 1), member("n2", 2), member("n3", 3)],
         exposed: None,
         level: 2,
@@ -575,6 +576,21 @@ fn texts() {
     silent(&mut input.members[2]);
     input.refusals = [(input.members[2].address.clone(), reason)].into();
     row("a member that requires encryption has the certificate of another CA", &input);
+    let denied = |input: &StatusInput, index: usize| Excluded {
+        node: input.members[index].node.clone(),
+        address: input.members[index].address.clone(),
+        is_own: input.members[index].node == input.node,
+        problem: "is excluded from leadership and tasks because the others deny its certificate".to_owned(),
+        remedy: "block its access to ZooKeeper".to_owned(),
+    };
+    input.excluded = vec![denied(&input, 2)];
+    row("a member is denied", &input);
+    let mut input = healthy();
+    input.excluded = vec![denied(&input, 1)];
+    row("this node is denied, and reaches the leader", &input);
+    input.serving = None;
+    silent(&mut input.members[0]);
+    row("this node is denied, and the leader rejects it", &input);
     let mut input = healthy();
     let mut twin = member("n3", 4);
     twin.note = Some(TWINS.to_owned());

@@ -10,6 +10,7 @@ use clock::{LogLimiter, SharedClock};
 use node_config::{exposed_ports, http_certificate, tls_credentials, tls_name};
 use proto::NodeId;
 use proto::status::EncryptionStatus;
+use quorum::TlsState;
 use tls::{Certificate, Credentials, Site};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::watch;
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::{self, Config, Problem, TlsPeers};
 use crate::guard::{Mode, opener};
+use crate::tls_state;
 
 /// Interval at which the files of the certificates are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
@@ -51,6 +53,8 @@ pub(crate) struct Encryption {
     settings: watch::Sender<Settings>,
     /// Certificate for HTTP.
     site: watch::Sender<Option<Site>>,
+    /// State for the other members.
+    state: watch::Sender<Arc<TlsState>>,
 }
 
 /// Settings in effect.
@@ -83,7 +87,8 @@ impl Encryption {
     pub(crate) fn new(network: SharedNetwork, config: &Config) -> Result<Self, Problem> {
         let tls = tls::Tls::default();
         let network = Encrypted::new(network, tls.clone(), Dialing::Plain);
-        let this = Self { tls, network, settings: watch::Sender::default(), site: watch::Sender::default() };
+        let (settings, site, state) = Default::default();
+        let this = Self { tls, network, settings, site, state };
         this.apply(config)?;
         Ok(this)
     }
@@ -121,7 +126,23 @@ impl Encryption {
             is_other
         });
         self.network.set(dialing);
+        self.publish();
         Ok(())
+    }
+
+    /// Passes the present TLS state to the quorum, which treats each call as a reload.
+    fn publish(&self) {
+        self.state.send_modify(|state| *state = Arc::new(self.present_state()));
+    }
+
+    fn present_state(&self) -> TlsState {
+        let step = self.settings.borrow().step;
+        tls_state::of(step, &self.tls)
+    }
+
+    /// Returns this node's TLS state, and its changes.
+    pub(crate) fn state(&self) -> watch::Receiver<Arc<TlsState>> {
+        self.state.subscribe()
     }
 
     /// Replaces the certificate for HTTP. Returns whether anything has changed.
@@ -151,6 +172,9 @@ impl Encryption {
             }
             false
         });
+        if is_new && **self.state.borrow() != self.present_state() {
+            self.publish();
+        }
         (is_new, problems)
     }
 
@@ -161,6 +185,7 @@ impl Encryption {
             Mode::Open | Mode::Private => Default::default(),
         };
         self.tls.deny(denied);
+        self.publish();
     }
 
     /// Returns the network over which this node reaches others.

@@ -33,6 +33,7 @@
 //! | `http`, `http_backend` | the HTTP port, and the node behind the crate `web` |
 //! | `api_server`, `links` | calls of clients, and of runners to the leader |
 //! | `metrics` | what Prometheus reads |
+//! | `tls_state` | the TLS state that the node publishes, and the heartbeats of an excluded node |
 //! | `status` | collects the facts for `cluster status` |
 
 pub mod config;
@@ -63,6 +64,7 @@ mod standby;
 mod status;
 mod summary;
 mod supervisor;
+mod tls_state;
 mod vips;
 mod wiring;
 

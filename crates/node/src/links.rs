@@ -108,6 +108,7 @@ impl ToLeader {
 impl runner::LeaderLink for ToLeader {
     fn heartbeat(&self, beat: Heartbeat) -> BoxFuture<'_, Result<HeartbeatReply, LinkError>> {
         Box::pin(async move {
+            let beat = crate::tls_state::restrict(beat, self.node_state.view().as_deref());
             let reply = match self.find().await? {
                 Found::Here(handle) => handle.heartbeat(beat).await.map_err(LinkError::NotLeading),
                 Found::There(address, client) => {
@@ -138,8 +139,11 @@ impl runner::LeaderLink for ToLeader {
 
     fn changed(&self) -> BoxFuture<'_, ()> {
         let mut node_state = self.node_state.clone();
-        let leader =
-            |node_state: &StateWatch| (node_state.leader_address(), node_state.dispatcher().is_some());
+        let leader = |node_state: &StateWatch| {
+            // The leader has to learn of an exclusion immediately, too.
+            let is_excluded = node_state.view().is_some_and(|view| view.exclusions.own.is_some());
+            (node_state.leader_address(), node_state.dispatcher().is_some(), is_excluded)
+        };
         let known = leader(&node_state);
         Box::pin(async move {
             while leader(&node_state) == known {

@@ -352,6 +352,7 @@ impl Resources {
             hold_down: quorum::HoldDown { first: election.hold_down, max: election.hold_down_max },
             clock_offset_max: self.config.tasks.clock_offset_max,
             join_deadline: self.config.coordination.join_deadline,
+            tls: self.encryption.state(),
             vips_gone,
             stalls: self.stalls.quorum.clone(),
             ..quorum::Options::new(

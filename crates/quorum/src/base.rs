@@ -53,6 +53,7 @@ impl Base {
             me: None,
             members: Vec::new(),
             absent: Vec::new(),
+            exclusions: crate::Exclusions::default(),
             candidates: Vec::new(),
             line: Vec::new(),
             held_down: Vec::new(),

@@ -55,6 +55,7 @@ impl Calls {
             version: self.options.version.clone(),
             level: FEATURE_LEVEL,
             credentials: fingerprint(&self.options.coord),
+            tls: Some(Arc::clone(&self.options.tls.borrow())),
         }
     }
 
@@ -500,6 +501,7 @@ fn member(record: &MemberRecord, path: String, sequence: u64) -> Member {
         version: record.version.clone(),
         level: record.level,
         credentials: record.credentials.clone(),
+        tls: record.tls.clone().map(Arc::new),
     }
 }
 

@@ -10,6 +10,7 @@ use lifecycle::StallDetector;
 use proto::{ClusterId, Incarnation, NodeId};
 use tokio::sync::watch;
 
+use crate::exclusion::TlsState;
 use crate::identity::IdentityStore;
 use crate::rollback::Marks;
 
@@ -62,6 +63,8 @@ pub struct Options {
     /// then does the node tell the others that it no longer holds any. Otherwise they wait until the earlier session
     /// expires.
     pub vips_gone: watch::Receiver<bool>,
+    /// The node's TLS state, sent again at each reload. By default the node has no certificate.
+    pub tls: watch::Receiver<Arc<TlsState>>,
     /// Detector that reports tasks of this crate which block a thread; disabled by default.
     pub stalls: StallDetector,
 }
@@ -105,6 +108,7 @@ impl Options {
             expected_cluster: None,
             // The sender is dropped at once, and the channel keeps its value.
             vips_gone: watch::channel(true).1,
+            tls: watch::channel(Arc::default()).1,
             stalls: StallDetector::default(),
         }
     }

@@ -1,6 +1,7 @@
 //! The owner loop of a running quorum: a single `select!` that never awaits a call or a component. Calls run as joined
 //! tasks with deadlines, and report back as events of their session generation.
 
+mod excluding;
 mod protecting;
 mod rollback;
 mod tenure;
@@ -23,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::calls::{Calls, epoch_of};
 use crate::config::Options;
+use crate::exclusion::store::{PublishError, Updates};
 use crate::explain;
 use crate::handle::{Inbox, ReportedState, Request};
 use crate::join::{self, Membership, Uuids};
@@ -69,6 +71,7 @@ pub(crate) struct Driver {
     /// credentials for ZooKeeper.
     absent: Vec<AbsentNode>,
     outdated: OutdatedNodes,
+    excluding: excluding::Excluding,
     /// See [`View::exposed`](crate::View::exposed).
     exposed: Option<String>,
     offset: Offset,
@@ -114,6 +117,8 @@ pub(crate) enum TaskResult {
     Members(Generation, Result<Listed, coord::CallError>),
     /// A request has changed the record of the cluster's known nodes.
     NodesChanged,
+    /// This node has published its TLS state, or announced a conflict of the given state.
+    TlsWritten(Generation, Result<Option<excluding::Published>, PublishError>),
     /// Paths of the ephemeral ZooKeeper nodes that belong to this session. The number says how often the member node
     /// had been created again when the list was requested, which shows whether the list is outdated.
     Own(Generation, u64, Vec<String>),
@@ -126,6 +131,7 @@ pub(crate) enum TaskResult {
 /// The members of the cluster, and the nodes that have left it. `absent` is `None` if the latter are not known.
 pub(crate) struct Listed {
     members: BTreeMap<String, Member>,
+    tls_updates: Updates,
     /// The term in which this node led when it made the list.
     leads: Option<Epoch>,
     absent: Option<Vec<AbsentNode>>,
@@ -172,6 +178,7 @@ impl Driver {
             members: Arc::default(),
             absent: Vec::new(),
             outdated: OutdatedNodes::default(),
+            excluding: excluding::Excluding::default(),
             exposed: None,
             offset,
             members_pending: false,
@@ -193,6 +200,8 @@ impl Driver {
     pub(crate) async fn run(mut self, mut stop: oneshot::Receiver<Duration>) -> Report {
         let (clock, failpoints) = (self.options.clock.clone(), self.options.coord.failpoints.clone());
         failpoints.record(clock.now(), || "open quorum id=1".to_owned());
+        let mut tls = self.options.tls.clone();
+        tls.mark_unchanged();
         self.ready = self.readiness() == Readiness::Ready;
         self.feed(Event::Ready(self.ready));
         self.take_reported();
@@ -213,6 +222,7 @@ impl Driver {
                 Some(observation) = self.observations.1.recv() => self.observed(observation),
                 Ok(()) = self.inbox.reported.changed() => self.take_reported(),
                 Ok(()) = self.marks.changed() => self.marks_changed(),
+                Ok(()) = tls.changed() => self.tls_reloaded(),
                 Some(request) = self.inbox.requests.recv(), if self.tasks.len() < TASKS_MAX => {
                     self.request(request);
                 }
@@ -358,6 +368,7 @@ impl Driver {
             Ok(TaskResult::Joined(generation, joined)) => self.joined(generation, joined),
             Ok(TaskResult::Members(generation, members)) => self.take_members(generation, members),
             Ok(TaskResult::NodesChanged) => self.members_due = Timer::now(),
+            Ok(TaskResult::TlsWritten(generation, written)) => self.tls_written(generation, written),
             Ok(TaskResult::Own(generation, asked, own)) => self.audited(generation, asked, &own),
             Ok(TaskResult::AuditFailed(generation)) if generation == self.election.generation() => {
                 self.audit_due = Some(Timer::now() + Duration::from_secs(1));
@@ -540,6 +551,7 @@ impl Driver {
             view.clock_off_ms = self.offset.off_ms();
             view.members = self.members.values().cloned().collect();
             view.members.sort_by_key(|member| member.sequence);
+            view.exclusions.clone_from(&self.excluding.exclusions);
             view.absent = if self.leading.is_some() { self.absent.clone() } else { Vec::new() };
             view.session = None;
             view.control = None;

@@ -438,6 +438,7 @@ pub(crate) async fn create_member(
         version: options.version.clone(),
         level: FEATURE_LEVEL,
         credentials: fingerprint(&options.coord),
+        tls: Some(options.tls.borrow().as_ref().clone()),
     };
     let create = Op::Create {
         path: format!("{dir}/{prefix}"),

@@ -206,6 +206,7 @@ mod tests {
             version: String::new(),
             level,
             credentials: None,
+            tls: None,
         }
     }
 

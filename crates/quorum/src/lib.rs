@@ -7,6 +7,7 @@
 //!      calls    effects as reads and writes on one session
 //!      watchers what others change, as events
 //!      rollback compares what this node has seen with what ZooKeeper holds
+//!      exclusion decides from published TLS states which members must not lead
 //!  Handle       how the supervisor tells (ready, serving, effects ended) and asks (handover, priority)
 //!  View         what everybody else sees, published by `watch`
 //! ```
@@ -24,6 +25,9 @@
 //! it, and nodes of earlier releases are not candidates.
 //!
 //! **Invariant:** events of an old session generation change nothing.
+//!
+//! **Invariant:** in each session, a node checks the members' [TLS states](TlsState) before it becomes a candidate. An
+//! [excluded](Exclusion) node is not a candidate.
 //!
 //! **Invariant:** every state but the last has a deadline, and the driver never awaits a component or a call in its loop.
 //!
@@ -48,6 +52,9 @@ mod explain;
 
 mod handle;
 pub use handle::Handle;
+
+mod exclusion;
+pub use exclusion::{Exclusion, Exclusions, TlsState, TlsStep};
 
 mod identity;
 pub use identity::{FileIdentity, Identity, IdentityStore, MembershipId};

@@ -264,6 +264,7 @@ mod tests {
             version: String::new(),
             level,
             credentials: credentials.map(str::to_owned),
+            tls: None,
         }
     }
 

@@ -8,6 +8,8 @@ use proto::{ClusterId, Incarnation, NodeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::exclusion::TlsState;
+
 /// Newest format of the cluster's data in ZooKeeper that this release supports. It also supports all older ones.
 pub const FORMAT: u32 = 2;
 
@@ -71,6 +73,9 @@ pub(crate) struct MemberRecord {
     /// See [`Member::credentials`](crate::Member::credentials).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) credentials: Option<String>,
+    /// See [`Member::tls`](crate::Member::tls).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tls: Option<TlsState>,
 }
 
 const fn first_level() -> u32 {

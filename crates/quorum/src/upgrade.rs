@@ -221,6 +221,7 @@ mod tests {
             version: format!("0.{level}.0"),
             level,
             credentials: None,
+            tls: None,
         };
         let at = |hours: u64| Instant::default() + Duration::from_secs(hours * 3_600);
         let mut outdated = OutdatedNodes::default();

@@ -12,6 +12,7 @@ use proto::status::AbsentNode;
 use proto::{ClusterId, Epoch, FencingToken, Incarnation, NodeId};
 use tokio::sync::watch;
 
+use crate::exclusion::{Exclusions, TlsState};
 use crate::phase::PhaseId;
 use crate::rollback::Rollback;
 
@@ -86,6 +87,8 @@ pub struct Member {
     /// What the node tells of its credentials for ZooKeeper; equal credentials give equal text. `None` if it has none, or runs an
     /// older release.
     pub credentials: Option<String>,
+    /// TLS state with which the node joined; a reload may have changed it since. `None` if it runs an older release.
+    pub tls: Option<Arc<TlsState>>,
 }
 
 /// The present leader of the cluster.
@@ -207,6 +210,8 @@ pub struct View {
     pub members: Vec<Member>,
     /// Nodes that have left the cluster and are still remembered. Empty unless this node leads.
     pub absent: Vec<AbsentNode>,
+    /// Members that the others deny, or that lack required TLS.
+    pub exclusions: Exclusions,
     /// Names of the candidates for leadership, in the order in which they may claim it. Nodes that have recently failed
     /// as a leader come last.
     pub candidates: Vec<NodeId>,

@@ -108,13 +108,9 @@ impl Certificate {
         names.filter_map(|name| name.split('.').next()).any(|label| label.eq_ignore_ascii_case(id))
     }
 
-    /// Returns the name that is denied, if one is. `n3` also denies `n3.example.org`, but what all nodes have in common is denied by
-    /// its whole name alone.
+    /// Returns the name that is denied, if one is.
     pub(crate) fn denied_by(&self, denied: &BTreeSet<String>) -> Option<&str> {
-        let is_denied = |name: &&String| {
-            let label = name.split('.').next().filter(|_| *name != NODE_NAME).unwrap_or_default();
-            denied.contains(*name) || denied.contains(label)
-        };
+        let is_denied = |name: &&String| spellings(name).any(|spelling| denied.contains(spelling));
         self.names.iter().find(is_denied).map(String::as_str)
     }
 
@@ -218,6 +214,12 @@ impl Credentials {
             Part::Node => self.nodes.verify_server_cert(own, between, &self.name, &[], at).map(drop),
         }
     }
+}
+
+/// Returns the entries that deny a certificate's name. `n3` also denies `n3.example.org`, but the name that all nodes have in common
+/// is denied only in full.
+pub(crate) fn spellings(name: &str) -> impl Iterator<Item = &str> {
+    std::iter::once(name).chain(name.split('.').next().filter(|_| name != NODE_NAME))
 }
 
 /// Returns the certificate that the other end of a connection has shown.

@@ -11,7 +11,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, rustls};
 
 use crate::alert::not_accepted;
-use crate::credentials::{Part, shown};
+use crate::credentials::{Part, shown, spellings};
 use crate::{Certificate, Credentials, Session};
 
 /// Credentials in use, and the names that are denied. Clones share them, and so do all connections.
@@ -141,6 +141,17 @@ impl Tls {
         let refusal = accepted.borrow_and_update().check(&other, part, since).err();
         Session::new(stream, other, part, since, accepted, refusal.map(|error| error.to_string()))
     }
+}
+
+/// Returns every name by which [`Tls::deny`] on another node denies the certificate of `tls`.
+pub fn own_names(tls: &Tls) -> BTreeSet<String> {
+    let Some(credentials) = tls.credentials() else { return BTreeSet::new() };
+    credentials.own().names().iter().flat_map(|name| spellings(name)).map(str::to_owned).collect()
+}
+
+/// Returns the names that `tls` denies.
+pub fn denied_names(tls: &Tls) -> BTreeSet<String> {
+    tls.0.borrow().denied.clone()
 }
 
 fn none() -> io::Error {

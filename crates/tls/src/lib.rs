@@ -32,7 +32,7 @@ pub use alert::objection;
 pub use certificates::NODE_NAME;
 pub use credentials::{Certificate, Credentials};
 pub use files::{Files, FilesError};
-pub use handle::Tls;
+pub use handle::{Tls, denied_names, own_names};
 pub use session::Session;
 pub use site::Site;
 

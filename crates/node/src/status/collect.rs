@@ -7,8 +7,8 @@ use std::time::Duration;
 use clock::Instant;
 use coord::LinkState;
 use diagnosis::input::{
-    EndingFor, Holder, InLine, Link, Own, OwnTerm, Rollback, Service, StatusInput, TermState, Timing,
-    VipProblem, Vips, WedgedFor,
+    EndingFor, Excluded, Holder, InLine, Link, Own, OwnTerm, Rollback, Service, StatusInput, TermState,
+    Timing, VipProblem, Vips, WedgedFor,
 };
 use quorum::{Pause, Role, View};
 
@@ -50,6 +50,7 @@ pub(super) fn input(identity: &Identity, published: &NodeState, now: Instant) ->
         }),
         unrecorded: view.and_then(|view| view.unrecorded.clone()),
         refusals: BTreeMap::new(),
+        excluded: view.map_or_else(Vec::new, excluded),
         members: view.map_or_else(Vec::new, |view| super::members::list(identity, view)),
         exposed: view.and_then(|view| view.exposed.clone()),
         level: view.map_or(proto::level::FIRST, |view| view.level),
@@ -77,6 +78,19 @@ pub(super) fn input(identity: &Identity, published: &NodeState, now: Instant) ->
         },
         unit: identity.unit.clone(),
     }
+}
+
+fn excluded(view: &View) -> Vec<Excluded> {
+    let own = view.exclusions.own.iter().map(|(own, _)| (own, true));
+    let all = own.chain(view.exclusions.others.iter().map(|other| (other, false)));
+    let describe = |(exclusion, is_own): (&quorum::Exclusion, bool)| Excluded {
+        node: exclusion.node.clone(),
+        address: exclusion.address.clone(),
+        is_own,
+        problem: exclusion.problem(),
+        remedy: exclusion.remedy(),
+    };
+    all.map(describe).collect()
 }
 
 fn vips(published: &NodeState) -> Vips {

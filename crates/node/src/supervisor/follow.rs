@@ -71,13 +71,15 @@ impl Supervisor {
             self.ask_coordination(since);
         }
         if self.published.borrow().view.as_ref().is_none_or(|known| !Arc::ptr_eq(known, &view)) {
-            if let (Some(token), Some(runner)) = (view.seen_token, self.published.borrow().runner.as_ref()) {
-                runner.observe(token);
-            }
             self.options.membership.follow(&view);
             let members = view.members.iter().map(|member| (&member.node, member.sequence));
             self.published.borrow().peer_history.members(members, view.as_of);
             self.published.send_modify(|published| published.view = Some(Arc::clone(&view)));
+            // The first token starts the heartbeats, which have to report an exclusion from the published view.
+            let token = view.seen_token.filter(|_| view.exclusions.is_known);
+            if let (Some(token), Some(runner)) = (token, self.published.borrow().runner.as_ref()) {
+                runner.observe(token);
+            }
         }
         self.feed_vips(&view);
         self.prepare_successor(&view);

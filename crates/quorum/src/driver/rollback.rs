@@ -10,7 +10,7 @@ use crate::rollback::VerifyError;
 use crate::view::Readiness;
 
 impl Driver {
-    /// Returns whether this node can lead, according to the daemon's reports and the node's marks.
+    /// Returns whether this node can lead, according to the daemon's reports, the node's marks and the members' TLS states.
     pub(super) fn readiness(&self) -> Readiness {
         let marks = self.marks.borrow();
         match (&marks.rollback, &marks.unrecorded) {
@@ -18,7 +18,7 @@ impl Driver {
             (None, Some(error)) => {
                 Readiness::NotReady { why: format!("it cannot record the epoch ({error})") }
             }
-            (None, None) => self.reported.readiness(),
+            (None, None) => self.excluding.restrict(self.reported.readiness()),
         }
     }
 

@@ -27,6 +27,7 @@ impl Driver {
         };
         self.watchers = JoinSet::new();
         watchers::follow(&mut self.watchers, &calls, self.election.generation(), &self.observations.0);
+        self.follow_tls(&calls);
         self.held = Some(Held { session, calls });
         self.members_pending = false;
         self.members_due = Timer::now();
@@ -67,6 +68,7 @@ impl Driver {
                 let sequence = membership.member.sequence;
                 (self.trouble, self.barrier) = (None, None);
                 self.hold(*membership);
+                self.update_readiness();
                 self.feed_seen(generation, Seen::Joined { sequence });
             }
             // The election has moved on since this attempt began, so its session is closed.

@@ -63,7 +63,12 @@ impl Driver {
         self.members_due = Timer::now() + MEMBERS_PERIOD + self.spread(MEMBERS_PERIOD);
         let (known, generation) = (self.members.clone(), self.election.generation());
         let leads = self.leading.as_ref().map(|leading| leading.epoch);
+        let tls_updates = self.excluding.updates();
         self.spawn("the listing of members", async move {
+            let tls_updates = match calls.tls_updates(tls_updates).await {
+                Ok(updates) => updates,
+                Err(error) => return TaskResult::Members(generation, Err(error)),
+            };
             let members = match calls.members(known).await {
                 Ok(members) => members,
                 Err(error) => return TaskResult::Members(generation, Err(error)),
@@ -73,7 +78,7 @@ impl Driver {
                 None if members.values().any(|member| member.credentials.is_some()) => calls.absent().await,
                 None => Some(Vec::new()),
             };
-            TaskResult::Members(generation, Ok(Listed { members, leads, absent }))
+            TaskResult::Members(generation, Ok(Listed { members, tls_updates, leads, absent }))
         });
     }
 
@@ -83,7 +88,7 @@ impl Driver {
         }
         self.members_pending = false;
         match listed {
-            Ok(Listed { members, leads, absent }) => {
+            Ok(Listed { members, tls_updates, leads, absent }) => {
                 let complete = absent.is_some();
                 match absent {
                     Some(absent) => self.absent = absent,
@@ -93,6 +98,7 @@ impl Driver {
                 self.outdated.see(members.values(), self.options.clock.now());
                 let listed = members.values().any(|member| Some(&member.path) == mine.as_ref());
                 self.members = Arc::new(members);
+                self.check_tls(tls_updates);
                 self.protect_data(leads.filter(|_| complete));
                 if !listed {
                     self.audit();
@@ -100,6 +106,7 @@ impl Driver {
             }
             Err(error) => {
                 tracing::debug!(%error, "looking at the members");
+                self.tls_unreadable(&error);
                 self.members_due = self.members_due.min(Timer::now() + Duration::from_secs(1));
             }
         }
@@ -144,9 +151,10 @@ impl Driver {
             });
         }
         for path in own {
-            // Nodes of virtual IPs are audited by the code that holds them.
+            // Nodes of virtual IPs and of TLS states are audited by the code that holds them.
             let known = *path == member
                 || calls.layout.is_vip(path)
+                || path.starts_with(&calls.layout.tls())
                 || (!settled && path.starts_with(&members))
                 || (*path == candidate && self.election.may_be_candidate())
                 || (*path == leader && self.election.may_own_leader());

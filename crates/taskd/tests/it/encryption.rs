@@ -140,6 +140,86 @@ async fn a_denied_certificate_is_out_at_once() {
 }
 
 #[tokio::test]
+async fn a_denied_leader_resigns_and_tasks_on_other_nodes_survive() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Authority::new(now_ms()).unwrap();
+    let rules = |node: &str| dir.path().join(format!("{node}.toml"));
+    let deny = |node: &str, denied: &str| {
+        std::fs::write(rules(node), format!("operator = [\"user:*\"]\ndenied = [{denied}]\n")).unwrap();
+    };
+    let cluster = Cluster::prepare(3, |config| {
+        deny(&config.id, "");
+        config.set("tls.cert", &format!("{:?}", bundle(dir.path(), &ca, &config.id)));
+        config.set("access.file", &format!("{:?}", rules(&config.id)));
+    })
+    .await
+    .started()
+    .await;
+    let (stolen, epoch) = cluster.leader(cluster.node("n1")).await;
+    let others: Vec<_> = cluster.nodes.iter().filter(|node| node.id != stolen).collect();
+    let deny_on_others = |denied: &str| {
+        for node in &others {
+            deny(&node.id, denied);
+            node.signal(Signal::SIGHUP);
+        }
+    };
+    let task = cluster.submit(&["--node", &others[0].id, "--", "sleep", "100"]).await;
+    cluster.reaches(&task, &["running"]).await;
+
+    deny_on_others(&format!("\"cert:{stolen}\""));
+    let cause = format!(
+        "{stolen} is excluded from leadership and tasks because {} and {} deny its certificate",
+        others[0].id, others[1].id
+    );
+    for node in &cluster.nodes {
+        let health = if node.id == stolen { "no_leader" } else { "degraded" };
+        let seen = status(node, "another node leads, and the cause is reported", |status| {
+            status["health"] == health
+                && status["leader"]["epoch"] == epoch + 1
+                && status["summary"].as_str().unwrap().contains(&cause)
+        })
+        .await;
+        assert!(seen["remedy"].as_str().unwrap().contains("block its access to ZooKeeper"), "{seen}");
+    }
+
+    deny_on_others("");
+    cluster.healthy(3).await;
+    assert_eq!(cluster.cli(&["task", "submit", "--wait", "--node", &stolen, "--", "true"]).await.code, 0);
+    let shown = cluster.task(&task).await;
+    assert_eq!((&shown["state"], shown["attempts"].as_array().unwrap().len()), (&"running".into(), 1));
+    assert_eq!(cluster.cli(&["task", "cancel", &task]).await.code, 0);
+}
+
+#[tokio::test]
+async fn an_excluded_node_gets_no_task_from_a_leader_that_reaches_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Authority::new(now_ms()).unwrap();
+    let rules = dir.path().join("access.toml");
+    std::fs::write(&rules, "operator = [\"user:*\"]\ndenied = [\"cert:n2\"]\n").unwrap();
+    let mut cluster = Cluster::prepare(2, |config| {
+        config.set("tls.cert", &format!("{:?}", bundle(dir.path(), &ca, &config.id)));
+        config.set("tls.peers", "\"accept\"");
+        config.set("access.file", &format!("{rules:?}"));
+    })
+    .await;
+    cluster.node_mut("n1").spawn();
+    cluster.healthy(1).await;
+    let task = cluster.submit(&["--node", "n2", "--", "true"]).await;
+    cluster.node_mut("n2").spawn();
+    until("the task waits because of the exclusion", SOON, async || {
+        let shown = cluster.task(&task).await;
+        assert_eq!(shown["attempts"].as_array().map_or(0, Vec::len), 0, "{shown}");
+        let shown = cluster.cli(&["task", "show", &task]).await;
+        shown.stdout.contains("n2 is excluded from leadership and tasks").then_some(())
+    })
+    .await;
+
+    std::fs::write(&rules, "operator = [\"user:*\"]\n").unwrap();
+    cluster.node("n1").signal(Signal::SIGHUP);
+    cluster.reaches(&task, &["succeeded"]).await;
+}
+
+#[tokio::test]
 async fn browsers_need_no_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(now_ms()).unwrap();
