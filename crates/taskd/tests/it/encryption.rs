@@ -163,7 +163,7 @@ async fn a_denied_leader_resigns_and_tasks_on_other_nodes_survive() {
             node.signal(Signal::SIGHUP);
         }
     };
-    let task = cluster.submit(&["--node", &others[0].id, "--", "sleep", "100"]).await;
+    let task = cluster.submit(&["--require", &format!("node={}", others[0].id), "--", "sleep", "100"]).await;
     cluster.reaches(&task, &["running"]).await;
 
     deny_on_others(&format!("\"cert:{stolen}\""));
@@ -184,7 +184,13 @@ async fn a_denied_leader_resigns_and_tasks_on_other_nodes_survive() {
 
     deny_on_others("");
     cluster.healthy(3).await;
-    assert_eq!(cluster.cli(&["task", "submit", "--wait", "--node", &stolen, "--", "true"]).await.code, 0);
+    assert_eq!(
+        cluster
+            .cli(&["task", "submit", "--wait", "--require", &format!("node={stolen}"), "--", "true"])
+            .await
+            .code,
+        0
+    );
     let shown = cluster.task(&task).await;
     assert_eq!((&shown["state"], shown["attempts"].as_array().unwrap().len()), (&"running".into(), 1));
     assert_eq!(cluster.cli(&["task", "cancel", &task]).await.code, 0);
@@ -204,7 +210,7 @@ async fn an_excluded_node_gets_no_task_from_a_leader_that_reaches_it() {
     .await;
     cluster.node_mut("n1").spawn();
     cluster.healthy(1).await;
-    let task = cluster.submit(&["--node", "n2", "--", "true"]).await;
+    let task = cluster.submit(&["--require", "node=n2", "--", "true"]).await;
     cluster.node_mut("n2").spawn();
     until("the task waits because of the exclusion", SOON, async || {
         let shown = cluster.task(&task).await;
