@@ -34,6 +34,8 @@ struct InSession {
     updates: Updates,
     is_checked: bool,
     is_writing: bool,
+    /// True if the next listing began before this node's last write had finished, so that it may not show that write.
+    is_outdated: bool,
     retry_at: Option<Timer>,
     /// The last member znode and state of this node of which no other node remains to be notified.
     announced: Option<Published>,
@@ -156,6 +158,10 @@ impl Driver {
         let session = &mut self.excluding.session;
         // Without its member znode, the node may be connected to an ensemble that has lost the cluster.
         let Some(me) = self.members.values().find(|member| member.path == calls.member.path) else { return };
+        if std::mem::take(&mut session.is_outdated) {
+            self.members_due = Timer::now();
+            return;
+        }
         if let Some(retry_at) = session.retry_at.filter(|at| *at > Timer::now()) {
             self.members_due = self.members_due.min(retry_at);
             return;
@@ -192,7 +198,7 @@ impl Driver {
             return;
         }
         let session = &mut self.excluding.session;
-        session.is_writing = false;
+        (session.is_writing, session.is_outdated) = (false, self.members_pending);
         match announced {
             Ok(announced) => (session.announced, session.retry_at) = (announced, None),
             Err(error) => {

@@ -215,8 +215,8 @@ async fn an_excluded_node_gets_no_task_from_a_leader_that_reaches_it() {
     until("the task waits because of the exclusion", SOON, async || {
         let shown = cluster.task(&task).await;
         assert_eq!(shown["attempts"].as_array().map_or(0, Vec::len), 0, "{shown}");
-        let shown = cluster.cli(&["task", "show", &task]).await;
-        shown.stdout.contains("n2 is excluded from leadership and tasks").then_some(())
+        let why = cluster.cli(&["task", "why", &task]).await;
+        why.stdout.contains("n2 is excluded from leadership and tasks").then_some(())
     })
     .await;
 
