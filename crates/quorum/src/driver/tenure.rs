@@ -35,6 +35,7 @@ impl Driver {
             let follow = reports::follow(calls.clone(), generation, to.clone());
             self.watchers.spawn(self.options.stalls.watch("the watch on the reachability reports", follow));
         }
+        self.follow_tls(&calls);
         self.held = Some(Held { session, calls });
         self.members_pending = false;
         self.members_due = Timer::now();
@@ -75,6 +76,7 @@ impl Driver {
                 let sequence = membership.member.sequence;
                 (self.trouble, self.barrier) = (None, None);
                 self.hold(*membership);
+                self.update_readiness();
                 self.feed_seen(generation, Seen::Joined { sequence });
             }
             // The election has moved on since this attempt began, so its session is closed.
