@@ -193,6 +193,13 @@ fn line(lab: usize, fault: usize, outcome: &Outcome, took: Duration) -> String {
 
 /// Copies what people read: not ZooKeeper's own data, nor the output of tasks.
 pub(crate) fn keep(from: &Path, to: &Path) -> Result<()> {
+    copy_logs(from, to)?;
+    println!("logs and histories: {}", to.display());
+    Ok(())
+}
+
+/// Copies the files of a cluster's directory and the logs of its ZooKeeper servers.
+pub(crate) fn copy_logs(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| format!("failed to create {}", to.display()))?;
     for entry in fs::read_dir(from)?.flatten() {
         let (path, file) = (entry.path(), entry.file_name());
@@ -202,6 +209,5 @@ pub(crate) fn keep(from: &Path, to: &Path) -> Result<()> {
             fs::copy(path.join("log"), to.join(format!("{}.log", file.to_string_lossy())))?;
         }
     }
-    println!("logs and histories: {}", to.display());
     Ok(())
 }

@@ -29,6 +29,7 @@ mod machine;
 mod node;
 mod noise;
 pub mod planted;
+pub mod progress;
 mod report;
 mod round;
 pub mod tasks;

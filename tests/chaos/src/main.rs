@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail, ensure};
-use chaos::{Interrupted, planted, tasks, vips};
+use chaos::{Interrupted, planted, progress, tasks, vips};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tooling::workspace::{Profile, Workspace};
 use tooling::{install, shell};
@@ -73,15 +73,16 @@ struct Options {
     /// Number of finished tasks, failed tasks and outputs that the nodes retain with `--parts tasks` [default: all]
     #[arg(long, value_name = "COUNT")]
     retention: Option<usize>,
-    /// Switch something on with `--parts network,tasks` in every node, as in `plant:early-unlock`; the run has to fail then
+    /// Switch something on with `--parts network,tasks,progress` in every node, as in `plant:early-unlock`; the run has to fail then
     #[arg(long, value_name = "SPEC")]
     failpoints: Option<String>,
-    /// Inject only these kinds, or with `--parts vips` scenarios; an unknown name lists them
+    /// Inject only these kinds, or with `--parts vips` scenarios; an unknown name lists them. With `--parts progress`, patterns
+    /// of case names, as in `leader-*/mtu`
     #[arg(long, value_delimiter = ',', value_name = "KIND,…")]
     only: Vec<String>,
-    /// Clusters at a time
-    #[arg(long, default_value_t = 2)]
-    labs: usize,
+    /// Clusters at a time [default: 2; with `--parts progress`: 20]
+    #[arg(long)]
+    labs: Option<usize>,
     /// Faults on one cluster before it is taken down and a new one starts
     #[arg(long, default_value_t = 50)]
     batch: usize,
@@ -100,6 +101,21 @@ struct Options {
     /// Short for `--parts planted`: which test finds which planted bug, and in how many seconds
     #[arg(long, conflicts_with = "parts")]
     planted: bool,
+    /// Test this binary, which must be built with `--features failpoints/enabled`, instead of building one
+    #[arg(long, value_name = "FILE")]
+    taskd: Option<PathBuf>,
+    /// With `--parts progress`: run only the sample for CI, with a fence of 15 s
+    #[arg(long, requires = "parts")]
+    sample: bool,
+    /// With `--parts progress`: run the sample once for each injected bug, and fail unless each is detected
+    #[arg(long, requires = "parts", conflicts_with = "failpoints")]
+    each_bug: bool,
+    /// With `--parts progress`: use the keeper instead of ZooKeeper
+    #[arg(long, requires = "parts")]
+    keeper: bool,
+    /// With `--parts progress`: print the cases and their expected results, and run none
+    #[arg(long, requires = "parts")]
+    list: bool,
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +126,8 @@ enum Part {
     Vips,
     /// Thousands of tasks with retries, graphs, locks, schedules and cancels, while everything is done to their cluster
     Tasks,
+    /// Partial failures that outlast the fence, during which work has to start and the status has to be accurate
+    Progress,
     /// Every state that the election can reach, within large bounds
     Model,
     /// Planted bugs, each of which has to be found
@@ -141,6 +159,11 @@ impl Options {
     fn profile(&self) -> Profile {
         Profile::from_dev_flag(self.dev)
     }
+
+    /// Returns the binary to test, which is built unless `--taskd` names one.
+    fn taskd(&self, workspace: &Workspace) -> Result<PathBuf> {
+        self.taskd.clone().map_or_else(|| prepare(workspace, self.profile()), Ok)
+    }
 }
 
 fn main() -> ExitCode {
@@ -161,6 +184,7 @@ fn run_parts(workspace: &Workspace, options: &Options) -> Result<()> {
             Part::Network => network(workspace, options),
             Part::Vips => virtual_ips(workspace, options),
             Part::Tasks => many_tasks(workspace, options),
+            Part::Progress => lasting_faults(workspace, options),
             Part::Model => model(workspace, options),
             Part::Planted => planted::run(workspace),
         };
@@ -182,10 +206,10 @@ fn run_parts(workspace: &Workspace, options: &Options) -> Result<()> {
 fn network(workspace: &Workspace, options: &Options) -> Result<()> {
     let options = chaos::Options {
         only: options.only()?,
-        taskd: prepare(workspace, options.profile())?,
+        taskd: options.taskd(workspace)?,
         faults: options.faults,
         seed: options.seed,
-        labs: options.labs,
+        labs: options.labs.unwrap_or(2),
         batch: options.batch,
         default_timing: options.default_timing,
         failpoints: options.failpoints.clone().unwrap_or_default(),
@@ -201,7 +225,7 @@ fn network(workspace: &Workspace, options: &Options) -> Result<()> {
 fn many_tasks(workspace: &Workspace, options: &Options) -> Result<()> {
     let options = tasks::Options {
         only: options.only()?,
-        taskd: prepare(workspace, options.profile())?,
+        taskd: options.taskd(workspace)?,
         tasks: options.tasks,
         seed: options.seed,
         retention: options.retention,
@@ -214,10 +238,31 @@ fn many_tasks(workspace: &Workspace, options: &Options) -> Result<()> {
     })
 }
 
+fn lasting_faults(workspace: &Workspace, options: &Options) -> Result<()> {
+    let mut suite = progress::Options {
+        taskd: PathBuf::new(),
+        only: options.only.clone(),
+        sample: options.sample,
+        each_bug: options.each_bug,
+        keeper: options.keeper,
+        labs: options.labs,
+        failpoints: options.failpoints.clone().unwrap_or_default(),
+        keep_logs: options.keep_logs.clone(),
+    };
+    if options.list {
+        return progress::list(&suite).map(|list| print!("{list}"));
+    }
+    suite.taskd = options.taskd(workspace)?;
+    unless_missing(chaos::missing(), || {
+        let results = progress::run(&suite)?;
+        report(results.summary(), results.violations())
+    })
+}
+
 fn virtual_ips(workspace: &Workspace, options: &Options) -> Result<()> {
     let options = vips::Options {
         only: options.only()?,
-        taskd: Some(prepare(workspace, options.profile())?),
+        taskd: Some(options.taskd(workspace)?),
         runs: options.runs,
         seed: options.seed,
         compare: None,
@@ -295,6 +340,8 @@ mod tests {
         for line in [
             "faults --dev --faults 40 --only node-cut,pair --keep-logs logs",
             "faults --parts model,planted",
+            "faults --dev --parts progress --sample --failpoints plant:hide-stall",
+            "faults --parts progress --keeper --labs 4 --only disk/*,leader-*/mtu --taskd taskd",
             "faults --dev --parts vips --runs 20 --seed 3",
             "faults bench --rounds 2 --only stop,kill-all --report vip.json",
         ] {

@@ -67,6 +67,13 @@ impl Noise {
     pub(crate) fn within(&self, from_ns: u64, to_ns: u64) -> Duration {
         lost(&lock(&self.beats), from_ns, to_ns)
     }
+
+    /// Returns only the first measure, for delays that consist of timeouts and not of work. Many concurrent clusters keep the
+    /// second one high without delaying any timer.
+    pub(crate) fn overslept(&self, from_ns: u64, to_ns: u64) -> Duration {
+        let beats = lock(&self.beats);
+        beats.iter().filter(|beat| (from_ns..=to_ns).contains(&beat.at_ns)).map(|beat| beat.over).sum()
+    }
 }
 
 fn lost(beats: &[Beat], from_ns: u64, to_ns: u64) -> Duration {

@@ -31,18 +31,18 @@ pub(super) const FAILS_WITH: i32 = 7;
 
 /// An attempt, by the lines of its own process. Places are lines of the history, from 1.
 #[derive(Clone, Debug)]
-pub(super) struct Run {
+pub(crate) struct Run {
     pub(super) task: String,
     pub(super) attempt: u32,
-    pub(super) job: String,
-    pub(super) node: String,
+    pub(crate) job: String,
+    pub(crate) node: String,
     /// Time of the first line, in seconds since boot.
     pub(super) at: String,
-    pub(super) started: usize,
+    pub(crate) started: usize,
     /// The last that was heard of it.
-    pub(super) heard: usize,
+    pub(crate) heard: usize,
     /// Exit code that the process wrote before it ended.
-    pub(super) code: Option<i32>,
+    pub(crate) code: Option<i32>,
 }
 
 impl Run {
@@ -55,9 +55,9 @@ impl Run {
 
 /// The history, read.
 #[derive(Debug, Default)]
-pub(super) struct Facts {
+pub(crate) struct Facts {
     /// Attempts by their beginning.
-    pub(super) runs: Vec<Run>,
+    pub(crate) runs: Vec<Run>,
     /// Ids that were acknowledged for each job.
     pub(super) acknowledged: BTreeMap<String, BTreeSet<String>>,
     /// Tasks whose cancelling was acknowledged.
@@ -71,7 +71,7 @@ pub(super) struct Facts {
 }
 
 /// Reads a history. The end of the last line may be missing.
-pub(super) fn parse(text: &str) -> Facts {
+pub(crate) fn parse(text: &str) -> Facts {
     let mut facts = Facts::default();
     let mut known: BTreeMap<(String, u32), usize> = BTreeMap::new();
     let whole = text.rfind('\n').map_or(0, |end| end + 1);

@@ -16,7 +16,7 @@
 //! and without PID namespaces, a task whose shim *and* daemon are killed is killed by nobody. Here everybody has them.
 
 mod check;
-mod facts;
+pub(crate) mod facts;
 mod fault;
 mod job;
 mod purged;

@@ -145,20 +145,18 @@ impl Service {
         if kind == Kind::ZooKeeper {
             return Self::zookeeper(dir, &[(Host::Loopback, address)], Host::Loopback, settings);
         }
-        let mut command = Host::Loopback.command(taskd);
+        Ok(Self::keeper(taskd, dir, &(Host::Loopback, address), Host::Loopback))
+    }
+
+    /// Prepares a keeper with ZooKeeper's default timing at `place`, queried from the host `from`. Does not start it.
+    pub fn keeper(taskd: &Path, dir: &Path, place: &(Host, SocketAddrV4), from: Host) -> Self {
+        let (mut command, address) = (place.0.command(taskd), place.1);
         command.arg("keeper").arg("--data-dir").arg(dir.join("keeper"));
-        command.args([
-            "--listen",
-            &address.to_string(),
-            "--tick",
-            &format!("{}ms", settings.tick.as_millis()),
-        ]);
+        let tick = format!("{}ms", Settings::DEFAULT.tick.as_millis());
+        command.args(["--listen", &address.to_string(), "--tick", &tick]);
+        command.args((!address.ip().is_loopback()).then_some("--insecure"));
         let process = Daemon::new("the keeper", dir.join("keeper.log"));
-        Ok(Self::of(
-            kind,
-            vec![Server { name: "keeper".to_owned(), address, process, command }],
-            Host::Loopback,
-        ))
+        Self::of(Kind::Keeper, vec![Server { name: "keeper".to_owned(), address, process, command }], from)
     }
 
     /// Prepares Debian's ZooKeeper with one server at each of `places`, queried from the host `from`. Does not start it.

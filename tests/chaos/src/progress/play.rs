@@ -1,0 +1,194 @@
+//! Runs one case: starts the cluster, submits tasks while the fault lasts, heals it, and checks the record.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, ensure};
+use proto::status::Health;
+use proto::task::TaskView;
+
+use super::case::{Case, Mode, Peer};
+use super::lab::Lab;
+use super::oracle;
+use super::record::Record;
+use super::rules::{Rule, Rules, Violation};
+use super::user::{User, Work};
+use crate::history::Timing;
+use crate::noise::Noise;
+use crate::tasks::facts;
+use crate::time::{between, boot_ns};
+
+/// The default timing of a node.
+const TIMING: Timing = Timing {
+    timeout: Duration::from_secs(4),
+    margin: Duration::from_millis(2_100),
+    tick: Duration::from_secs(2),
+};
+/// Timeout of each step before the fault.
+const READY_WITHIN: Duration = Duration::from_secs(90);
+/// Timeout of each step of the recovery. It includes the backoff of TCP and of a quarantine, which grow while the fault lasts.
+const RECOVERED_WITHIN: Duration = Duration::from_secs(60);
+/// Interval between two submissions. The status is requested at every second one.
+const STEP: Duration = Duration::from_millis(1_500);
+/// Steps between two requested handovers: far less than a fence.
+const HANDOVER_STEPS: usize = 5;
+
+/// The result of a case.
+#[derive(Debug)]
+pub(super) struct Outcome {
+    pub(super) record: Record,
+    pub(super) violations: Vec<Violation>,
+    /// Time from the healing until every node was healthy and had run a task.
+    pub(super) recovery: Duration,
+    /// Time that the machine lost during the fault.
+    pub(super) lost: Duration,
+    /// Exits of daemons, which were restarted.
+    pub(super) exits: Vec<String>,
+}
+
+/// Returns how long the fault of a case lasts.
+fn duration(case: Case, fence: Duration) -> Duration {
+    match case {
+        Case::Network(_, _, Mode::LightLoss) => Duration::from_secs(180),
+        Case::Dead => fence + Duration::from_secs(20),
+        _ => fence + Duration::from_secs(15),
+    }
+}
+
+/// Runs a case. The calling thread must be on the client's host.
+pub(super) fn play(case: Case, lab: &mut Lab, fence: Duration, noise: &Noise) -> Result<Outcome> {
+    let mut user = User::new(lab)?;
+    start(lab, &mut user)?;
+    lab.inject()?;
+    let begun_ns = boot_ns();
+    let exits = observe(case, lab, &mut user, duration(case, fence))?;
+    let healed_ns = boot_ns();
+    lab.heal()?;
+    let recovered = recover(lab, &mut user)?;
+    let recovery = between(healed_ns, boot_ns());
+    user.release()?;
+    let mut views = Vec::new();
+    // A cluster that has not recovered gets only the time for its long tasks to finish.
+    let within = if recovered.is_ok() { RECOVERED_WITHIN } else { STEP };
+    let finished = lab.wait(within, |_| Ok(finished(&user, &mut views)))?;
+
+    let record = Record::collect(&user, &views, (&lab.histories(), TIMING), (begun_ns, healed_ns))?;
+    let instant = |seconds: f64| begun_ns + (seconds * 1e9) as u64;
+    let lost = |from, to| noise.overslept(instant(from), instant(to)).as_secs_f64();
+    let expected = oracle::expect(case);
+    let rules =
+        Rules { case, expected: &expected, record: &record, fence_s: fence.as_secs_f64(), lost: &lost };
+    let mut violations = rules.check();
+    violations.extend(recovered.and(finished).err().map(|text| Violation {
+        rule: Rule::Recovery,
+        text: format!("{:.0?} after the healing, {text}", between(healed_ns, boot_ns())),
+    }));
+    let begun = std::time::SystemTime::now() - between(begun_ns, boot_ns());
+    let found: String = violations.iter().map(|violation| format!("{violation}\n")).collect();
+    let begun = humantime::format_rfc3339_millis(begun);
+    fs::write(
+        lab.cluster.dir().join("timeline"),
+        format!("{case}: {expected}\n{found}began at {begun}; {record}"),
+    )?;
+    Ok(Outcome { record, violations, recovery, lost: noise.overslept(begun_ns, healed_ns), exits })
+}
+
+/// Starts the nodes one by one, which fixes their roles, and a long task on each.
+fn start(lab: &mut Lab, user: &mut User) -> Result<()> {
+    let ready = |lab: &mut Lab, check: &dyn Fn() -> Result<(), String>| {
+        let result = lab.wait(READY_WITHIN, |lab| {
+            lab.cluster.nodes.iter_mut().try_for_each(|node| node.check_alive())?;
+            Ok(check())
+        });
+        result?.map_err(|error| anyhow!("the cluster is not ready after {READY_WITHIN:?}: {error}"))
+    };
+    for (index, node) in Peer::NODES.into_iter().enumerate() {
+        lab.start(node)?;
+        ready(lab, &|| healthy(user, &Peer::NODES[..=index]))?;
+    }
+    for node in Peer::NODES {
+        user.submit(Work::Long, node, node)?;
+    }
+    ready(lab, &|| started(user, Work::Long))?;
+    let leader = user.status(Peer::Leader).map_err(|error| anyhow!(error))?.leader;
+    let leader = leader.map(|leader| leader.node.to_string());
+    ensure!(
+        leader.as_deref() == Some(Peer::Leader.name()),
+        "the leader changed before the fault, to {leader:?}"
+    );
+    Ok(())
+}
+
+/// Submits tasks and requests the status for `duration`. Returns the exits of daemons.
+fn observe(case: Case, lab: &mut Lab, user: &mut User, duration: Duration) -> Result<Vec<String>> {
+    let (begun, mut exits) = (Instant::now(), Vec::new());
+    let (mut step, mut next) = (0, Duration::ZERO);
+    while next < duration {
+        // Eighteen steps cover each size with each preferred node and each first address.
+        let work = if step % 2 == 0 { Work::Large } else { Work::Small };
+        user.submit(work, Peer::NODES[(step + 1) % 3], Peer::NODES[(step / 2 + step / 6) % 3])?;
+        if step % 2 == 0 {
+            user.poll();
+        }
+        (step, next) = (step + 1, next + STEP);
+        if case == Case::Dead && step % HANDOVER_STEPS == 0 {
+            user.hand_over([Peer::Leader, Peer::Third][step / HANDOVER_STEPS % 2])?;
+        }
+        lab.cluster.interrupt.sleep(next.min(duration).saturating_sub(begun.elapsed()))?;
+        exits.extend(lab.restart_exited()?.iter().map(|exit| format!("{exit} at {next:.0?}")));
+    }
+    Ok(exits)
+}
+
+/// Waits until every node has run a new task and reports a healthy cluster.
+fn recover(lab: &mut Lab, user: &mut User) -> Result<Result<(), String>> {
+    for node in Peer::NODES {
+        user.submit(Work::Pinned, node, node)?;
+    }
+    lab.wait(RECOVERED_WITHIN, |lab| {
+        lab.restart_exited()?;
+        let recovered = started(user, Work::Pinned).and_then(|()| healthy(user, &Peer::NODES));
+        if recovered.is_err() {
+            lab.cluster.interrupt.sleep(Duration::from_millis(500))?;
+        }
+        Ok(recovered)
+    })
+}
+
+/// Checks that each of `nodes` reports a healthy cluster of these nodes.
+fn healthy(user: &User, nodes: &[Peer]) -> Result<(), String> {
+    nodes.iter().try_for_each(|&node| {
+        let status = user.status(node)?;
+        if status.health == Health::Healthy && status.members.len() == nodes.len() {
+            return Ok(());
+        }
+        Err(format!("{} reports {:?}: {}", node.name(), status.health, status.summary))
+    })
+}
+
+/// Checks that each task of a kind has started on its node.
+fn started(user: &User, work: Work) -> Result<(), String> {
+    let runs = facts::parse(&user.history().map_err(|error| error.to_string())?).runs;
+    let mut tasks = user.submissions().into_iter().filter(|task| task.work == work);
+    match tasks.find(|task| !runs.iter().any(|run| run.job == task.name && run.node == task.node.name())) {
+        Some(task) => {
+            Err(format!("{} has not started {} (submission: {:?})", task.node.name(), task.name, task.result))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Checks that every submission has returned and every task is final. Stores the leader's list in `views`.
+fn finished(user: &User, views: &mut Vec<TaskView>) -> Result<(), String> {
+    let pending = user.submissions().into_iter().find(|task| task.result.is_none());
+    *views = user.tasks()?;
+    if let Some(task) = pending {
+        return Err(format!("the submission of {} via {} has not returned", task.name, task.via.name()));
+    }
+    match views.iter().find(|view| !view.state.is_final()) {
+        Some(view) => {
+            Err(format!("{} is still {}", view.spec.name.as_deref().unwrap_or_default(), view.state))
+        }
+        None => Ok(()),
+    }
+}
