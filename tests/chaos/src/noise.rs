@@ -16,6 +16,8 @@ use crate::time::boot_ns;
 const BEAT: Duration = Duration::from_millis(10);
 /// Delay of a sleep that is usual on a quiet machine.
 const USUAL: Duration = Duration::from_millis(2);
+/// Shortest delay of a sleep that counts as a pause of the machine.
+const PAUSE: Duration = Duration::from_millis(100);
 /// Kept; at one for each beat, ten minutes and more.
 const KEPT_MAX: usize = 65_536;
 /// File in which the kernel gives the time, if it was built to.
@@ -68,11 +70,12 @@ impl Noise {
         lost(&lock(&self.beats), from_ns, to_ns)
     }
 
-    /// Returns only the first measure, for delays that consist of timeouts and not of work. Many concurrent clusters keep the
-    /// second one high without delaying any timer.
-    pub(crate) fn overslept(&self, from_ns: u64, to_ns: u64) -> Duration {
+    /// Returns the time for which the machine was paused between two instants. This is the measure for a delay that consists of
+    /// timeouts: short waits for a CPU add up in a chain of work, but delay each timer only once.
+    pub(crate) fn paused(&self, from_ns: u64, to_ns: u64) -> Duration {
         let beats = lock(&self.beats);
-        beats.iter().filter(|beat| (from_ns..=to_ns).contains(&beat.at_ns)).map(|beat| beat.over).sum()
+        let inside = beats.iter().filter(|beat| (from_ns..=to_ns).contains(&beat.at_ns));
+        inside.map(|beat| beat.over).filter(|over| *over >= PAUSE).sum()
     }
 }
 

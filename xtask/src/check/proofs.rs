@@ -56,6 +56,8 @@ const PROOFS: &[Proof] = &[
         "The same with a retention of ten",
         "cargo xtask faults --parts tasks --tasks 10000 --retention 10",
     ),
+    proof("Progress during each partial failure", "cargo xtask faults --parts progress"),
+    proof("Its sample with each rule of progress disabled", "cargo xtask faults --parts progress --each-bug"),
     proof("Every state of the election, within large bounds", "cargo xtask faults --parts model"),
     proof("Planted bugs, each of which has to be found", "cargo xtask faults --parts planted"),
     proof("2,000 tasks while leaders and runners are killed", "cargo xtask acceptance chaos"),

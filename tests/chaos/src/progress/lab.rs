@@ -19,7 +19,7 @@ use super::network::{self, Impairment, NODE_PORT};
 use crate::history::{End, Life};
 use crate::lab::ZOOKEEPER_PORT;
 
-/// Access rules of the cases with TLS.
+/// Access rules of the case with a denied certificate.
 const ACCESS: &str = "operator = [\"user:root\", \"cert:client\"]\n";
 
 /// The part of a fault that has to be undone.
@@ -89,10 +89,10 @@ impl Lab {
         config.set_quoted("tasks.fence_after", format!("{}s", options.fence().as_secs()));
         config.set("node.insecure", &(self.case != Case::Denied).to_string());
         if self.certificate().is_some() {
-            fs::write(self.access(peer), ACCESS)?;
-            config.set_quoted("access.file", self.access(peer));
             let certificate = self.cluster.certificate(peer.name())?;
-            if (self.case, peer) != (Case::NoCertificate, Peer::Leader) {
+            if self.case == Case::Denied {
+                fs::write(self.access(peer), ACCESS)?;
+                config.set_quoted("access.file", self.access(peer));
                 config.set_quoted("tls.cert", certificate);
             }
         }
@@ -155,7 +155,7 @@ impl Lab {
             Case::Denied => {
                 self.set_access(&format!("{ACCESS}denied = [\"cert:{}\"]\n", Peer::Leader.name()))?
             }
-            Case::NoCertificate => self.set_tls_step("require")?,
+            Case::NoCertificate => self.require_tls(&[Peer::Follower, Peer::Third])?,
             Case::Dead => {
                 let host = Peer::Follower.name();
                 self.net.filter(host, &[("in", "drop"), ("out", "drop")])?;
@@ -175,7 +175,7 @@ impl Lab {
             (Some(Injected::Network(impairment)), _) => impairment.heal(&self.net),
             (Some(Injected::Disk(mut stall)), _) => stall.heal(),
             (None, Case::Denied) => self.set_access(ACCESS),
-            (None, Case::NoCertificate) => self.set_tls_step("accept"),
+            (None, Case::NoCertificate) => self.require_tls(&[Peer::Leader]),
             (None, Case::Dead) => {
                 self.net.pass(Peer::Follower.name()).and_then(|()| self.start(Peer::Follower))
             }
@@ -191,11 +191,15 @@ impl Lab {
         })
     }
 
-    /// Changes the followers' `tls.peers`.
-    fn set_tls_step(&mut self, step: &str) -> Result<()> {
-        [Peer::Follower, Peer::Third].into_iter().try_for_each(|peer| {
+    /// Installs the certificates of `nodes`, and makes them require TLS.
+    fn require_tls(&mut self, nodes: &[Peer]) -> Result<()> {
+        nodes.iter().try_for_each(|&peer| {
+            let certificate = self.cluster.dir().join(format!("{}.pem", peer.name()));
             let node = &mut self.cluster.nodes[peer as usize];
-            node.configure(|config| config.set_quoted("tls.peers", step))?;
+            node.configure(|config| {
+                config.set_quoted("tls.cert", certificate);
+                config.set_quoted("tls.peers", "require");
+            })?;
             node.process.signal(Signal::SIGHUP)
         })
     }

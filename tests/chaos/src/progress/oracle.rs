@@ -44,7 +44,7 @@ pub(super) struct Expectation {
 pub(super) fn expect(case: Case) -> Expectation {
     let candidates = Peer::NODES.into_iter().filter(|&node| is_eligible(case, node));
     // A leader that commits is better than one that reaches more nodes.
-    let rank = |node| (commits(case, node), reach(case, node, Path::Works).len());
+    let rank = |node| (commits(case, node), reach(case, node, false).len());
     let best = candidates.clone().map(rank).max();
     let mut leaders: Vec<_> = candidates.filter(|&node| Some(rank(node)) == best).collect();
     let stays = leaders.contains(&Peer::Leader) && !may_resign(case);
@@ -52,15 +52,12 @@ pub(super) fn expect(case: Case) -> Expectation {
         leaders = vec![Peer::Leader];
     }
     leaders.retain(|&node| commits(case, node) >= Path::Established);
-    // Only the incumbent is certain to have connections from before the fault.
-    let needed = if stays { Path::Established } else { Path::Works };
-    let reached = leaders.iter().map(|&leader| reach(case, leader, needed)).reduce(|a, b| &a & &b);
+
+    let reached = leaders.iter().map(|&leader| reach(case, leader, stays)).reduce(|a, b| &a & &b);
     let heartbeats = Peer::NODES.map(|node| {
-        let paths = leaders.iter().map(|&leader| call(case, node, leader, Size::Small));
-        match paths.min().unwrap_or(Path::Broken) {
-            path if path >= needed => membership(case, node),
-            path => path.min(Path::Unreliable).min(membership(case, node)),
-        }
+        let paths =
+            leaders.iter().map(|&leader| usable(case, node, call(case, node, leader, Size::Small), stays));
+        paths.min().unwrap_or(Path::Broken)
     });
     let changes_max = (case != Case::Dead).then_some(if stays { 0 } else { CHANGES_MAX });
     Expectation { leaders, reached: reached.unwrap_or_default(), heartbeats, changes_max }
@@ -107,11 +104,22 @@ fn is_eligible(case: Case, node: Peer) -> bool {
     !(matches!(case, Case::Denied | Case::NoCertificate) && node == Peer::Leader)
 }
 
-/// Returns the members that can exchange calls of any size with `leader`, on connections that either side opens.
-fn reach(case: Case, leader: Peer, needed: Path) -> BTreeSet<Peer> {
+/// Returns the quality of a path between a node and a leader. An incumbent that `stays` has its connections, and is known to every
+/// node. A new leader needs new connections, and nodes learn of it from ZooKeeper.
+fn usable(case: Case, node: Peer, path: Path, stays: bool) -> Path {
+    match (path, stays) {
+        (Path::Established, true) => Path::Works,
+        (_, true) => path,
+        (Path::Established, false) => membership(case, node).min(Path::Unreliable),
+        (_, false) => membership(case, node).min(path),
+    }
+}
+
+/// Returns the nodes that can exchange calls of any size with `leader`, on connections that either side opens.
+fn reach(case: Case, leader: Peer, stays: bool) -> BTreeSet<Peer> {
     let reaches = |&node: &Peer| {
         let path = call(case, leader, node, Size::Large).min(call(case, node, leader, Size::Large));
-        path >= needed && membership(case, node) == Path::Works
+        usable(case, node, path, stays) == Path::Works
     };
     Peer::NODES.into_iter().filter(reaches).collect()
 }
@@ -165,7 +173,7 @@ mod tests {
             ("leader-zookeeper/out/mtu", "n2 n3", "n1 n2 n3", Some(2)),
             ("leader-zookeeper/in/drop", "n2 n3", "n2 n3", Some(2)),
             ("leader-zookeeper/both/stale", "n1 n2 n3", "n1 n2 n3", Some(2)),
-            ("follower-zookeeper/both/reject", "n1", "n1 n3", Some(0)),
+            ("follower-zookeeper/both/reject", "n1", "n1 n2 n3", Some(0)),
             ("nodes-zookeeper/out/mtu", "", "", Some(0)),
             ("nodes-zookeeper/out/no-new", "n1", "n1 n2 n3", Some(0)),
             ("nodes-zookeeper/both/drop", "", "", Some(2)),
@@ -192,7 +200,7 @@ mod tests {
             ("follower-nodes/both/mtu", Path::Works),
             ("follower-nodes/out/firewall", Path::Broken),
             ("follower-nodes/out/loss", Path::Unreliable),
-            ("follower-zookeeper/out/drop", Path::Broken),
+            ("follower-zookeeper/out/drop", Path::Works),
         ] {
             assert_eq!(of(name).heartbeats, [Path::Works, path, Path::Works], "{name}");
         }

@@ -28,7 +28,7 @@ const TIMING: Timing = Timing {
 const READY_WITHIN: Duration = Duration::from_secs(90);
 /// Timeout of each step of the recovery. It includes the backoff of TCP and of a quarantine, which grow while the fault lasts.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(60);
-/// Interval between two submissions. The status is requested at every second one.
+/// Interval between two submissions. Halfway through it, one node after the other is asked for its status.
 const STEP: Duration = Duration::from_millis(1_500);
 /// Steps between two requested handovers: far less than a fence.
 const HANDOVER_STEPS: usize = 5;
@@ -42,8 +42,8 @@ pub(super) struct Outcome {
     pub(super) recovery: Duration,
     /// Time that the machine lost during the fault.
     pub(super) lost: Duration,
-    /// Exits of daemons, which were restarted.
-    pub(super) exits: Vec<String>,
+    /// Exits of daemons, which were restarted, and delays that the machine excuses.
+    pub(super) notes: Vec<String>,
 }
 
 /// Returns how long the fault of a case lasts.
@@ -61,7 +61,7 @@ pub(super) fn play(case: Case, lab: &mut Lab, fence: Duration, noise: &Noise) ->
     start(lab, &mut user)?;
     lab.inject()?;
     let begun_ns = boot_ns();
-    let exits = observe(case, lab, &mut user, duration(case, fence))?;
+    let mut notes = observe(case, lab, &mut user, duration(case, fence))?;
     let healed_ns = boot_ns();
     lab.heal()?;
     let recovered = recover(lab, &mut user)?;
@@ -74,11 +74,14 @@ pub(super) fn play(case: Case, lab: &mut Lab, fence: Duration, noise: &Noise) ->
 
     let record = Record::collect(&user, &views, (&lab.histories(), TIMING), (begun_ns, healed_ns))?;
     let instant = |seconds: f64| begun_ns + (seconds * 1e9) as u64;
-    let lost = |from, to| noise.overslept(instant(from), instant(to)).as_secs_f64();
+    let lost = |from, to| noise.paused(instant(from), instant(to)).as_secs_f64();
     let expected = oracle::expect(case);
     let rules =
         Rules { case, expected: &expected, record: &record, fence_s: fence.as_secs_f64(), lost: &lost };
     let mut violations = rules.check();
+    let strict = Rules { lost: &|_, _| 0.0, ..rules }.check();
+    let excused = strict.iter().filter(|found| violations.iter().all(|other| other.rule != found.rule));
+    notes.extend(excused.map(|found| format!("{:?} is excused by the lost time", found.rule)));
     violations.extend(recovered.and(finished).err().map(|text| Violation {
         rule: Rule::Recovery,
         text: format!("{:.0?} after the healing, {text}", between(healed_ns, boot_ns())),
@@ -90,7 +93,7 @@ pub(super) fn play(case: Case, lab: &mut Lab, fence: Duration, noise: &Noise) ->
         lab.cluster.dir().join("timeline"),
         format!("{case}: {expected}\n{found}began at {begun}; {record}"),
     )?;
-    Ok(Outcome { record, violations, recovery, lost: noise.overslept(begun_ns, healed_ns), exits })
+    Ok(Outcome { record, violations, recovery, lost: noise.paused(begun_ns, healed_ns), notes })
 }
 
 /// Starts the nodes one by one, which fixes their roles, and a long task on each.
@@ -127,9 +130,8 @@ fn observe(case: Case, lab: &mut Lab, user: &mut User, duration: Duration) -> Re
         // Eighteen steps cover each size with each preferred node and each first address.
         let work = if step % 2 == 0 { Work::Large } else { Work::Small };
         user.submit(work, Peer::NODES[(step + 1) % 3], Peer::NODES[(step / 2 + step / 6) % 3])?;
-        if step % 2 == 0 {
-            user.poll();
-        }
+        lab.cluster.interrupt.sleep(STEP / 2)?;
+        user.poll(Peer::NODES[step % 3]);
         (step, next) = (step + 1, next + STEP);
         if case == Case::Dead && step % HANDOVER_STEPS == 0 {
             user.hand_over([Peer::Leader, Peer::Third][step / HANDOVER_STEPS % 2])?;

@@ -89,7 +89,7 @@ fn line(trial: &Trial, outcome: &Outcome) -> String {
     let mut line = format!(
         "{case:<36} {first:>11} {longest:>13.1} {changes:>15} {recovery:>9.1} {lost:>6.1}  {verdict}"
     );
-    for note in [record.successions(), outcome.exits.join(", ")].iter().filter(|note| !note.is_empty()) {
+    for note in [record.successions(), outcome.notes.join(", ")].iter().filter(|note| !note.is_empty()) {
         let _ = write!(line, " ({note})");
     }
     line

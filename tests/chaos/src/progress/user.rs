@@ -94,7 +94,7 @@ impl User {
         let mut network = Tcp::shared();
         if let Some(path) = lab.certificate() {
             let tls = Tls::new(Files::bundle(path).load(NODE_NAME)?);
-            network = Arc::new(Encrypted::new(network, tls, Dialing::Elsewhere));
+            network = Arc::new(Encrypted::new(network, tls, Dialing::Preferred));
         }
         let local = Peer::NODES.iter().map(|&node| {
             let address = format!("unix:{}", lab.socket(node).display()).parse()?;
@@ -153,18 +153,16 @@ impl User {
         Ok(())
     }
 
-    /// Requests the status of every node in the background.
-    pub(super) fn poll(&mut self) {
-        for client in self.local.clone() {
-            let responses = Arc::clone(&self.responses);
-            self.spawn(async move {
-                let requested_ns = boot_ns();
-                // A node that does not respond claims nothing.
-                if let Ok(status) = client.status().await {
-                    lock(&responses).push(Response { requested_ns, received_ns: boot_ns(), status });
-                }
-            });
-        }
+    /// Requests a node's status in the background.
+    pub(super) fn poll(&mut self, node: Peer) {
+        let (client, responses) = (Arc::clone(&self.local[node as usize]), Arc::clone(&self.responses));
+        self.spawn(async move {
+            let requested_ns = boot_ns();
+            // A node that does not respond claims nothing.
+            if let Ok(status) = client.status().await {
+                lock(&responses).push(Response { requested_ns, received_ns: boot_ns(), status });
+            }
+        });
     }
 
     /// Requests a handover to `node` in the background.
