@@ -103,7 +103,7 @@ const MODES: [Mode; 9] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Case {
     Network(Link, Direction, Mode),
-    /// Writes to the host's data directory take seconds.
+    /// Writes to the host's data directory take most of a second.
     SlowDisk(Peer),
     /// Writes to the host's data directory block.
     HungDisk(Peer),
@@ -162,6 +162,14 @@ impl Case {
             [(direction != Direction::In).then_some((a, b)), (direction != Direction::Out).then_some((b, a))]
         });
         directed.flatten().collect()
+    }
+
+    /// Returns the host whose disk is affected.
+    pub(super) const fn disk(self) -> Option<Peer> {
+        match self {
+            Self::SlowDisk(peer) | Self::HungDisk(peer) => Some(peer),
+            _ => None,
+        }
     }
 
     /// Returns whether the case's name matches a pattern, in which `*` stands for any text.

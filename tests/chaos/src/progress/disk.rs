@@ -13,7 +13,7 @@ use harness::{process, unmount};
 /// Size of the sparse image. ZooKeeper extends its log in steps of 64 MiB.
 const IMAGE_BYTES: u64 = 256 << 20;
 /// Time for which a slow disk blocks writes before it accepts them for a moment.
-const SLOW: Duration = Duration::from_millis(1_500);
+const SLOW: Duration = Duration::from_millis(800);
 /// A period that is longer than any case.
 const HUNG: Duration = Duration::from_secs(3_600);
 /// Timeout of thawing.
@@ -36,20 +36,24 @@ pub(super) struct LoopDisk {
 }
 
 impl LoopDisk {
-    /// Creates and mounts a file system in `dir`, and returns it with an empty directory on it.
-    pub(super) fn mount(dir: &Path) -> Result<(Self, PathBuf)> {
+    /// Creates and mounts a file system in `dir`.
+    pub(super) fn mount(dir: &Path) -> Result<Self> {
         let (image, path) = (dir.join("disk.img"), dir.join("disk"));
         fs::create_dir_all(&path)?;
         File::create(&image)?.set_len(IMAGE_BYTES)?;
         process::run(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&image), "")?;
         process::run(Command::new("mount").args(["-o", "loop,noatime"]).arg(&image).arg(&path), "")?;
-        let disk = Self { path };
-        let data = disk.path.join("data");
-        fs::create_dir(&data)?;
-        Ok((disk, data))
+        Ok(Self { path })
     }
 
-    /// Blocks writes: entirely if `is_hung`, otherwise for more than a second at a time.
+    /// Makes `link` a symbolic link to an empty directory on the disk.
+    pub(super) fn link(&self, link: &Path) -> Result<()> {
+        let data = self.path.join("data");
+        fs::create_dir(&data)?;
+        Ok(std::os::unix::fs::symlink(data, link)?)
+    }
+
+    /// Blocks writes: entirely if `is_hung`, otherwise for most of a second at a time.
     pub(super) fn stall(&self, is_hung: bool) -> Result<Stall> {
         let period = if is_hung { HUNG } else { SLOW };
         let mut command = Command::new("bash");

@@ -1,23 +1,21 @@
-//! The cluster of one case: three nodes with default timing and one coordination server, each on a host of its own.
+//! The cluster of one case: three nodes with default timing, and the fault.
 
 use std::fs;
-use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use harness::cluster::{Cluster, Host, RunDir, Service, Settings};
-use harness::{Interrupt, Network, process};
+use harness::cluster::{Choice, Cluster, Host, RunDir, Service};
+use harness::{Interrupt, process};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::Options;
 use super::case::{Case, Peer};
-use super::disk::{LoopDisk, Stall};
+use super::disk::Stall;
 use super::network::{self, Impairment, NODE_PORT};
+use super::site::Site;
 use crate::history::{End, Life};
-use crate::lab::ZOOKEEPER_PORT;
 
 /// Access rules of the case with a denied certificate.
 const ACCESS: &str = "operator = [\"user:root\", \"cert:client\"]\n";
@@ -29,47 +27,36 @@ enum Injected {
     Disk(Stall),
 }
 
-/// A cluster and its fault. Dropping it thaws the disk, kills all processes, and unmounts the disk, in this order.
+/// A cluster and its fault. Dropping it thaws the disk, and then kills the nodes and their tasks.
 #[derive(Debug)]
-pub(super) struct Lab {
+pub(super) struct Lab<'a> {
     case: Case,
     injected: Option<Injected>,
     pub(super) cluster: Cluster,
-    disk: Option<LoopDisk>,
-    net: Arc<Network>,
+    site: &'a Site,
     /// The node and the history file of each start.
     histories: Vec<(Peer, PathBuf)>,
 }
 
-impl Lab {
-    /// Starts the coordination service and configures the nodes, with all files below `base`.
+impl<'a> Lab<'a> {
+    /// Configures the nodes of the cluster `name`, which has its own directory in `scratch` and its own root in ZooKeeper.
     pub(super) fn prepare(
+        name: &str,
         case: Case,
         options: &Options,
-        net: &Arc<Network>,
-        base: &Path,
+        site: &'a Site,
+        scratch: &Path,
         interrupt: &Interrupt,
     ) -> Result<Self> {
-        let dir = RunDir::create(base)?;
-        let mut disk = None;
-        if let Case::SlowDisk(peer) | Case::HungDisk(peer) = case {
-            let (mounted, data) = LoopDisk::mount(base)?;
-            disk = Some(mounted);
-            let name = if peer == Peer::ZooKeeper && options.keeper { "keeper" } else { peer.name() };
-            std::os::unix::fs::symlink(data, dir.path().join(name))?;
+        let dir = RunDir::create(&scratch.join(name))?;
+        if let (Some(disk), Some(node @ (Peer::Leader | Peer::Follower))) = (&site.disk, case.disk()) {
+            disk.link(&dir.path().join(node.name()))?;
         }
-        let host = |peer: Peer| Host::on(net, peer.name());
-        let place =
-            (host(Peer::ZooKeeper), SocketAddrV4::new(network::address(Peer::ZooKeeper), ZOOKEEPER_PORT));
-        let service = if options.keeper {
-            Service::keeper(&options.taskd, dir.path(), &place, host(Peer::Client))
-        } else {
-            let settings = Settings { heap_mib: 64, ..Settings::DEFAULT };
-            Service::zookeeper(dir.path(), &[place], host(Peer::Client), settings)?
-        };
+        network::reset(&site.net)?;
+        let hosts = Choice::Hosts(format!("{}/{name}", site.service.hosts()));
+        let service = Service::loopback(&hosts, &options.taskd, dir.path())?;
         let cluster = Cluster::new(options.taskd.clone(), service, dir, interrupt)?;
-        let mut lab =
-            Self { case, injected: None, cluster, disk, net: Arc::clone(net), histories: Vec::new() };
+        let mut lab = Self { case, injected: None, cluster, site, histories: Vec::new() };
         for peer in Peer::NODES {
             lab.add(peer, options)?;
         }
@@ -96,7 +83,7 @@ impl Lab {
                 config.set_quoted("tls.cert", certificate);
             }
         }
-        let node = self.cluster.add(config, Host::on(&self.net, peer.name()))?;
+        let node = self.cluster.add(config, Host::on(&self.site.net, peer.name()))?;
         node.environment.insert(failpoints::SPEC_VAR.to_owned(), options.failpoints.clone());
         Ok(())
     }
@@ -146,10 +133,10 @@ impl Lab {
     pub(super) fn inject(&mut self) -> Result<()> {
         match self.case {
             Case::Network(_, _, mode) => {
-                self.injected = Some(Injected::Network(Impairment::inject(&self.net, self.case, mode)?));
+                self.injected = Some(Injected::Network(Impairment::inject(&self.site.net, self.case, mode)?));
             }
             Case::SlowDisk(_) | Case::HungDisk(_) => {
-                let disk = self.disk.as_ref().context("the lab has no disk")?;
+                let disk = self.site.disk.as_ref().context("the lab has no disk")?;
                 self.injected = Some(Injected::Disk(disk.stall(matches!(self.case, Case::HungDisk(_)))?));
             }
             Case::Denied => {
@@ -158,9 +145,9 @@ impl Lab {
             Case::NoCertificate => self.require_tls(&[Peer::Follower, Peer::Third])?,
             Case::Dead => {
                 let host = Peer::Follower.name();
-                self.net.filter(host, &[("in", "drop"), ("out", "drop")])?;
+                self.site.net.filter(host, &[("in", "drop"), ("out", "drop")])?;
                 self.cluster.nodes[Peer::Follower as usize].kill()?;
-                for pid in self.net.pids(host) {
+                for pid in self.site.net.pids(host) {
                     // The process may have exited with its parent.
                     let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
                 }
@@ -172,12 +159,12 @@ impl Lab {
     /// Ends the fault.
     pub(super) fn heal(&mut self) -> Result<()> {
         match (self.injected.take(), self.case) {
-            (Some(Injected::Network(impairment)), _) => impairment.heal(&self.net),
+            (Some(Injected::Network(impairment)), _) => impairment.heal(&self.site.net),
             (Some(Injected::Disk(mut stall)), _) => stall.heal(),
             (None, Case::Denied) => self.set_access(ACCESS),
             (None, Case::NoCertificate) => self.require_tls(&[Peer::Leader]),
             (None, Case::Dead) => {
-                self.net.pass(Peer::Follower.name()).and_then(|()| self.start(Peer::Follower))
+                self.site.net.pass(Peer::Follower.name()).and_then(|()| self.start(Peer::Follower))
             }
             (None, _) => Ok(()),
         }

@@ -1,7 +1,7 @@
 //! Progress while a fault lasts: a matrix of partial failures, each longer than the fence and on a cluster of its own.
 //!
 //! ```text
-//!   case ──► lab (network, delay, disk) ◄── user: submits tasks, requests the status
+//!   case ──► lab (site, network, disk)  ◄── user: submits tasks, requests the status
 //!    │                                        │
 //!    └─► oracle ──► rules ◄──────────────── record ◄── histories of tasks and nodes
 //! ```
@@ -14,15 +14,17 @@ mod disk;
 mod lab;
 mod network;
 mod oracle;
+mod pace;
 mod play;
 mod record;
 mod report;
 mod rules;
+mod site;
 mod user;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -35,6 +37,8 @@ use self::lab::Lab;
 use self::play::Outcome;
 pub use self::report::ProgressResults;
 use self::rules::Rule;
+use self::site::Site;
+use crate::batch::copy_logs;
 use crate::noise::Noise;
 
 /// The sample: for each rule of the product, the bug that disables it, and the case and the check that detect the bug.
@@ -47,10 +51,8 @@ const SAMPLE: [(Bug, &str, Rule); 7] = [
     (Bug::NoQuarantine, "follower-nodes/in/firewall", Rule::Progress),
     (Bug::HideStall, "nodes-zookeeper/out/mtu", Rule::Status),
 ];
-/// Default number of concurrent cases, which two cores sustain with a debug build.
-const LABS: usize = 20;
-/// Approximate duration of a case. The labs' first starts are spread over it, because starting is their only expensive phase.
-const CASE: Duration = Duration::from_secs(55);
+/// Default upper bound on concurrent cases. On a small machine, [`pace`] admits fewer.
+const LABS_MAX: usize = 32;
 
 /// Options of the progress suite.
 #[derive(Clone, Debug, Default)]
@@ -65,7 +67,7 @@ pub struct Options {
     pub each_bug: bool,
     /// Use the keeper instead of ZooKeeper
     pub keeper: bool,
-    /// Number of concurrent cases
+    /// Upper bound on concurrent cases
     pub labs: Option<usize>,
     /// Failpoints of every node, as in `plant:hide-stall`
     pub failpoints: String,
@@ -137,15 +139,11 @@ pub fn run(options: &Options) -> Result<ProgressResults> {
         Suite { options: &copy, scratch: &scratch, logs: &logs, noise: Noise::start(), interrupt: &interrupt }
             .run(&trials)
     });
-    remove(&scratch);
+    if let Err(error) = removal::remove(&scratch) {
+        eprintln!("warning: failed to remove {}: {error}", scratch.display());
+    }
     interrupt.check()?;
     results
-}
-
-fn remove(dir: &Path) {
-    if let Err(error) = removal::remove(dir) {
-        eprintln!("warning: failed to remove {}: {error}", dir.display());
-    }
 }
 
 /// The state that all labs share.
@@ -159,54 +157,62 @@ struct Suite<'a> {
 
 impl Suite<'_> {
     fn run(&self, trials: &[Trial]) -> ProgressResults {
-        let labs = self.options.labs.unwrap_or(LABS).clamp(1, trials.len().max(1));
-        let stagger =
-            if labs < trials.len() { CASE.div_f64(labs as f64) } else { Duration::from_millis(500) };
-        println!("{} cases, {labs} at a time; times are seconds since the fault began", trials.len());
+        let labs = self.options.labs.unwrap_or(LABS_MAX).clamp(1, trials.len().max(1));
+        println!("{} cases, up to {labs} at a time; times are seconds since the fault began", trials.len());
         println!("{}", report::HEADER);
         let (begun, queue) = (Instant::now(), Mutex::new(trials.iter().enumerate()));
         let results = Mutex::new(ProgressResults::default());
-        let work = |delay| {
-            let next = || lock(&queue).next().filter(|_| !self.interrupt.is_set());
-            // An interruption also ends the loop.
-            let _ = self.interrupt.sleep(delay);
+        let next = || {
+            // The lock is held while waiting, so that cases are admitted one at a time.
+            let mut queue = lock(&queue);
+            let next = queue.next()?;
+            let admitted = if trials.len() > SAMPLE.len() {
+                pace::admit(self.interrupt)
+            } else {
+                self.interrupt.check()
+            };
+            admitted.ok().map(|()| next)
+        };
+        let work = || {
+            let mut site = None;
             while let Some((number, trial)) = next() {
-                let outcome = self.trial(number, trial);
+                let outcome = self.trial(number, trial, &mut site);
                 if !self.interrupt.is_set() {
                     println!("{}", lock(&results).add(trial, &outcome));
                 }
             }
         };
         thread::scope(|scope| {
-            for lab in 0..labs {
-                scope.spawn(move || work(stagger.mul_f64(lab as f64)));
+            for _ in 0..labs {
+                scope.spawn(work);
             }
         });
         results.into_inner().unwrap_or_default().finish(begun.elapsed(), self.logs)
     }
 
-    fn trial(&self, number: usize, trial: &Trial) -> Result<Outcome> {
+    /// Runs a trial on the site in `spare` or on a new one. Leaves the site there unless the fault may still be in effect.
+    fn trial(&self, number: usize, trial: &Trial, spare: &mut Option<Site>) -> Result<Outcome> {
         let mut options = self.options.clone();
         if let Some((bug, _)) = trial.bug {
             options.failpoints = format!("plant:{}", bug.name());
         }
-        let (net, base) = (Arc::new(network::create(number)?), self.scratch.join(number.to_string()));
-        // The processes of the lab are killed at the latest when this thread exits.
-        let outcome = net.on(Peer::Client.name(), || {
-            let mut lab = Lab::prepare(trial.case, &options, &net, &base, self.interrupt)?;
+        let site = match spare.take().filter(|site| site.suits(trial.case)) {
+            Some(site) => site,
+            None => Site::start(number, trial.case, &options, self.scratch, self.interrupt)?,
+        };
+        let outcome = site.net.on(Peer::Client.name(), || {
+            let name = format!("case-{number}");
+            let mut lab = Lab::prepare(&name, trial.case, &options, &site, self.scratch, self.interrupt)?;
             let outcome = play::play(trial.case, &mut lab, options.fence(), &self.noise);
             let passed = outcome.as_ref().is_ok_and(|outcome| trial.passed(outcome));
             if options.keep_logs.is_some() || !passed && !self.interrupt.is_set() {
-                crate::batch::copy_logs(
-                    lab.cluster.dir(),
-                    &self.logs.join(trial.to_string().replace(['/', ' '], "_")),
-                )?;
+                let logs = self.logs.join(trial.to_string().replace(['/', ' '], "_"));
+                [lab.cluster.dir(), site.dir.path()].into_iter().try_for_each(|dir| copy_logs(dir, &logs))?;
             }
             outcome
-        });
-        drop(net);
-        remove(&base);
-        outcome?
+        })??;
+        *spare = Some(site);
+        Ok(outcome)
     }
 }
 

@@ -31,6 +31,11 @@ pub(super) fn create(number: usize) -> Result<Network> {
     Ok(net)
 }
 
+/// Removes the round-trip times and congestion windows that the hosts retain from an earlier case.
+pub(super) fn reset(net: &Network) -> Result<()> {
+    Peer::ALL.iter().try_for_each(|peer| net.ip(peer.name(), "tcp_metrics flush all\n"))
+}
+
 /// An injected fault of the network.
 #[derive(Debug)]
 pub(super) struct Impairment {
