@@ -1,9 +1,9 @@
 //! Runs one case: starts the cluster, submits tasks while the fault lasts, heals it, and checks the record.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, anyhow};
 use proto::status::Health;
 use proto::task::TaskView;
 
@@ -33,6 +33,9 @@ const STEP: Duration = Duration::from_millis(1_500);
 /// Steps between two requested handovers: far less than a fence.
 const HANDOVER_STEPS: usize = 5;
 
+/// Share of the time in which threads waited for a CPU, above which a failed case also reports that load.
+const OVERLOAD: f64 = 0.8;
+
 /// The result of a case.
 #[derive(Debug)]
 pub(super) struct Outcome {
@@ -42,7 +45,7 @@ pub(super) struct Outcome {
     pub(super) recovery: Duration,
     /// Time that the machine lost during the fault.
     pub(super) lost: Duration,
-    /// Exits of daemons, which were restarted, and delays that the machine excuses.
+    /// Exits of daemons, which were restarted, and remarks about the machine's load.
     pub(super) notes: Vec<String>,
 }
 
@@ -86,7 +89,11 @@ pub(super) fn play(case: Case, lab: &mut Lab, fence: Duration, noise: &Noise) ->
         rule: Rule::Recovery,
         text: format!("{:.0?} after the healing, {text}", between(healed_ns, boot_ns())),
     }));
-    let begun = std::time::SystemTime::now() - between(begun_ns, boot_ns());
+    let pressure = noise.within(begun_ns, boot_ns()).div_duration_f64(between(begun_ns, boot_ns()));
+    if !violations.is_empty() && pressure > OVERLOAD {
+        notes.push(format!("the machine was overloaded: CPU pressure {:.0} %", pressure * 100.0));
+    }
+    let begun = SystemTime::now() - between(begun_ns, boot_ns());
     let found: String = violations.iter().map(|violation| format!("{violation}\n")).collect();
     let begun = humantime::format_rfc3339_millis(begun);
     fs::write(
@@ -113,13 +120,19 @@ fn start(lab: &mut Lab, user: &mut User) -> Result<()> {
         user.submit(Work::Long, node, node)?;
     }
     ready(lab, &|| started(user, Work::Long))?;
-    let leader = user.status(Peer::Leader).map_err(|error| anyhow!(error))?.leader;
-    let leader = leader.map(|leader| leader.node.to_string());
-    ensure!(
-        leader.as_deref() == Some(Peer::Leader.name()),
-        "the leader changed before the fault, to {leader:?}"
-    );
+    // On a busy machine, the first term may not outlast the start of the other nodes.
+    if leads(user).is_err() {
+        user.hand_over(Peer::Leader)?;
+        ready(lab, &|| leads(user).and_then(|()| healthy(user, &Peer::NODES)))?;
+    }
     Ok(())
+}
+
+/// Checks that the node with the role of the leader leads.
+fn leads(user: &User) -> Result<(), String> {
+    let status = user.status(Peer::Leader)?;
+    let leads = status.leader.is_some_and(|leader| leader.node.to_string() == Peer::Leader.name());
+    leads.then_some(()).ok_or(status.summary)
 }
 
 /// Submits tasks and requests the status for `duration`. Returns the exits of daemons.
