@@ -425,7 +425,12 @@ impl Client {
             // tarpc enforces the deadline only once it has written the request. A request would wait for ever behind a full
             // socket, or if it was queued just as the connection ended.
             let response = tokio::time::timeout_at(by, make(api, context)).await;
-            match response.unwrap_or(Err(RpcError::DeadlineExceeded)) {
+            let response = response.unwrap_or(Err(RpcError::DeadlineExceeded));
+            if matches!(&response, Ok(Err(error)) if error.kind == ApiErrorKind::NoLeader) {
+                // This node may be the only one that is cut off from the leader or from ZooKeeper.
+                self.next_address();
+            }
+            match response {
                 // "Nothing was done" is true of this attempt, but not of an earlier one whose answer was lost.
                 Ok(Err(error)) if error.kind == ApiErrorKind::NoLeader && lost_at.is_some() => {
                     return Err(CallError::NoAnswer { address, within: begun.elapsed() });

@@ -8,10 +8,13 @@ use proto::task::TaskSpec;
 use proto::{BATCH_BYTES_MAX, BATCH_TASKS_MAX, TaskId};
 use tokio::time::Instant;
 
-use super::{CallError, Client, PAUSE_FIRST, PAUSE_MAX, Repeat, TimeLimits};
+use super::{ATTEMPT, CallError, Client, PAUSE_FIRST, PAUSE_MAX, Repeat, TimeLimits};
 
 /// Timeout of one node's answer to a submission. Longer than for other calls, because ZooKeeper has to write the tasks to disk.
 const SUBMIT_ATTEMPT: Duration = Duration::from_secs(10);
+/// Upper bound on the tasks of a batch that gets only the shorter timeout of other calls if the client has further addresses. A
+/// node that cannot forward the batch must not use up the 20 s within which work starts after a fault.
+const SMALL_BATCH_TASKS_MAX: usize = 16;
 /// Shortest remaining time in which a submission is tried again. With less time, the answer would probably be lost, and the
 /// caller would not know whether the task was queued.
 const SUBMIT_AGAIN_MIN: Duration = Duration::from_millis(100);
@@ -65,9 +68,11 @@ impl Client {
             }
             // In order, because a task must exist before another can wait for it.
             'batches: for batch in batches(&tasks, &open) {
+                let may_switch = self.addresses.len() > 1 && batch.len() <= SMALL_BATCH_TASKS_MAX;
+                let attempt = if may_switch { ATTEMPT } else { SUBMIT_ATTEMPT };
                 let outcome = self
                     .call(
-                        TimeLimits { deadline, reach_by: deadline, attempt: SUBMIT_ATTEMPT },
+                        TimeLimits { deadline, reach_by: deadline, attempt },
                         Repeat::Yes,
                         |api, context| {
                             let sent = batch.iter().map(|&i| tasks[i].clone()).collect();
