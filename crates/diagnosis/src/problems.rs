@@ -21,6 +21,9 @@ use crate::{encryption, log_space};
 /// reported as wrong.
 const CLOCKS_ALIKE_MS: u64 = 5_000;
 
+/// Age of a member's last heartbeat, in milliseconds, up to which the member counts as running: three default intervals.
+const HEARD_WITHIN_MS: u64 = 3_000;
+
 /// Returns the problems of a cluster that has a leader, the most urgent first.
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -182,9 +185,11 @@ fn schedules(ahead: &SchedulesAhead) -> Finding {
     )
 }
 
-/// Reports a member that runs no tasks because of a problem on its machine. `None` for a member that does not answer.
+/// Reports a member that runs no tasks because of a problem on its machine, or because it is quarantined. `None` for a member that
+/// neither responds nor sends heartbeats.
 fn unfit(input: &StatusInput, member: &MemberStatus) -> Option<Finding> {
-    let fault = member.fault.as_ref().filter(|_| member.phase != UNREACHABLE)?;
+    let alive = member.phase != UNREACHABLE || member.heard_ms.is_some_and(|ms| ms <= HEARD_WITHIN_MS);
+    let fault = member.fault.as_ref().filter(|_| alive)?;
     let since = span(Duration::from_millis(input.wall_ms.saturating_sub(fault.since_ms)));
     let node = &member.node;
     Some(Finding::new(

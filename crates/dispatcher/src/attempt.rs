@@ -71,6 +71,8 @@ pub(crate) enum StartResult {
     Refused(Refusal),
     /// The call was not made, so the runner has not seen the batch.
     NotSent(String),
+    /// The runner could not be reached, so it has not seen the batch.
+    Unreachable(String),
     /// The call failed after it was sent: the runner may have the attempts.
     Uncertain(String),
 }
@@ -82,6 +84,8 @@ pub(crate) struct Ask {
     pub(crate) address: String,
     pub(crate) cancel: Vec<AttemptId>,
     pub(crate) confirm: Vec<AttemptId>,
+    /// True if a large request has to reach the runner first, to show that starts would.
+    pub(crate) probe: bool,
 }
 
 /// A runner's answer to an [`Ask`].
@@ -97,7 +101,7 @@ pub(crate) struct Answer {
 pub(crate) enum Budget {
     Counts,
     Free,
-    /// The attempt was ended because its node stopped, was drained or was upgraded.
+    /// The attempt was ended because its node stopped, was drained or was upgraded, or it was revoked and may have run.
     Moved,
     /// The attempt was lost to a fault of its node.
     NodeFailed {

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
-use proto::runner::{Presence, Refusal, RunnerRpcClient, StartBatch, StartReply};
-use proto::{AttemptId, FencingToken, NodeId};
+use proto::runner::{Presence, Refusal, RunnerRpcClient, Start, StartBatch, StartReply};
+use proto::task::TaskSpec;
+use proto::{AttemptId, FencingToken, Grant, Incarnation, NodeId, TaskId};
 use tarpc::context::{self, Context};
 
 use crate::attempt::{Answer, Ask, Batch, StartResult};
@@ -26,6 +27,9 @@ const ASK_DEADLINE: Duration = Duration::from_secs(2);
 /// Number of attempts for which a runner is probed at the same time, well below its limit of concurrent requests.
 const PROBES_MAX: usize = 16;
 
+/// Size of the request that probes a quarantined node, in bytes: more than one packet, even with jumbo frames.
+const PADDING_BYTES: usize = 16 * 1024;
+
 /// Error for a runner that could not be reached.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -42,6 +46,9 @@ pub trait Runners: Send + Sync + fmt::Debug {
         node: &NodeId,
         address: &str,
     ) -> BoxFuture<'static, Result<RunnerRpcClient, ConnectError>>;
+
+    /// Discards a pooled connection to `address` after a failed call. A stalled connection may take minutes to recover or fail.
+    fn disconnect(&self, _address: &str) {}
 }
 
 /// Open connections to runners, by node.
@@ -86,7 +93,10 @@ impl Clients {
 
     /// Drops the connection to a node after a failure, so that the next call connects again.
     pub(crate) fn drop_client(&self, node: &NodeId) {
-        self.up.lock().unwrap_or_else(PoisonError::into_inner).remove(node);
+        let dropped = self.up.lock().unwrap_or_else(PoisonError::into_inner).remove(node);
+        if let Some((address, _)) = dropped {
+            self.runners.disconnect(&address);
+        }
     }
 
     /// Asks a runner to start a batch of attempts. Large payloads, which are stored outside of the tasks' records, are read
@@ -105,9 +115,7 @@ impl Clients {
             let attempts = starts.iter().map(|(start, _)| start.attempt).collect();
             match self.known(&node, &address, attempts).await {
                 Ok(attempts) => known = attempts,
-                Err(error) => {
-                    return StartResult::NotSent(format!("node {node} could not be reached: {error}"));
-                }
+                Err(error) => return StartResult::Unreachable(error),
             }
         }
         let mut ready = Vec::with_capacity(starts.len());
@@ -134,9 +142,7 @@ impl Clients {
         }
         let client = match self.get(&node, &address).await {
             Ok(client) => client,
-            Err(error) => {
-                return StartResult::NotSent(format!("node {node} could not be reached: {error}"));
-            }
+            Err(error) => return StartResult::Unreachable(error.to_string()),
         };
         if !lease.permits("start") {
             return StartResult::NotSent("the leader's lease had lapsed".to_owned());
@@ -195,6 +201,13 @@ impl Clients {
     pub(crate) async fn ask(&self, token: FencingToken, ask: &Ask) -> Result<Answer, AskFailure> {
         let client =
             self.get(&ask.node, &ask.address).await.map_err(|error| AskFailure::Other(error.to_string()))?;
+        if ask.probe {
+            let answer = client.start(deadline(START_DEADLINE), padding(token));
+            let answer = tokio::time::timeout(START_DEADLINE, answer).await;
+            // The runner's rejection shows that the whole request has arrived.
+            let answer = answer.unwrap_or(Err(tarpc::client::RpcError::DeadlineExceeded)).map(|_| Ok(()));
+            self.checked(&ask.node, answer)?;
+        }
         let whole = async {
             let mut presences = Vec::with_capacity(ask.cancel.len() + ask.confirm.len());
             if !ask.cancel.is_empty() {
@@ -251,6 +264,13 @@ impl Clients {
             Err(_) => Err(format!("no answer within {START_DEADLINE:?}")),
         }
     }
+}
+
+/// Returns a large request to start an attempt that runners of every release reject, because no runner has its incarnation or grant.
+fn padding(token: FencingToken) -> StartBatch {
+    let attempt = AttemptId { task: TaskId::from_u128(0), number: 0 };
+    let start = Start { attempt, spec: TaskSpec::new("noop", vec![b' '; PADDING_BYTES]), checkpoint: None };
+    StartBatch { token, incarnation: Incarnation::from_u128(0), grant: Grant::default(), starts: vec![start] }
 }
 
 /// Reason why a runner did not answer a question.

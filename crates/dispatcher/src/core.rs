@@ -29,6 +29,7 @@ mod reports;
 mod requests;
 mod requeue;
 mod reused_ids;
+mod revocations;
 mod schedules;
 mod start_conditions;
 mod starts;
@@ -43,6 +44,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coord::log::Change;
+use failpoints::Failpoints;
 use lifecycle::Progress;
 use proto::api::ApiError;
 use proto::level::Levels;
@@ -90,6 +92,7 @@ pub(crate) struct Settings {
     pub(crate) on_failure: OnFailure,
     pub(crate) levels: watch::Receiver<Arc<Levels>>,
     pub(crate) metrics: Metrics,
+    pub(crate) failpoints: Failpoints,
 }
 
 /// The leader's whole state in one term of leadership. Each field protects its own data; steps that change several fields at once

@@ -2,6 +2,8 @@
 
 mod calls;
 mod placing;
+mod quarantine;
+mod revocation;
 mod runner;
 
 use std::cmp::Reverse;
@@ -19,6 +21,7 @@ use crate::members::MemberInfo;
 use crate::queue::{ANY, ClassId, Label, Place};
 
 pub(crate) use self::calls::CallEnd;
+use self::quarantine::Quarantine;
 pub(crate) use self::runner::Runner;
 
 /// Number of attempts that the leader remembers per node in order to have their output deleted. If there are more, the output of
@@ -252,7 +255,9 @@ impl Fleet {
                 runner.incarnation = Some(incarnation);
                 runner.used = used;
                 runner.answered = None;
+                runner.quarantine = Quarantine::default();
             }
+            runner.quarantine.heard();
             runner.grant = new.unwrap_or(runner.grant);
             // The answer with a new grant could arrive behind the first start.
             runner.holds_grant = *held == Some(runner.grant);

@@ -26,6 +26,9 @@
 //! it runs, (b) the longest right to run ever granted, plus drift, has passed since its runner was last answered, or
 //! (c) a later incarnation of that runner has said that its predecessor's attempts are ended.
 //!
+//! **Invariant:** every start to a node that sends heartbeats is resolved. If the leader's calls fail, the node is quarantined, and
+//! its unconfirmed starts are revoked through the heartbeat responses (`core::revocations`).
+//!
 //! **Invariant:** where a node has told a leader of processes that it may not end, the passing of time alone does not free their attempt.
 //!
 //! **Invariant:** a task whose success was acknowledged to its runner is never run again. It becomes `succeeded` even

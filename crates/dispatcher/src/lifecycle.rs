@@ -148,6 +148,7 @@ async fn begin(
         on_failure: config.on_failure.clone(),
         levels: config.levels.clone(),
         metrics: config.metrics.clone(),
+        failpoints: config.failpoints.clone(),
     };
     let now = Now { at: config.clock.now(), wall_ms: config.clock.wall().0 };
     let rng = StdRng::seed_from_u64(config.rng_seed ^ token.epoch.0);

@@ -103,4 +103,8 @@ impl dispatcher::Runners for ToRunners {
             this.peers.runner(&address).await.map_err(|error| dispatcher::ConnectError(error.to_string()))
         })
     }
+
+    fn disconnect(&self, address: &str) {
+        self.peers.forget(address);
+    }
 }

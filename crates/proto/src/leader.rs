@@ -47,6 +47,9 @@ pub struct Heartbeat {
     pub leave_ms: Option<u64>,
     /// New reports of running attempts since the last heartbeat that this leader answered. A heartbeat contains a limited number
     /// of reports; the rest follows with the next heartbeats.
+    ///
+    /// From level 3 on, there is also an empty report for each finished attempt whose outcome no leader has acknowledged. An attempt
+    /// that is neither here nor in `running` has then not started, and cannot start under a grant before `grant`.
     #[serde(default)]
     pub reports: Vec<AttemptReport>,
     /// The farewell of a daemon that is being stopped: from now on it starts no attempt. Lists the attempts that have ended and

@@ -47,6 +47,8 @@ pub struct NodeGauge {
     pub state: NodeState,
     /// True if an operator has drained the node.
     pub drained: bool,
+    /// True if the node sends heartbeats but gets no tasks, because it has a fault or is quarantined.
+    pub unfit: bool,
     /// Number of attempts that run on the node, or may still run there.
     pub attempts: u64,
 }
@@ -71,7 +73,7 @@ impl Core {
             node: node.clone(),
             slots: Slots { total: runner.capacity.slots, free: runner.free() },
             heard: runner.answered.map(|at| now.at.since(at)),
-            fault: runner.capacity.fault.clone(),
+            fault: runner.fault().cloned(),
         });
         seen.collect()
     }
@@ -89,7 +91,8 @@ impl Core {
             let attempts = self.attempts.on_node(node).count() as u64;
             let drained = self.db.settings().drain(node).is_some();
             let state = self.node_state(now, node, Some(runner));
-            NodeGauge { node: node.clone(), state, drained, attempts }
+            let unfit = state == NodeState::Stopping && runner.fault().is_some();
+            NodeGauge { node: node.clone(), state, drained, unfit, attempts }
         });
         Gauges {
             tasks: TaskState::ALL.into_iter().map(|state| (state, count(state))).collect(),

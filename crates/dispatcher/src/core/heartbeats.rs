@@ -23,6 +23,7 @@ impl Core {
         let used = self.attempts.slots_on(&beat.node, beat.incarnation);
         let known = self.fleet.is_heard(&beat.node, beat.incarnation);
         let grant = self.fleet.heard(now.at, &beat, used);
+        let grant = grant.map(|grant| self.revoke_unconfirmed(now, &beat).unwrap_or(grant));
         let Heartbeat { node, incarnation, ended_incarnations, capacity, running, reports, leave_ms, .. } =
             beat;
         let farewell = beat.farewell;
@@ -40,7 +41,7 @@ impl Core {
         }
         let right = self.right(now, &node, leave_ms);
         let end = self.reconcile(now, &node, incarnation, &running);
-        self.reports(now, &node, incarnation, reports);
+        self.reports(now, &node, incarnation, &running, reports);
         self.ask_about_ended(now, &node, &ended_incarnations);
         if let Some(ended) = farewell
             && !self.parted(now, &node, incarnation, &ended_incarnations, running, ended)
@@ -191,9 +192,13 @@ impl Core {
                     }
                 }
                 self.fleet.ask_inventory(&node, now.at);
+                if self.fleet.count_failed_ask(&node, now.at) {
+                    self.quarantine(now, &node, &reason);
+                }
                 return;
             }
         };
+        self.fleet.reached(&node, ask.probe, now.at);
         let incarnation = inventory.incarnation;
         let all_reported = inventory.outcomes.is_empty();
         for outcome in inventory.outcomes {

@@ -292,7 +292,7 @@ impl Core {
         }
         if runner.answered.is_none_or(|at| now.at.since(at) > self.fleet.fresh) {
             NodeState::Silent
-        } else if runner.capacity.draining {
+        } else if runner.capacity.draining || runner.fault().is_some() {
             NodeState::Stopping
         } else {
             NodeState::Ready
@@ -316,7 +316,7 @@ impl Core {
             kinds: runner.map(|runner| runner.capacity.kinds.clone()).unwrap_or_default(),
             address: runner.map(|runner| runner.address.clone()).unwrap_or_default(),
             heard_ms: heard.map(|heard| u64::try_from(heard.as_millis()).unwrap_or(u64::MAX)),
-            fault: runner.and_then(|runner| runner.capacity.fault.clone()).filter(|_| fresh),
+            fault: runner.and_then(|runner| runner.fault().cloned()).filter(|_| fresh),
         }
     }
 

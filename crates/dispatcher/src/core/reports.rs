@@ -1,6 +1,8 @@
 //! Reports of running attempts. Progress stays in memory; checkpoints go to the log, so that they survive the leader and the
 //! attempt's node.
 
+use std::collections::BTreeSet;
+
 use proto::progress::{AttemptReport, CHECKPOINT_BYTES_MAX, Checkpoint, Progress};
 use proto::{AttemptId, Incarnation, NodeId};
 
@@ -17,8 +19,14 @@ impl Core {
         now: Now,
         node: &NodeId,
         incarnation: Incarnation,
-        reports: Vec<AttemptReport>,
+        running: &[AttemptId],
+        mut reports: Vec<AttemptReport>,
     ) {
+        if !reports.is_empty() {
+            // The empty report of a finished attempt must not replace its last progress.
+            let running: BTreeSet<_> = running.iter().collect();
+            reports.retain(|report| running.contains(&report.attempt));
+        }
         for AttemptReport { attempt, progress, checkpoint, left } in reports {
             let open = self.attempts.get(attempt);
             if open.is_none_or(|open| open.node != *node || open.incarnation != incarnation) {

@@ -20,8 +20,8 @@ const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Time for which no further attempt is sent to a runner that had no free slot.
 const HOLD: Duration = Duration::from_millis(100);
 
-/// Time for which no further attempt is sent to a runner that could not be reached.
-const HOLD_UNREACHABLE: Duration = Duration::from_millis(500);
+/// Time for which no further attempt is sent to a runner after a whole call was rejected or could not be made.
+const HOLD_FAILED: Duration = Duration::from_millis(500);
 
 impl Core {
     /// Makes an attempt ready to be sent to its runner, because its assignment has committed.
@@ -128,20 +128,26 @@ impl Core {
                     Refusal::Draining => end.draining = true,
                     // The runner has to report its present incarnation and grant first.
                     Refusal::WrongIncarnation { .. } | Refusal::WrongGrant { .. } => end.regrant = true,
-                    _ => end.hold = Some(HOLD_UNREACHABLE),
+                    _ => end.hold = Some(HOLD_FAILED),
                 }
                 for attempt in attempts {
                     self.never_started(now, attempt, &refusal.to_string());
                 }
             }
             StartResult::NotSent(reason) => {
-                end.hold = Some(HOLD_UNREACHABLE);
+                end.hold = Some(HOLD_FAILED);
                 for attempt in attempts {
                     self.never_started(now, attempt, &reason);
                 }
             }
+            StartResult::Unreachable(error) => {
+                self.quarantine(now, node, &error);
+                for attempt in attempts {
+                    self.never_started(now, attempt, &format!("node {node} could not be reached: {error}"));
+                }
+            }
             StartResult::Uncertain(reason) => {
-                end.hold = Some(HOLD_UNREACHABLE);
+                self.quarantine(now, node, &reason);
                 // Of the others the runner has said in the meantime what became of them, such as by its farewell.
                 let open: Vec<_> =
                     attempts.into_iter().filter(|attempt| self.attempts.get(*attempt).is_some()).collect();

@@ -159,11 +159,12 @@ impl Core {
         let suiting: Vec<_> = heard.iter().filter(|(_, runner)| runner.suits(&need)).collect();
         let drained: Vec<_> =
             suiting.iter().filter(|(_, runner)| runner.drained()).map(|(node, _)| *node).collect();
-        let taking = suiting.iter().filter(|(_, runner)| !runner.capacity.draining && !runner.drained());
+        let takes =
+            |runner: &Runner| !runner.capacity.draining && !runner.drained() && runner.fault().is_none();
+        let taking = suiting.iter().filter(|(_, runner)| takes(runner));
         let slots: u32 = taking.clone().map(|(_, runner)| runner.capacity.slots).sum();
         if taking.count() == 0 {
-            let unfit =
-                suiting.iter().find_map(|(node, runner)| Some((*node, runner.capacity.fault.as_ref()?)));
+            let unfit = suiting.iter().find_map(|(node, runner)| Some((*node, runner.fault()?)));
             return match (unfit, drained.first()) {
                 (Some((node, fault)), _) => why_unfit(node, fault, suiting.len()),
                 (None, Some(node)) => self.why_drained(now, node, drained.len()),
@@ -187,8 +188,7 @@ impl Core {
         }
         let ahead = self.queue.ahead(self.place(task), AHEAD_MAX);
         let many = if ahead >= AHEAD_MAX { "more than " } else { "" };
-        let taking =
-            || suiting.iter().filter(|(_, runner)| !runner.drained()).map(|(_, runner)| runner.free());
+        let taking = || suiting.iter().filter(|(_, runner)| takes(runner)).map(|(_, runner)| runner.free());
         let slots = if taking().all(|free| free == 0) {
             format!("all {slots} slots that could run it are busy")
         } else if taking().all(|free| free < need.slots) {

@@ -106,10 +106,14 @@ impl Fleet {
         let mut asks = Vec::new();
         for node in std::mem::take(&mut self.ask_due) {
             let Some(runner) = self.get(&node) else { continue };
-            if runner.ask.is_empty() && !runner.inventory_due {
+            let quarantined = runner.quarantine.is_active() && runner.member.is_some();
+            if runner.ask.is_empty() && !runner.inventory_due && !quarantined {
                 continue;
             }
-            if runner.asking || runner.address.is_empty() || now < runner.ask_at {
+            let spare = || self.list.values().any(|other| other.ready(now, self.fresh));
+            let probe = runner.quarantine.is_probe_due(now, spare);
+            let backs_off = quarantined && !probe && runner.ask.is_empty();
+            if runner.asking || runner.address.is_empty() || now < runner.ask_at || backs_off {
                 self.ask_due.insert(node);
                 continue;
             }
@@ -119,7 +123,11 @@ impl Fleet {
                     address: runner.address.clone(),
                     cancel: Vec::new(),
                     confirm: Vec::new(),
+                    probe,
                 };
+                if probe {
+                    runner.quarantine.probing(now);
+                }
                 while ask.cancel.len() + ask.confirm.len() < ASK_MAX
                     && let Some((attempt, cancel)) = runner.ask.pop_first()
                 {

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use clock::Instant;
-use proto::runner::Capacity;
+use proto::runner::{Capacity, NodeFault};
 use proto::task::secret;
 use proto::{AttemptId, Grant, Incarnation};
 
+use super::quarantine::Quarantine;
+use super::revocation::Revocation;
 use crate::queue::{Label, Need};
 
 /// A node's runner, which is the part of its daemon that runs tasks, as the leader knows it.
@@ -33,8 +35,12 @@ pub(crate) struct Runner {
     pub(crate) holds_grant: bool,
     /// Time at which a heartbeat of the runner was last answered.
     pub(crate) answered: Option<Instant>,
-    /// Time until which the runner gets no further task, for example because it could not be reached.
+    /// Time until which the runner gets no further task, for example because it had no free slot.
     pub(crate) hold_until: Option<Instant>,
+    /// Failures of the calls to the runner. While it is quarantined, it gets no further task.
+    pub(crate) quarantine: Quarantine,
+    /// The unconfirmed starts for which `grant` was replaced, until a heartbeat has resolved them.
+    pub(crate) revocation: Option<Revocation>,
     /// True if an operator has drained the node, so that it gets no further task.
     pub(super) drained: bool,
     /// Number of slots that attempts occupy.
@@ -72,6 +78,8 @@ impl Runner {
             holds_grant: false,
             answered: None,
             hold_until: None,
+            quarantine: Quarantine::default(),
+            revocation: None,
             drained: false,
             used: 0,
             outbox: VecDeque::new(),
@@ -106,11 +114,17 @@ impl Runner {
         self.drained
     }
 
+    /// Returns the reason why a running node gets no tasks: a fault that it reports, or its quarantine.
+    pub(crate) fn fault(&self) -> Option<&NodeFault> {
+        self.capacity.fault.as_ref().or_else(|| self.quarantine.fault().filter(|_| !self.capacity.draining))
+    }
+
     /// Returns true if attempts may be sent to the runner: it is a member of the cluster, has been in contact recently and is not
-    /// being stopped or drained.
+    /// being stopped, drained or quarantined.
     pub(crate) fn ready(&self, now: Instant, fresh: Duration) -> bool {
         !self.capacity.draining
             && !self.drained
+            && !self.quarantine.is_active()
             && self.incarnation.is_some()
             && self.member == self.incarnation
             && self.parted != self.incarnation

@@ -34,6 +34,8 @@ pub(super) struct State {
     /// Starts are accepted and never answered.
     pub(super) mute: bool,
     pub(super) unreachable: bool,
+    /// Starts with a larger payload never arrive.
+    pub(super) payload_bytes_max: Option<usize>,
     /// Its disk is full: it accepts starts, loses them, and does not know it yet.
     pub(super) full: bool,
     /// The same, and it says so.
@@ -184,6 +186,10 @@ impl FakeRunner {
 
 impl RunnerRpc for FakeRunner {
     async fn start(self, _: Context, request: StartBatch) -> Result<Vec<StartReply>, Refusal> {
+        let max = self.state().payload_bytes_max.unwrap_or(usize::MAX);
+        if request.starts.iter().any(|start| start.spec.payload.len() > max) {
+            std::future::pending::<()>().await;
+        }
         self.floor(request.token)?;
         if request.incarnation != self.incarnation {
             return Err(Refusal::WrongIncarnation { current: self.incarnation });

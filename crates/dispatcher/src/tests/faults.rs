@@ -74,6 +74,27 @@ async fn a_task_waits_while_no_node_is_fit_and_ends_after_ten_that_were_not() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_receives_only_small_calls_is_quarantined_until_large_ones_arrive() {
+    let (log, clock) = (MemoryLog::new(), TokioClock::start());
+    let runners = [FakeRunner::new("n1", 2)];
+    let term = lead(&log, clock, 1, &runners).await;
+    beat(&term.handle, &runners).await;
+    runners[0].state().payload_bytes_max = Some(9_000);
+    let mut large = task(1, "noop");
+    large.spec.payload = vec![b' '; 10_000];
+    let id = submit(&term.handle, large).await;
+    for _ in 0..60 {
+        beat(&term.handle, &runners).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    let why = term.handle.why(id.to_string()).await.expect("it exists");
+    assert!(why.reason.contains("n1 is quarantined"), "{why:?}");
+    runners[0].state().payload_bytes_max = None;
+    let view = until(&term.handle, &runners, id, is(TaskState::Succeeded)).await;
+    assert_eq!((view.attempt_count, runners[0].state().started.len()), (2, 1), "probes start nothing");
+}
+
+#[tokio::test(start_paused = true)]
 async fn planned_stops_cost_nothing_until_there_are_too_many_in_a_row() {
     let (log, clock) = (MemoryLog::new(), TokioClock::start());
     let runners = [FakeRunner::new("n1", 1)];

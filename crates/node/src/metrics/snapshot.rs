@@ -191,6 +191,12 @@ fn of_leader(led: &Gauges, absent: &[AbsentNode]) -> Vec<Gauge> {
         ),
         one("log_budget_bytes", "Size that the task log may have", Some(number(led.log.budget_bytes))),
         by("nodes", "Nodes of the cluster", "state", nodes),
+        by(
+            "node_unfit",
+            "1 if the node sends heartbeats but gets no tasks, because it has a fault or is quarantined",
+            "node",
+            led.nodes.iter().map(|node| (&node.node, yes(node.unfit))),
+        ),
         one("paused", "1 while an operator has paused the cluster", Some(yes(led.paused))),
         by(
             "schedule_ticks_since_success",
@@ -207,7 +213,7 @@ pub(super) fn states(known: &[NodeGauge], absent: &[AbsentNode]) -> BTreeMap<Nod
     let of_absent = |stopped| if stopped { State::Gone } else { State::Silent };
     let mut states: BTreeMap<NodeId, State> =
         absent.iter().map(|absent| (absent.node.clone(), of_absent(absent.stopped))).collect();
-    for NodeGauge { node, state, drained, attempts } in known {
+    for NodeGauge { node, state, drained, attempts, .. } in known {
         let state = match state {
             // The operator knows.
             State::Gone if *drained => State::Gone,

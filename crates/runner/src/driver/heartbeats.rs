@@ -6,7 +6,7 @@ use std::time::Duration;
 use clock::Instant;
 use proto::AttemptId;
 use proto::leader::{Heartbeat, HeartbeatReply};
-use proto::progress::AttemptReport;
+use proto::progress::{AttemptReport, Progress};
 use proto::task::AttemptEnd;
 use tokio::task::{AbortHandle, Id};
 use tokio::time;
@@ -110,6 +110,9 @@ impl Driver {
 
     /// Returns the newest progress reports for the next heartbeat. Attempts of which the leader has received the fewest reports
     /// come first. Reports that do not fit follow with later heartbeats.
+    ///
+    /// Every finished attempt gets an empty report until its outcome is acknowledged, because a leader that revokes a start concludes
+    /// from its absence that it never ran.
     fn new_reports(&mut self) -> Vec<AttemptReport> {
         let floor = self.fence.floor();
         let mut news: Vec<_> = self
@@ -139,6 +142,9 @@ impl Driver {
             let LatestReports { progress, checkpoint, left, count: _ } = latest;
             reports.push(AttemptReport { attempt, progress, checkpoint, left });
         }
+        let empty =
+            |attempt| AttemptReport { attempt, progress: Progress::default(), checkpoint: None, left: None };
+        reports.extend(self.ledger.unacknowledged_attempts().map(empty));
         reports
     }
 

@@ -89,7 +89,7 @@ impl Core {
             (Some(_), NodeState::Ready) => "takes tasks again",
             (_, NodeState::Stopping) => {
                 let runner = self.fleet.get(node);
-                match runner.and_then(|runner| runner.capacity.fault.as_ref()) {
+                match runner.and_then(|runner| runner.fault()) {
                     Some(_) => "can run no tasks: taskd cluster status says why",
                     None => "is being stopped",
                 }

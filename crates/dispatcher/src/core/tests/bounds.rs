@@ -35,6 +35,7 @@ pub(super) fn settings() -> Settings {
         on_failure: Default::default(),
         levels: tokio::sync::watch::channel(Default::default()).1,
         metrics: Default::default(),
+        failpoints: failpoints::Failpoints::none(),
     }
 }
 

@@ -9,6 +9,7 @@ mod checks;
 mod farewells;
 mod feed;
 mod machine;
+mod one_way;
 mod operations;
 mod scenarios;
 mod schedules;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Instant;
+use failpoints::Failpoints;
 use lifecycle::Progress;
 use proto::api::{Submission, Submitted};
 use proto::leader::{Heartbeat, HeartbeatReply, OutcomeReport};
@@ -31,6 +33,7 @@ use rand::rngs::StdRng;
 use task_store::{Database, Task, hook_of};
 
 use self::machine::{Boot, Machine, under_shim};
+use self::one_way::Inbound;
 use crate::attempt::{Answer, Ask, Batch, StartResult};
 use crate::core::bulk::Bulk;
 use crate::core::{Core, Settings};
@@ -124,6 +127,7 @@ fn lead(log: &BTreeMap<u128, (u64, Option<bytes::Bytes>)>, epoch: u64, now: Now)
         on_failure: crate::OnFailure { command: None, retries: 0 },
         levels: tokio::sync::watch::channel(Arc::new(Levels { cluster: 2, members: Vec::new() })).1,
         metrics: Default::default(),
+        failpoints: Failpoints::none(),
     };
     Core::recover(
         settings,
@@ -171,6 +175,7 @@ impl SimulatedCluster {
     }
 
     fn members(&mut self) {
+        self.publish_levels();
         let present = self.machines.iter().filter(|machine| machine.reachable());
         let members: Vec<_> = present.map(Machine::member).collect();
         self.core.members(self.now(), &members);
@@ -262,8 +267,11 @@ impl SimulatedCluster {
         }
         self.starts += attempts.len() as u64;
         let machine = self.machines.iter_mut().find(|machine| machine.node == node).expect("known");
-        let result = if !machine.reachable() {
-            StartResult::NotSent("unreachable".to_owned())
+        let result = if !machine.reachable() || machine.inbound == Inbound::Rejected {
+            StartResult::Unreachable("unreachable".to_owned())
+        } else if machine.inbound != Inbound::Open {
+            machine.late.push_back(batch);
+            StartResult::Uncertain("the call has stalled".to_owned())
         } else {
             match fate % 8 {
                 0 => StartResult::Uncertain("the call was lost".to_owned()),
@@ -287,7 +295,7 @@ impl SimulatedCluster {
     fn ask(&mut self, ask: Ask) {
         let (now, ms, epoch) = (self.now(), self.ms, self.epoch);
         let machine = self.machines.iter_mut().find(|machine| machine.node == ask.node).expect("known");
-        let answer = if machine.reachable() {
+        let answer = if machine.reachable() && machine.inbound.passes(&ask) {
             Ok(machine.answer(&ask, epoch, ms))
         } else {
             Err("unreachable".to_owned())
@@ -501,6 +509,7 @@ impl SimulatedCluster {
             11 => self.report(index),
             12 => self.advance(u64::from(b) * 4),
             13 => self.finish_one(index, b),
+            14 if b % 4 == 1 => self.break_one_way(index, b / 4),
             14 => self.machines[index].cut = b.is_multiple_of(2),
             15 if b.is_multiple_of(3) => self.crash(index),
             15 => self.restart(

@@ -34,6 +34,7 @@ fn core() -> Core {
         on_failure: Default::default(),
         levels: tokio::sync::watch::channel(Default::default()).1,
         metrics: Default::default(),
+        failpoints: failpoints::Failpoints::none(),
     };
     let fence = crate::fence::Fence::new(Instant::default(), FENCE, FENCE, Duration::from_secs(1));
     let rng = rand::SeedableRng::seed_from_u64(1);

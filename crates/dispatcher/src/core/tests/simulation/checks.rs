@@ -44,6 +44,7 @@ impl SimulatedCluster {
         self.check_schedules();
         self.check_counts();
         self.check_parted();
+        self.check_never_started();
         self.core.queue.check();
     }
 
@@ -71,6 +72,7 @@ impl SimulatedCluster {
     pub(super) fn settle(&mut self) {
         for index in 0..NODES {
             self.machines[index].cut = false;
+            self.machines[index].inbound = Inbound::Open;
             if self.machines[index].parting {
                 self.crash(index);
             }

@@ -15,6 +15,12 @@ pub(super) struct Machine {
     pub(super) incarnation: u128,
     pub(super) alive: bool,
     pub(super) cut: bool,
+    /// State of the link that carries the leader's calls. Heartbeats and reports do not depend on it.
+    pub(super) inbound: Inbound,
+    /// True if its release does not list finished attempts in heartbeats.
+    pub(super) old: bool,
+    /// Every attempt that was ever started here.
+    pub(super) ran: BTreeSet<AttemptId>,
     pub(super) floor: u64,
     pub(super) grant: Option<Grant>,
     pub(super) right_until: u64,
@@ -59,6 +65,9 @@ impl Machine {
             incarnation: (index as u128 + 1) << 64,
             alive: true,
             cut: false,
+            inbound: Inbound::Open,
+            old: index == NODES - 1,
+            ran: BTreeSet::new(),
             floor: 0,
             grant: None,
             right_until: 0,
@@ -94,7 +103,7 @@ impl Machine {
             capacity: self.capacity(),
             running: self.processes.keys().copied().collect(),
             leave_ms: self.leaving.then_some(LEAVE_MS),
-            reports: vec![],
+            reports: self.finished(),
             farewell: self.parting.then(|| self.spool.keys().copied().collect()),
         }
     }
@@ -176,7 +185,7 @@ impl Machine {
     }
 
     pub(super) fn answered(&mut self, sent: u64, reply: &HeartbeatReply, ms: u64) {
-        if reply.token.epoch.0 < self.floor {
+        if reply.token.epoch.0 < self.floor || Some(reply.grant) < self.grant {
             return;
         }
         self.floor = reply.token.epoch.0;
@@ -216,6 +225,7 @@ impl Machine {
                 StartReply::Busy
             } else {
                 self.processes.insert(attempt, Process { until: self.right_until });
+                self.ran.insert(attempt);
                 StartReply::Accepted
             });
         }

@@ -64,6 +64,8 @@ impl SimulatedCluster {
     /// A node gets work, is drained of it, and maybe hears of that; maybe its leader does not live to see it.
     pub(super) fn drain_at_work(&mut self, index: usize, choice: u8, deadline: u8) {
         self.unset();
+        self.machines[index].inbound = Inbound::Open;
+        self.core.fleet.reached(&self.machines[index].node, true, at(self.ms));
         self.submit(choice);
         let before = self.machines[index].processes.len();
         for _ in 0..2 {
