@@ -106,12 +106,7 @@ pub(crate) async fn run(
 ) -> Ended {
     let Adopted { attempt, shim, link, pid_position, .. } = adopted;
     let _pids = pid_position.map(|position| shims.pids.reserve(position));
-    let clock = Arc::clone(&control.clock);
-    shims.failpoints.record(clock.now(), || format!("open shim id={attempt}"));
-    let shim_end =
-        process::supervise(&shims.store, attempt, Shim::adopted(shim), link, &reports, &mut control).await;
-    shims.failpoints.record(clock.now(), || format!("close shim id={attempt}"));
-    process::conclude(&shims, attempt, shim_end, &clock).await
+    process::follow(&shims, attempt, Shim::adopted(shim), link, &reports, &mut control, None).await
 }
 
 #[cfg(test)]

@@ -30,8 +30,10 @@ const ROOM_FILES: u64 = 8;
 const SHIM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns true if a start would certainly fail: the disk is full, or the directory or the shim's program is missing. Writes
-/// nothing, so that it can run often on an idle node. Blocking.
+/// nothing, so that it can run often on an idle node. Blocks for as long as the file system accepts no changes.
 pub(crate) fn looks_unfit(shims: &Shims, slots: u32, processes: bool) -> bool {
+    // No such file exists, but the kernel waits for write access before it finds that out.
+    let _ = fs::remove_file(shims.store.root().join("absent"));
     let lacks_room =
         statvfs(shims.store.attempts()).map_or(true, |disk| is_short(&disk, disk.f_bavail, slots));
     lacks_room || (processes && (!shims.launcher.program().program.exists() || general_user(shims).is_err()))

@@ -220,7 +220,7 @@ impl Driver {
             supplementary_groups: options.supplementary_groups,
             groups,
             limits: booted.limits,
-            starting: Semaphore::new(STARTING_MAX),
+            starting: Arc::new(Semaphore::new(STARTING_MAX)),
             failpoints: options.drill.clone(),
         });
         let now = options.clock.now();
@@ -436,7 +436,8 @@ impl Driver {
         let (now, clock_now) = (time::Instant::now(), self.options.clock.now());
         let fence = [self.fence.lapse_at(), self.overrun_at, self.adopted_lapse_at()];
         let looks = [self.users.look_up_at(), self.secrets.look_at()];
-        let health = [self.inspect_at, self.fitness.check_at()].into_iter().chain(looks);
+        let health =
+            [self.inspect_at, self.fitness.check_at(), self.fitness.overdue_at()].into_iter().chain(looks);
         let timers = fence.into_iter().chain(health).flatten().map(|at| now + at.since(clock_now));
         let next = timers.min().unwrap_or(now + self.options.heartbeat);
         let heartbeat = self.heartbeats.due_at().filter(|_| self.fence.floor().is_some());

@@ -13,12 +13,14 @@
 //! | a working directory, program or interpreter: missing, not executable, not a program, being written | task |
 //! | arguments and environment: too long | task |
 //! | memory, processes, files or disk: used up; input and output errors | node, unless the task has set the limit in question |
+//! | a start that takes too long, on a slow or hung disk | node |
 //! | the record of an end, or of the processes | node; an end that the shim knows still counts |
 //! | output that cannot be written to the disk | neither: the attempt continues, and the node is checked |
 
 use std::fmt;
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use nix::errno::Errno;
 use proto::runner::Outcome;
@@ -104,6 +106,15 @@ impl Fault {
         Self::new(Step::Own, what, error, &ResourceLimits::default())
     }
 
+    /// Creates the fault of a node whose work below the runner's directory `dir` has not finished within `timeout`.
+    pub(crate) fn stalled(dir: &Path, timeout: Duration) -> Self {
+        let words = format!(
+            "cannot prepare a task below {} within {timeout:?}: its disk hangs, or it is overloaded",
+            dir.display()
+        );
+        Self { owner: Owner::Node, words: shortened(words), errno: Errno::ETIMEDOUT as i32 }
+    }
+
     /// Returns the node's fault that a recorded outcome describes; none if the outcome describes none.
     pub(crate) fn recorded(outcome: &Outcome) -> Option<Self> {
         match &outcome.end {
@@ -137,6 +148,9 @@ impl Fault {
             Errno::EAGAIN | Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM => {
                 "end what uses them up, or raise the limits of taskd's unit (TasksMax, LimitNPROC, LimitNOFILE, MemoryMax)"
                     .to_owned()
+            }
+            Errno::ETIMEDOUT => {
+                format!("check the load and the disk that holds {dir}: vmstat 1; dmesg; findmnt -T {dir}")
             }
             Errno::EROFS | Errno::EIO | Errno::ESTALE => {
                 format!("look at the disk that holds {dir}: dmesg; findmnt -T {dir}")

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! fit ──an attempt is lost to the node's fault──▶ unfit ──a check succeeds──▶ fit
-//!  └──a failure that cost no attempt──▶ a check; if it fails ──▶ unfit
+//!  └──a failure that cost no attempt──▶ a check; if it fails or takes too long ──▶ unfit
 //! ```
 
 use std::time::Duration;
@@ -16,6 +16,8 @@ use crate::fault::Fault;
 const PAUSE: Duration = Duration::from_millis(500);
 /// Upper bound on the pause between two checks, each of which writes to the disk and starts a process.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
+/// Upper bound on the duration of a successful check. Shorter than the timeout of a start, so that a node that passes can start tasks.
+pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The fault that prevents the node from running tasks, if there is one, and the schedule of its checks.
 #[derive(Debug)]
@@ -26,12 +28,13 @@ pub(crate) struct Fitness {
     /// start is checked less and less often.
     pause: Duration,
     check_at: Option<Instant>,
-    checking: bool,
+    /// Deadline of the check that is running, if there is one.
+    checking: Option<Instant>,
 }
 
 impl Default for Fitness {
     fn default() -> Self {
-        Self { fault: None, pause: PAUSE, check_at: None, checking: false }
+        Self { fault: None, pause: PAUSE, check_at: None, checking: None }
     }
 }
 
@@ -46,7 +49,7 @@ impl Fitness {
 
     /// Schedules a check after a failure that did not end an attempt.
     pub(crate) fn suspect(&mut self, now: Instant) {
-        if self.check_at.is_none() && !self.checking {
+        if self.check_at.is_none() && !self.is_checking() {
             self.check_at = Some(now + self.pause);
             self.pause = (self.pause * 2).min(PAUSE_MAX);
         }
@@ -73,14 +76,28 @@ impl Fitness {
     pub(crate) fn check_is_due(&mut self, now: Instant) -> bool {
         let due = self.check_at.is_some_and(|at| now >= at);
         if due {
-            (self.check_at, self.checking) = (None, true);
+            (self.check_at, self.checking) = (None, Some(now + CHECK_TIMEOUT));
         }
         due
     }
 
+    pub(crate) fn is_checking(&self) -> bool {
+        self.checking.is_some()
+    }
+
+    /// Returns true if the running check has taken too long, so that it counts as failed whatever its result.
+    pub(crate) fn is_overdue(&self, now: Instant) -> bool {
+        self.checking.is_some_and(|deadline| now >= deadline)
+    }
+
+    /// Returns the time at which the running check makes a node unfit that has no fault yet.
+    pub(crate) fn overdue_at(&self) -> Option<Instant> {
+        self.checking.filter(|_| self.fault.is_none())
+    }
+
     /// Processes the result of a check. Returns true if a fault of the node has begun or ended with it.
     pub(crate) fn checked(&mut self, now: Instant, wall_ms: u64, result: Result<(), Fault>) -> bool {
-        self.checking = false;
+        self.checking = None;
         match result {
             Ok(()) => self.fault.take().is_some(),
             Err(fault) => self.failed(now, wall_ms, fault),

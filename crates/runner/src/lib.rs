@@ -23,6 +23,7 @@
 //! - An attempt runs at most once on a node: a repeated start is answered from memory. Once the attempt has ended, such a start
 //!   is not accepted, so that a task that reuses an id never gets an earlier outcome.
 //! - A node that has reported an attempt as unknown never runs it, even after a crash.
+//! - An accepted command begins within 8 s, or its start is withdrawn and it never begins. A hung disk cannot prevent that.
 //! - A fault of the node never counts as the task's: the module `fault` attributes each failure, and the node accepts no work
 //!   until a check has succeeded.
 //! - Files that a task leaves are removed in the background, never across a mount or a link, and never fail a boot.

@@ -2,6 +2,7 @@
 
 mod outcome;
 mod supervision;
+mod withdrawal;
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, Write};
@@ -17,10 +18,11 @@ use proto::{AttemptId, FencingToken, NodeId};
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::StdRng;
 use tokio::sync::Semaphore;
+use tokio::time;
 
-pub(crate) use self::outcome::conclude;
-use self::supervision::kill_all;
-pub(crate) use self::supervision::supervise;
+use self::outcome::conclude;
+use self::supervision::{kill_all, supervise};
+use self::withdrawal::{Claim, START_TIMEOUT, withdrawn};
 use crate::adopt::Shim;
 use crate::attempt::{Control, Ended, NodeProblem};
 use crate::blocking::try_blocking;
@@ -60,7 +62,7 @@ pub(crate) struct Shims {
     /// Resource limits that the node can enforce for all processes of a task together.
     pub(crate) limits: Limits,
     /// Permits for starting a shim. They are limited, because each start blocks a thread.
-    pub(crate) starting: Semaphore,
+    pub(crate) starting: Arc<Semaphore>,
     pub(crate) failpoints: Failpoints,
 }
 
@@ -100,10 +102,12 @@ pub(crate) async fn run(
         reports,
     } = params;
     let clock = Arc::clone(&control.clock);
+    let start_by = time::Instant::now() + START_TIMEOUT;
     let permit = tokio::select! {
         biased;
         request = control.ended() => return Ended::never_started(attempt, request.end, &clock),
-        permit = shims.starting.acquire() => permit,
+        permit = Arc::clone(&shims.starting).acquire_owned() => permit,
+        () = time::sleep_until(start_by) => return withdrawn(&shims.store, attempt, None, &clock),
     };
     let deadline = match control.check_start() {
         Ok(deadline) => deadline,
@@ -145,10 +149,13 @@ pub(crate) async fn run(
         limits: task_options.task_limits,
         reexec: shims.launcher.program().args.clone(),
     };
-    let launched = {
-        let (shims, dir) = (Arc::clone(&shims), dir.clone());
+    let claim = Claim::default();
+    let mut launching = std::pin::pin!({
+        let (shims, dir, claim) = (Arc::clone(&shims), dir.clone(), claim.clone());
         let (stdin, user) = (process.stdin, process.user);
-        let launched = try_blocking(move || {
+        try_blocking(move || {
+            // The thread retains the permit if the start is withdrawn, which bounds the threads that a hung disk blocks.
+            let _permit = permit;
             if let Some(user) = user {
                 // Only operators may name another user than the general one.
                 order.task.stage.trusts_cwd = shims.user.as_ref() != Some(&user);
@@ -164,11 +171,15 @@ pub(crate) async fn run(
             if order.task.stage.identity.is_some() {
                 order.task.hide(&dir, &private_name);
             }
-            Ok(launch(&shims, &dir, token, order, stdin.as_deref()).map_err(|fault| (fault, None)))
-        });
-        launched.await.unwrap_or_else(|error| Err((Fault::own("start a thread", &error), None)))
+            Ok(launch(&shims, &dir, token, order, stdin.as_deref(), &claim).map_err(|fault| (fault, None)))
+        })
+    });
+    let launched = match time::timeout_at(start_by, &mut launching).await {
+        Ok(launched) => launched,
+        Err(_) if claim.take() => return withdrawn(&shims.store, attempt, control.request(), &clock),
+        Err(_) => launching.await,
     };
-    drop(permit);
+    let launched = launched.unwrap_or_else(|error| Err((Fault::own("start a thread", &error), None)));
     let (shim, link) = match launched {
         Ok(launched) => launched,
         Err((fault, problem)) => {
@@ -183,10 +194,27 @@ pub(crate) async fn run(
             return Ended { problem: Some(problem), ..Ended::never_started(attempt, fault.end(), &clock) };
         }
     };
+    follow(&shims, attempt, shim, link, &reports, &mut control, Some(start_by)).await
+}
+
+/// Supervises a shim until it has ended or its start was withdrawn, and returns the attempt's result.
+pub(crate) async fn follow(
+    shims: &Shims,
+    attempt: AttemptId,
+    shim: Shim,
+    link: UnixStream,
+    reports: &Reports,
+    control: &mut Control,
+    start_by: Option<time::Instant>,
+) -> Ended {
+    let clock = Arc::clone(&control.clock);
     shims.failpoints.record(clock.now(), || format!("open shim id={attempt}"));
-    let shim_end = supervise(&shims.store, attempt, shim, link, &reports, &mut control).await;
+    let shim_end = supervise(&shims.store, attempt, shim, link, reports, control, start_by).await;
     shims.failpoints.record(clock.now(), || format!("close shim id={attempt}"));
-    conclude(&shims, attempt, shim_end, &clock).await
+    match shim_end {
+        Some(shim_end) => conclude(shims, attempt, shim_end, &clock).await,
+        None => withdrawn(&shims.store, attempt, control.request(), &clock),
+    }
 }
 
 /// Creates the attempt's directory, listens for the shim, starts it and connects to it. Blocking.
@@ -196,9 +224,15 @@ fn launch(
     token: FencingToken,
     order: StartFile,
     stdin: Option<&str>,
+    claim: &Claim,
 ) -> Result<(Shim, UnixStream), Fault> {
     let attempt = order.attempt;
     let prepared = prepare(shims, dir, order, stdin);
+    if !claim.take() {
+        // The attempt's end was reported meanwhile, possibly before the directory existed.
+        let _ = shims.store.forget(attempt);
+        return Err(Fault::stalled(shims.store.root(), START_TIMEOUT));
+    }
     let (listener, link) = prepared
         .map_err(|error| Fault::own(format!("write below {}", shims.store.root().display()), &error))?;
     let about = vec![

@@ -9,6 +9,7 @@ use proto::runner::{GIVEN_UP, Inventory, OutputChunk, Presence, Refusal, Start, 
 use proto::task::{Ability, AttemptEnd};
 use proto::{AttemptId, FencingToken};
 use tokio::sync::watch;
+use tokio::time;
 use tokio_util::sync::CancellationToken;
 
 use super::outcomes::REPORT_MAX;
@@ -30,6 +31,8 @@ const WORK: &str = "the work of an attempt";
 const READING_MAX: usize = 16;
 /// Upper bound on the disk writes of refused attempts at the same time, because each blocks a thread.
 const REFUSING_MAX: usize = 32;
+/// Upper bound on the time for which a reply waits for the disk to record refused attempts. Below the leader's timeout.
+const REFUSING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Upper bound on the output in one reply, in bytes.
 const CHUNK_BYTES_MAX: u32 = 1 << 20;
 
@@ -219,7 +222,7 @@ impl Driver {
     }
 
     /// Replies with the state of the attempts. An answer of "unknown" is sent only after it was recorded on disk, or after
-    /// writing to the disk has failed.
+    /// writing to the disk has failed or timed out.
     fn presence(&mut self, token: FencingToken, attempts: Vec<AttemptId>, reply: Reply<Vec<Presence>>) {
         if let Err(refusal) = self.fence.admit(token, self.options.clock.now()) {
             let _ = reply.send(Err(refusal));
@@ -250,13 +253,18 @@ impl Driver {
         }
         self.refusing += 1;
         self.spawn_job("the writing of refusals", async move {
-            let written = blocking(write).await;
+            let mut writing = std::pin::pin!(blocking(write));
+            let in_time = time::timeout(REFUSING_TIMEOUT, &mut writing).await;
+            // Reply in any case: the tasks should not wait for this disk. Starts that were sent to this incarnation are refused by
+            // any later one.
+            let _ = reply.send(Ok(answers));
+            let written = match in_time {
+                Ok(written) => written,
+                Err(_) => writing.await,
+            };
             if let Err(error) = &written {
-                // Reply anyway: the tasks should not wait for this disk. Starts that were sent to this incarnation are refused by
-                // any later one.
                 tracing::warn!(%error, "cannot write down which attempts this node refuses: it remembers them");
             }
-            let _ = reply.send(Ok(answers));
             Job::Refused { attempts: written.map_or_else(|_| Vec::new(), |()| unknown) }
         });
     }

@@ -6,16 +6,20 @@ use std::time::Duration;
 
 use clock::Instant;
 use proto::runner::NodeFault;
+use tokio::time;
 
 use super::{Driver, Job, Mode};
 use crate::attempt::{Ended, NodeProblem};
 use crate::blocking::{blocking, try_blocking};
 use crate::check;
 use crate::fault::Fault;
+use crate::fitness::CHECK_TIMEOUT;
 use crate::{secrets, users};
 
 /// Interval between two quick inspections of an idle node's disk and shim program.
 const INSPECT_INTERVAL: Duration = Duration::from_secs(5);
+/// Time after which an inspection that has not finished is followed by a check.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Driver {
     /// Draws conclusions about the node from an ended attempt: it may have revealed a problem, or shown that the node works.
@@ -47,11 +51,18 @@ impl Driver {
     /// Starts the inspections and checks of the node that are due.
     pub(super) fn check(&mut self, now: Instant) {
         let runs = self.mode == Mode::Running;
+        if self.fitness.overdue_at().is_some_and(|at| now >= at) {
+            self.node_became_unfit(&self.check_stalled());
+        }
+        if self.fitness.is_checking() {
+            // On a hung disk, each further inspection would block another thread.
+            self.inspect_at = self.inspect_at.map(|_| now + INSPECT_INTERVAL);
+        }
         if self.inspect_at.take_if(|at| now >= *at).is_some() && runs {
             let (shims, slots, processes) = (Arc::clone(&self.shims), self.options.slots, self.processes);
             self.spawn_job("a look at the node", async move {
-                let unfit = try_blocking(move || Ok(check::looks_unfit(&shims, slots, processes))).await;
-                Job::Inspected(unfit.unwrap_or(true))
+                let unfit = try_blocking(move || Ok(check::looks_unfit(&shims, slots, processes)));
+                Job::Inspected(!matches!(time::timeout(INSPECT_TIMEOUT, unfit).await, Ok(Ok(false))))
             });
         }
         if self.fitness.check_is_due(now) && runs {
@@ -83,7 +94,14 @@ impl Driver {
         }
     }
 
-    pub(super) fn checked(&mut self, result: Result<(), Fault>) {
+    fn check_stalled(&self) -> Fault {
+        Fault::stalled(self.shims.store.root(), CHECK_TIMEOUT)
+    }
+
+    pub(super) fn checked(&mut self, mut result: Result<(), Fault>) {
+        if result.is_ok() && self.fitness.is_overdue(self.options.clock.now()) {
+            result = Err(self.check_stalled());
+        }
         let words = result.as_ref().err().map(|fault| fault.words.clone());
         if !self.fitness.checked(self.options.clock.now(), self.options.clock.wall().0, result) {
             return;

@@ -8,12 +8,13 @@ use std::time::Duration;
 use proto::AttemptId;
 use tokio::time;
 
+use super::withdrawal::withdraw;
 use crate::adopt::{KnownExit, Shim};
 use crate::attempt::{Control, EndRequest};
 use crate::blocking::blocking;
 use crate::leftovers::{self, Leftover};
 use crate::service::Reports;
-use crate::shim::wire::{LINE_BYTES_MAX, LastWords, Order, ShimReport, line};
+use crate::shim::wire::{LINE_BYTES_MAX, LastWords, Order, PREPARING, ShimReport, line};
 use crate::store::Store;
 
 /// Interval between two rounds of killing a process tree.
@@ -22,6 +23,9 @@ const KILL_INTERVAL: Duration = Duration::from_millis(20);
 const KILL_ROUNDS: u32 = 100;
 /// Interval between two rounds after [`KILL_ROUNDS`].
 const KILL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// Interval between two attempts to withdraw an overdue start from a shim that has sent nothing yet.
+const WITHDRAW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Result of a shim that has ended.
 #[derive(Clone, Debug)]
@@ -34,7 +38,8 @@ pub(crate) struct ShimEnd {
     pub(super) words: Option<LastWords>,
 }
 
-/// Forwards deadlines and orders to the shim until it has ended.
+/// Forwards deadlines and orders to the shim until it has ended. Returns none if the start was withdrawn instead, because the task
+/// had not begun by `start_by` or by the time at which it had to be gone.
 pub(crate) async fn supervise(
     store: &Store,
     attempt: AttemptId,
@@ -42,7 +47,8 @@ pub(crate) async fn supervise(
     link: UnixStream,
     reports: &Reports,
     control: &mut Control,
-) -> ShimEnd {
+    mut start_by: Option<time::Instant>,
+) -> Option<ShimEnd> {
     let mut reader = ReportReader::new(&link);
     let mut link = Some(link);
     // Time at which the daemon kills the processes itself, and the number of rounds so far.
@@ -54,7 +60,7 @@ pub(crate) async fn supervise(
             KnownExit { status, refused } = shim.ended() => {
                 let refused = refused.map(|fault| LastWords { fault: Some(fault), outcome: None });
                 let words = refused.or_else(|| reader.last_words());
-                return ShimEnd { request: control.request(), status, words };
+                return Some(ShimEnd { request: control.request(), status, words });
             }
             Ok(()) = control.end.changed() => {
                 let Some(request) = control.request() else { continue };
@@ -74,14 +80,23 @@ pub(crate) async fn supervise(
                 reports.progress(report.progress);
                 reports.left(report.left);
             }
+            () = time::sleep_until(start_by.unwrap_or_else(time::Instant::now)), if start_by.is_some() => {
+                if reader.withdraw(&mut link) {
+                    return None;
+                }
+                start_by = reader.preparing.is_none().then(|| time::Instant::now() + WITHDRAW_INTERVAL);
+            }
             () = time::sleep(hard.unwrap_or_default()), if hard.is_some() => {
+                if reader.withdraw(&mut link) {
+                    return None;
+                }
                 if rounds == 0 {
                     tracing::warn!(%attempt, "its shim does not end it in time: killing the processes directly");
                 }
                 // The shim is killed last. Until then it can report why its processes survive. One that has not begun by now never
                 // will, and nobody else knows it.
                 if kill_round(store, attempt, rounds).await {
-                    return ShimEnd { request: control.request(), status: None, words: reader.last_words() };
+                    return Some(ShimEnd { request: control.request(), status: None, words: reader.last_words() });
                 }
                 rounds = rounds.saturating_add(1);
                 hard_at = Some(control.clock.now() + pause(rounds));
@@ -96,13 +111,15 @@ struct ReportReader {
     link: Option<tokio::net::UnixStream>,
     pending: Vec<u8>,
     last_words: Option<LastWords>,
+    /// True if the shim's newest line is [`PREPARING`]. None before its first line.
+    preparing: Option<bool>,
 }
 
 impl ReportReader {
     /// Creates a reader for the connection `link`. If that fails, progress reports are missed, but nothing else.
     fn new(link: &UnixStream) -> Self {
         let link = link.try_clone().and_then(tokio::net::UnixStream::from_std).ok();
-        Self { link, pending: Vec::new(), last_words: None }
+        Self { link, pending: Vec::new(), last_words: None, preparing: None }
     }
 
     /// Waits for new reports and returns the newest. Cancel safe.
@@ -133,11 +150,19 @@ impl ReportReader {
         let end = self.pending.iter().rposition(|byte| *byte == b'\n')?;
         let lines: Vec<u8> = self.pending.drain(..=end).collect();
         let newest = lines[..end].rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+        self.preparing = Some(lines == PREPARING);
         let report = serde_json::from_slice(newest).ok();
         if report.is_none() {
             self.last_words = LastWords::parse(newest);
         }
         report
+    }
+
+    /// Withdraws the start if the shim is still preparing it. Returns true if the task will never begin.
+    fn withdraw(&self, link: &mut Option<UnixStream>) -> bool {
+        let preparing = self.preparing == Some(true) && self.pending.is_empty();
+        let socket = self.link.as_ref().filter(|_| preparing);
+        socket.is_some_and(|socket| withdraw(socket, || tell(link, &Order::CancelStart)))
     }
 
     /// Returns the message that an ended shim sent last, if it was not a report.
@@ -154,17 +179,19 @@ impl ReportReader {
 }
 
 /// Sends an order to the shim without blocking. If a stopped shim does not read, the daemon kills the processes itself later.
-fn tell(link: &mut Option<UnixStream>, order: &Order) {
-    let Some(stream) = link else { return };
+/// Returns true if the order was sent.
+fn tell(link: &mut Option<UnixStream>, order: &Order) -> bool {
+    let Some(stream) = link else { return false };
     // Writes to the socket directly, since the runtime refuses to until it has first seen the socket as writable.
     let told = line(order).and_then(|line| Ok(stream.write(&line)? == line.len()));
     match told {
-        Ok(true) => {}
+        Ok(true) => return true,
         // Keep the connection: a stopped shim that continues must receive the next order.
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
         // A partial line would corrupt the next one.
         Ok(false) | Err(_) => *link = None,
     }
+    false
 }
 
 /// Kills the attempt's processes until none is left.

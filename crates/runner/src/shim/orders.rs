@@ -40,6 +40,29 @@ impl Orders {
 
     /// Returns all orders that have arrived. Does not block.
     pub(super) fn take(&mut self) -> Vec<Order> {
+        self.accept();
+        let mut orders = Vec::new();
+        self.callers.retain_mut(|caller| caller.read(&mut orders));
+        orders
+    }
+
+    /// Sends a line about the progress of the start to all callers. Does not block, and does not discard unread orders.
+    ///
+    /// # Errors
+    /// A caller that is still connected may have missed the line.
+    pub(super) fn announce(&mut self, line: &[u8]) -> io::Result<()> {
+        self.accept();
+        self.callers.iter_mut().try_for_each(|caller| match caller.stream.write_all(line) {
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) =>
+            {
+                Ok(())
+            }
+            written => written,
+        })
+    }
+
+    fn accept(&mut self) {
         while self.callers.len() < CALLERS_MAX {
             match self.listener.accept() {
                 Ok((stream, _)) if stream.set_nonblocking(true).is_ok() => {
@@ -50,9 +73,6 @@ impl Orders {
                 Err(_) => break,
             }
         }
-        let mut orders = Vec::new();
-        self.callers.retain_mut(|caller| caller.read(&mut orders));
-        orders
     }
 
     /// Sends `status` to every caller that asked for it. Does not block: a caller that cannot receive the line is disconnected.

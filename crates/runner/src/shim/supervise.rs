@@ -25,7 +25,9 @@ use super::orders::Orders;
 use super::progress::ProgressPipe;
 use super::termination::{Step, Termination};
 use super::tree::{self, End, Tree};
-use super::wire::{LastWords, OUTPUT_LOST, Order, ShimState, ShimStatus, StartFile, line};
+use super::wire::{
+    BEGINNING, LastWords, OUTPUT_LOST, Order, PREPARING, ShimState, ShimStatus, StartFile, line,
+};
 use crate::fault::Fault;
 use crate::{proc, store};
 
@@ -55,6 +57,7 @@ pub(super) fn run(
     let wanted = [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP];
     let signals = tree::signals(&wanted)?;
     let mut orders = Orders::new(UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?))?;
+    orders.announce(PREPARING)?;
     let (mut start, state) = match prepare(dir, boot) {
         Ok(Some(prepared)) => prepared,
         Ok(None) => return Ok(ExitCode::SUCCESS),
@@ -190,15 +193,19 @@ impl<'c> Supervisor<'c> {
         // The order matters: whoever renames the start file finds either this state, or a shim that starts nothing.
         let state = ShimState { tree: tree.root(), ..state };
         let recorded = store::write_new(&dir.join(store::SHIM_STATE), &state);
-        if recorded.is_ok() && !dir.join(store::START).try_exists()? {
+        let renamed = recorded.is_ok() && !dir.join(store::START).try_exists()?;
+        // No disk access may follow the announcement, after which the daemon cannot withdraw the start.
+        let recorded = recorded.and_then(|()| store::reserve(&dir.join(store::EXIT)));
+        let recorded = recorded.and_then(|()| orders.announce(BEGINNING));
+        let received = orders.take();
+        if renamed || received.contains(&Order::CancelStart) {
             tree.abandon()?;
             // Nothing has begun, and the daemon looks for this file to learn that.
             store::ignore_absent(fs::remove_file(dir.join(store::SHIM_STATE)))?;
             return Err(NotStarted::Cancelled);
         }
         // The disk may have taken long.
-        apply_orders(&mut termination, orders.take(), clock.now());
-        let recorded = recorded.and_then(|()| store::reserve(&dir.join(store::EXIT)));
+        apply_orders(&mut termination, received, clock.now());
         if recorded.is_err() || !termination.may_start(clock.now()) {
             tree.abandon()?;
             recorded.map_err(|error| Fault::own("record the task's processes", &error))?;
@@ -336,6 +343,7 @@ fn apply_orders(termination: &mut Termination, orders: Vec<Order>, now: Instant)
             Order::Kill { end } => termination.end(now, Duration::ZERO, end),
             // `Orders` has answered it already.
             Order::Describe => {}
+            Order::CancelStart => {}
         }
     }
 }

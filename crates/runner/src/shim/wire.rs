@@ -25,6 +25,12 @@ pub(crate) const SERVER: &str = "--serve";
 /// Upper bound on the length of a line on a socket, in bytes: a payload with room for its encoding.
 pub(crate) const LINE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// First message of a shim: it has not started the task, and will send [`BEGINNING`] before it does. Shims of older releases send
+/// neither, and daemons of older releases ignore both.
+pub(crate) const PREPARING: &[u8] = b"\"preparing\"\n";
+/// Message of a shim that starts the task next, unless it has received [`Order::CancelStart`].
+pub(crate) const BEGINNING: &[u8] = b"\"beginning\"\n";
+
 /// A command to execute.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Task {
@@ -148,6 +154,8 @@ pub(crate) enum Order {
     },
     /// Asks for a [`ShimStatus`] over the same connection. Shims of older releases do not answer.
     Describe,
+    /// Forbids starting the task. Has no effect once the task has begun.
+    CancelStart,
 }
 
 /// Answer of a shim to [`Order::Describe`].

@@ -8,6 +8,7 @@ mod farewell;
 mod fence;
 mod forks;
 mod host;
+mod hung_disk;
 mod lifecycle;
 mod process;
 mod refusals;
