@@ -108,6 +108,25 @@ tests:
         runbook: docs/operations.md#taskdnodelost
   - {eval_time: 3m, alertname: TaskdNodeLost, exp_alerts: []}
 
+# n2 is unfit for three minutes with one interruption, and n3 for a moment.
+- interval: 15s
+  input_series:
+  - {series: 'taskd_node_unfit{job="taskd",instance="n1",node="n2"}', values: '1 1 1 0 1x8 0x20'}
+  - {series: 'taskd_node_unfit{job="taskd",instance="n1",node="n3"}', values: '0 1 0x30'}
+  alert_rule_test:
+  - {eval_time: 45s, alertname: TaskdNodeUnfit, exp_alerts: []}
+  - eval_time: 90s
+    alertname: TaskdNodeUnfit
+    exp_alerts:
+    - exp_labels: {job: taskd, node: n2, severity: warning}
+      exp_annotations:
+        summary: Node n2 of taskd takes no tasks
+        description: >-
+          The node is running, but has a fault such as a full or hung disk, or the leader cannot reach it. Tasks that only this node can
+          run are waiting. taskd cluster status shows the cause and the fix.
+        runbook: docs/operations.md#taskdnodeunfit
+  - {eval_time: 5m, alertname: TaskdNodeUnfit, exp_alerts: []}
+
 # The same queue in a cluster that works, in one that was paused, and a shorter one. The last one's log is full to 80 %.
 - interval: 1m
   input_series:

@@ -36,6 +36,17 @@ groups:
         again.
       runbook: docs/operations.md#taskdnodelost
 
+  - alert: TaskdNodeUnfit
+    expr: max by (job, node) (avg_over_time(taskd_node_unfit[1m])) > 0.5
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: Node {{ $labels.node }} of {{ $labels.job }} takes no tasks
+      description: >-
+        The node is running, but has a fault such as a full or hung disk, or the leader cannot reach it. Tasks that only this node can
+        run are waiting. taskd cluster status shows the cause and the fix.
+      runbook: docs/operations.md#taskdnodeunfit
+
   - alert: TaskdQueueStands
     expr: >-
       max by (job) (taskd_queue_oldest_seconds) > 600
