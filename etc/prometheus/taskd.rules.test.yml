@@ -128,7 +128,7 @@ tests:
     - exp_labels: {job: taskd, severity: warning}
       exp_annotations:
         summary: Tasks of taskd have waited for a slot for 16m 0s
-        description: There is more work than slots, or what runs does not end. taskd task why ID tells what a task waits for.
+        description: Slots are busy, or no available node meets their requirements. taskd task why ID shows the cause.
         runbook: docs/operations.md#taskdqueuestands
   - {eval_time: 4m, alertname: TaskdLogFills, exp_alerts: []}
   - eval_time: 5m
@@ -174,9 +174,28 @@ tests:
     - exp_labels: {job: taskd, schedule: nightly, severity: warning}
       exp_annotations:
         summary: Schedule nightly of taskd has not succeeded for 2 ticks
-        description: Its tasks fail, or one does not end and the next ticks are skipped.
+        description: Its runs fail or do not start, or its ticks are skipped because a run does not finish.
         runbook: docs/operations.md#taskdschedulefails
   - {eval_time: 60h1m, alertname: TaskdScheduleFails, exp_alerts: []}
+
+# No node can run backup for three minutes. The runs of scrub expire for half a minute.
+- interval: 15s
+  input_series:
+  - {series: 'taskd_schedule_stalled{job="taskd",instance="n1",schedule="backup",cause="no_node"}', values: '1x12 stale'}
+  - {series: 'taskd_schedule_stalled{job="taskd",instance="n1",schedule="scrub",cause="expired"}', values: '1x2 stale'}
+  alert_rule_test:
+  - {eval_time: 55s, alertname: TaskdScheduleStalled, exp_alerts: []}
+  - eval_time: 1m
+    alertname: TaskdScheduleStalled
+    exp_alerts:
+    - exp_labels: {job: taskd, schedule: backup, cause: no_node, severity: warning}
+      exp_annotations:
+        summary: The runs of schedule backup of taskd do not start
+        description: >-
+          No available node meets its requirements. Start or undrain such a node, or correct the schedule. taskd schedule show
+          backup prints the details.
+        runbook: docs/operations.md#taskdschedulestalled
+  - {eval_time: 3m15s, alertname: TaskdScheduleStalled, exp_alerts: []}
 
 # Time begins at 0 here. The certificate ends after eight days. n2 has access rules, and n3 gets them within the hour.
 - interval: 1m

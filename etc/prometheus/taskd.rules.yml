@@ -44,7 +44,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: Tasks of {{ $labels.job }} have waited for a slot for {{ $value | humanizeDuration }}
-      description: There is more work than slots, or what runs does not end. taskd task why ID tells what a task waits for.
+      description: Slots are busy, or no available node meets their requirements. taskd task why ID shows the cause.
       runbook: docs/operations.md#taskdqueuestands
 
   - alert: TaskdLogFills
@@ -73,8 +73,22 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: Schedule {{ $labels.schedule }} of {{ $labels.job }} has not succeeded for {{ $value }} ticks
-      description: Its tasks fail, or one does not end and the next ticks are skipped.
+      description: Its runs fail or do not start, or its ticks are skipped because a run does not finish.
       runbook: docs/operations.md#taskdschedulefails
+
+  - alert: TaskdScheduleStalled
+    expr: max by (job, schedule, cause) (taskd_schedule_stalled) == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: The runs of schedule {{ $labels.schedule }} of {{ $labels.job }} do not start
+      description: >-
+        {{ if eq $labels.cause "no_node" }}No available node meets its requirements. Start or undrain such a node, or correct the schedule.
+        {{- else if eq $labels.cause "hung" }}Its ticks are skipped because a run does not finish. Cancel that run if it hangs.
+        {{- else if eq $labels.cause "no_task" }}Its ticks create no tasks. Make room in the queue, or correct the schedule.
+        {{- else }}Its runs get no slot, lock or quota. Cancel hung tasks, or add slots.{{ end }}
+        taskd schedule show {{ $labels.schedule }} prints the details.
+      runbook: docs/operations.md#taskdschedulestalled
 
   - alert: TaskdVipNotOnOne
     expr: sum by (job, service) (taskd_vip_held) != 1

@@ -185,6 +185,14 @@ test("who may only look is told so, and can log in", { skip: real }, async () =>
   await page.locator(".problems button:not([aria-disabled])").first().waitFor();
 });
 
+test("each finding of the status is shown with its own remedy", { skip: real }, async () => {
+  const page = await browser.page(browser.at("trouble"));
+  const [first, second, ...others] = await page.locator(".sentence .remedy").allTextContents();
+  assert.match(first, /^service iscsi: .*What to do: find the machine/s);
+  assert.match(second, /^n1 cannot write .*What to do: on n1:.*df.*shows the free space/s);
+  assert.deepEqual([others, page.wrong], [[], []]);
+});
+
 test("a lost connection is told with the time of what stands there, and found again", { skip: real }, async () => {
   const page = await browser.page(browser.at("calm"));
   const calm = browser.mock.cluster("calm");

@@ -348,6 +348,10 @@ function trouble() {
     schedules: schedules("succeeded").map((one, at) => (at === 1 ? { ...one, trouble: "its time zone Mars/Olympus is unknown to the leader" } : at === 2 ? { ...one, paused: true, next_ms: [] } : one)),
     status: () => status("degraded", `DEGRADED: n2 leads (epoch 5), 4 members; but service iscsi: ${blocked}; n1 cannot write below /var/lib/taskd/runner: No space left on device`, {
       remedy: "find the machine with 52:54:00:12:34:56 and take the address off it",
+      findings: [
+        { problem: `service iscsi: ${blocked}`, remedy: "find the machine with 52:54:00:12:34:56 and take the address off it" },
+        { problem: "n1 cannot write below /var/lib/taskd/runner: No space left on device", remedy: "on n1: df shows the free space", command: { on: "n1", line: "df" } },
+      ],
       notes: ["DRY RUN on n4: no address is put on an interface there", "n1 and n2 run 0.2.0, n3 runs 0.1.0: upgrade n3, then `taskd cluster finish-upgrade`"],
       tasks: counts(tasks),
       paused: said,

@@ -25,6 +25,9 @@ fn describe(status: &ClusterStatus) -> String {
     if let Some(remedy) = &status.remedy {
         text.push_str(&format!("\nwhat to do: {}", clean(remedy)));
     }
+    for remedy in proto::finding::further_remedies(status) {
+        text.push_str(&format!("\nwhat to do: {}", clean(remedy)));
+    }
     for note in &status.notes {
         text.push_str(&format!("\nnote: {}", clean(note)));
     }

@@ -105,7 +105,11 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
             return "there are no schedules: see taskd schedule add --help".to_owned();
         }
         let rows: Vec<_> = schedules.iter().map(row).collect();
-        table(&["NAME", "CRON", "ZONE", "NEXT", "LAST", "BECAME", "TASKS", "SKIPPED"], &rows)
+        let mut text = table(&["NAME", "CRON", "ZONE", "NEXT", "LAST", "BECAME", "TASKS", "SKIPPED"], &rows);
+        for ScheduleView { name, trouble, .. } in &schedules {
+            text.extend(trouble.as_ref().map(|trouble| format!("\n\n{name}: {}", output::clean(trouble))));
+        }
+        text
     };
     output.either(|| json!({ "schedules": json(&schedules) }), text)?;
     Ok(Exit::Ok)

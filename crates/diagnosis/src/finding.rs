@@ -16,6 +16,13 @@ impl Finding {
     pub(crate) fn new(words: impl Into<String>, remedy: impl Into<Remedy>) -> Self {
         Self { words: words.into(), remedy: Some(remedy.into()) }
     }
+
+    /// Converts the finding to its form in the status.
+    pub(crate) fn published(self) -> proto::finding::Finding {
+        let (remedy, command) =
+            self.remedy.map_or((None, None), |remedy| (Some(remedy.words), remedy.command));
+        proto::finding::finding(self.words, remedy, command)
+    }
 }
 
 /// Converts the description that a member has given of itself into a problem with its remedy.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proto::finding::StalledWork;
 use proto::operate::{Drain, Said};
 use proto::schedule::SchedulesAhead;
 use proto::status::{AbsentNode, CoordinationKind, FenceStatus, LogStatus, MemberStatus, ServerStatus};
@@ -52,6 +53,8 @@ pub struct StatusInput {
     pub drained: BTreeMap<NodeId, Drain>,
     /// Schedules that wait because a former leader's clock was ahead.
     pub schedules_ahead: Option<SchedulesAhead>,
+    /// Schedules and tasks that do not start, as the leader reports them.
+    pub stalled_work: Option<StalledWork>,
     /// Nodes that were members and are absent now. Empty if the leader did not answer.
     pub absent: Vec<AbsentNode>,
     /// Size and limits of the task log, as the leader reports them.

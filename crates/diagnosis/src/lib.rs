@@ -19,6 +19,7 @@
 //! | `condition` | this node's description of its own state |
 //! | `leaderless` | the reason why a cluster has no leader |
 //! | `problems`, `encryption`, `log_space` | problems of a cluster that has a leader |
+//! | `stalled_work` | schedules and tasks that do not start |
 //! | `notes` | facts that are not problems |
 //! | [`health`] | liveness, readiness and leadership checks |
 //! | `finding`, `remedy`, `phrases` | the parts of which sentences are built |
@@ -36,6 +37,7 @@ mod notes;
 mod phrases;
 mod problems;
 mod remedy;
+mod stalled_work;
 mod summary;
 #[cfg(test)]
 mod tests;

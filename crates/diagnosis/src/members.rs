@@ -101,6 +101,7 @@ pub fn merge_response(
         input.paused.clone_from(&theirs.paused);
         input.drained.clone_from(&theirs.drained);
         input.schedules_ahead.clone_from(&theirs.schedules_ahead);
+        input.stalled_work.clone_from(&theirs.stalled_work);
         status.tasks = theirs.tasks;
     }
     for theirs in theirs.members {

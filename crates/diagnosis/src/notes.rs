@@ -23,6 +23,7 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
         None => words,
     };
     let mut notes: Vec<_> = settings.into_iter().map(note).collect();
+    notes.extend(crate::stalled_work::note(input));
     notes.extend(upgrade(input));
     notes.extend(encryption::next_step(input));
     notes.extend(input.vips.notes.iter().cloned());

@@ -19,6 +19,9 @@ pub fn complete(mut status: ClusterStatus, mut input: StatusInput) -> ClusterSta
         me.condition.clone_from(&status.condition);
     }
     let diagnosis = diagnose(&input);
+    if diagnosis.health == Health::Degraded {
+        status.findings = findings(&input).into_iter().map(Finding::published).collect();
+    }
     members::finish(&mut input);
     (status.health, status.summary) = (diagnosis.health, diagnosis.summary);
     (status.remedy, status.command) =
@@ -31,6 +34,7 @@ pub fn complete(mut status: ClusterStatus, mut input: StatusInput) -> ClusterSta
     status.coordination.servers = input.service.servers;
     (status.members, status.fences, status.log) = (input.members, input.fences, input.log);
     status.schedules_ahead = input.schedules_ahead;
+    status.stalled_work = input.stalled_work;
     (status.paused, status.drained, status.absent) = (input.paused, input.drained, input.absent);
     status
 }

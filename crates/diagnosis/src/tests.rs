@@ -87,6 +87,7 @@ fn healthy() -> StatusInput {
         paused: None,
         drained: BTreeMap::new(),
         schedules_ahead: None,
+        stalled_work: None,
         absent: Vec::new(),
         log: Some(LogStatus {
             bytes: 30 << 20,
@@ -255,6 +256,17 @@ fn texts() {
     let first = "nightly".parse().unwrap();
     input.schedules_ahead = Some(SchedulesAhead { first, count: 3, until_ms: 1_797_829_200_000 });
     row("a clock was an hour ahead", &input);
+
+    let mut input = healthy();
+    let cause =
+        |problem: &str| proto::finding::finding(problem.to_owned(), Some("undrain n3".to_owned()), None);
+    let work = input.stalled_work.insert(Default::default());
+    (work.tasks, work.first_task) = (1, Some(cause("task 7: n3 is drained")));
+    row("no node can run a task", &input);
+    let work = input.stalled_work.insert(Default::default());
+    (work.schedules, work.first_schedules) =
+        (3, [("backup".parse().unwrap(), cause("n3 is drained"))].into());
+    row("the runs of schedules do not start", &input);
 
     let mut input = healthy();
     input.exposed = Some(

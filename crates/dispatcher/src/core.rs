@@ -23,6 +23,7 @@ mod farewells;
 mod feed;
 mod gauges;
 mod heartbeats;
+mod hook_dispatch;
 mod hooks;
 mod operations;
 mod reports;
@@ -30,6 +31,7 @@ mod requests;
 mod requeue;
 mod reused_ids;
 mod schedules;
+mod stalled_work;
 mod start_conditions;
 mod starts;
 #[cfg(test)]
@@ -55,6 +57,7 @@ use tokio::sync::watch;
 
 use self::feed::NodesSeen;
 use self::schedules::loaded::Schedules;
+use self::stalled_work::NodelessScan;
 use crate::attempt::{Open, Sent, attempt_id};
 use crate::attempts::Attempts;
 use crate::changes::News;
@@ -62,6 +65,7 @@ use crate::config::OnFailure;
 use crate::effect::{Effect, Now};
 use crate::fence::Fence;
 use crate::fleet::Fleet;
+use crate::hook_slots::HookSlots;
 use crate::members::MemberInfo;
 use crate::metrics::{Counted, Metrics};
 use crate::queue::Queue;
@@ -74,6 +78,7 @@ pub use self::configure::{Configuration, Examined};
 pub use self::gauges::{Gauges, NodeGauge, RunnerSeen};
 pub(crate) use self::requests::Located;
 pub(crate) use self::requeue::Unmet;
+pub use self::schedules::stalls::StallCause;
 
 /// Number of heartbeat intervals after its last answered heartbeat for which a runner counts as present.
 pub(crate) const FRESH_HEARTBEATS: u32 = 3;
@@ -105,6 +110,8 @@ pub(crate) struct Core {
     schedules: Schedules,
     /// Failed tasks for which the command to run after a failure has not been created yet.
     hooks_due: BTreeSet<TaskId>,
+    hook_slots: Box<HookSlots>,
+    nodeless: Box<NodelessScan>,
     /// Size of the log at the last measurement, and the retention limits that follow from it. None before the first measurement.
     measured: Option<(LogStatus, Retention)>,
     effects: Vec<Effect>,
@@ -140,6 +147,8 @@ impl Core {
             waiting: Waiting::default(),
             schedules: Schedules::new(now),
             hooks_due: BTreeSet::new(),
+            hook_slots: Box::default(),
+            nodeless: Box::new(NodelessScan::new(now)),
             measured: None,
             effects: Vec::new(),
             news: Vec::new(),
@@ -300,6 +309,7 @@ impl Core {
             keys,
         };
         self.attempts.insert(id, open);
+        self.hook_opened(now, id);
         // A new leader starts the time anew, which makes this backstop later, never earlier.
         self.set_run_deadline(now.at, id);
     }

@@ -1,5 +1,6 @@
 //! Runners as the leader knows them: which are members, what each offers, and what is to be sent to it.
 
+mod availability;
 mod calls;
 mod placing;
 mod runner;

@@ -39,6 +39,8 @@
 //! **Invariant:** the hook of a failed task is one task under every leader: it is written in front of the record that marks the
 //! failure as handled.
 //!
+//! **Invariant:** a hook slot holds only a hook. The use of hook slots follows from the open attempts and is not stored.
+//!
 //! **Invariant:** retention changes no outcome. The final state of a purged task is written in front of its tombstone, and a task
 //! that reuses an expired id never takes an outcome or output that a node has retained under that id.
 //!
@@ -96,13 +98,14 @@ mod changes;
 mod checkpoints;
 mod fence;
 mod fleet;
+mod hook_slots;
 mod queue;
 mod waiting;
 mod watch;
 
 // The core, and its sequences that touch several owners.
 mod core;
-pub use crate::core::{Configuration, Examined, Gauges, NodeGauge, RunnerSeen};
+pub use crate::core::{Configuration, Examined, Gauges, NodeGauge, RunnerSeen, StallCause};
 
 #[cfg(test)]
 mod tests;

@@ -45,6 +45,8 @@ struct Class {
     /// Lanes that do not wait for a lock or limit, by the position of their first task.
     ready: BTreeMap<Place, LaneId>,
     standing: Standing,
+    /// Number of tasks in all lanes.
+    len: usize,
 }
 
 /// What has to happen before a class of tasks is looked at again.
@@ -58,11 +60,6 @@ enum Standing {
 }
 
 impl Class {
-    /// Returns true unless no node of the cluster could ever run the tasks.
-    fn is_possible(&self) -> bool {
-        !matches!(&self.standing, Standing::Parked(parked) if !parked.possible)
-    }
-
     fn first(&self) -> Option<Place> {
         self.ready.first_key_value().map(|(place, _)| *place)
     }
@@ -303,18 +300,28 @@ impl Queue {
         self.tasks.range(..place).take(limit).count()
     }
 
-    /// Returns true if the task at a position can start as soon as a node has a free slot.
+    /// Returns true if the task at a position waits for a node or a slot, and not for a lock or limit.
     pub(crate) fn only_lacks_a_slot(&self, place: Place) -> bool {
         let lane = self.tasks.get(&place).and_then(|(_, lane)| self.lanes.get(lane));
-        lane.is_some_and(|lane| {
-            lane.waits_for.is_none() && self.classes.get(&lane.class).is_some_and(Class::is_possible)
-        })
+        lane.is_some_and(|lane| lane.waits_for.is_none())
     }
 
-    /// Returns the first task of each class that only lacks a free slot.
-    pub(crate) fn first_of_classes(&self) -> impl Iterator<Item = TaskId> {
-        let classes = self.classes.values().filter(|class| class.is_possible());
+    /// Returns, for each of the `limit` oldest classes, its first task that waits for no lock or limit.
+    pub(crate) fn first_of_classes(&self, limit: usize) -> impl Iterator<Item = TaskId> {
+        let classes = self.classes.values().take(limit);
         classes.filter_map(|class| self.tasks.get(&class.first()?)).map(|(task, _)| *task)
+    }
+
+    /// Returns the classes that are older than `before`, newest first, each with its need, its number of tasks and its first task.
+    pub(crate) fn classes_before(
+        &self,
+        before: Option<ClassId>,
+    ) -> impl Iterator<Item = (ClassId, &Need, usize, Option<TaskId>)> {
+        self.classes.range(..before.unwrap_or(ClassId(u64::MAX))).rev().map(|(id, class)| {
+            let held = || self.lanes.get(class.lanes.values().next()?)?.tasks.first().copied();
+            let first = class.first().or_else(held).and_then(|place| self.tasks.get(&place));
+            (*id, &*class.need, class.len, first.map(|(task, _)| *task))
+        })
     }
 
     fn new_id(&mut self) -> u64 {
@@ -326,7 +333,7 @@ impl Queue {
         let (id, need) = (ClassId(self.new_id()), Arc::new(need));
         self.by_need.insert(Arc::clone(&need), id);
         let (lanes, ready) = (BTreeMap::new(), BTreeMap::new());
-        self.classes.insert(id, Class { need, lanes, ready, standing: Standing::Due });
+        self.classes.insert(id, Class { need, lanes, ready, standing: Standing::Due, len: 0 });
         id
     }
 
@@ -365,7 +372,11 @@ impl Queue {
     fn change_lane(&mut self, id: LaneId, change: impl FnOnce(&mut BTreeSet<Place>) -> bool) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
         let before = lane.tasks.first().copied();
+        let len_before = lane.tasks.len();
         change(&mut lane.tasks);
+        if let Some(class) = self.classes.get_mut(&lane.class) {
+            class.len = (class.len + lane.tasks.len()).saturating_sub(len_before);
+        }
         let after = lane.tasks.first().copied();
         if before == after {
             return;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
+use crate::finding::StalledWork;
 use crate::runner::NodeFault;
 use crate::schedule::SchedulesAhead;
 
@@ -227,6 +228,9 @@ pub struct Operations {
     /// Schedules that create no tasks for now, because an earlier leader's clock was ahead; none if this affects no schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedules_ahead: Option<SchedulesAhead>,
+    /// Schedules and tasks that do not start; none if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stalled_work: Option<StalledWork>,
 }
 
 /// Result of an [`OperateOrder`].

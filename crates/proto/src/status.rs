@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::finding::{Finding, StalledWork};
 use crate::operate::{Drain, Said};
 use crate::runner::NodeFault;
 use crate::schedule::SchedulesAhead;
@@ -25,6 +26,9 @@ pub struct ClusterStatus {
     /// Command of the remedy, if it can be typed. The text of the remedy contains it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<RemedyCommand>,
+    /// All problems that the summary names, each with its remedy, the most urgent first. Empty unless the cluster is degraded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<Finding>,
     /// Remarks that do not affect the cluster's health, as sentences.
     #[serde(default)]
     pub notes: Vec<String>,
@@ -68,6 +72,9 @@ pub struct ClusterStatus {
     /// without the leader's answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedules_ahead: Option<SchedulesAhead>,
+    /// Schedules and tasks that do not start. None if there are none, or without the leader's answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stalled_work: Option<StalledWork>,
     /// Access rules of the answering node. None if it runs a release before 0.2.0, which lets everybody in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessStatus>,

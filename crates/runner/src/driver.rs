@@ -10,6 +10,7 @@ mod ends;
 mod health;
 mod heartbeats;
 mod outcomes;
+mod slots;
 mod stop;
 
 use std::collections::{BTreeSet, HashMap};
@@ -121,6 +122,8 @@ struct LiveAttempt {
     end: watch::Sender<Option<EndRequest>>,
     /// True if the work runs inside the daemon, and so ends with it.
     in_process: bool,
+    /// True for a hook, and for an adopted attempt, whose task is not known.
+    may_be_hook: bool,
     /// The attempt's progress reports and checkpoints.
     reports: Reports,
     /// The leader that has received reports of this attempt, by its token, and the number of reports that it has received.

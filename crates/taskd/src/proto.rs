@@ -85,6 +85,7 @@ pub mod schedule {
 
 /// The cluster's status, as `taskd cluster status` reports it.
 pub mod status {
+    pub use ::proto::finding::{Finding, StalledWork};
     pub use ::proto::status::{
         AbsentNode, AccessStatus, ClusterStatus, Condition, ConditionKind, CoordinationKind,
         CoordinationService, CoordinationStatus, EncryptionStatus, FenceStatus, Health, LeaderStatus,

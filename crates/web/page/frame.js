@@ -23,15 +23,20 @@ export function status() {
   if (s.refused && (!s.status || s.lost)) return html`<div class="sentence warn">
     <p id="sentence">${state("no_answer", "NO ACCESS")}: ${named(s.refused)}</p><p class="remedy"><button data-do="login">Log in</button></p></div>`;
   if (!s.status && !s.lost) return html`<div class="sentence"><p>Asking this node…</p></div>`;
-  const { health, summary, remedy, command } = s.lost ? noAnswer() : s.status;
+  const { health, summary, remedy, command, findings = [] } = s.lost ? noAnswer() : s.status;
   const known = s.status && staleSince();
   const [, word, rest] = /^([A-Z ]*[A-Z])\b(.*)$/s.exec(summary) ?? [null, health.replace("_", " "), `: ${summary}`];
   return html`<div class="sentence ${tone(health)} ${s.view ? "brief" : ""}">
     <p id="sentence">${state(health, word)}${named(rest)}</p>
-    ${remedy ? html`<p class="remedy"><b>What to do:</b> ${command ? typed(remedy, command.line) : named(remedy)}</p>` : nothing}
+    ${findings.length > 1 ? findings.map(finding) : remedy ? html`<p class="remedy">${fix(remedy, command)}</p>` : nothing}
     ${known ? html`<p class="known">What is grey was known at ${clock(known)}</p>` : nothing}
   </div>`;
 }
+
+const fix = (remedy, command) => html`<b>What to do:</b> ${command ? typed(remedy, command.line) : named(remedy)}`;
+
+/** One of several problems, with its own remedy. */
+const finding = ({ problem, remedy, command }) => html`<p class="remedy">${named(problem)}${remedy ? html`. ${fix(remedy, command)}` : nothing}</p>`;
 
 /** The remedy contains its command, which can be copied there. */
 function typed(remedy, line) {

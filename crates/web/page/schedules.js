@@ -19,6 +19,7 @@ export const became = (schedule) => after(schedule)?.state ?? schedule.last_stat
 function stands(schedule) {
   const { paused, last, last_state } = schedule;
   if (paused) return state("paused");
+  if (schedule.trouble) return state("conflict", "stalled");
   if (after(schedule)) return state(became(schedule));
   if (!last) return state("never", "not yet");
   if (last.end === "missed") return state("missed");

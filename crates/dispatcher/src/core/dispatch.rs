@@ -19,6 +19,8 @@ impl Core {
     /// leader. Returns true if work is left, so that the next call should follow at once.
     pub(crate) fn dispatch(&mut self, now: Now) -> bool {
         let more = self.catch_up(now);
+        // Hooks get regular slots only after they have taken all hook slots that they can get.
+        while self.assign_hooks(now) {}
         self.assign_waiting(now) || more
     }
 

@@ -144,6 +144,7 @@ impl Core {
         }
         self.give_back(attempt, &open.keys);
         self.uncount(attempt, &open.node);
+        self.hook_closed(now, attempt, &open.node);
         self.fleet.free_slots(attempt, &open, now.at);
         self.dispatch_due = true;
         Some(open)

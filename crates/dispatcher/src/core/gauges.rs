@@ -11,22 +11,22 @@ use proto::task::TaskState;
 use task_store::{Schedule, Task};
 
 use super::Core;
+use super::schedules::stalls::{RUNS_MAX, StallCause};
 use crate::effect::Now;
 use crate::metrics::SCHEDULES_MAX;
 
 /// Number of waiting tasks that are looked at to find the oldest, so that the answer takes no time with a million of them.
 const LOOKS_MAX: usize = 1_024;
 
-/// Number of a schedule's runs that are looked at to find the last success.
-const RUNS_MAX: usize = 100;
-
 /// The leader's present numbers.
 #[derive(Clone, Debug)]
 pub struct Gauges {
     /// Number of tasks in each state, states without tasks included.
     pub tasks: Vec<(TaskState, u64)>,
-    /// Time for which the oldest of the tasks has waited that only lack a free slot. Zero if there is none.
+    /// Time for which the oldest of the tasks has waited that lack a slot or a suitable node. Zero if there is none.
     pub queue_oldest: Duration,
+    /// Number of queued tasks that no available node can run.
+    pub tasks_without_node: u64,
     /// Size and limits of the task log.
     pub log: LogStatus,
     /// Every node that the leader knows of.
@@ -36,6 +36,8 @@ pub struct Gauges {
     /// For each schedule that is not paused, the ticks without a success since the last one with a success. After the first 500
     /// names, the highest number of the others has none.
     pub since_success: Vec<(Option<String>, u64)>,
+    /// The first 500 schedules whose runs do not start, each with the cause.
+    pub stalled_schedules: Vec<(String, StallCause)>,
 }
 
 /// A node in [`Gauges`].
@@ -91,31 +93,36 @@ impl Core {
             let state = self.node_state(now, node, Some(runner));
             NodeGauge { node: node.clone(), state, drained, attempts }
         });
+        let stalled = self.stalled_schedules(now).take(SCHEDULES_MAX);
         Gauges {
             tasks: TaskState::ALL.into_iter().map(|state| (state, count(state))).collect(),
             queue_oldest: self.queue_oldest(now),
             log,
             nodes: nodes.collect(),
             paused: self.db.settings().paused().is_some(),
-            since_success: self.since_success(),
+            since_success: self.since_success(now),
+            tasks_without_node: self.nodeless.tasks(),
+            stalled_schedules: stalled
+                .map(|(schedule, cause)| (schedule.name().to_string(), cause))
+                .collect(),
         }
     }
 
-    /// Returns for how long the oldest of the tasks has waited that only lack a free slot.
+    /// Returns for how long the oldest of the tasks has waited that lack a slot or a suitable node.
     ///
     /// The result is exact unless very many tasks with different priorities wait: then an old task of low priority may be missed.
     fn queue_oldest(&self, now: Now) -> Duration {
         let only_lacks_a_slot = |task: &&Task| self.queue.only_lacks_a_slot(self.place(task));
         let first = self.db.queued().take(LOOKS_MAX).filter(only_lacks_a_slot);
-        let heads = self.queue.first_of_classes().take(LOOKS_MAX).filter_map(|task| self.db.get(task));
+        let heads = self.queue.first_of_classes(LOOKS_MAX).filter_map(|task| self.db.get(task));
         let since_ms = first.chain(heads).map(Task::waits_since_ms).min().unwrap_or(now.wall_ms);
         Duration::from_millis(now.wall_ms.saturating_sub(since_ms))
     }
 
-    fn since_success(&self) -> Vec<(Option<String>, u64)> {
+    fn since_success(&self, now: Now) -> Vec<(Option<String>, u64)> {
         let (mut named, mut others) = (Vec::new(), None);
         for schedule in self.db.schedules_after(None).filter(|schedule| !schedule.paused) {
-            let (name, ticks) = (schedule.name().as_str(), self.ticks_since_success(schedule));
+            let (name, ticks) = (schedule.name().as_str(), self.ticks_since_success(now, schedule));
             if named.len() < SCHEDULES_MAX && name != OTHER {
                 named.push((Some(name.to_owned()), ticks));
             } else {
@@ -126,17 +133,17 @@ impl Core {
         named
     }
 
-    /// Returns how many ticks of the schedule have failed or were skipped since the last success. It follows from the records, so
-    /// that every leader knows it.
-    fn ticks_since_success(&self, schedule: &Schedule) -> u64 {
+    /// Returns how many ticks of the schedule have failed or were skipped since the last success. Waiting runs count only while
+    /// the schedule is stalled, because a short queue is normal.
+    fn ticks_since_success(&self, now: Now, schedule: &Schedule) -> u64 {
         let progress = &schedule.progress;
         let runs = self.db.last_runs(schedule.name()).take(RUNS_MAX);
         let failed = runs.take_while(|run| run.state != TaskState::Succeeded).count() as u64;
         // Ticks were skipped for a task that still runs. Once it has ended, its own end counts.
-        let last = progress.last_task.and_then(|task| self.db.get(task));
-        let skipped =
-            if last.is_some_and(|task| !task.state.is_final()) { progress.skipped_for_it } else { 0 };
+        let skipped = self.ticks_skipped(schedule);
+        let stalled = self.reported_stall(now, schedule);
+        let waiting = stalled.map_or(0, |_| self.waiting_runs(schedule.name()).count() as u64);
         let missed = progress.last.is_some_and(|tick| tick.end == proto::schedule::TickEnd::Missed);
-        failed + skipped + u64::from(missed)
+        failed + skipped + waiting + u64::from(missed)
     }
 }

@@ -35,6 +35,7 @@ impl Core {
         self.db.allowed(&offered, now.wall_ms);
         self.fleet.offer(&node, now.at, capacity);
         self.adopted(now, &node, incarnation, &ended_incarnations, &running);
+        self.count_hook_slots(now, &node);
         if !known {
             self.fleet.check_gone();
         }

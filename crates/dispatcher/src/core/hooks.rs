@@ -25,7 +25,7 @@ const PRIORITY: i32 = 100;
 
 /// Key of the limit for commands that run after failures, and how many of them may run at the same time. So ten thousand failures
 /// at once still leave room for other tasks.
-const AT_A_TIME: (&str, u32) = ("taskd/on-failure", 8);
+pub(super) const AT_A_TIME: (&str, u32) = ("taskd/on-failure", 8);
 
 /// Pause before the first retry of a command that runs after a failure, in milliseconds. With the default of five retries it is
 /// tried for about five minutes, long enough for a mail server to restart.
@@ -33,6 +33,10 @@ const BACKOFF_MS: u64 = 10_000;
 
 /// Run timeout of a command that runs after a failure, in milliseconds. It keeps a command that hangs from blocking the others.
 const RUN_TIMEOUT_MS: u64 = 600_000;
+
+/// Number of waiting hooks below which a new hook is exempt from the limits of the queue. Hung tasks can fill the queue, and
+/// the failures that follow must still be reported.
+const WAITING_EXEMPT: usize = 64;
 
 /// Maximum length of the failed task's name inside the name of the task that runs the command, in bytes.
 const NAME_BYTES_MAX: usize = 200;
@@ -132,7 +136,9 @@ impl Core {
         spec.rules = Some(Box::new(Rules { limits, ..Rules::default() }));
 
         self.check_kind(KIND)?;
-        self.check_room(KIND, spec.payload.len() as u64).map_err(|error| error.message)?;
+        if self.hook_slots.waiting() >= WAITING_EXEMPT {
+            self.check_room(KIND, spec.payload.len() as u64).map_err(|error| error.message)?;
+        }
         let bytes = record_bytes(&spec) + spec.payload.len() as u64;
         *room = room.checked_sub(bytes).ok_or("the task log's budget is used up")?;
         self.create(now, hook, spec, None);

@@ -280,6 +280,7 @@ impl Core {
             quotas: quotas.collect(),
             nodes: all.into_iter().map(|(node, runner)| self.node_view(now, node, runner)).collect(),
             schedules_ahead: self.schedules_ahead(now),
+            stalled_work: self.stalled_work(now),
         }
     }
 
@@ -310,7 +311,7 @@ impl Core {
             state,
             drain: drain.cloned(),
             slots: runner.map_or(0, |runner| runner.capacity.slots),
-            used: runner.map_or(0, |runner| runner.used),
+            used: runner.map_or(0, |runner| runner.used.saturating_sub(runner.hook_slots_used)),
             attempts,
             labels: runner.map(|runner| runner.capacity.labels.clone()).unwrap_or_default(),
             kinds: runner.map(|runner| runner.capacity.kinds.clone()).unwrap_or_default(),

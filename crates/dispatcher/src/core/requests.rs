@@ -7,7 +7,7 @@ use coord::log::BodyRef;
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
 use proto::task::{TaskSpec, TaskState, TaskView};
 use proto::{AttemptId, NodeId, TaskId};
-use task_store::{FRESH, READER, Task, WAITER, record_bytes};
+use task_store::{FRESH, READER, Task, WAITER, hook_task, record_bytes};
 
 use super::Core;
 use crate::attempt::{Sent, attempt_id};
@@ -56,7 +56,8 @@ impl Core {
         if let Err(error) = spec.check() {
             return refuse(ApiErrorKind::Invalid, error.to_string());
         }
-        if self.db.is_reserved(submission.id) {
+        let imitates_hook = proto::hook::key(spec).is_some_and(|key| hook_task(key) == submission.id);
+        if imitates_hook || self.db.is_reserved(submission.id) {
             return refuse(
                 ApiErrorKind::Invalid,
                 "the task id is taken by something else: draw it at random".to_owned(),

@@ -39,6 +39,7 @@ impl Core {
     pub(super) fn enqueue(&mut self, now: Now, id: TaskId) {
         if let Some(task) = self.db.get(id) {
             self.queue.insert(Need::of(&task.spec), self.place(task), id);
+            self.hook_slots.enqueue(task);
             self.dispatch_due = true;
             self.set_queue_deadline(now, id);
             self.check_placing(now, id);
@@ -49,6 +50,7 @@ impl Core {
     pub(super) fn stop_waiting(&mut self, id: TaskId) {
         self.clear_queue_deadline(id);
         self.unblock(id);
+        self.hook_slots.dequeue(id);
         if self.waiting.end_delay(id) {
             return;
         }
@@ -90,6 +92,9 @@ impl Core {
         self.end_extensions(now);
         self.fence_silent(now);
         self.end_unplaceable(now);
+        self.hook_slots.recheck();
+        self.scan_schedules(now);
+        self.scan_queue(now);
         if !self.has_pending_completions() && !self.has_pending_ticks() && !self.has_pending_hooks() {
             self.forget_tasks(now);
         }

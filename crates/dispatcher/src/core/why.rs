@@ -6,7 +6,7 @@ use clock::Instant;
 use proto::api::Why;
 use proto::runner::NodeFault;
 use proto::status::FenceStatus;
-use proto::task::{Condition, LostPolicy, TaskState};
+use proto::task::{Condition, LostPolicy, TaskSpec, TaskState};
 use proto::{AttemptId, NodeId};
 use task_store::Task;
 use text::seconds;
@@ -42,7 +42,7 @@ impl Core {
                         .to_owned(),
                     Some("taskd cluster status".to_owned()),
                 ),
-                None => self.why_waiting(now, task),
+                None => self.why_unassigned(now, &task.spec, Some(task)),
             },
             TaskState::Running | TaskState::Cancelling => self.why_open(now, task),
             _ => self.why_final(task),
@@ -118,8 +118,9 @@ impl Core {
         (reason, Some(format!("taskd task why {}", attempt.task)))
     }
 
-    fn why_waiting(&self, now: Now, task: &Task) -> Reason {
-        let need = Need::of(&task.spec);
+    /// Explains why a task with this specification gets no node. `task` is the queued task, if there is one.
+    pub(super) fn why_unassigned(&self, now: Now, spec: &TaskSpec, task: Option<&Task>) -> Reason {
+        let need = Need::of(spec);
         if let Some(said) = self.db.settings().paused() {
             return (
                 format!("the cluster is paused {}, and nothing new starts", words(now, said)),
@@ -173,6 +174,7 @@ impl Core {
         if slots == 0 {
             return ("the nodes that could run it have no slots".to_owned(), None);
         }
+        let Some(task) = task else { return ("no node that could run it accepts work".to_owned(), None) };
         if let Some(reason) = self.why_quota(&need) {
             return reason;
         }

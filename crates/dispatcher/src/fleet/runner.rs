@@ -37,8 +37,10 @@ pub(crate) struct Runner {
     pub(crate) hold_until: Option<Instant>,
     /// True if an operator has drained the node, so that it gets no further task.
     pub(super) drained: bool,
-    /// Number of slots that attempts occupy.
+    /// Number of slots that attempts occupy, including hook slots.
     pub(crate) used: u32,
+    /// Part of `used` that is in hook slots.
+    pub(crate) hook_slots_used: u32,
     /// Attempts that have yet to be sent to the runner, in this order.
     pub(crate) outbox: VecDeque<AttemptId>,
     /// Number of calls under way that ask the runner to start attempts.
@@ -74,6 +76,7 @@ impl Runner {
             hold_until: None,
             drained: false,
             used: 0,
+            hook_slots_used: 0,
             outbox: VecDeque::new(),
             calls: 0,
             ask: BTreeMap::new(),
@@ -120,7 +123,7 @@ impl Runner {
 
     /// Returns the number of free slots according to the leader.
     pub(crate) fn free(&self) -> u32 {
-        self.capacity.slots.saturating_sub(self.used)
+        self.capacity.slots.saturating_sub(self.used.saturating_sub(self.hook_slots_used))
     }
 
     /// Returns the number of slots that new tasks can get now. It is zero if the runner takes no work.

@@ -30,12 +30,17 @@ pub(crate) fn down(file: &str, unit: Option<&str>) -> Report {
 
 fn health(status: &ClusterStatus) -> Report {
     let remedy = status.remedy.clone().unwrap_or_else(|| "taskd cluster status shows each node".to_owned());
+    let remedy = proto::finding::further_remedies(status).fold(remedy, |all, next| format!("{all}; {next}"));
     let finding = match status.health {
         Health::Healthy => None,
         Health::Degraded => Some(Finding::warning(
             "cluster-degraded",
             &status.summary,
-            "tasks run, but with less than the cluster should have",
+            if status.stalled_work.as_ref().is_some_and(|work| work.schedules > 0) {
+                "scheduled work is not done"
+            } else {
+                "tasks run, but with less than the cluster should have"
+            },
             remedy,
         )),
         Health::NoLeader => Some(Finding::error(

@@ -37,7 +37,8 @@ pub(crate) fn limits(daemon: &Daemon, config: &Config) -> Report {
             raise("LimitNOFILE", "65536", "nofile"),
         ));
     }
-    let wanted = PROCESSES + PROCESSES_PER_SLOT * u64::from(config.node.slots());
+    let wanted =
+        PROCESSES + PROCESSES_PER_SLOT * (u64::from(config.node.slots()) + u64::from(proto::hook::SLOTS));
     if let Some(limit) = processes.filter(|limit| *limit < wanted) {
         findings.push(Finding::warning(
             "processes",
@@ -79,8 +80,8 @@ mod tests {
             (node(Some(1_024), None, false), vec![]),
             (node(Some(256), None, false), vec!["open-files"]),
             (node(Some(1_024), None, true), vec!["open-files"]),
-            (node(Some(65_536), Some(96), true), vec![]),
-            (node(None, Some(95), true), vec!["processes"]),
+            (node(Some(65_536), Some(128), true), vec![]),
+            (node(None, Some(127), true), vec!["processes"]),
             (Daemon { without_namespaces: true, ..node(None, None, true) }, vec!["no-pid-namespaces"]),
             (Daemon { without_namespaces: true, user: 998, ..node(None, None, true) }, vec![]),
         ] {

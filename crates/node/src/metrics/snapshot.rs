@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coord::LinkState;
-use dispatcher::{Gauges, NodeGauge};
+use dispatcher::{Gauges, NodeGauge, StallCause};
 use instruments::OTHER;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -43,6 +43,8 @@ pub(super) struct Snapshot {
     /// True if this node leads and dispatches tasks.
     pub(super) dispatches: bool,
     pub(super) gauges: Vec<Gauge>,
+    /// The schedules whose runs do not start, each with the cause. `None` unless this node leads.
+    stalled_schedules: Option<Vec<(String, StallCause)>>,
 }
 
 /// Builds a metric with one value; without any if `value` is none.
@@ -79,12 +81,13 @@ impl Snapshot {
             Some(dispatcher) => dispatcher.gauges(DISPATCHER_WITHIN).await,
             None => None,
         };
+        let stalled_schedules = led.as_ref().map(|led| led.stalled_schedules.clone());
         let mut gauges = of_node(sources, &published);
         if dispatcher.is_some() {
             let absent = published.view.as_ref().map_or(&[][..], |view| view.absent.as_slice());
             gauges.extend(led.into_iter().flat_map(|led| of_leader(&led, absent)));
         }
-        Self { dispatches: dispatcher.is_some(), gauges }
+        Self { dispatches: dispatcher.is_some(), gauges, stalled_schedules }
     }
 }
 
@@ -181,8 +184,13 @@ fn of_leader(led: &Gauges, absent: &[AbsentNode]) -> Vec<Gauge> {
         ),
         one(
             "queue_oldest_seconds",
-            "Time for which the oldest of the tasks has waited that only lack a free slot",
+            "Time for which the oldest of the tasks has waited that lack a slot or a suitable node",
             Some(led.queue_oldest.as_secs_f64()),
+        ),
+        one(
+            "tasks_without_node",
+            "Queued tasks that no available node can run",
+            Some(number(led.tasks_without_node)),
         ),
         one(
             "log_live_bytes",
@@ -194,7 +202,7 @@ fn of_leader(led: &Gauges, absent: &[AbsentNode]) -> Vec<Gauge> {
         one("paused", "1 while an operator has paused the cluster", Some(yes(led.paused))),
         by(
             "schedule_ticks_since_success",
-            "Ticks that failed or were skipped since the last one whose task succeeded",
+            "Ticks that failed, were skipped or are stalled since the last one whose task succeeded",
             "schedule",
             since_success,
         ),
@@ -232,6 +240,15 @@ impl Collector for Snapshot {
                 } else {
                     metric.encode_family(&[(*label, value_of_label.as_str())])?.encode_gauge(value)?;
                 }
+            }
+        }
+        if let Some(stalled) = &self.stalled_schedules {
+            let help = "1 for each schedule whose runs do not start";
+            let mut metric = encoder.encode_descriptor("schedule_stalled", help, None, MetricType::Gauge)?;
+            for (name, cause) in stalled {
+                metric
+                    .encode_family(&[("schedule", name.as_str()), ("cause", cause.as_str())])?
+                    .encode_gauge(&1.0)?;
             }
         }
         Ok(())

@@ -57,6 +57,7 @@ pub(super) fn input(identity: &Identity, published: &NodeState, now: Instant) ->
         paused: None,
         drained: BTreeMap::new(),
         schedules_ahead: None,
+        stalled_work: None,
         absent: view.map_or_else(Vec::new, |view| view.absent.clone()),
         log: None,
         flapping: published.peer_history.flapping(now),

@@ -155,7 +155,9 @@ impl Reporter {
         let coordination = &mut status.coordination;
         let servers = coordination.servers.iter_mut().map(|server| &mut server.address);
         let texts = [&mut coordination.hosts, &mut status.summary].into_iter().chain(servers);
-        for text in texts.chain(&mut status.remedy).chain(&mut status.notes) {
+        let findings =
+            status.findings.iter_mut().flat_map(|it| it.remedy.iter_mut().chain([&mut it.problem]));
+        for text in texts.chain(&mut status.remedy).chain(&mut status.notes).chain(findings) {
             for (near, server) in &*self.ways {
                 if text.contains(near) {
                     *text = text.replace(near, server);
@@ -256,6 +258,7 @@ fn frame(identity: &Identity, published: &NodeState, now: Instant) -> ClusterSta
         summary: String::new(),
         remedy: None,
         command: None,
+        findings: Vec::new(),
         notes: Vec::new(),
         answered_by: identity.node.clone(),
         condition: None,
@@ -270,6 +273,7 @@ fn frame(identity: &Identity, published: &NodeState, now: Instant) -> ClusterSta
         paused: None,
         drained: BTreeMap::new(),
         schedules_ahead: None,
+        stalled_work: None,
         absent: Vec::new(),
         access: None,
     }

@@ -28,6 +28,7 @@ impl Driver {
                 kind: "exec".to_owned(),
                 end,
                 in_process: false,
+                may_be_hook: true,
                 reports,
                 sent_reports: None,
                 adopted_until: Some(until),

@@ -17,7 +17,6 @@ use crate::attempt::{self, Control, Ended};
 use crate::blocking::blocking;
 use crate::handle::{Reply, Request};
 use crate::in_process::{self, Begun, InProcessAttempt, Together};
-use crate::ledger::UNACKNOWLEDGED_MAX;
 use crate::process;
 use crate::readers::Read;
 use crate::service::{Execution, Holds, Reports, Right, Task};
@@ -100,13 +99,10 @@ impl Driver {
         if self.refusals.contains(attempt) {
             return refused(GIVEN_UP.to_owned());
         }
-        let full = self.live.len() >= self.options.slots as usize;
-        if full
-            || self.live.len() + self.ledger.unacknowledged()
-                >= UNACKNOWLEDGED_MAX + self.options.slots as usize
-        {
+        if !self.has_room_for(&spec) {
             return StartReply::Busy;
         }
+        let may_be_hook = proto::hook::key(&spec).is_some();
         let clock = Arc::clone(&self.options.clock);
         let (reports, progress_timeout) = (Reports::default(), spec.rules().progress_timeout_ms);
         let inside = InProcessAttempt {
@@ -188,6 +184,7 @@ impl Driver {
                 kind: spec.kind,
                 end,
                 in_process,
+                may_be_hook,
                 reports,
                 sent_reports: None,
                 adopted_until: None,

@@ -54,7 +54,8 @@ impl Driver {
     fn abilities(&self) -> BTreeMap<String, String> {
         let why = |ability: &Ability| self.lacks(*ability).unwrap_or_default().to_owned();
         let abilities = Ability::ALL.iter().map(|ability| (ability.to_string(), why(ability)));
-        abilities.chain(self.secrets.abilities()).collect()
+        let hook_slots = (proto::hook::ABILITY.to_owned(), String::new());
+        abilities.chain(self.secrets.abilities()).chain([hook_slots]).collect()
     }
 
     /// Returns the reason why this node lacks an ability; none if it has it.

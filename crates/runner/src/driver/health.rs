@@ -48,14 +48,14 @@ impl Driver {
     pub(super) fn check(&mut self, now: Instant) {
         let runs = self.mode == Mode::Running;
         if self.inspect_at.take_if(|at| now >= *at).is_some() && runs {
-            let (shims, slots, processes) = (Arc::clone(&self.shims), self.options.slots, self.processes);
+            let (shims, slots, processes) = (Arc::clone(&self.shims), self.attempts_max(), self.processes);
             self.spawn_job("a look at the node", async move {
                 let unfit = try_blocking(move || Ok(check::looks_unfit(&shims, slots, processes))).await;
                 Job::Inspected(unfit.unwrap_or(true))
             });
         }
         if self.fitness.check_is_due(now) && runs {
-            let (shims, slots, processes) = (Arc::clone(&self.shims), self.options.slots, self.processes);
+            let (shims, slots, processes) = (Arc::clone(&self.shims), self.attempts_max(), self.processes);
             self.spawn_job("a check of the node", async move {
                 Job::Checked(check::check(shims, slots, processes).await)
             });

@@ -193,3 +193,22 @@ async fn each_start_gets_its_own_answer() {
     assert_eq!(handle.server().start(context::current(), batch).await, Err(Refusal::Draining));
     let _ = draining.stop(crate::common::PATIENCE).await;
 }
+
+#[tokio::test]
+async fn hooks_have_slots_of_their_own() {
+    use StartReply::{Accepted, Busy};
+    let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
+    let mut options = options(dir.path(), &link, 1);
+    options.slots = 2;
+    let node = Node::boot(options, &link).await;
+    let key = |is_hook: bool| is_hook.then(|| "on-failure/1/1".to_owned());
+    // No attempt of a batch ends before the batch is answered.
+    let starts = (1..).zip([true, false, false, false, true, true, true, true]).map(|(n, is_hook)| Start {
+        attempt: attempt(n),
+        spec: TaskSpec { idempotency_key: key(is_hook), ..noop() },
+        checkpoint: None,
+    });
+    let replies = node.try_start(node.batch(starts.collect())).await.unwrap();
+    assert_eq!(replies, [Accepted, Accepted, Accepted, Busy, Accepted, Accepted, Accepted, Busy]);
+    node.stop().await;
+}

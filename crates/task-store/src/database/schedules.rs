@@ -52,8 +52,13 @@ impl Database {
 
     /// Returns the oldest unfinished task of a schedule.
     pub fn unfinished_run(&self, schedule: &ScheduleName) -> Option<TaskId> {
-        let mut runs = self.unfinished_runs.0.range((schedule.clone(), 0)..=(schedule.clone(), u64::MAX));
-        runs.next().map(|(_, id)| *id)
+        self.unfinished_runs(schedule).next().map(Task::id)
+    }
+
+    /// Returns the unfinished tasks of a schedule, oldest first.
+    pub fn unfinished_runs(&self, schedule: &ScheduleName) -> impl DoubleEndedIterator<Item = &Task> {
+        let runs = self.unfinished_runs.0.range((schedule.clone(), 0)..=(schedule.clone(), u64::MAX));
+        runs.filter_map(|(_, id)| self.get(*id))
     }
 
     /// Returns the finished tasks of a schedule that are kept, newest first.

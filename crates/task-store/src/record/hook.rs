@@ -1,16 +1,14 @@
 //! Assignment of hooks to the failures that they follow.
 
 use proto::TaskId;
+use proto::hook::KEY_PREFIX;
 
 use super::{Task, hook_task};
-
-/// Start of the idempotency key of every task that runs a command after a failure.
-const KEY: &str = "on-failure/";
 
 /// Returns the failed task because of which this one runs a command. None if this task runs for another reason.
 pub fn hook_of(task: &Task) -> Option<TaskId> {
     let key = task.spec.idempotency_key.as_deref()?;
-    let (failed, _) = key.strip_prefix(KEY)?.split_once('/')?;
+    let (failed, _) = key.strip_prefix(KEY_PREFIX)?.split_once('/')?;
     // Clients can submit such a key, but not together with the id that follows from it.
     if hook_task(key) == task.id { failed.parse().ok() } else { None }
 }
@@ -24,7 +22,7 @@ pub(crate) fn needs_hook(task: &Task, for_all: bool) -> bool {
 
 /// Returns the idempotency key of the task that runs a command because of this failure.
 pub fn hook_key(task: &Task) -> String {
-    format!("{KEY}{}/{}", task.id, task.finished_ms.unwrap_or(0))
+    format!("{KEY_PREFIX}{}/{}", task.id, task.finished_ms.unwrap_or(0))
 }
 
 #[cfg(test)]

@@ -115,3 +115,16 @@ async fn each_failure_runs_its_command_once_although_the_leader_is_killed() {
     assert_eq!(said.len(), TASKS, "{said:#?}");
     assert_eq!(heard, ids);
 }
+
+#[tokio::test]
+async fn a_hook_runs_while_hung_tasks_occupy_all_slots() {
+    let mut cluster = Cluster::embedded(|config| config.set("node.slots", "1"));
+    cluster.nodes[0].spawn();
+    cluster.healthy(1).await;
+    let hung = cluster.submit(&["--", "sleep", "600"]).await;
+    cluster.reaches(&hung, &["running"]).await;
+    let file = cluster.dir.path().join("alerts");
+    let id = cluster.submit(&["--queue-timeout", "1ms", "--on-failure", &note(&file), "--", "true"]).await;
+    assert!(grows_to(&file, 1).await[0].starts_with(&id));
+    cluster.reaches(&hung, &["running"]).await;
+}

@@ -157,3 +157,29 @@ async fn a_crontab_means_what_it_means_to_cron() {
     assert!(first.iter().all(|tick| (tick / DAY_MS + 4).is_multiple_of(7)), "{first:?}");
     assert!(first.windows(2).all(|two| two[1] >= two[0] + 27 * DAY_MS), "{first:?}");
 }
+
+#[tokio::test]
+async fn every_node_reports_a_schedule_that_no_node_can_run() {
+    let cluster = Cluster::start(2).await;
+    let add = ["schedule", "add", "backup", "--cron", "* * * * * *", "--require", "node=old", "--", "true"];
+    assert_eq!(cluster.cli(&add).await.code, 0);
+    let names_cause = |text: &Value| text.as_str().is_some_and(|text| text.contains("carries node=old"));
+    for node in &cluster.nodes {
+        // The cause has to last for 15 s.
+        let status =
+            until("the status names the cause", SOON + std::time::Duration::from_secs(15), async || {
+                node.status().await.filter(|status| names_cause(&status["findings"][0]["problem"]))
+            })
+            .await;
+        assert_eq!(
+            (&status["health"], &status["remedy"]),
+            (&"degraded".into(), &status["findings"][0]["remedy"])
+        );
+    }
+    for command in [&["schedule", "list"][..], &["schedule", "show", "backup"]] {
+        let text = cluster.cli(command).await.stdout;
+        assert!(text.contains("carries node=old") && text.contains("What to do"), "{text}");
+    }
+    schedule(&cluster, &["pause", "backup"]).await;
+    cluster.healthy(2).await;
+}

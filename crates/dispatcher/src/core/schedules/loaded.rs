@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use clock::Instant;
 use cron::Ticks;
 
+use super::stalls::Stalls;
 use crate::effect::Now;
 
 /// What the leader keeps in memory about schedules besides their records: parsed cron expressions, timers and problems.
@@ -16,6 +17,7 @@ pub(in crate::core) struct Schedules {
     pub(super) due: BTreeSet<u128>,
     /// Reasons why schedules create no tasks, by the key of their record.
     pub(super) trouble: BTreeMap<u128, String>,
+    pub(super) stalls: Box<Stalls>,
     /// Wall-clock time and monotonic time when the timers were last set. If they drift apart, the wall clock has been changed.
     pub(super) wall: Now,
 }
@@ -34,6 +36,12 @@ pub(in crate::core) struct Loaded {
 
 impl Schedules {
     pub(in crate::core) fn new(now: Now) -> Self {
-        Self { loaded: BTreeMap::new(), due: BTreeSet::new(), trouble: BTreeMap::new(), wall: now }
+        Self {
+            loaded: BTreeMap::new(),
+            due: BTreeSet::new(),
+            trouble: BTreeMap::new(),
+            stalls: Box::default(),
+            wall: now,
+        }
     }
 }

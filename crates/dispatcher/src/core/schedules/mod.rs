@@ -19,6 +19,8 @@
 
 pub(super) mod loaded;
 mod overlap;
+mod stall_report;
+pub(super) mod stalls;
 mod ticks;
 
 use cron::Ticks;
@@ -320,10 +322,13 @@ impl Core {
         let mut left = FRAME_BYTES_MAX as u64 / 2;
         let mut schedules = Vec::new();
         for schedule in self.db.schedules_after(after) {
-            let bytes = VIEW + schedule_bytes(&schedule.spec) - schedule.spec.task.payload.len() as u64;
+            let view = self.view_of(now, schedule);
+            let trouble = view.trouble.as_ref().map_or(0, String::len) as u64;
+            let bytes =
+                VIEW + trouble + schedule_bytes(&schedule.spec) - schedule.spec.task.payload.len() as u64;
             let Some(rest) = left.checked_sub(bytes) else { break };
             left = rest;
-            schedules.push(self.view_of(now, schedule));
+            schedules.push(view);
         }
         SchedulePage { schedules, total: self.db.schedules_len() as u64 }
     }
@@ -357,7 +362,10 @@ impl Core {
             last_state: last_task.map(|task| task.state),
             next_ms: loaded.and_then(|loaded| loaded.next_ms).into_iter().collect(),
             counts: progress.counts,
-            trouble: self.schedules.trouble.get(&key).cloned().or(ahead),
+            trouble: self
+                .stall_sentence(now, schedule)
+                .or_else(|| self.schedules.trouble.get(&key).cloned())
+                .or(ahead),
             zone_data: Some(cron::zone_data().to_owned()),
             runs: Vec::new(),
             recent: self.recent_runs(name),

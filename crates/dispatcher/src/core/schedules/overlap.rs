@@ -9,7 +9,7 @@ use task_store::Task;
 
 use crate::core::Core;
 
-fn lock_key(schedule: &ScheduleName) -> String {
+pub(super) fn lock_key(schedule: &ScheduleName) -> String {
     format!("\u{1}schedule {schedule}")
 }
 

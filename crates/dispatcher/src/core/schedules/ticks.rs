@@ -104,6 +104,9 @@ impl Core {
     /// Removes the parsed cron expression and the timer of a schedule.
     pub(in crate::core) fn forget_schedule(&mut self, key: u128) {
         self.recheck_overlaps(key);
+        if let Some(schedule) = self.db.schedule_at(key) {
+            self.schedules.stalls.forget(schedule.name());
+        }
         self.schedules.due.remove(&key);
         self.schedules.trouble.remove(&key);
         if let Some(at) = self.schedules.loaded.remove(&key).and_then(|loaded| loaded.timer) {

@@ -19,6 +19,7 @@ use crate::core::{Core, Settings};
 use crate::effect::Now;
 use crate::fence::Fence;
 use crate::members::MemberInfo;
+use crate::storage::Live;
 
 const LIFE: Incarnation = Incarnation::from_u128(1);
 
@@ -26,6 +27,8 @@ pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) capacity: Capacity,
     pub(super) member: bool,
+    /// True if [`Cluster::pass`] sends no heartbeats for the node.
+    pub(super) silent: bool,
     grant: Option<Grant>,
 }
 
@@ -58,7 +61,7 @@ impl Cluster {
         let core = Core::recover(settings, Database::default(), fence, fresh, rng, now, &Progress::default());
         let nodes = (0..).zip(nodes).map(|(n, capacity)| {
             let id = format!("n{n}").parse().expect("valid");
-            Node { id, capacity, grant: None, member: true }
+            Node { id, capacity, grant: None, member: true, silent: false }
         });
         let mut cluster = Self { core, ms: 1_000, nodes: nodes.collect(), submitted: 0 };
         cluster.members();
@@ -108,6 +111,39 @@ impl Cluster {
         let answer = self.core.submit(self.now(), vec![(Submission { id, spec }, None)], &mut 1_000_000);
         // It is refused while no node runs its kind.
         assert!(matches!(answer[..], [Submitted::Accepted { .. } | Submitted::Refused(_)]), "{answer:?}");
+    }
+
+    /// Advances the time in steps of 100 ms, and calls the core as the driver does.
+    pub(super) fn pass(&mut self, ms: u64) {
+        for _ in 0..ms / 100 {
+            self.ms += 100;
+            for index in 0..self.nodes.len() {
+                if self.ms.is_multiple_of(500) && self.nodes[index].member && !self.nodes[index].silent {
+                    self.beat(index);
+                }
+            }
+            let now = self.now();
+            self.core.set_wall(now.wall_ms);
+            self.core.tick(now);
+            self.core.take_effects();
+            self.core.run_schedules(now, &mut 1_000_000);
+            self.core.run_hooks(now, &mut 1_000_000);
+            self.core.dispatch(now);
+        }
+    }
+
+    /// Replaces the leader by one that has read all of its changes. Works once for each cluster.
+    pub(super) fn change_leader(&mut self) {
+        let changes = self.core.take_changes().into_iter();
+        let live = changes.filter_map(|it| Some(Live { key: it.key, revision: it.revision, body: it.body? }));
+        let db = Database::replay(live).expect("readable");
+        let (mut settings, now) = (self.core.settings.clone(), self.now());
+        settings.token.epoch.0 += 1;
+        let fence = Fence::new(now.at, Duration::ZERO, settings.fence_after, Duration::ZERO);
+        let (rng, fresh) = (StdRng::seed_from_u64(2), self.core.fleet.fresh);
+        self.core = Core::recover(settings, db, fence, fresh, rng, now, &Progress::default());
+        self.members();
+        (0..self.nodes.len()).for_each(|index| self.beat(index));
     }
 
     /// An attempt ends with success.

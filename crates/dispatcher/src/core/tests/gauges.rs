@@ -8,7 +8,7 @@ use proto::task::{Limit, Rules, TaskSpec, TaskState};
 use super::cluster::{Cluster, capacity};
 
 #[test]
-fn the_oldest_of_the_queue_lacks_nothing_but_a_slot() {
+fn the_oldest_of_the_queue_lacks_a_slot_or_a_node_but_no_lock() {
     let mut cluster = Cluster::new([capacity(2, &["a"], &[])]);
     let locked = || {
         let limits = vec![Limit { key: "tape".to_owned(), max: 1 }];
@@ -30,7 +30,7 @@ fn the_oldest_of_the_queue_lacks_nothing_but_a_slot() {
     let log =
         LogStatus { bytes: 0, live_bytes: 0, budget_bytes: 0, segments: 0, limit: None, key_bytes: None };
     let gauges = cluster.core.gauges(cluster.now(), log);
-    assert_eq!(gauges.queue_oldest, Duration::from_millis(500));
+    assert_eq!(gauges.queue_oldest, Duration::from_millis(700));
     let count = |wanted| gauges.tasks.iter().find(|(state, _)| *state == wanted).map(|(_, count)| *count);
     assert_eq!((count(TaskState::Running), count(TaskState::Queued)), (Some(2), Some(3)));
 }

@@ -3,10 +3,12 @@
 mod bounds;
 mod cluster;
 mod gauges;
+mod hook_slots;
 mod hooks;
 mod placing;
 mod retention;
 mod simulation;
+mod stalls;
 mod ticks;
 mod waiting_cost;
 mod work;

@@ -360,6 +360,8 @@ impl Api for Fake {
             fences: Vec::new(),
             paused: None,
             schedules_ahead: None,
+            stalled_work: None,
+            findings: Vec::new(),
             drained: Default::default(),
         })
     }

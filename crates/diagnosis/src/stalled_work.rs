@@ -1,0 +1,33 @@
+//! Work that does not start. A stalled schedule is a problem of the cluster. A single task that no node can run is only a note,
+//! because any submitter can create one.
+
+use crate::finding::Finding;
+use crate::input::StatusInput;
+
+/// Reports the schedules whose runs do not start.
+pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
+    let Some(work) = &input.stalled_work else { return Vec::new() };
+    let described = work.first_schedules.iter().map(|(name, cause)| Finding {
+        words: format!("the runs of schedule {name} do not start: {}", cause.problem),
+        remedy: cause.remedy.clone().map(Into::into),
+    });
+    let mut findings: Vec<_> = described.collect();
+    let others = work.schedules.saturating_sub(findings.len() as u64);
+    if others > 0 {
+        let schedules = if others == 1 { "schedule" } else { "schedules" };
+        let words = format!("the runs of {others} more {schedules} do not start");
+        findings.push(Finding::new(words, "taskd schedule list shows the cause for each schedule"));
+    }
+    findings
+}
+
+/// Describes the queued tasks that no available node can run.
+pub(crate) fn note(input: &StatusInput) -> Option<String> {
+    let work = input.stalled_work.as_ref().filter(|work| work.tasks > 0)?;
+    let tasks = if work.tasks == 1 { "task" } else { "tasks" };
+    let example = work.first_task.as_ref().map_or_else(String::new, |cause| {
+        let remedy = cause.remedy.as_ref().map_or_else(String::new, |remedy| format!("; {remedy}"));
+        format!(" ({}){remedy}", cause.problem)
+    });
+    Some(format!("no available node can run {} queued {tasks}{example}", work.tasks))
+}

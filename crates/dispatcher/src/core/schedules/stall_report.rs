@@ -1,0 +1,78 @@
+//! Descriptions of stalled schedules, each with its cause and remedy.
+
+use std::time::Duration;
+
+use proto::finding::{Finding, finding};
+use task_store::Schedule;
+
+use super::stalls::{StallCause, assigned_ms, run_spec};
+use crate::core::Core;
+use crate::core::stalled_work::bounded;
+use crate::effect::Now;
+
+impl Core {
+    /// Explains why the runs of a stalled schedule do not start. Returns `None` for any other schedule.
+    pub(in crate::core) fn describe_stall(&self, now: Now, schedule: &Schedule) -> Option<Finding> {
+        self.reported_stall(now, schedule)?;
+        let (cause, run) = self.stall(now, schedule)?;
+        let name = schedule.name();
+        let (problem, remedy) = match (cause, run) {
+            (StallCause::NoNode, run) => {
+                let spec = run.map_or_else(|| run_spec(schedule), |run| run.spec.clone());
+                let (reason, remedy) = self.why_no_node(now, &spec);
+                let change = format!(
+                    "if the requirements are wrong, replace the schedule and cancel its queued runs with taskd task cancel \
+                     --schedule {name} --state queued"
+                );
+                (reason, format!("{remedy}; {change}"))
+            }
+            (StallCause::Hung, Some(run)) => {
+                let minutes =
+                    Duration::from_millis(now.wall_ms.saturating_sub(assigned_ms(run))).as_secs() / 60;
+                let (id, skipped) = (run.id(), self.ticks_skipped(schedule));
+                (
+                    format!(
+                        "{skipped} ticks were skipped because task {id} has been running for {minutes} min"
+                    ),
+                    format!(
+                        "if it hangs, run taskd task cancel {id}; give the schedule a --run-timeout above its longest run"
+                    ),
+                )
+            }
+            (StallCause::Expired, _) => (
+                "its runs reach their queue timeout or are replaced before they get a slot or a lock"
+                    .to_owned(),
+                format!(
+                    "free or add slots (taskd task list --state running), or raise the schedule's --priority or \
+                     --queue-timeout; then run taskd schedule trigger {name}"
+                ),
+            ),
+            (StallCause::Waiting, Some(run)) => {
+                let minutes =
+                    Duration::from_millis(now.wall_ms.saturating_sub(run.waits_since_ms())).as_secs() / 60;
+                (
+                    format!("task {} has waited for a slot, a lock or a quota for {minutes} min", run.id()),
+                    format!(
+                        "taskd task why {} shows which; cancel hung tasks, add slots, or raise the schedule's --priority",
+                        run.id()
+                    ),
+                )
+            }
+            _ => {
+                let remedy = if self.schedules.loaded.contains_key(&schedule.key()) {
+                    "cancel queued tasks, or raise the exhausted limit"
+                } else {
+                    "replace the schedule with a valid expression and time zone"
+                };
+                (self.schedules.trouble.get(&schedule.key())?.clone(), remedy.to_owned())
+            }
+        };
+        Some(finding(bounded(problem), Some(remedy), None))
+    }
+
+    /// Returns the description of a stalled schedule as one sentence.
+    pub(super) fn stall_sentence(&self, now: Now, schedule: &Schedule) -> Option<String> {
+        let Finding { problem, remedy, .. } = self.describe_stall(now, schedule)?;
+        Some(format!("its runs do not start: {problem}. What to do: {}", remedy.unwrap_or_default()))
+    }
+}

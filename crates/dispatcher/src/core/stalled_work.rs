@@ -1,0 +1,131 @@
+//! Accepted work that does not start, as status and metrics report it: stalled schedules, and tasks that no node can run.
+//!
+//! The leader counts such tasks in the background, for a bounded number of the queue's classes in each tick.
+
+use clock::Instant;
+use proto::TaskId;
+use proto::finding::{StalledWork, finding};
+use proto::level::names;
+use proto::task::TaskSpec;
+
+use super::Core;
+use super::schedules::stalls::{GRACE, SCAN_PAUSE};
+use crate::effect::Now;
+use crate::queue::{ClassId, Need};
+
+/// Upper bound on the classes of waiting tasks that one tick examines.
+const CLASSES_PER_TICK: usize = 256;
+
+/// Number of stalled schedules whose causes the status contains. `taskd schedule list` shows all.
+const DESCRIBED_MAX: usize = 3;
+
+/// Upper bound on the length of a cause, in bytes, because it can quote a task's requirements.
+const TEXT_BYTES_MAX: usize = 500;
+
+/// Number of queued tasks that no available node can run, and one of them.
+#[derive(Clone, Copy, Debug, Default)]
+struct Count {
+    tasks: u64,
+    example: Option<TaskId>,
+}
+
+/// State of the background count of tasks that no available node can run.
+#[derive(Debug)]
+pub(super) struct NodelessScan {
+    complete: Count,
+    partial: Count,
+    /// The class that was examined last; `None` between two scans.
+    cursor: Option<ClassId>,
+    next_scan: Instant,
+}
+
+impl NodelessScan {
+    /// Creates the state of a new leader, which first gives the nodes time to report.
+    pub(super) fn new(now: Now) -> Self {
+        Self {
+            complete: Count::default(),
+            partial: Count::default(),
+            cursor: None,
+            next_scan: now.at + GRACE,
+        }
+    }
+
+    /// Returns the number of tasks that the last complete scan found.
+    pub(super) const fn tasks(&self) -> u64 {
+        self.complete.tasks
+    }
+}
+
+impl Core {
+    /// Examines the next classes of waiting tasks. A class counts once its first task has waited for the grace period.
+    pub(super) fn scan_queue(&mut self, now: Now) {
+        let Self { nodeless: scan, queue, fleet, db, .. } = self;
+        if now.at < scan.next_scan {
+            return;
+        }
+        let classes: Vec<_> = queue.classes_before(scan.cursor).take(CLASSES_PER_TICK).collect();
+        for (_, need, tasks, first) in &classes {
+            let since_ms = first.and_then(|id| db.get(id)).map_or(now.wall_ms, |task| task.waits_since_ms());
+            let waited = u128::from(now.wall_ms.saturating_sub(since_ms)) >= GRACE.as_millis();
+            if waited && fleet.available(need, now.at).next().is_none() {
+                scan.partial = Count { tasks: scan.partial.tasks + *tasks as u64, example: *first };
+            }
+        }
+        scan.cursor = classes.get(CLASSES_PER_TICK - 1).map(|(class, ..)| *class);
+        if scan.cursor.is_none() {
+            (scan.complete, scan.next_scan) = (std::mem::take(&mut scan.partial), now.at + SCAN_PAUSE);
+        }
+    }
+
+    /// Returns the work that does not start; `None` if there is none.
+    pub(super) fn stalled_work(&self, now: Now) -> Option<StalledWork> {
+        let mut work = StalledWork::default();
+        for (schedule, _) in self.stalled_schedules(now) {
+            if work.first_schedules.len() < DESCRIBED_MAX {
+                // The cause may have disappeared since the last scan.
+                let Some(cause) = self.describe_stall(now, schedule) else { continue };
+                work.first_schedules.insert(schedule.name().clone(), cause);
+            }
+            work.schedules += 1;
+        }
+        let Count { tasks, example } = self.nodeless.complete;
+        work.tasks = tasks;
+        let example = example.and_then(|id| self.db.get(id));
+        let example =
+            example.filter(|task| self.fleet.available(&Need::of(&task.spec), now.at).next().is_none());
+        work.first_task = example.map(|task| {
+            let (reason, remedy) = self.why_no_node(now, &task.spec);
+            finding(format!("task {}: {reason}", task.id()), Some(remedy), None)
+        });
+        (work != StalledWork::default()).then_some(work)
+    }
+
+    /// Explains why no node is available for such a task. Returns the cause and the remedy.
+    pub(super) fn why_no_node(&self, now: Now, spec: &TaskSpec) -> (String, String) {
+        let need = Need::of(spec);
+        let suiting =
+            || self.fleet.iter().filter(|(_, runner)| runner.member.is_some() && runner.suits(&need));
+        let mut unavailable =
+            suiting().filter(|(_, runner)| !runner.drained() && !runner.capacity.draining).peekable();
+        if unavailable.peek().is_some() {
+            let nodes = names(unavailable.map(|(node, _)| node));
+            return (
+                bounded(format!("the leader cannot give work to the nodes that could run it ({nodes})")),
+                "check these nodes and their network; taskd cluster status shows their state".to_owned(),
+            );
+        }
+        let (reason, remedy) = self.why_unassigned(now, spec, None);
+        let remedy = match remedy.map(bounded) {
+            Some(remedy) if suiting().next().is_some() => remedy,
+            Some(remedy) => format!("start a node that can run it, or {remedy}"),
+            None => "start a node that can run it".to_owned(),
+        };
+        (bounded(reason), remedy)
+    }
+}
+
+/// Truncates a text to [`TEXT_BYTES_MAX`].
+pub(super) fn bounded(mut text: String) -> String {
+    text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+    text
+}

@@ -1,0 +1,55 @@
+//! Problems that the cluster's status reports, each with its remedy.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::schedule::ScheduleName;
+use crate::status::{ClusterStatus, RemedyCommand};
+
+/// A problem and its remedy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Finding {
+    /// Description of the problem and its cause.
+    pub problem: String,
+    /// Remedy for the problem, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
+    /// Command of the remedy, if it can be typed. The text of the remedy contains it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<RemedyCommand>,
+}
+
+/// Creates a [`Finding`]. This is not a method, so that it stays out of the public API.
+pub const fn finding(problem: String, remedy: Option<String>, command: Option<RemedyCommand>) -> Finding {
+    Finding { problem, remedy, command }
+}
+
+/// Returns the distinct remedies of the findings, without the one that is [`ClusterStatus::remedy`].
+pub fn further_remedies(status: &ClusterStatus) -> impl Iterator<Item = &str> {
+    let mut seen: BTreeSet<&str> = status.remedy.as_deref().into_iter().collect();
+    status
+        .findings
+        .iter()
+        .filter_map(|finding| finding.remedy.as_deref())
+        .filter(move |remedy| seen.insert(remedy))
+}
+
+/// Work that the cluster has accepted and does not start.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StalledWork {
+    /// Number of schedules whose runs do not start.
+    pub schedules: u64,
+    /// Causes for the first few of these schedules, by name.
+    pub first_schedules: BTreeMap<ScheduleName, Finding>,
+    /// Number of queued tasks that no available node can run, including runs of schedules.
+    pub tasks: u64,
+    /// Cause for one of these tasks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_task: Option<Finding>,
+}

@@ -1,0 +1,25 @@
+//! Admission of attempts to the node's slots and hook slots.
+//!
+//! The leader decides which hooks get a hook slot. The runner enforces an upper bound that every such decision meets.
+
+use proto::hook;
+use proto::task::TaskSpec;
+
+use super::Driver;
+use crate::ledger::UNACKNOWLEDGED_MAX;
+
+impl Driver {
+    /// Returns the number of attempts that can run at a time, including hooks.
+    pub(super) fn attempts_max(&self) -> u32 {
+        self.options.slots.saturating_add(hook::SLOTS)
+    }
+
+    /// Returns true if there is room for another attempt of such a task.
+    pub(super) fn has_room_for(&self, spec: &TaskSpec) -> bool {
+        let (live, slots) = (self.live.len(), self.options.slots as usize);
+        let hooks = || self.live.values().filter(|live| live.may_be_hook).count();
+        live < self.attempts_max() as usize
+            && live + self.ledger.unacknowledged() < UNACKNOWLEDGED_MAX + slots
+            && (live < slots || hook::key(spec).is_some() || live - hooks() < slots)
+    }
+}
