@@ -20,6 +20,7 @@
 //! | `leaderless` | the reason why a cluster has no leader |
 //! | `problems`, `stalls`, `encryption`, `log_space` | problems of a cluster that has a leader |
 //! | `exclusion` | members that are denied or lack required TLS |
+//! | `stalled_work` | schedules and tasks that do not start |
 //! | `notes` | facts that are not problems |
 //! | [`health`] | liveness, readiness and leadership checks |
 //! | `finding`, `remedy`, `phrases` | the parts of which sentences are built |
@@ -38,6 +39,7 @@ mod notes;
 mod phrases;
 mod problems;
 mod remedy;
+mod stalled_work;
 mod stalls;
 mod summary;
 #[cfg(test)]

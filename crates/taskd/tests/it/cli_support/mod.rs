@@ -361,6 +361,8 @@ impl Api for Fake {
             paused: None,
             schedules_ahead: None,
             stalls: None,
+            stalled_work: None,
+            findings: Vec::new(),
             drained: Default::default(),
         })
     }
