@@ -90,7 +90,7 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
             (!on.is_empty()).then(|| "without these nodes".to_owned())
         }
         ApiRequest::AcceptRollback { .. } => None,
-        ApiRequest::ForgetNode { node, .. } => {
+        ApiRequest::ForgetNode { node, .. } | ApiRequest::ReleaseNode { node, .. } => {
             on.push(node.to_string());
             None
         }
@@ -168,6 +168,7 @@ pub fn via(request: &ApiRequest) -> Via {
         | ApiRequest::FinishUpgrade { via, .. }
         | ApiRequest::AcceptRollback { via, .. }
         | ApiRequest::ForgetNode { via, .. }
+        | ApiRequest::ReleaseNode { via, .. }
         | ApiRequest::Incarnation { via, .. }
         | ApiRequest::Audit { via, .. }
         | ApiRequest::Changes { via, .. }
@@ -207,6 +208,9 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::AcceptRollback(answer) => of(answer, |accepted| {
             (Vec::new(), Some(accepted.evidence.as_deref().unwrap_or("no rollback was pending").to_owned()))
         }),
+        ApiResponse::ReleaseNode(answer) => {
+            of(answer, |released| (Vec::new(), Some(format!("attempts released: {}", released.attempts))))
+        }
         ApiResponse::VipOrder(answer) => of(answer, |_| (Vec::new(), None)),
         ApiResponse::Operate(answer) => of(answer, |_| (Vec::new(), None)),
         ApiResponse::SetPriority(answer) | ApiResponse::ForgetNode(answer) => {

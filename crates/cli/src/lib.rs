@@ -114,6 +114,7 @@ pub fn main() -> Exit {
             NodeCommand::Drain(args) => node::drain(client, output, args).await,
             NodeCommand::Undrain(args) => node::undrain(client, output, &args.node).await,
             NodeCommand::Forget(args) => node::forget(client, output, &args.node).await,
+            NodeCommand::Release(args) => node::release(client, output, &args.node).await,
         }),
         Command::Quota(args) => on_client(&args.common, async |client, output| match &args.command {
             QuotaCommand::List => node::quotas(client, output).await,

@@ -177,6 +177,17 @@ pub(super) async fn forget(client: &Client, output: Output, node: &NodeId) -> Re
     Ok(Exit::Ok)
 }
 
+pub(super) async fn release(client: &Client, output: Output, node: &NodeId) -> Result<Exit, Failure> {
+    let released = client.release_node(node.clone()).await?;
+    let text = || match released.attempts {
+        0 => format!("node {node} has no unfinished attempts"),
+        1 => format!("released 1 attempt on node {node}"),
+        count => format!("released {count} attempts on node {node}"),
+    };
+    output.either(|| json!(released), text)?;
+    Ok(Exit::Ok)
+}
+
 pub(super) async fn pause(client: &Client, output: Output, reason: Option<&String>) -> Result<Exit, Failure> {
     let done = client.operate(OperateOrder::Pause { said: said(reason) }).await?;
     let text = || {

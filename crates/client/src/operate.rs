@@ -3,7 +3,7 @@
 use proto::NodeId;
 use proto::api::Via;
 use proto::level::{FinishUpgrade, UpgradeFinished};
-use proto::operate::{OperateDone, OperateOrder, Operations};
+use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::rollback::RollbackAccepted;
 
 use super::{CallError, Client, Repeat, TimeLimits};
@@ -58,6 +58,20 @@ impl Client {
         self.call_since("0.2.0", TimeLimits::short(), Repeat::No, |api, context| {
             let node = node.clone();
             async move { api.forget_node(context, Via::Client, node).await }
+        })
+        .await
+    }
+
+    /// Gives up all unfinished attempts on a node without waiting for its fence, which frees their tasks and locks. Call this only
+    /// if the machine is powered off: an attempt that still runs there overlaps with the next one. If the response is lost, sends
+    /// the request again, which is safe.
+    ///
+    /// # Errors
+    /// The node is unknown, is a member or sends heartbeats, or the leader's release is older than 0.3.0; see [`CallError`].
+    pub async fn release_node(&self, node: NodeId) -> Result<NodeReleased, CallError> {
+        self.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, |api, context| {
+            let node = node.clone();
+            async move { api.release_node(context, Via::Client, node).await }
         })
         .await
     }

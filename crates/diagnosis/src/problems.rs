@@ -86,7 +86,8 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         findings.push(Finding::new(
             format!("{count} {tasks} of {node} {wait} surely ended there; {then} in {left}"),
             Remedy::start(node, input.unit.as_deref(), |start| {
-                format!("wait, or {start}: once it is back, {they} not wait")
+                let release = format!("if {node} is powered off: taskd node release {node}");
+                format!("wait, or {start}: once it is back, {they} not wait; {release}")
             }),
         ));
     }

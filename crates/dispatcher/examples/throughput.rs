@@ -297,6 +297,7 @@ impl Runner {
             grant: *grant,
             capacity: self.capacity(),
             running: vec![],
+            deadline_in_ms: None,
             leave_ms: None,
             reports: vec![],
             farewell: None,

@@ -187,10 +187,14 @@ impl Attempts {
         self.fence.extend(node, received, right);
     }
 
-    /// Restores from the log that a node may go on for longer without contact to the leader. An earlier leader had allowed this
-    /// for a planned restart.
-    pub(crate) fn was_extended(&mut self, node: &NodeId, right: Duration) {
-        self.fence.was_extended(node, right);
+    /// Returns the fence, for queries.
+    pub(crate) const fn fence(&self) -> &Fence {
+        &self.fence
+    }
+
+    /// Returns the fence, to record revocations and confirmed deadlines.
+    pub(crate) const fn fence_mut(&mut self) -> &mut Fence {
+        &mut self.fence
     }
 
     /// Ends the longer times without contact to the leader that have passed, and returns their nodes.

@@ -21,10 +21,12 @@ mod dispatch;
 mod ends;
 mod farewells;
 mod feed;
+mod fences;
 mod gauges;
 mod heartbeats;
 mod hooks;
 mod operations;
+mod release;
 mod reports;
 mod requests;
 mod requeue;
@@ -150,9 +152,7 @@ impl Core {
         };
         core.db.set_wall(now.wall_ms);
         core.db.granted(core.settings.fence_after);
-        for (node, right) in core.db.meta().extended() {
-            core.attempts.was_extended(node, right);
-        }
+        core.recover_fences();
         core.db.begin(core.settings.token.epoch);
         core.db.begin_holds(now.wall_ms);
         core.db.set_hook_for_all(core.settings.on_failure.command.is_some());

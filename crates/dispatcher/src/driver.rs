@@ -52,6 +52,9 @@ const COMMITS_MAX: usize = 256;
 /// Interval between checks of timers, silent runners and old tasks.
 const TICK: Duration = Duration::from_millis(100);
 
+/// Age of an unfinished commit from which no right to run is revoked, because the withdrawal might delay a heartbeat for too long.
+const COMMIT_SLOW: Duration = Duration::from_secs(2);
+
 /// Time limit for unfinished commits when the dispatcher stops.
 const FLUSH: Duration = Duration::from_millis(500);
 
@@ -330,6 +333,12 @@ impl Driver {
             self.ticked_ms = now.wall_ms;
             self.core.tick(now);
         }
+        let slow = self.groups.front().is_some_and(|group| now.at.since(group.since) >= COMMIT_SLOW);
+        if !self.parts.lease.holds() || self.refusing.is_some() || slow {
+            self.core.suspend_fences(now);
+        } else if self.unwritten.is_empty() {
+            self.core.maintain_fences(now);
+        }
         self.expire_followers(now);
         for (tasks, reply) in self.watchers.expire(now.at) {
             let views = self.views(&tasks);
@@ -426,6 +435,8 @@ impl Driver {
             }
         }
         if !self.broken {
+            let now = self.now();
+            self.core.save_fences(now);
             self.write();
         }
         let until = tokio::time::Instant::now() + FLUSH;

@@ -21,6 +21,8 @@ pub(crate) enum Effect {
     Start(AttemptId),
     /// Ask the attempt's runner to end it.
     Cancel(AttemptId),
+    /// Allow responses to the node's heartbeats again, because a revocation of its right to run has left the log.
+    Withdrawn(NodeId),
     /// Delete the payload, because no task refers to it any more.
     DeleteBody(BodyRef),
     /// Tell the nodes to delete the output of these attempts, because their tasks have been forgotten.

@@ -7,7 +7,7 @@ use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::Workload;
 use proto::leader::{Heartbeat, HeartbeatReply, NotLeading, OutcomeReport};
-use proto::operate::{OperateDone, OperateOrder, Operations};
+use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::status::{FenceStatus, LogLimit, LogStatus};
 use proto::task::{TaskState, TaskView};
@@ -46,6 +46,8 @@ pub(crate) enum Event {
     Schedule(ScheduleName, Reply<Result<ScheduleView, ApiError>>),
     Schedules(Option<ScheduleName>, Reply<Result<SchedulePage, ApiError>>),
     Operate(Box<OperateOrder>, Reply<Result<OperateDone, ApiError>>),
+    /// Gives up the attempts on a node that an operator has powered off.
+    ReleaseNode(NodeId, Reply<Result<NodeReleased, ApiError>>),
     /// Compares schedules and quotas of a configuration with what exists.
     Examine(Box<Workload>, Reply<Result<Examined, ApiError>>),
     /// Brings schedules and quotas in line with a revision of the configuration.

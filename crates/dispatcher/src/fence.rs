@@ -1,9 +1,22 @@
 //! Rule (b) of the task fence: the time at which attempts on a silent runner are certainly over.
 //!
-//! A runner may run fenced tasks until `fence_after` from the *sending* of its last answered heartbeat. The sending lies before
-//! the answer. So the right has ended once the longest `fence_after` ever granted, plus drift, has passed since the answer. A new
-//! leader does not know when its predecessor answered last, only that its lease had ended when this term was claimed. One session
-//! timeout is added as a margin.
+//! A runner may run fenced tasks until `fence_after` from the *sending* of its last answered heartbeat. The fence of an incarnation
+//! ends with the latest of three rights, plus drift. All times are read from this leader's monotonic clock.
+//!
+//! | right | expires at the latest | because |
+//! |---|---|---|
+//! | granted in this term | last heartbeat + this leader's `fence_after` | the sending precedes the receipt |
+//! | granted in earlier terms | claim + the duration in the log | earlier leases had ended at the claim; a session timeout is added as a margin |
+//! | for a planned restart | request + its duration | the log records it before the response |
+//!
+//! A runner that holds a grant of this term rejects the responses of earlier leaders. The deadline that it reports from then on is
+//! therefore a second bound for the rights of earlier terms, and the lower bound applies.
+//!
+//! The log contains durations, never times. Each is an upper bound on what remains of a right when the record is decided, and so
+//! also when the next leader claims its term. [`revocation`] uses this to continue a fence under the next leader. ADR 21 has the
+//! whole argument.
+
+mod revocation;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,89 +30,178 @@ pub(crate) struct Fence {
     /// Time at which this leader took over, or a moment later.
     claimed: Instant,
     session_timeout: Duration,
-    /// The longest time that any runner was ever allowed to go on without contact, apart from planned restarts, plus the possible
-    /// difference between clocks.
-    span: Duration,
+    /// Upper bound on the rights of earlier terms, apart from planned restarts and revoked rights.
+    inherited: Duration,
+    /// Duration of the rights that this leader grants.
+    fence_after: Duration,
     drift: Duration,
-    answered: BTreeMap<NodeId, BTreeMap<Incarnation, Instant>>,
-    /// For nodes with a planned restart, the time until which they may go on without contact.
-    extended: BTreeMap<NodeId, Instant>,
+    holders: BTreeMap<NodeId, BTreeMap<Incarnation, Holder>>,
+    extended: BTreeMap<NodeId, Extension>,
+    /// Time since which this leader has been able to respond to heartbeats and to commit.
+    serving_since: Instant,
+    /// Number of withdrawn revocations of each node whose removal from the log has not committed.
+    withdrawing: BTreeMap<NodeId, usize>,
+}
+
+/// The leader's knowledge of one incarnation's rights. All times except `answered` include drift.
+#[derive(Clone, Copy, Debug, Default)]
+struct Holder {
+    /// Time of the last heartbeat or response in this term.
+    answered: Option<Instant>,
+    /// End of a right that an earlier leader revoked, and that [`Fence::inherited`] need not cover.
+    carried: Option<Instant>,
+    /// End of all rights of earlier terms, as the runner has reported it.
+    confirmed: Option<Instant>,
+    /// End of all rights, while they are revoked.
+    revoked: Option<Instant>,
+}
+
+/// The longer right of a node with a planned restart.
+#[derive(Clone, Copy, Debug, Default)]
+struct Extension {
+    expires: Instant,
+    /// `expires` with drift and margin.
+    until: Instant,
+}
+
+/// Converts a duration to milliseconds, rounded up so that an upper bound remains one.
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 impl Fence {
+    /// Creates the fence of a new term. `granted_max` is the usual duration that the log records.
     pub(crate) fn new(
         claimed: Instant,
         session_timeout: Duration,
         granted_max: Duration,
         drift: Duration,
     ) -> Self {
-        let span = granted_max + drift;
-        Self { claimed, session_timeout, span, drift, answered: BTreeMap::new(), extended: BTreeMap::new() }
+        Self {
+            claimed,
+            session_timeout,
+            inherited: granted_max,
+            fence_after: granted_max,
+            drift,
+            holders: BTreeMap::new(),
+            extended: BTreeMap::new(),
+            serving_since: claimed,
+            withdrawing: BTreeMap::new(),
+        }
     }
 
-    /// Records that a heartbeat of this incarnation is answered now, which renews its right to run attempts.
+    /// Sets the duration of the rights that this leader grants.
+    pub(crate) const fn set_fence_after(&mut self, fence_after: Duration) {
+        self.fence_after = fence_after;
+    }
+
+    fn holder(&self, node: &NodeId, incarnation: Incarnation) -> Holder {
+        self.holders.get(node).and_then(|holders| holders.get(&incarnation)).copied().unwrap_or_default()
+    }
+
+    fn holder_mut(&mut self, node: &NodeId, incarnation: Incarnation) -> &mut Holder {
+        self.holders.entry(node.clone()).or_default().entry(incarnation).or_default()
+    }
+
+    /// Records that a heartbeat of this incarnation is received or answered now, which renews its right to run attempts.
     pub(crate) fn answered(&mut self, node: &NodeId, incarnation: Incarnation, now: Instant) {
-        if let Some(incarnations) = self.answered.get_mut(node) {
-            incarnations.insert(incarnation, now);
-        } else {
-            self.answered.insert(node.clone(), BTreeMap::from([(incarnation, now)]));
-        }
+        self.holder_mut(node, incarnation).answered = Some(now);
+    }
+
+    /// Records that no deadline of this incarnation was more than `left` away when it sent a heartbeat with a grant of this term.
+    pub(crate) fn confirm(&mut self, node: &NodeId, incarnation: Incarnation, now: Instant, left: Duration) {
+        let until = now + left + self.drift;
+        let confirmed = self.holder_mut(node, incarnation).confirmed.get_or_insert(until);
+        *confirmed = (*confirmed).min(until);
     }
 
     /// Returns the time at which this incarnation of the node will have ended all of its attempts by itself, unless another of
     /// its heartbeats is answered before.
     pub(crate) fn over_at(&self, node: &NodeId, incarnation: Incarnation) -> Instant {
-        let usual = match self.answered.get(node).and_then(|incarnations| incarnations.get(&incarnation)) {
-            Some(answered) => *answered + self.span,
-            None => self.claimed + self.session_timeout + self.span,
-        };
-        self.extended_until(node).map_or(usual, |until| usual.max(until))
+        let holder = self.holder(node, incarnation);
+        holder.revoked.unwrap_or_else(|| {
+            let margin = self.claimed + self.session_timeout;
+            let earlier = self.earlier_until(holder, holder.answered.map_or(margin, |at| at.min(margin)));
+            let own = holder.answered.map(|at| at + self.fence_after + self.drift);
+            [own, self.extended_until(node)].into_iter().flatten().fold(earlier, Instant::max)
+        })
+    }
+
+    /// Returns the end of the rights that earlier leaders granted until `granted`, including drift.
+    fn earlier_until(&self, holder: Holder, granted: Instant) -> Instant {
+        let until = (granted + self.inherited + self.drift).max(holder.carried.unwrap_or_default());
+        holder.confirmed.map_or(until, |confirmed| until.min(confirmed))
+    }
+
+    /// Returns what remains of the rights that earlier leaders granted to any runner, without drift and margin.
+    pub(crate) fn inherited_left(&self, now: Instant) -> Duration {
+        (self.claimed + self.inherited).since(now)
+    }
+
+    /// Returns what remains of the rights that earlier leaders granted to this incarnation, without drift and margin. Omits rights
+    /// that a revocation or a planned restart already records.
+    pub(crate) fn earlier_left(&self, node: &NodeId, incarnation: Incarnation, now: Instant) -> Duration {
+        let mut holder = self.holder(node, incarnation);
+        if holder.revoked.is_some() {
+            return Duration::ZERO;
+        }
+        holder.carried = holder.carried.filter(|carried| Some(*carried) > self.extended_until(node));
+        self.earlier_until(holder, self.claimed).since(now + self.drift)
     }
 
     /// Treats the incarnation `to` as able to run attempts for at least as long as `from`, because it has adopted the attempts of
     /// `from`.
     pub(crate) fn inherit(&mut self, node: &NodeId, from: Incarnation, to: Incarnation) {
-        let incarnations = self.answered.entry(node.clone()).or_default();
-        let answered = incarnations.get(&from).copied().unwrap_or(self.claimed + self.session_timeout);
-        let own = incarnations.entry(to).or_insert(answered);
-        *own = (*own).max(answered);
+        let from = self.holder(node, from);
+        let answered = from.answered.unwrap_or(self.claimed + self.session_timeout);
+        let to = self.holder_mut(node, to);
+        to.answered = to.answered.max(Some(answered));
+        to.carried = to.carried.max(from.carried);
     }
 
     /// Allows a node to go on for longer without contact, because it is about to be restarted. `received` is the time at which
     /// its heartbeat arrived.
     pub(crate) fn extend(&mut self, node: &NodeId, received: Instant, right: Duration) {
-        let until = received + right + self.drift;
-        let known = self.extended.entry(node.clone()).or_insert(until);
-        *known = (*known).max(until);
+        self.extend_to(node, received + right, Duration::ZERO);
     }
 
     /// Restores from the log that a node may go on for longer because of a planned restart. It is not known when an earlier
-    /// leader allowed this, so the time counts from the start of this term.
+    /// leader recorded this, so the time counts from the start of this term.
     pub(crate) fn was_extended(&mut self, node: &NodeId, right: Duration) {
-        self.extend(node, self.claimed + self.session_timeout, right);
+        self.extend_to(node, self.claimed + right, self.session_timeout);
+    }
+
+    fn extend_to(&mut self, node: &NodeId, expires: Instant, margin: Duration) {
+        let known = self.extended.entry(node.clone()).or_default();
+        known.expires = known.expires.max(expires);
+        known.until = known.until.max(expires + margin + self.drift);
     }
 
     pub(crate) fn extended_until(&self, node: &NodeId) -> Option<Instant> {
-        self.extended.get(node).copied()
+        self.extended.get(node).map(|extension| extension.until)
+    }
+
+    /// Returns what remains of the right of each node with a planned restart, without drift and margin.
+    pub(crate) fn extensions(&self, now: Instant) -> impl Iterator<Item = (&NodeId, Duration)> {
+        self.extended.iter().map(move |(node, extension)| (node, extension.expires.since(now)))
     }
 
     /// Ends the longer times for planned restarts that have passed, and returns their nodes.
     pub(crate) fn end_extensions(&mut self, now: Instant) -> Vec<NodeId> {
-        let over: Vec<_> =
-            self.extended.iter().filter(|(_, until)| **until <= now).map(|(node, _)| node.clone()).collect();
-        self.extended.retain(|_, until| *until > now);
-        over
+        self.extended.extract_if(.., |_, extension| extension.until <= now).map(|(node, _)| node).collect()
     }
 
-    /// Forgets incarnations that can run nothing any more, except those for which `keep` is true.
+    /// Forgets incarnations that can run nothing any more, except revoked ones and those for which `keep` is true.
     pub(crate) fn retain(&mut self, now: Instant, keep: impl Fn(&NodeId, Incarnation) -> bool) {
-        let floor = self.claimed + self.session_timeout + self.span;
-        let span = self.span;
-        for (node, incarnations) in &mut self.answered {
-            incarnations
-                .retain(|incarnation, at| keep(node, *incarnation) || now < floor || now < *at + span);
+        let floor = self.claimed + self.session_timeout + self.inherited + self.drift;
+        let span = self.fence_after + self.drift;
+        for (node, holders) in &mut self.holders {
+            holders.retain(|incarnation, holder| {
+                let renewed = holder.answered.is_some_and(|at| now < at + span);
+                keep(node, *incarnation) || holder.revoked.is_some() || now < floor || renewed
+            });
         }
-        self.answered.retain(|_, incarnations| !incarnations.is_empty());
+        self.holders.retain(|_, holders| !holders.is_empty());
     }
 }
 

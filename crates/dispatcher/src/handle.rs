@@ -8,7 +8,7 @@ use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::Workload;
 use proto::leader::{Heartbeat, HeartbeatReply, NotLeading, OutcomeReport};
-use proto::operate::{OperateDone, OperateOrder, Operations};
+use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::runner::{OutputChunk, Refusal};
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::status::{FenceStatus, LogStatus};
@@ -276,6 +276,15 @@ impl Handle {
     /// It can safely be sent again.
     pub async fn operate(&self, order: OperateOrder) -> Result<OperateDone, ApiError> {
         self.ask(CALL_DEADLINE, |reply| Event::Operate(Box::new(order), reply)).await
+    }
+
+    /// Gives up all attempts on a node that an operator has powered off. Returns once that is stored durably.
+    ///
+    /// # Errors
+    /// The node is a member or sends heartbeats, or this node is not the leader. With [`ApiErrorKind::Unknown`], the attempts may
+    /// have been given up. The request can safely be sent again.
+    pub async fn release_node(&self, node: NodeId) -> Result<NodeReleased, ApiError> {
+        self.ask(CALL_DEADLINE, |reply| Event::ReleaseNode(node, reply)).await
     }
 
     /// Compares schedules and quotas of a configuration with what exists, and checks whether they can be applied.

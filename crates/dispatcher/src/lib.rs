@@ -23,8 +23,10 @@
 //! **Invariant:** an attempt number is never used twice, not even when no runner began it.
 //!
 //! **Invariant:** a fenced attempt is followed by another only when (a) its runner has said, for good, that nothing of
-//! it runs, (b) the longest right to run ever granted, plus drift, has passed since its runner was last answered, or
-//! (c) a later incarnation of that runner has said that its predecessor's attempts are ended.
+//! it runs, (b) every right to run that its runner may hold has expired, with an allowance for drift, (c) a later incarnation
+//! of that runner has said that its predecessor's attempts are ended, or (d) an operator has released the node.
+//!
+//! **Invariant:** no heartbeat renews a right to run while the log may contain its revocation.
 //!
 //! **Invariant:** where a node has told a leader of processes that it may not end, the passing of time alone does not free their attempt.
 //!

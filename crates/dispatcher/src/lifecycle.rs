@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::core::{Core, FRESH_HEARTBEATS, Settings};
 use crate::driver::{Driver, EVENTS_MAX, Parts};
 use crate::effect::Now;
-use crate::fence::Fence;
+use crate::fence::{Fence, millis};
 use crate::handle::{Handle, SUBMISSIONS_KIB_MAX};
 use crate::members::MemberInfo;
 use crate::storage::{Authority, Opened, Storage};
@@ -102,6 +102,12 @@ fn forget_last_ticks(db: &mut Database, epoch: Epoch) {
     }
 }
 
+/// Injects a bug for tests: the fences of silent runners start again.
+fn forget_revocations(db: &mut Database) {
+    let extended = db.meta().extended().map(|(node, right)| (node.clone(), millis(right))).collect();
+    db.set_fences(millis(db.meta().usual()), extended, Vec::new());
+}
+
 async fn begin(
     config: &Config,
     storage: &mut dyn Storage,
@@ -125,6 +131,9 @@ async fn begin(
     })?;
     if config.failpoints.injects(Bug::TickTwice) {
         forget_last_ticks(&mut db, token.epoch);
+    }
+    if config.failpoints.injects(Bug::RestartFence) {
+        forget_revocations(&mut db);
     }
     db.granted(config.fence_after);
     if db.is_dirty() {

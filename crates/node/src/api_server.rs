@@ -25,7 +25,7 @@ use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::ConfigChange;
 use proto::level::{self, FinishUpgrade, UpgradeFinished};
-use proto::operate::{OperateDone, OperateOrder, Operations};
+use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::rollback::RollbackAccepted;
 use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
@@ -342,6 +342,13 @@ impl Api for ApiServer {
         // The leader forgets the node itself, so that its own list is right at once.
         at_leader!(self, context, via, Lead, |_handle| self.forget(node.clone()), |client, context| client
             .forget_node(context, Via::Peer, node.clone()))
+    }
+
+    async fn release_node(self, context: Context, via: Via, node: NodeId) -> Result<NodeReleased, ApiError> {
+        self.leader_supports(level::THIRD, "release the tasks of a node")?;
+        at_leader!(self, context, via, Operate, |handle| self.release(&handle, &node), |client, context| {
+            client.release_node(context, Via::Peer, node.clone())
+        })
     }
 
     async fn incarnation(self, _: Context, _: Via) -> Result<Incarnation, ApiError> {

@@ -9,7 +9,7 @@ use crate::bulk::{BulkDone, BulkOrder};
 use crate::change::Changes;
 use crate::config::ConfigChange;
 use crate::level::{FinishUpgrade, UpgradeFinished};
-use crate::operate::{OperateDone, OperateOrder, Operations};
+use crate::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
 use crate::rollback::RollbackAccepted;
 use crate::runner::OutputChunk;
 use crate::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
@@ -135,6 +135,11 @@ pub trait Api {
     /// and with [`ApiErrorKind::Conflict`] if the node is a member. Releases before 0.2.0 do not know this call and close the
     /// connection.
     async fn forget_node(via: Via, node: NodeId) -> Result<(), ApiError>;
+
+    /// Gives up all unfinished attempts on a node without waiting for its fence. The caller guarantees that nothing runs there,
+    /// for example because the machine is powered off. Fails with [`ApiErrorKind::Conflict`] while the node is a member or sends
+    /// heartbeats. Repeating the call is safe. Releases before 0.3.0 do not know this call and close the connection.
+    async fn release_node(via: Via, node: NodeId) -> Result<NodeReleased, ApiError>;
 
     /// Returns the incarnation of the node that answers, an id that changes with every restart. Releases before 0.2.0 do not know
     /// this call and close the connection.

@@ -41,6 +41,10 @@ pub struct Heartbeat {
     pub capacity: Capacity,
     /// Attempts that run or are being started, including those adopted from `ended_incarnations`.
     pub running: Vec<AttemptId>,
+    /// Time until the latest deadline of the runner and of all its attempts, in milliseconds. Lets a leader disregard longer grants
+    /// of its predecessors. None for releases before 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline_in_ms: Option<u64>,
     /// Set when the daemon is about to stop and to leave its attempts running for its successor: the number of milliseconds by
     /// which the permission to run them should last longer than usual. The leader replies once the extension is in the log.
     #[serde(default)]

@@ -229,6 +229,15 @@ pub struct Operations {
     pub schedules_ahead: Option<SchedulesAhead>,
 }
 
+/// Result of releasing the tasks of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct NodeReleased {
+    /// Number of attempts that were given up. Zero if the node had no unfinished attempts.
+    pub attempts: u64,
+}
+
 /// Result of an [`OperateOrder`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]

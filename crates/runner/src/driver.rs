@@ -11,6 +11,7 @@ mod health;
 mod heartbeats;
 mod outcomes;
 mod stop;
+mod surrender;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -138,6 +139,8 @@ pub(crate) struct Driver {
     fence: Fence,
     /// Time until which the node may run attempts, published to all attempts; none without a leader's permission.
     deadline: watch::Sender<Option<Instant>>,
+    /// Deadlines that running attempts hold from earlier grants, and that may be later than `deadline`.
+    earlier_deadlines: HashMap<AttemptId, Instant>,
     ledger: Ledger,
     refusals: Refusals,
     live: HashMap<AttemptId, LiveAttempt>,
@@ -235,6 +238,7 @@ impl Driver {
             shims,
             ended_incarnations: booted.ended,
             deadline: watch::channel(None).0,
+            earlier_deadlines: HashMap::new(),
             ledger: booted.ledger,
             refusals: booted.refusals,
             live: HashMap::new(),

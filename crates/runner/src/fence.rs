@@ -109,6 +109,12 @@ impl Fence {
         true
     }
 
+    /// Shortens the right to run to `deadline`. Returns the previous deadline if that was later.
+    pub(crate) fn shorten(&mut self, deadline: Instant) -> Option<Instant> {
+        let held = self.held.as_mut().filter(|held| deadline < held.deadline)?;
+        Some(std::mem::replace(&mut held.deadline, deadline))
+    }
+
     /// Gives up the leader's permission to run attempts when it is time to end them. Returns the deadline by which all attempts
     /// must be gone, but only once.
     pub(crate) fn lapse(&mut self, now: Instant) -> Option<Instant> {

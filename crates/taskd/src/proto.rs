@@ -50,8 +50,8 @@ pub mod history {
 pub mod operate {
     pub use ::proto::level::UpgradeFinished;
     pub use ::proto::operate::{
-        DEADLINE_MS_MAX, Drain, NodeState, NodeView, OperateDone, OperateOrder, Operations, Quota, QuotaView,
-        REASON_BYTES_MAX, SETTINGS_MAX, Said,
+        DEADLINE_MS_MAX, Drain, NodeReleased, NodeState, NodeView, OperateDone, OperateOrder, Operations,
+        Quota, QuotaView, REASON_BYTES_MAX, SETTINGS_MAX, Said,
     };
     pub use ::proto::rollback::RollbackAccepted;
     pub use ::proto::runner::NodeFault;

@@ -19,6 +19,7 @@ With -o json (stable: fields may be added, none is renamed or removed):
             {\"changed\": bool, \"now\": {\"paused\": SAID or null,
              \"nodes\": [NODE…], \"quotas\": [see taskd quota --help]}}
   forget    {\"forgotten\": NAME}
+  release   {\"attempts\": number of attempts that were given up}
   NODE      {\"node\", \"state\": \"ready\"|\"draining\"|\"drained\"|\"stopping\"|
              \"silent\"|\"gone\", \"drain\": {\"said\": SAID, \"deadline_ms\"} or null,
              \"slots\", \"used\", \"attempts\", \"labels\", \"kinds\", \"address\",
@@ -66,6 +67,21 @@ When a node disappears without an orderly stop, taskd cluster status is DEGRADED
 until the node returns, is forgotten, or has been away for a week. A forgotten
 node can be started again, and is known again then.")]
     Forget(NodeName),
+    /// Release the tasks of a powered-off node without waiting for its fence
+    #[command(after_help = "\
+Use this command only after you have made sure that the machine is powered off.
+taskd cannot check that. If the node is only disconnected, or only its daemon
+has died, its tasks still run: they then run twice at the same time, and their
+locks have two holders.
+
+Every unfinished attempt on the node counts as lost, including attempts with
+processes that the node could not kill. Their locks are freed, and each task
+continues as its --on-lost policy specifies. Virtual IPs are not affected.
+
+The command is rejected while the node is a member or sends heartbeats, which
+lasts for some seconds after it loses power. Repeating the command is safe. If
+the node returns, it terminates the released attempts and takes new tasks.")]
+    Release(NodeName),
 }
 
 #[derive(Debug, Args)]

@@ -96,6 +96,7 @@ async fn beat(client: &proto::leader::LeaderRpcClient, name: &str) -> Result<Nod
             ..Default::default()
         },
         running: vec![],
+        deadline_in_ms: None,
         leave_ms: None,
         reports: vec![],
         farewell: None,

@@ -23,6 +23,9 @@ impl Core {
         let used = self.attempts.slots_on(&beat.node, beat.incarnation);
         let known = self.fleet.is_heard(&beat.node, beat.incarnation);
         let grant = self.fleet.heard(now.at, &beat, used);
+        if grant.is_some() {
+            self.renew_fence(now, &beat);
+        }
         let Heartbeat { node, incarnation, ended_incarnations, capacity, running, reports, leave_ms, .. } =
             beat;
         let farewell = beat.farewell;

@@ -363,7 +363,8 @@ impl Core {
             return (why, Some(remedy));
         }
         let again = format!(
-            "{remedy}, and start taskd there; if that node is gone for good: taskd task cancel {}",
+            "{remedy}, and start taskd there; if that node is powered off: taskd node release {node}; to give up only \
+             this task: taskd task cancel {}",
             task.id()
         );
         let twice = if task.state == TaskState::Cancelling { "" } else { ", twice" };
@@ -378,6 +379,7 @@ impl Core {
             (_, LostPolicy::Fail) => "it ends as lost",
             _ => "it runs elsewhere",
         };
+        let release = format!("if it is powered off: taskd node release {node}");
         (
             format!(
                 "node {node}, which runs attempt {}, does not answer; unless it says that the attempt is gone, its right \
@@ -385,9 +387,11 @@ impl Core {
                 task.attempt_count
             ),
             Some(if task.spec.rules().limits.is_empty() {
-                format!("bring node {node} back, or submit with --on-lost requeue-now what may run twice")
+                format!(
+                    "bring node {node} back, or submit with --on-lost requeue-now what may run twice; {release}"
+                )
             } else {
-                format!("bring node {node} back: its locks are free only when nothing of it runs")
+                format!("bring node {node} back: its locks are free only when nothing of it runs; {release}")
             }),
         )
     }

@@ -35,7 +35,7 @@ pub(super) struct Group {
     /// Wall-clock time of the newest change in this commit, in milliseconds since 1970.
     decided_ms: u64,
     /// Time at which the changes were handed to the log.
-    since: Instant,
+    pub(super) since: Instant,
     releases: Vec<Release>,
 }
 
@@ -140,6 +140,7 @@ impl Driver {
                 let now = self.now();
                 self.failures.name(now.at, &failure);
             }
+            Release::Effect(Effect::Withdrawn(node)) => self.core.withdrawal_committed(&node),
             Release::Effect(Effect::DeleteOutputs(outputs)) => self.core.delete_outputs(outputs),
             Release::Effect(Effect::DeleteBody(body)) => {
                 let log = Arc::clone(&self.parts.log);

@@ -81,6 +81,7 @@ impl Driver {
             | Event::Requeue { .. }
             | Event::ScheduleOrder(..)
             | Event::Operate(..)
+            | Event::ReleaseNode(..)
             | Event::Configure(..)
             | Event::Bulk(..)
                 if suspended || drain =>
@@ -139,6 +140,10 @@ impl Driver {
                 let done = self.core.operate(now, *order);
                 self.acknowledge(reply, done);
             }
+            Event::ReleaseNode(node, reply) => {
+                let released = self.core.release_node(now, &node);
+                self.acknowledge(reply, released);
+            }
             Event::Examine(workload, reply) => {
                 let room = self.room.unwrap_or_else(|| self.parts.log.room());
                 let examined = self.core.examine_workload(&workload, room);
@@ -166,9 +171,12 @@ impl Driver {
                             answer.end.clear();
                             answer.fence_after_ms = self.core.usual_right(answer.fence_after_ms);
                         }
+                        let withdrawing = self.core.is_withdrawing(&node);
                         let beat = Release::Heartbeat(reply, answer, node, incarnation);
                         // Orders to end attempts, longer rights to run, and answers to a farewell wait for the commit of their reason.
-                        if matches!(&beat, Release::Heartbeat(_, answer, ..) if !parting && answer.end.is_empty() && !self.core.is_extended(answer.fence_after_ms))
+                        // So does the renewal of a right that the log may still show as revoked.
+                        if !withdrawing
+                            && matches!(&beat, Release::Heartbeat(_, answer, ..) if !parting && answer.end.is_empty() && !self.core.is_extended(answer.fence_after_ms))
                         {
                             self.release(beat);
                         } else {
@@ -349,6 +357,7 @@ fn refuse_change(limit: LogLimit, event: Event, metrics: &Metrics) -> Option<Eve
         Event::Requeue { reply, .. } => drop(reply.send(Err(error()))),
         Event::ScheduleOrder(_, _, reply) => drop(reply.send(Err(error()))),
         Event::Operate(_, reply) => drop(reply.send(Err(error()))),
+        Event::ReleaseNode(_, reply) => drop(reply.send(Err(error()))),
         Event::Configure(_, reply) => drop(reply.send(Err(error()))),
         Event::Bulk(.., reply) => drop(reply.send(Err(error()))),
         other => return Some(other),
@@ -375,6 +384,7 @@ pub(super) fn refuse(node: &NodeId, event: Event) {
         Event::Schedule(_, reply) => drop(reply.send(Err(error))),
         Event::Schedules(_, reply) => drop(reply.send(Err(error))),
         Event::Operate(_, reply) => drop(reply.send(Err(error))),
+        Event::ReleaseNode(_, reply) => drop(reply.send(Err(error))),
         Event::Examine(_, reply) => drop(reply.send(Err(error))),
         Event::Configure(_, reply) => drop(reply.send(Err(error))),
         Event::Operations(reply) => drop(reply.send(Err(error))),

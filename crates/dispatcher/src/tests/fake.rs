@@ -130,6 +130,7 @@ impl FakeRunner {
             grant,
             capacity,
             running,
+            deadline_in_ms: None,
             leave_ms: None,
             reports: self.state().left.iter().map(|(attempt, left)| report(*attempt, left)).collect(),
             farewell: None,

@@ -6,6 +6,7 @@ mod configure;
 mod failures;
 mod fake;
 mod faults;
+mod fences;
 mod memory;
 mod operations;
 mod overlaps;

@@ -116,13 +116,13 @@ async fn no_task(before: usize, when: &str) {
 
 #[tokio::test]
 async fn a_recovery_cancelled_at_every_await_point_leaves_nothing() {
-    let cancelled = interrupt_recoveries(true).await;
+    let cancelled = Box::pin(interrupt_recoveries(true)).await;
     assert!(cancelled >= 10, "only {cancelled} recoveries were cancelled in time");
 }
 
 #[tokio::test]
 async fn a_recovery_dropped_at_every_await_point_leaves_nothing() {
-    interrupt_recoveries(false).await;
+    Box::pin(interrupt_recoveries(false)).await;
 }
 
 /// Cancels or drops a recovery at each of its await points. Returns the number of recoveries that were cancelled in time.

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use proto::NodeId;
 use proto::api::{ApiError, ApiErrorKind};
+use proto::operate::NodeReleased;
 use quorum::{ForgetError, HandoverError, PriorityError};
 
 use super::ApiServer;
@@ -16,6 +17,23 @@ impl ApiServer {
             return Err(ApiError::new(ApiErrorKind::NoLeader, "this node has left the cluster"));
         };
         quorum.forget_node(node).await.map_err(|error| forget_failed(&error))
+    }
+
+    /// Gives up the attempts on an absent node. A name that has no attempts and is not known is rejected as a likely typing error.
+    pub(super) async fn release(
+        &self,
+        dispatcher: &dispatcher::Handle,
+        node: &NodeId,
+    ) -> Result<NodeReleased, ApiError> {
+        let released = dispatcher.release_node(node.clone()).await?;
+        let is_absent =
+            self.node_state.view().is_none_or(|view| view.absent.iter().any(|absent| absent.node == *node));
+        if released.attempts == 0 && !is_absent {
+            let message =
+                format!("no node {node} is missing or has unfinished attempts: see taskd cluster status");
+            return Err(ApiError::new(ApiErrorKind::NotFound, message));
+        }
+        Ok(released)
     }
 
     /// Ends this node's leadership in favour of `to`, or of the next candidate if `to` is `None`. Returns the next leader.

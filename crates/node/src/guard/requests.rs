@@ -76,6 +76,7 @@ table! {
     FinishUpgrade: Operate,
     AcceptRollback: Operate,
     ForgetNode: Operate,
+    ReleaseNode: Operate,
     Incarnation: Look,
     Audit: Operate,
     Changes: Look,

@@ -33,6 +33,7 @@ impl Driver {
                 adopted_until: Some(until),
             };
             self.live.insert(attempt, live);
+            self.earlier_deadlines.insert(attempt, until);
         }
     }
 

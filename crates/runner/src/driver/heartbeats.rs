@@ -91,6 +91,7 @@ impl Driver {
             grant: self.fence.grant(now),
             capacity: self.capacity(),
             running: self.live.keys().copied().collect(),
+            deadline_in_ms: Some(self.deadline_in_ms(now)),
             leave_ms,
             reports: self.new_reports(),
             farewell,
@@ -165,6 +166,9 @@ impl Driver {
         let extends = self.fence.answered(sent, &reply, now);
         if !extends {
             tracing::debug!(token = %reply.token, grant = reply.grant.0, "an answer extends nothing");
+        }
+        if extends {
+            self.surrender(before, sent, &reply);
         }
         self.extended |= extends && leaving;
         if self.fence.grant(now) != before {

@@ -69,7 +69,8 @@ impl Reports {
     }
 }
 
-/// Tells how long the node may still run an attempt. Every heartbeat that a leader answers extends the time.
+/// Tells how long the node may still run an attempt. Every heartbeat that a leader answers renews the time. A
+/// new leader with a lower `tasks.fence_after` shortens it.
 #[derive(Clone)]
 pub struct Right(Option<(watch::Receiver<Option<Instant>>, SharedClock)>);
 

@@ -80,7 +80,7 @@ impl LeaderLink for Link {
             leader.beats.push(beat);
             let (grant, fence_after_ms) = (leader.grant, leader.fence_after.as_millis() as u64);
             leader.answers.then(|| HeartbeatReply {
-                token: token(EPOCH),
+                token: token(EPOCH.max(grant.0 >> 32)),
                 grant,
                 fence_after_ms,
                 end: vec![],

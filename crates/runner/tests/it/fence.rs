@@ -7,13 +7,13 @@ use std::time::Duration;
 use clock::{BootClock, Clock, ManualClock};
 use nix::sys::signal::Signal;
 use proto::Grant;
-use proto::runner::{Refusal, Start};
+use proto::runner::{Refusal, RunnerRpc, Start};
 use proto::task::AttemptEnd;
 use runner::ExitPolicy;
 use tokio::time::Instant;
 
 use crate::common::{
-    Link, MODES, Node, Sleeper, Stubborn, attempt, eventually, options, sh, shim_pid, signal,
+    EPOCH, Link, MODES, Node, Sleeper, Stubborn, attempt, eventually, options, sh, shim_pid, signal, token,
 };
 use crate::host::{FENCE_AFTER, Host};
 
@@ -155,4 +155,24 @@ async fn only_work_inside_the_daemon_that_overruns_its_fence_asks_for_the_daemon
     eventually("the call", || (calls.load(Ordering::Relaxed) == 1).then_some(())).await;
     drop(hold);
     node.stop().await;
+}
+
+#[tokio::test]
+async fn a_long_grant_is_surrendered_and_reported_while_an_attempt_holds_it() {
+    let (dir, link, sleeper) = (tempfile::tempdir().unwrap(), Link::new(), Sleeper::new(151));
+    link.with(|leader| leader.fence_after = Duration::from_secs(3_600));
+    let node = Node::boot(options(dir.path(), &link, 1), &link).await;
+    node.start(attempt(1), sh(&sleeper.command())).await;
+    sleeper.runs(1).await;
+
+    let grant = Grant::new(proto::Epoch(EPOCH + 1), 1);
+    link.with(|leader| (leader.grant, leader.fence_after) = (grant, Duration::from_secs(30)));
+    let reported =
+        || link.with(|leader| leader.beats.last().filter(|beat| beat.grant == Some(grant))?.deadline_in_ms);
+    let held = eventually("a heartbeat with the new grant", reported).await;
+    assert!(held > 3_000_000, "the shim keeps its deadline, but {held} ms are reported");
+
+    let cancel = node.handle.server().cancel(tarpc::context::current(), token(EPOCH + 1), vec![attempt(1)]);
+    cancel.await.unwrap();
+    eventually("the shorter deadline", || reported().filter(|ms| *ms <= 30_000)).await;
 }

@@ -1,11 +1,12 @@
 //! Cluster-wide values in the database: fence durations, and the users and abilities that nodes offer.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::NodeId;
 
 use super::Database;
-use crate::record::Meta;
+use crate::record::{Meta, Revocation};
 
 impl Database {
     /// Returns the cluster-wide values.
@@ -21,6 +22,19 @@ impl Database {
             self.meta.change(|usual, _| *usual = ms);
             self.meta_dirty = true;
         }
+    }
+
+    /// Replaces the usual time without contact to the leader, the times for planned restarts and the revocations, in one record.
+    /// The caller guarantees that together they cover every right that is still in force.
+    pub fn set_fences(
+        &mut self,
+        usual_ms: u64,
+        extended_ms: BTreeMap<NodeId, u64>,
+        revoked: Vec<Revocation>,
+    ) {
+        self.meta.revoked = revoked;
+        self.meta.change(|usual, extended| (*usual, *extended) = (usual_ms, extended_ms));
+        self.meta_dirty = true;
     }
 
     /// Records that the runner on `node` may go on for longer than usual without contact to the leader.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::NodeId;
+use proto::{ClusterId, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// Time for which a user or ability is remembered after a node last offered it, in milliseconds.
@@ -31,9 +31,26 @@ pub struct Meta {
     /// For each node that is about to be restarted, how long it may go on without contact to the leader, in milliseconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     extended: BTreeMap<NodeId, u64>,
+    /// Silent runners whose right to run is not renewed, sorted by node and incarnation. Written only from level 3 on, because an
+    /// earlier leader would respond to their heartbeats without removing them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) revoked: Vec<Revocation>,
     /// Users and abilities that nodes have recently offered to the commands that they run.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     users: Remembered,
+}
+
+/// A runner whose right to run attempts no leader renews while the log contains this entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revocation {
+    /// The runner's node.
+    pub node: NodeId,
+    /// The run of the node's daemon that holds the right.
+    pub incarnation: Incarnation,
+    /// The cluster that revoked the right. It differs from the present one after the restore of a snapshot.
+    pub cluster: ClusterId,
+    /// Upper bound on the time from the commit of this entry until the right expires, including clock drift, in milliseconds.
+    pub left_ms: u64,
 }
 
 impl Meta {
@@ -43,8 +60,14 @@ impl Meta {
     }
 
     /// Returns the longest time that any runner may go on without contact to the leader, including planned restarts.
-    pub(crate) const fn longest(&self) -> Duration {
-        Duration::from_millis(self.fence_after_ms_max)
+    pub(crate) fn longest(&self) -> Duration {
+        let revoked = self.revoked.iter().map(|revocation| revocation.left_ms);
+        Duration::from_millis(revoked.fold(self.fence_after_ms_max, u64::max))
+    }
+
+    /// Returns the runners whose right to run is revoked.
+    pub fn revoked(&self) -> &[Revocation] {
+        &self.revoked
     }
 
     /// Returns the nodes with a planned restart, and how long each may go on without contact to the leader.

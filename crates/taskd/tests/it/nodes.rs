@@ -49,6 +49,40 @@ async fn a_node_that_died_is_missed_until_it_is_back_or_forgotten() {
     cluster.healthy(1).await;
 }
 
+#[tokio::test]
+async fn the_task_of_a_dead_node_is_released_long_before_its_fence() {
+    let mut cluster = Cluster::start_with(2, |config| {
+        config.set("tasks.heartbeat", "\"250ms\"");
+        config.set("tasks.fence_after", "\"1h\"");
+    })
+    .await;
+    let leader = cluster.leader(&cluster.nodes[0]).await.0;
+    let lost = cluster.nodes.iter().map(|node| node.id.clone()).find(|id| *id != leader).unwrap();
+    let on = format!("node={lost}");
+    let id = cluster.submit(&["--kind", "sleep", "--payload", r#"{"ms": 600000}"#, "--require", &on]).await;
+    cluster.reaches(&id, &["running"]).await;
+    let address = cluster.node(&leader).address.clone();
+    let release = async |node: &str| run_at(&address, &["node", "release", node, "-o", "json"]).await;
+    assert_eq!(release(&lost).await.code, 1, "the node is a member");
+
+    cluster.node_mut(&lost).kill();
+    let command = format!("taskd node release {lost}");
+    until("status names the command", SOON, async || {
+        status(&cluster, &leader).await.1.contains(&command).then_some(())
+    })
+    .await;
+    let released = until("the release is accepted", SOON, async || {
+        Some(release(&lost).await).filter(|ran| ran.code == 0)
+    });
+    assert_eq!(released.await.json()["attempts"], 1);
+    cluster.reaches(&id, &["queued"]).await;
+    assert_eq!(release("n9").await.code, 4);
+    until("the audit log has the release", SOON, async || {
+        run_at(&address, &["audit", "-o", "json"]).await.stdout.contains("attempts released: 1").then_some(())
+    })
+    .await;
+}
+
 /// "One more node on this machine", or a cloned disk: the copy takes its original's tasks and leadership for its own.
 #[tokio::test]
 async fn a_copy_of_a_live_data_directory_ends_nothing_and_starts_once_the_original_has_gone() {

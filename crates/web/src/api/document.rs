@@ -29,6 +29,7 @@ const WRITE: &str = "TASKD_WRITE_OPENAPI";
         login::me,
         nodes::drain,
         nodes::list,
+        nodes::release,
         nodes::undrain,
         output::read,
         schedules::list,

@@ -1,4 +1,4 @@
-//! `/v1/nodes`: the nodes as the leader sees them, and their drains.
+//! `/v1/nodes`: the nodes as the leader sees them, their drains, and the release of their tasks.
 
 use axum::Router;
 use axum::routing::{get, post};
@@ -8,7 +8,7 @@ use proto::operate::{NodeView, OperateOrder, Said};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::operate;
-use super::{Nothing, READ_WITHIN, Shown};
+use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN};
 use crate::problem::Answer;
 use crate::read::{Body, Named};
 use crate::server::Site;
@@ -19,6 +19,7 @@ pub(super) fn routes() -> Router<Site> {
         .route("/v1/nodes", get(list))
         .route("/v1/nodes/{id}/drain", post(drain))
         .route("/v1/nodes/{id}/undrain", post(undrain))
+        .route("/v1/nodes/{id}/release", post(release))
 }
 
 /// The nodes, and whether the cluster is paused.
@@ -98,4 +99,32 @@ async fn undrain(
     Body(Nothing {}): Body<Nothing>,
 ) -> Answer<Shown> {
     operate(&visitor, OperateOrder::Undrain { node }).await
+}
+
+/// Releases the tasks of a powered-off node without waiting for its fence.
+///
+/// An attempt that still runs on the node overlaps with the next attempt of its task. The request is rejected while the node is a
+/// member or sends heartbeats.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/nodes/{id}/release",
+    params(("id" = NodeId, Path, description = "Name of the node", example = "n1")),
+    request_body(content = Nothing, example = json!({})),
+    responses(
+        (
+            status = 200,
+            description = "The number of attempts that were given up",
+            body = proto::operate::NodeReleased,
+        ),
+    ),
+))]
+async fn release(
+    visitor: Visitor,
+    Named(node): Named<NodeId>,
+    Body(Nothing {}): Body<Nothing>,
+) -> Answer<Shown> {
+    let released = visitor
+        .ask(WRITE_WITHIN, |api, context| async move { api.release_node(context, Via::Client, node).await })
+        .await?;
+    Ok(Shown::new(&released))
 }

@@ -39,6 +39,7 @@ impl<'a> Route<'a> {
             ["config"] => ("config_change", Right::Operate, None, DOCUMENT_BYTES_MAX),
             ["cluster", "handover"] => ("handover", Right::Operate, None, OPTIONS_BYTES_MAX),
             ["vips", name, _] => ("vip_order", Right::Operate, Some(name), OPTIONS_BYTES_MAX),
+            ["nodes", id, "release"] => ("release_node", Right::Operate, Some(id), OPTIONS_BYTES_MAX),
             ["nodes", id, _] => ("operate", Right::Operate, Some(id), OPTIONS_BYTES_MAX),
             _ => ("operate", Right::Operate, None, OPTIONS_BYTES_MAX),
         };

@@ -80,6 +80,7 @@ impl Lone {
             grant,
             capacity: Capacity { slots, free: slots, labels, kinds, ..Capacity::default() },
             running: vec![],
+            deadline_in_ms: None,
             leave_ms: None,
             reports: vec![],
             farewell: None,

@@ -93,6 +93,7 @@ impl Cluster {
                 grant: node.grant,
                 capacity: node.capacity.clone(),
                 running: vec![],
+                deadline_in_ms: None,
                 leave_ms: None,
                 reports: vec![],
                 farewell: None,

@@ -8,6 +8,7 @@
 mod checks;
 mod farewells;
 mod feed;
+mod fences;
 mod machine;
 mod operations;
 mod scenarios;
@@ -30,6 +31,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use task_store::{Database, Task, hook_of};
 
+use self::fences::Setup;
 use self::machine::{Boot, Machine, under_shim};
 use crate::attempt::{Answer, Ask, Batch, StartResult};
 use crate::core::bulk::Bulk;
@@ -66,6 +68,8 @@ struct SimulatedCluster {
     /// How far the wall clock is ahead of that.
     skew_ms: u64,
     epoch: u64,
+    /// Settings of the next leader.
+    setup: Setup,
     core: Core,
     log: BTreeMap<u128, (u64, Option<bytes::Bytes>)>,
     pending: VecDeque<Group>,
@@ -99,20 +103,21 @@ fn at(ms: u64) -> Instant {
     Instant::default() + Duration::from_millis(ms)
 }
 
-fn lead(log: &BTreeMap<u128, (u64, Option<bytes::Bytes>)>, epoch: u64, now: Now) -> Core {
+fn lead(log: &BTreeMap<u128, (u64, Option<bytes::Bytes>)>, epoch: u64, now: Now, setup: Setup) -> Core {
     let live = log.iter().filter_map(|(key, (revision, body))| {
         Some(Live { key: *key, revision: *revision, body: body.clone()? })
     });
     let db = Database::replay(live).expect("what was written can be read");
+    let fence_after = Duration::from_millis(setup.fence_ms);
     let fence = Fence::new(
         now.at,
         Duration::from_millis(SESSION_MS),
-        Duration::from_millis(FENCE_MS),
+        db.meta().usual().max(fence_after),
         Duration::from_millis(DRIFT_MS),
     );
     let settings = Settings {
         token: FencingToken { cluster: ClusterId::from_u128(1), epoch: Epoch(epoch) },
-        fence_after: Duration::from_millis(FENCE_MS),
+        fence_after,
         retention: crate::Retention {
             count: 100_000,
             age: Duration::from_secs(1_000_000),
@@ -122,7 +127,7 @@ fn lead(log: &BTreeMap<u128, (u64, Option<bytes::Bytes>)>, epoch: u64, now: Now)
         payload_inline_max: 64,
         priority_ageing: Duration::from_secs(60),
         on_failure: crate::OnFailure { command: None, retries: 0 },
-        levels: tokio::sync::watch::channel(Arc::new(Levels { cluster: 2, members: Vec::new() })).1,
+        levels: tokio::sync::watch::channel(Arc::new(Levels { cluster: setup.level, members: Vec::new() })).1,
         metrics: Default::default(),
     };
     Core::recover(
@@ -144,7 +149,8 @@ impl SimulatedCluster {
             ms: 1_000,
             epoch: 1,
             skew_ms: SKEW_MS,
-            core: lead(&log, 1, Now { at: at(1_000), wall_ms: 1_000 + SKEW_MS }),
+            setup: Setup::default(),
+            core: lead(&log, 1, Now { at: at(1_000), wall_ms: 1_000 + SKEW_MS }, Setup::default()),
             log,
             pending: VecDeque::new(),
             machines: machines.collect(),
@@ -221,6 +227,7 @@ impl SimulatedCluster {
             match effect {
                 Effect::Start(attempt) => self.core.may_send(now, attempt),
                 Effect::Cancel(attempt) => self.core.ask_cancel(now, attempt),
+                Effect::Withdrawn(node) => self.core.withdrawal_committed(&node),
                 Effect::DeleteOutputs(outputs) => self.core.delete_outputs(outputs),
                 Effect::LogFailure(failure) => self.told.push(*failure),
                 Effect::DeleteBody(_) => {}
@@ -299,7 +306,8 @@ impl SimulatedCluster {
         let ms = self.ms;
         let machine = &mut self.machines[index];
         if machine.alive && machine.beat.is_none() {
-            machine.beat = Some((ms, machine.heartbeat()));
+            let deadline_in_ms = machine.deadline_in_ms(ms);
+            machine.beat = Some((ms, Heartbeat { deadline_in_ms, ..machine.heartbeat() }));
         }
     }
 
@@ -313,7 +321,7 @@ impl SimulatedCluster {
         if let Some(reply) = self.core.heartbeat(now, beat) {
             let node = self.machines[index].node.clone();
             let extended = self.core.is_extended(reply.fence_after_ms);
-            if extended || parting {
+            if extended || parting || self.core.is_withdrawing(&node) {
                 // Such an answer waits until the log holds the reason; a leader that dies before has given none.
                 self.write(Vec::new(), None);
                 if answer_lost {
@@ -416,7 +424,8 @@ impl SimulatedCluster {
         self.enforce();
         self.epoch += 1;
         self.check_known();
-        self.core = lead(&self.log, self.epoch, self.now());
+        self.commit_longer_fence();
+        self.core = lead(&self.log, self.epoch, self.now(), self.setup);
         self.read_lists();
         self.set = self.set_now();
         assert!(sets.contains(&self.set), "the next leader has {:?} of {sets:?}", self.set);
@@ -470,6 +479,7 @@ impl SimulatedCluster {
         self.enforce();
         let now = self.now();
         self.core.tick(now);
+        self.core.maintain_fences(now);
         self.write(Vec::new(), None);
     }
 

@@ -81,6 +81,7 @@ fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::Operations { via }, Reader),
         (ApiRequest::FinishUpgrade { via, order: FinishUpgrade::default() }, Operator),
         (ApiRequest::AcceptRollback { via }, Operator),
+        (ApiRequest::ReleaseNode { via, node: node.clone() }, Operator),
         (ApiRequest::ForgetNode { via, node }, Operator),
         (ApiRequest::Incarnation { via }, Reader),
         (ApiRequest::Audit { via, filter: AuditFilter::default() }, Operator),

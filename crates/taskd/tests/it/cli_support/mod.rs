@@ -11,7 +11,7 @@ use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::ConfigChange;
 use proto::level::{FinishUpgrade, UpgradeFinished};
-use proto::operate::{OperateDone, OperateOrder, Operations};
+use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::rollback::RollbackAccepted;
 use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
@@ -382,6 +382,10 @@ impl Api for Fake {
         if node.as_str() == "n9" {
             return Ok(());
         }
+        Err(ApiError::new(ApiErrorKind::NotFound, format!("no node {node} is missing")))
+    }
+
+    async fn release_node(self, _: Context, _: Via, node: NodeId) -> Result<NodeReleased, ApiError> {
         Err(ApiError::new(ApiErrorKind::NotFound, format!("no node {node} is missing")))
     }
 

@@ -103,7 +103,7 @@ const BEATS: [usize; 2] = [1, 2];
 impl Stop {
     fn new() -> Self {
         let (log, [node, other]) = (BTreeMap::new(), [0, 1].map(Machine::new));
-        let core = lead(&log, 1, NOW);
+        let core = lead(&log, 1, NOW, Setup::default());
         let mut stop = Self {
             core,
             epoch: 1,
@@ -289,7 +289,7 @@ impl Stop {
                     self.persist(changes);
                 }
                 self.epoch += 1;
-                self.core = lead(&self.log, self.epoch, NOW);
+                self.core = lead(&self.log, self.epoch, NOW, Setup::default());
                 self.members();
                 // The former leader's calls may still arrive, but nobody waits for their answers, nor for its commits.
                 self.calls.iter_mut().for_each(|call| call.returned = true);

@@ -18,6 +18,8 @@ pub(super) struct Machine {
     pub(super) floor: u64,
     pub(super) grant: Option<Grant>,
     pub(super) right_until: u64,
+    /// True if the runner is of release 0.2.0, which neither shortens nor reports its deadline.
+    pub(super) old: bool,
     /// It is about to be restarted, and asks for more time.
     pub(super) leaving: bool,
     /// True while the daemon is being stopped in order, and so starts nothing any more.
@@ -62,6 +64,7 @@ impl Machine {
             floor: 0,
             grant: None,
             right_until: 0,
+            old: false,
             leaving: false,
             parting: false,
             parted: false,
@@ -93,10 +96,16 @@ impl Machine {
             grant: self.grant,
             capacity: self.capacity(),
             running: self.processes.keys().copied().collect(),
+            deadline_in_ms: None,
             leave_ms: self.leaving.then_some(LEAVE_MS),
             reports: vec![],
             farewell: self.parting.then(|| self.spool.keys().copied().collect()),
         }
+    }
+
+    pub(super) fn deadline_in_ms(&self, ms: u64) -> Option<u64> {
+        let latest = self.processes.values().map(|process| process.until).fold(self.right_until, u64::max);
+        (!self.old).then_some(latest.saturating_sub(ms))
     }
 
     /// Answers the questions of the leader of this epoch.
@@ -180,6 +189,9 @@ impl Machine {
             return;
         }
         self.floor = reply.token.epoch.0;
+        if !self.old && self.grant < Some(Grant::new(reply.token.epoch, 0)) {
+            self.right_until = 0;
+        }
         self.grant = Some(reply.grant);
         self.right_until = self.right_until.max(sent + reply.fence_after_ms);
         for process in self.processes.values_mut() {

@@ -148,7 +148,7 @@ fn only_the_life_that_was_meant_or_the_fence_gives_an_attempt_free() {
 
 impl SimulatedCluster {
     /// Submits a task that is under a shim, and has node 0 run it.
-    fn one_runs(&mut self) -> TaskId {
+    pub(super) fn one_runs(&mut self) -> TaskId {
         self.submit(2);
         self.beat(0);
         self.work();
@@ -156,7 +156,7 @@ impl SimulatedCluster {
         TaskId::from_u128(self.submitted << 64)
     }
 
-    fn attempts_of(&self, id: TaskId) -> Vec<(u32, NodeId, Incarnation)> {
+    pub(super) fn attempts_of(&self, id: TaskId) -> Vec<(u32, NodeId, Incarnation)> {
         let task = self.core.db.get(id).expect("accepted");
         task.attempts
             .iter()
@@ -165,7 +165,7 @@ impl SimulatedCluster {
     }
 
     /// Everybody beats for so long.
-    fn live(&mut self, ms: u64, silent: Option<usize>) {
+    pub(super) fn live(&mut self, ms: u64, silent: Option<usize>) {
         let until = self.ms + ms;
         while self.ms < until {
             for index in (0..NODES).filter(|index| Some(*index) != silent) {
