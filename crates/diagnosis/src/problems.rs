@@ -107,16 +107,23 @@ fn missing(input: &StatusInput) -> Option<Finding> {
     let first = missing.iter().map(|absent| absent.since_ms).min()?;
     let since = span(Duration::from_millis(input.wall_ms.saturating_sub(first)));
     let names = names(missing.iter().map(|absent| &absent.node));
+    // Status shows only the first hint, and this finding precedes that of the waiting tasks.
+    let has_fence = |node: &NodeId| input.fences.iter().any(|fence| fence.node == *node);
+    let release = missing.iter().map(|absent| &absent.node).find(|node| has_fence(node));
+    let release = release
+        .map_or_else(String::new, |node| format!("; if {node} is powered off: taskd node release {node}"));
     Some(match missing.as_slice() {
         [absent] => Finding::new(
             format!("{names} has been missing for {since}"),
             Remedy::start(&absent.node, input.unit.as_deref(), |start| {
-                format!("{start}; if it does not come back: taskd node forget {names}")
+                format!("{start}{release}; if it does not come back: taskd node forget {names}")
             }),
         ),
         _ => Finding::new(
             format!("{names} are missing, the first of them for {since}"),
-            "start taskd there again; for each that does not come back: taskd node forget NODE",
+            format!(
+                "start taskd there again{release}; for each that does not come back: taskd node forget NODE"
+            ),
         ),
     })
 }

@@ -68,7 +68,8 @@ async fn the_task_of_a_dead_node_is_released_long_before_its_fence() {
     cluster.node_mut(&lost).kill();
     let command = format!("taskd node release {lost}");
     until("status names the command", SOON, async || {
-        status(&cluster, &leader).await.1.contains(&command).then_some(())
+        let (_, text) = status(&cluster, &leader).await;
+        (text.contains("has been missing") && text.contains(&command)).then_some(())
     })
     .await;
     let released = until("the release is accepted", SOON, async || {
