@@ -34,6 +34,7 @@ impl Driver {
                 adopted_until: Some(until),
             };
             self.live.insert(attempt, live);
+            self.earlier_deadlines.insert(attempt, until);
         }
     }
 

@@ -156,7 +156,7 @@ impl SimulatedCluster {
         TaskId::from_u128(self.submitted << 64)
     }
 
-    fn attempts_of(&self, id: TaskId) -> Vec<(u32, NodeId, Incarnation)> {
+    pub(super) fn attempts_of(&self, id: TaskId) -> Vec<(u32, NodeId, Incarnation)> {
         let task = self.core.db.get(id).expect("accepted");
         task.attempts
             .iter()
