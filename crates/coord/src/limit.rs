@@ -64,6 +64,12 @@ impl Limit {
     }
 }
 
+/// Returns whether the client gave up a connection because nothing arrived. A server closes the connection at a request that is too
+/// large, so silence points to the network instead, for example to a path that drops large packets.
+pub(crate) fn is_silence(error: &zk::Error) -> bool {
+    matches!(error, zk::Error::Custom(_)) && error.to_string().starts_with("no response from connection")
+}
+
 /// Counts the connections that break at the same request. This tells a bad network from a request that is too large for
 /// the servers.
 #[derive(Clone, Copy, Debug, Default)]

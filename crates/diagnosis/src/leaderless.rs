@@ -205,7 +205,7 @@ fn silent(input: &StatusInput, leader: &Holder) -> Finding {
     if let Some(why) = input.refusals.get(address) {
         return Finding::new(
             format!(
-                "{} cannot ask {node} (epoch {epoch}): {why}; another node takes over only if {node} ends",
+                "{} cannot ask {node} (epoch {epoch}): {why}; {node} hands over only if another node reaches more members",
                 input.node
             ),
             format!("type taskd doctor on {node} and on {}: it says what is wrong there", input.node),
@@ -221,8 +221,8 @@ fn silent(input: &StatusInput, leader: &Holder) -> Finding {
     if left.is_zero() {
         return Finding::new(
             format!(
-                "{says_nothing}, but its session is alive: it is cut off from {} but not from {}, or it hangs; no \
-                 node takes over while the session is alive",
+                "{says_nothing}, but its session is alive: it is cut off from {} but not from {}, or it hangs; it \
+                 hands over only if another node reaches more members",
                 input.node,
                 name(&input.service)
             ),

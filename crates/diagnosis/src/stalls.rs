@@ -5,6 +5,7 @@ use std::time::Duration;
 use proto::NodeId;
 use proto::level::names;
 
+use crate::exclusion;
 use crate::finding::Finding;
 use crate::input::StatusInput;
 use crate::members::UNREACHABLE;
@@ -33,8 +34,12 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
             format!("check {path}; {HANDOVER}"),
         )
     }));
-    // A member that does not respond to this node either has a finding of its own.
-    let responds = |node: &NodeId| input.member(node).is_some_and(|member| member.phase != UNREACHABLE);
+    // A member that is excluded, or does not respond to this node either, has a finding of its own.
+    let responds = |node: &NodeId| {
+        input
+            .member(node)
+            .is_some_and(|member| member.phase != UNREACHABLE && !exclusion::covers(input, member))
+    };
     let missed = || stalls.members.iter().filter(|(node, _)| responds(node));
     if let Some((first, failure)) = missed().max_by_key(|(_, failure)| failure.for_ms) {
         let nodes = names(missed().map(|(node, _)| node));

@@ -36,6 +36,7 @@
 //! 9. The driver never waits for another component.
 //! 10. An ephemeral znode is deleted early only after everything that it fences has ended.
 //! 11. An impaired leader hands over if, and only if, another candidate reports that it does better; see [`Reach`].
+//! 12. A node that has resigned and cannot delete `leader` gives up its session, which deletes the znode.
 
 #[cfg(feature = "canonical")]
 mod canonical;

@@ -107,6 +107,8 @@ pub struct Resignation {
     leader_gone: bool,
     releasing: Option<Instant>,
     retry_at: Instant,
+    /// Time at which the session is given up if the znode `leader` is not deleted by then. Set once everything has ended.
+    release_by: Option<Instant>,
     plain: bool,
 }
 
@@ -122,6 +124,7 @@ impl Resignation {
             leader_gone: false,
             releasing: None,
             retry_at: now,
+            release_by: None,
             plain: false,
         }
     }
@@ -154,15 +157,19 @@ impl Resignation {
 
     #[cfg(feature = "canonical")]
     pub(super) fn instants(&mut self) -> impl Iterator<Item = &mut Instant> {
-        [&mut self.until, &mut self.retry_at].into_iter().chain(&mut self.releasing)
+        [&mut self.until, &mut self.retry_at]
+            .into_iter()
+            .chain(&mut self.releasing)
+            .chain(&mut self.release_by)
     }
 
     pub(super) fn deadline(&self) -> Instant {
-        match (self.releasing, self.ended || self.overdue) {
+        let next = match (self.releasing, self.ended || self.overdue) {
             (Some(until), _) => until,
             (None, true) => self.retry_at,
             (None, false) => self.until,
-        }
+        };
+        self.release_by.map_or(next, |by| by.min(next))
     }
 }
 
@@ -373,6 +380,14 @@ impl Election {
         if !resignation.lease_dropped {
             resignation.lease_dropped = true;
             out.push(Effect::DropLease { epoch });
+        }
+        if resignation.ended
+            && !resignation.leader_gone
+            && *resignation.release_by.get_or_insert(now + answer + retry) <= now
+        {
+            // A link can be good enough to keep the session alive and too bad for a release. No node could lead meanwhile.
+            self.session_over(false, now, out);
+            return self.advance_resignation(now, out);
         }
         if resignation.releasing.is_some_and(|until| until <= now) {
             resignation.release_failed(now);

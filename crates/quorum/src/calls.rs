@@ -301,8 +301,9 @@ impl Calls {
 
     async fn try_release(&self, epoch: Epoch, how: Release) -> Result<bool, CallError> {
         let path = self.layout.leader();
-        self.link.sync(&path).await?;
-        let owner = self.link.exists(&path).await?.and_then(|stat| stat.ephemeral_owner);
+        // Sent together and executed in this order, so that a leader with a slow link can still release within the deadline.
+        let (synced, stat) = tokio::join!(biased; self.link.sync(&path), self.link.exists(&path));
+        let owner = synced.and(stat)?.and_then(|stat| stat.ephemeral_owner);
         if owner != Some(self.link.session_id()) {
             return Ok(true);
         }

@@ -192,9 +192,10 @@ async fn create_part(shared: &Shared, path: &str, data: Bytes) -> Result<(), Bod
             Written::Done => return Ok(()),
             // The answer was lost or the part exists. No other writer uses this name, so the stored data tells whether
             // the part was written.
-            Written::Lost | Written::Refused(Why::NodeExists) => match read(shared, path).await? {
+            Written::Lost { .. } | Written::Refused(Why::NodeExists) => match read(shared, path).await? {
                 Some(found) if found == data => return Ok(()),
                 Some(_) => return Err(BodyError::Corrupt(path.to_owned())),
+                None if matches!(written, Written::Lost { silence: true }) => {}
                 None => {
                     if let Some(limit) = closed.count(data.len()) {
                         return Err(BodyError::Limit(limit));
@@ -218,7 +219,7 @@ async fn delete_parts(shared: &Shared, parts: &[String]) -> Result<(), BodyError
                     break;
                 }
                 Written::Refused(Why::NoNode) => break,
-                Written::Lost => match read(shared, &path).await? {
+                Written::Lost { .. } => match read(shared, &path).await? {
                     Some(_) => {}
                     None => {
                         shared.core().release_body(parse_part(part).map_or(0, |part| part.bytes));
@@ -234,7 +235,10 @@ async fn delete_parts(shared: &Shared, parts: &[String]) -> Result<(), BodyError
 
 enum Written {
     Done,
-    Lost,
+    /// The answer was lost. With `silence`, the connection timed out and was not closed by the server.
+    Lost {
+        silence: bool,
+    },
     /// ZooKeeper refused the write for another reason than a new term of leadership.
     Refused(Why),
 }
@@ -243,7 +247,8 @@ async fn write(shared: &Shared, steps: Vec<Step>) -> Result<Written, BodyError> 
     up(shared).await?;
     match shared.store.submit(steps).await {
         Ok(()) => Ok(Written::Done),
-        Err(Refusal::Lost) => Ok(Written::Lost),
+        Err(Refusal::Lost) => Ok(Written::Lost { silence: false }),
+        Err(Refusal::Unanswered) => Ok(Written::Lost { silence: true }),
         Err(Refusal::Ended) => Err(BodyError::SessionEnded),
         Err(Refusal::Rejected { step: FENCE, why: Why::BadVersion | Why::NoNode }) => {
             shared.fail(LogFailure::Deposed);

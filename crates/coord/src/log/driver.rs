@@ -142,6 +142,7 @@ fn answered(shared: &Shared, sequence: u64, result: Result<(), Refusal>, refusal
             refusals.lost();
             Answer::Doubtful { maybe: true }
         }
+        Err(Refusal::Unanswered) => Answer::Doubtful { maybe: true },
         Err(Refusal::Ended) => return shared.fail(LogFailure::SessionEnded),
         Err(Refusal::Rejected { step: FENCE, why: Why::BadVersion | Why::NoNode }) => Answer::Deposed,
         // Either the previous segment was lost on the way, or this one was written and its answer lost. A look-up

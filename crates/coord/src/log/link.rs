@@ -111,6 +111,7 @@ async fn commit(client: &zk::Client, steps: &[Step], acls: zk::Acls<'static>) ->
 
 fn refusal(step: usize, error: zk::Error) -> Refusal {
     let why = match error {
+        _ if crate::limit::is_silence(&error) => return Refusal::Unanswered,
         zk::Error::NodeExists => Why::NodeExists,
         zk::Error::NoNode => Why::NoNode,
         zk::Error::BadVersion => Why::BadVersion,

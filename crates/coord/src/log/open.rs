@@ -152,7 +152,7 @@ async fn attempt(
             Err(AttemptError::Fatal(OpenError::Refused { path: names.log.clone(), why }))
         }
         // The segment was written or not. The next attempt reads it or writes it.
-        Err(Refusal::Lost) => Err(AttemptError::Lost),
+        Err(Refusal::Lost | Refusal::Unanswered) => Err(AttemptError::Lost),
         Err(Refusal::Ended) => Err(AttemptError::Fatal(OpenError::SessionEnded)),
     }
 }

@@ -27,6 +27,8 @@ pub(crate) enum Refusal {
     Rejected { step: usize, why: Why },
     /// The connection was lost before an answer came. The transaction may have been committed, or may still be.
     Lost,
+    /// Like `Lost`, but the client gave the connection up because nothing arrived.
+    Unanswered,
     /// The session ended before an answer came.
     Ended,
 }

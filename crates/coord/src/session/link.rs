@@ -460,7 +460,7 @@ impl Link {
                 Ok(same.then_some(sent))
             }
             Err(actor::Refusal::Rejected { op, reason }) => Err(WriteError::Rejected { op, reason }),
-            Err(actor::Refusal::Lost) => Ok(None),
+            Err(actor::Refusal::Lost | actor::Refusal::Unanswered) => Ok(None),
             // The client notices the end of a session before the link publishes it.
             Err(actor::Refusal::Ended) => Err(WriteError::Ended(over(self.state()).await)),
         }
@@ -505,7 +505,10 @@ impl Link {
             };
             match answer {
                 Ok(value) => return Ok(value),
-                Err(zk::Error::ConnectionLoss) => another(&mut state, connection).await,
+                // The client reports a connection that timed out or was reset with an error of its own.
+                Err(zk::Error::ConnectionLoss | zk::Error::Custom(_)) => {
+                    another(&mut state, connection).await
+                }
                 Err(zk::Error::NoNode) => return Err(CallFailure::NoNode),
                 Err(zk::Error::NoAuth) => return Err(CallFailure::NoAuth),
                 Err(zk::Error::SessionExpired | zk::Error::ClientClosed | zk::Error::AuthFailed) => {

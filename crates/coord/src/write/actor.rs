@@ -204,6 +204,7 @@ async fn drive(link: &Link, write: &Write, reply: &Reply) -> Result<Vec<OpResult
             Ok(results) => return Ok(results),
             Err(Refusal::Rejected { op, reason }) => return Err(WriteError::Rejected { op, reason }),
             Err(Refusal::Lost) => {}
+            Err(Refusal::Unanswered) => closed = ClosedConnections::default(),
             Err(Refusal::Ended) => return Err(WriteError::Ended(over(state).await)),
         }
         // A timeout is no error: some lost answers do not come with a lost connection.
@@ -297,6 +298,8 @@ pub(crate) enum Refusal {
     },
     /// The answer was lost, so the transaction may have been committed.
     Lost,
+    /// Like `Lost`, but the client gave the connection up because nothing arrived.
+    Unanswered,
     Ended,
 }
 
@@ -372,6 +375,7 @@ fn create_mode(mode: Mode) -> zk::CreateMode {
 
 fn refusal(op: usize, error: zk::Error) -> Refusal {
     let reason = match error {
+        _ if crate::limit::is_silence(&error) => return Refusal::Unanswered,
         zk::Error::NodeExists => Rejection::NodeExists,
         zk::Error::NoNode => Rejection::NoNode,
         zk::Error::BadVersion => Rejection::BadVersion,

@@ -135,3 +135,17 @@ fn finds_planted_ignore_stall() {
     assert!(successor(&survey).is_some());
     assert_eq!(verdict(planted(Bug::IgnoreStall), &survey), None);
 }
+
+#[test]
+fn a_former_leader_that_cannot_release_gives_up_its_session() {
+    let joins = |effects: Vec<Effect>| effects.iter().any(|effect| matches!(effect, Effect::Join { .. }));
+    let mut bench = Bench::serving();
+    bench.event(Event::Resign { reason: "the link is slow".into() });
+    assert!(!joins(bench.pass(ms(4_000))), "the session fences effects that have not ended");
+    assert!(release(&bench.event(Event::EffectsEnded(Epoch(1)))).is_some());
+    bench.seen(Seen::ReleaseFailed { epoch: Epoch(1) });
+    assert!(release(&bench.pass(ms(500))).is_some());
+    assert!(!joins(bench.pass(ms(2_499))));
+    assert!(joins(bench.pass(ms(1))));
+    assert!(!bench.core.may_own_leader());
+}

@@ -125,14 +125,18 @@ impl Prober {
         }
     }
 
-    /// Returns the other members by their sequence numbers. A member that this node denies is no member that it misses.
+    /// Returns the other members by their sequence numbers. Leaves out those that are excluded, or that this node denies.
     fn others<'a>(&self, view: &'a Arc<View>) -> BTreeMap<u64, &'a Member> {
         let denied = match &*self.gate.mode() {
             Mode::File(_, rules) => rules.denied_certificates(),
             Mode::Open | Mode::Private => Default::default(),
         };
+        let is_excluded =
+            |member: &Member| view.exclusions.others.iter().any(|it| it.address == member.address);
         let others = view.members.iter().filter(|member| {
-            member.node != view.node && !denied.contains(&member.node.as_str().to_ascii_lowercase())
+            member.node != view.node
+                && !is_excluded(member)
+                && !denied.contains(&member.node.as_str().to_ascii_lowercase())
         });
         others.map(|member| (member.sequence, member)).collect()
     }
