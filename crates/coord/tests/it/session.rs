@@ -245,3 +245,21 @@ async fn a_server_that_cannot_open_a_session_now_is_asked_again() {
     let error = refused.map(|_| ()).unwrap_err();
     assert!(matches!(error, ConnectError::Unreachable { .. }) && error.is_transient(), "{error:?}");
 }
+
+#[tokio::test]
+async fn a_read_is_repeated_after_its_connection_has_timed_out() {
+    let coordinator = harness::coordinator().await;
+    let proxy = Proxy::start(coordinator.hosts()).await;
+    let patient =
+        coord::Options { session_timeout: TIMEOUT * 2, call_deadline: SOON, ..options(proxy.hosts()) };
+    let session =
+        Session::connect(&patient, ClientRuntime::start().unwrap(), BootClock::shared()).await.unwrap();
+    let link = session.link();
+    proxy.stall();
+    let (read, ()) = tokio::join!(link.sync("/"), async {
+        reached(&link, "the client gives the connection up", |state| state.connection() != Some(1)).await;
+        proxy.replace(|_| ());
+    });
+    read.unwrap();
+    session.close(SOON).await.unwrap();
+}

@@ -144,7 +144,9 @@ impl Attempt {
     /// Whether its node is said to be at fault.
     fn is_nodes_fault(&self) -> bool {
         let reason = self.lost_for().unwrap_or_default();
+        // An attempt that has reached its fence is an ordinary loss.
         reason.strip_prefix(NEVER_STARTED).unwrap_or(reason).starts_with("its node ")
+            && !reason.ends_with("for longer than the fence")
     }
 
     /// Whether its task is said not to be charged for it.

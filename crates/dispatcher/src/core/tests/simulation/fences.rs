@@ -25,6 +25,7 @@ impl SimulatedCluster {
     fn with(level: u32, fence_ms: u64) -> Self {
         let mut world = Self::new();
         world.setup.level = level;
+        world.machines.iter_mut().for_each(|machine| machine.old = false);
         world.lead_with(fence_ms);
         world
     }

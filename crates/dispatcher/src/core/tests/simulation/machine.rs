@@ -17,14 +17,12 @@ pub(super) struct Machine {
     pub(super) cut: bool,
     /// State of the link that carries the leader's calls. Heartbeats and reports do not depend on it.
     pub(super) inbound: Inbound,
-    /// True if its release does not list finished attempts in heartbeats.
-    pub(super) old: bool,
     /// Every attempt that was ever started here.
     pub(super) ran: BTreeSet<AttemptId>,
     pub(super) floor: u64,
     pub(super) grant: Option<Grant>,
     pub(super) right_until: u64,
-    /// True if the runner is of release 0.2.0, which neither shortens nor reports its deadline.
+    /// True if the runner is of release 0.2.0, which neither shortens nor reports its deadline, and lists no finished attempts.
     pub(super) old: bool,
     /// It is about to be restarted, and asks for more time.
     pub(super) leaving: bool,
@@ -73,7 +71,6 @@ impl Machine {
             floor: 0,
             grant: None,
             right_until: 0,
-            old: false,
             leaving: false,
             parting: false,
             parted: false,

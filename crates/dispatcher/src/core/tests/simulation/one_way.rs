@@ -90,7 +90,7 @@ impl SimulatedCluster {
         self.check();
     }
 
-    fn with(failpoints: Failpoints) -> Self {
+    fn injecting(failpoints: Failpoints) -> Self {
         let mut world = Self::new();
         world.core.settings.failpoints = failpoints;
         world
@@ -203,7 +203,7 @@ fn a_task_waits_for_its_only_node_and_starts_when_a_probe_passes() {
 #[test]
 fn finds_planted_keep_unconfirmed_starts() {
     let moves = |failpoints| {
-        let mut world = SimulatedCluster::with(failpoints);
+        let mut world = SimulatedCluster::injecting(failpoints);
         let id = world.start_over(0, Inbound::Stalled);
         world.live(3_000, None);
         !world.runs_on(id).is_empty()
@@ -215,7 +215,7 @@ fn finds_planted_keep_unconfirmed_starts() {
 #[test]
 fn finds_planted_no_quarantine() {
     let stalled_starts = |failpoints| {
-        let mut world = SimulatedCluster::with(failpoints);
+        let mut world = SimulatedCluster::injecting(failpoints);
         world.start_over(0, Inbound::SmallOnly);
         world.live(3_000, None);
         world.machines[0].late.len()
