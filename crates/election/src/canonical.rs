@@ -58,9 +58,9 @@ impl Election {
                 disconnected_since.iter_mut().for_each(|since| frame.keep(since, settings.give_up));
             }
         }
-        // Two rules look back at the start of serving: the one that hands over to a better candidate, and the one that
-        // forgives failed terms.
-        let served = settings.forgive_after.max(settings.hysteresis);
+        // Three rules look back at the start of serving: those that hand over to a better candidate, forgive failed terms,
+        // and limit a suspension.
+        let served = settings.forgive_after.max(settings.hysteresis).max(settings.serve_deadline);
         match &mut self.state {
             State::Follower | State::Left => {}
             State::Claiming { until } => frame.due(until),
@@ -75,7 +75,8 @@ impl Election {
                 resignation.instants().for_each(|instant| frame.due(instant));
             }
         }
-        if let State::Suspended { since, check, .. } = &mut self.state {
+        if let State::Suspended { since, until, check, .. } = &mut self.state {
+            frame.due(until);
             frame.keep(since, settings.suspend_max);
             check.iter_mut().for_each(|until| frame.due(until));
         }
@@ -101,6 +102,7 @@ impl Election {
         self.holds.instants().for_each(|until| frame.keep(until, settings.forgive_after));
         self.tickets.iter_mut().for_each(|ticket| frame.due(&mut ticket.until));
         self.yielding_until.iter_mut().for_each(|until| frame.due(until));
+        self.stall_seen.iter_mut().for_each(|at| frame.keep(at, settings.forgive_after));
         frame.due(&mut self.terms_retry);
         self.terms_pending.iter_mut().for_each(|until| frame.due(until));
     }
@@ -113,7 +115,7 @@ impl Election {
         (&Generation, &Session, &State, &Candidacy, [bool; 5]),
         (&Option<super::LeaderSeen>, Option<proto::Epoch>, Option<Instant>, &Option<super::Survey>),
         (Instant, Option<super::Pending>, &super::HoldDowns, &[super::Ticket], Option<Instant>),
-        (Option<proto::Epoch>, Instant, Option<Instant>, u64),
+        (Option<proto::Epoch>, Option<Instant>, Instant, Option<Instant>, u64),
     ) {
         let Self {
             settings: _,
@@ -136,6 +138,7 @@ impl Election {
             tickets,
             yielding_until,
             effects_ended,
+            stall_seen,
             terms_retry,
             terms_pending,
             jitter,
@@ -150,7 +153,7 @@ impl Election {
             ),
             (leader, *leader_epoch, *leaderless_since, survey),
             (*survey_due, *survey_pending, holds, tickets, *yielding_until),
-            (*effects_ended, *terms_retry, *terms_pending, *jitter),
+            (*effects_ended, *stall_seen, *terms_retry, *terms_pending, *jitter),
         )
     }
 }

@@ -35,7 +35,7 @@ pub struct Settings {
     pub end_deadline: Duration,
     /// Time for which a candidate must have been better than the leader before the leader hands over to it.
     pub hysteresis: Duration,
-    /// Upper bound on the time for which a term may be suspended. After that, the node resigns.
+    /// Time for which a term may be suspended before the node resigns. A term that has just replaced another gets longer.
     pub suspend_max: Duration,
     /// Time after which a disconnected session is given up, even if the client still tries to reconnect.
     pub give_up: Duration,

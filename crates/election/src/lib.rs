@@ -70,6 +70,10 @@ pub use resign::{ResignReason, Resignation};
 /// default, another node may well be quicker.
 const PATIENCE: u32 = 29;
 
+/// Factor by which a term may be suspended for longer if that happens right after it has replaced another. ZooKeeper is then probably
+/// slow for all nodes, and each resignation would only cause another election.
+const YOUNG_TERM_PATIENCE: u32 = 4;
+
 /// State of the leader election on one node.
 #[derive(Clone, Debug)]
 pub struct Election {
@@ -98,6 +102,8 @@ pub struct Election {
     /// leadership.
     yielding_until: Option<Instant>,
     effects_ended: Option<Epoch>,
+    /// Last time at which the log of an earlier leader was known to be stalled.
+    stall_seen: Option<Instant>,
     terms_retry: Instant,
     terms_pending: Option<Instant>,
     jitter: u64,
@@ -128,7 +134,7 @@ enum State {
     Follower,
     Claiming { until: Instant },
     Elected(Tenure),
-    Suspended { tenure: Tenure, since: Instant, check: Option<Instant> },
+    Suspended { tenure: Tenure, since: Instant, until: Instant, check: Option<Instant> },
     Resigning(Resignation),
     Left,
 }
@@ -206,6 +212,7 @@ impl Election {
             tickets: Vec::new(),
             yielding_until: None,
             effects_ended: None,
+            stall_seen: None,
             terms_retry: now,
             terms_pending: None,
         }
@@ -288,8 +295,8 @@ impl Election {
                     due.push(self.terms_pending.unwrap_or(self.terms_retry));
                 }
             }
-            State::Suspended { since, check, .. } => {
-                due.push(*since + self.settings.suspend_max);
+            State::Suspended { until, check, .. } => {
+                due.push(*until);
                 due.extend(*check);
             }
             State::Resigning(resignation) => due.push(resignation.deadline()),

@@ -75,11 +75,6 @@ impl HoldDowns {
         self.0.get(node).is_some_and(|(_, until)| now < *until + span)
     }
 
-    /// Returns whether the hold-down of any node [is recent](Self::is_recent).
-    pub(crate) fn any_recent(&self, span: Duration, now: Instant) -> bool {
-        self.0.keys().any(|node| self.is_recent(node, span, now))
-    }
-
     #[cfg(feature = "canonical")]
     pub(super) fn instants(&mut self) -> impl Iterator<Item = &mut Instant> {
         self.0.values_mut().map(|(_, until)| until)

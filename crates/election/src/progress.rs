@@ -19,6 +19,9 @@ pub struct Reach {
     pub coordination_fails: bool,
     /// Set if the node leads and its task log does not commit.
     pub stalled: bool,
+    /// Identifies the members that the leader of a large cluster misses. A candidate repeats the number once it has discarded its
+    /// older results, which may be minutes old there.
+    pub round: u64,
 }
 
 impl Reach {
@@ -51,7 +54,7 @@ impl Election {
 
     /// Returns why `other` would make more progress than this leader, whose report is `own`.
     fn outdone(&self, own: Reach, other: &Ranked, now: Instant) -> Option<ResignReason> {
-        let theirs = other.reach?;
+        let theirs = other.reach.filter(|theirs| theirs.round == own.round)?;
         let Self { settings, holds, .. } = self;
         // A candidate that fails to serve again and again would otherwise interrupt the cluster after each of its hold-downs.
         if self.failures(other) > 1 && holds.is_recent(&other.node, settings.forgive_after, now) {
@@ -75,7 +78,8 @@ impl Election {
             ))
         } else {
             // No measurement shows that another node would commit, so ZooKeeper itself may be slow. One attempt finds that out.
-            let untried = !holds.any_recent(settings.forgive_after, now);
+            // Each node remembers that attempt itself, because a slow ZooKeeper may not record a failed term.
+            let untried = self.stall_seen.is_none_or(|at| at + settings.forgive_after <= now);
             let able = !theirs.coordination_fails && theirs.unreachable <= own.unreachable;
             (own.stalled && able && untried && heeds(Bug::IgnoreStall)).then_some(ResignReason::Stalled)
         }
@@ -119,6 +123,9 @@ impl Election {
         let (epoch, serving) = (tenure.epoch, tenure.serving);
         let due = since.max(serving.unwrap_or(now)) + hysteresis;
         if serving.is_some() && due <= now {
+            if *why == ResignReason::Stalled {
+                self.stall_seen = Some(now);
+            }
             self.resign(epoch, why.clone(), now, out);
         } else {
             // The next survey after this time hands over.

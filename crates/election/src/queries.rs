@@ -93,7 +93,7 @@ impl Election {
     /// If this node's term is suspended, returns the start of the suspension and the time at which the node resigns.
     pub fn suspended(&self) -> Option<(Instant, Instant)> {
         match &self.state {
-            State::Suspended { since, .. } => Some((*since, *since + self.settings.suspend_max)),
+            State::Suspended { since, until, .. } => Some((*since, *until)),
             _ => None,
         }
     }

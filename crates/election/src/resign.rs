@@ -222,8 +222,8 @@ impl Election {
             return self.resign(epoch, ResignReason::NotReady, now, out);
         }
         let connected = self.connected();
-        if let State::Suspended { tenure, since, check } = &mut self.state {
-            if *since + self.settings.suspend_max <= now {
+        if let State::Suspended { tenure, until, check, .. } = &mut self.state {
+            if *until <= now {
                 return self.resign(epoch, ResignReason::SuspendedTooLong, now, out);
             }
             if check.is_some_and(|until| until <= now) {
@@ -381,9 +381,11 @@ impl Election {
             resignation.lease_dropped = true;
             out.push(Effect::DropLease { epoch });
         }
+        // After a long suspension, the link has had its chances.
+        let patience = if resignation.why == ResignReason::SuspendedTooLong { retry } else { answer + retry };
         if resignation.ended
             && !resignation.leader_gone
-            && *resignation.release_by.get_or_insert(now + answer + retry) <= now
+            && *resignation.release_by.get_or_insert(now + patience) <= now
         {
             // A link can be good enough to keep the session alive and too bad for a release. No node could lead meanwhile.
             self.session_over(false, now, out);

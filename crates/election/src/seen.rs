@@ -7,7 +7,7 @@ use proto::Epoch;
 
 use super::{
     Candidacy, Effect, Election, LeaderSeen, PATIENCE, ResignReason, Resignation, Seen, Session, Settings,
-    State, Survey, Tenure,
+    State, Survey, Tenure, YOUNG_TERM_PATIENCE,
 };
 
 impl Election {
@@ -113,7 +113,11 @@ impl Election {
 
     pub(super) fn suspend(&mut self, now: Instant) {
         if let State::Elected(tenure) = &self.state {
-            self.state = State::Suspended { tenure: tenure.clone(), since: now, check: None };
+            let Settings { serve_deadline, suspend_max, .. } = *self.settings;
+            let is_young =
+                tenure.epoch > Epoch(1) && tenure.serving.is_none_or(|at| now < at + serve_deadline);
+            let until = now + suspend_max * if is_young { YOUNG_TERM_PATIENCE } else { 1 };
+            self.state = State::Suspended { tenure: tenure.clone(), since: now, until, check: None };
         }
     }
 
@@ -155,6 +159,10 @@ impl Election {
     pub(super) fn surveyed(&mut self, survey: Survey, now: Instant, out: &mut Vec<Effect>) {
         let started = self.survey_pending.take().map_or(now, |pending| pending.since);
         self.holds.learn(&survey.terms, now);
+        if survey.candidates.iter().any(|other| !other.mine && other.reach.is_some_and(|reach| reach.stalled))
+        {
+            self.stall_seen = Some(now);
+        }
         // Usually the watch has reported the leader already. The epochs tell whether the survey is newer: each epoch has
         // one leader, and `epoch` was read before `leader`.
         let watched = self.leader.as_ref().map(|leader| leader.record.epoch);
@@ -246,7 +254,7 @@ impl Election {
         out: &mut Vec<Effect>,
     ) {
         let connected = self.connected();
-        let State::Suspended { tenure, since, check } = &mut self.state else { return };
+        let State::Suspended { tenure, since, check, .. } = &mut self.state else { return };
         if tenure.epoch != checked || check.take().is_none() {
             return;
         }

@@ -246,7 +246,12 @@ impl LeaderRpc for LeaderServer {
         self.standby.prepare().await
     }
 
-    async fn probe(self, _: Context, _: Padding, call_back: Option<String>) -> Result<Padding, String> {
+    async fn probe(
+        self,
+        _: Context,
+        _: Padding,
+        call_back: Option<(NodeId, String)>,
+    ) -> Result<Padding, String> {
         self.probe.respond(call_back).await
     }
 

@@ -21,9 +21,9 @@ pub trait LeaderRpc {
     /// caught up with the log. Optional: an unprepared node can lead too, but starts more slowly.
     async fn prepare() -> Result<(), String>;
 
-    /// Checks that large messages pass in both directions. With `call_back`, the node first makes the same call to that address,
-    /// over a new connection. Every node responds, whether it leads or not. Since release 0.3.0.
-    async fn probe(padding: Padding, call_back: Option<String>) -> Result<Padding, String>;
+    /// Checks that large messages pass in both directions. With `call_back`, the node first makes the same call to that node
+    /// at that address, over a new connection. Every node responds, whether it leads or not. Since release 0.3.0.
+    async fn probe(padding: Padding, call_back: Option<(NodeId, String)>) -> Result<Padding, String>;
 }
 
 /// Bytes that only give a message its size.

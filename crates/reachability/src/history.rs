@@ -48,6 +48,15 @@ impl History {
         }
     }
 
+    /// Discards successes, so that another one is needed to prove the target.
+    pub(crate) fn outdate(&mut self) {
+        if self.probes.iter().all(|(_, outcome)| *outcome != Outcome::Failed) {
+            self.probes.retain(|(_, outcome)| *outcome == Outcome::Succeeded);
+            self.probes.truncate(PROVEN_AFTER as usize - 1);
+            self.doubted_since = None;
+        }
+    }
+
     /// Returns the probes after the last successful one, newest first.
     fn doubted(&self) -> impl Iterator<Item = &(Instant, Outcome)> {
         self.probes.iter().rev().take_while(|(_, outcome)| *outcome != Outcome::Succeeded)

@@ -18,6 +18,7 @@ mod history;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use clock::Instant;
@@ -40,8 +41,8 @@ const LINGER: u32 = 30;
 /// Upper bound on the routine probes per unit. In a large cluster, each member is therefore probed less often.
 const ROUTINE_RATE_MAX: u32 = 8;
 
-/// Upper bound on pending probes. Routine probes use at most half, so that failing targets are always examined.
-const PENDING_MAX: usize = 128;
+/// Upper bounds on pending routine probes, and on pending retries. They are separate, so that neither kind can starve the other.
+const PENDING_MAX: [usize; 2] = [64, 128];
 
 /// Returns the unit of all intervals. A handover takes about 13 units, and must end before tasks reach their fence.
 pub fn unit(fence_after: Duration) -> Duration {
@@ -49,7 +50,7 @@ pub fn unit(fence_after: Duration) -> Duration {
 }
 
 /// Destination of a probe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
     /// ZooKeeper.
     Coordination,
@@ -63,6 +64,7 @@ pub struct Probe {
     /// Destination of the probe.
     pub target: Target,
     started: Instant,
+    is_retry: bool,
 }
 
 /// This node's part in the election.
@@ -75,8 +77,8 @@ pub enum Role {
     },
     /// The node may lead.
     Candidate {
-        /// Set while the leader reports that it is impaired.
-        leader_impaired: bool,
+        /// The [round](Reach::round) of the leader's report, while the leader is impaired.
+        asked: Option<u64>,
     },
     /// The node cannot lead, so it has nothing to measure.
     Bystander,
@@ -88,7 +90,10 @@ pub struct Monitor {
     unit: Duration,
     role: Role,
     targets: BTreeMap<Target, History>,
-    pending: usize,
+    /// Numbers of pending routine probes, and of pending retries.
+    pending: [usize; 2],
+    /// Round of the last report of a leader.
+    round: u64,
     /// Start of the measurement, and the time at which it ends unless it is still needed. `None` while the node is idle.
     active: Option<(Instant, Instant)>,
     /// Start of the present connection to ZooKeeper. `None` while the node is disconnected.
@@ -99,16 +104,29 @@ impl Monitor {
     /// Creates an idle monitor with the given [`unit`](unit()).
     pub fn new(unit: Duration) -> Self {
         let targets = BTreeMap::new();
-        Self { unit, role: Role::Bystander, targets, pending: 0, active: None, connected_since: None }
+        Self {
+            unit,
+            role: Role::Bystander,
+            targets,
+            pending: [0; 2],
+            round: 0,
+            active: None,
+            connected_since: None,
+        }
     }
 
     /// Updates the node's role, the sequence numbers of the other members, and the start of its connection to ZooKeeper.
     pub fn observe(&mut self, role: Role, members: &[u64], connected_since: Option<Instant>, now: Instant) {
         let needed = match role {
-            Role::Leader { .. } | Role::Candidate { leader_impaired: true } => true,
+            Role::Leader { .. } | Role::Candidate { asked: Some(_) } => true,
             Role::Candidate { .. } => self.report(now).is_some_and(|report| report.is_impaired()),
             Role::Bystander => false,
         };
+        if let Role::Candidate { asked: Some(round) } = role
+            && std::mem::replace(&mut self.round, round) != round
+        {
+            self.targets.values_mut().for_each(History::outdate);
+        }
         (self.role, self.connected_since) = (role, connected_since);
         if needed {
             self.active = Some((self.active.map_or(now, |(since, _)| since), now + self.unit * LINGER));
@@ -147,22 +165,30 @@ impl Monitor {
         let (unit, routine, sampling, leads) = (self.unit, self.routine(), self.is_sampling(), self.leads());
         let mut probes = Vec::new();
         for (target, history) in &mut self.targets {
-            let unsure = history.is_doubted() || !(leads || history.is_proven(unit, now));
-            let is_due = |last: Instant| match target {
-                _ if unsure => last + unit <= now,
-                Target::Member(sequence) if sampling && !suspects.contains(sequence) => {
+            let after = |span| history.last_start().is_none_or(|last| last + span <= now);
+            let has_room = |is_retry: bool| {
+                *target == Target::Coordination
+                    || self.pending[usize::from(is_retry)] < PENDING_MAX[usize::from(is_retry)]
+            };
+            let is_retry = history.is_doubted() && has_room(true);
+            let is_due = match target {
+                _ if is_retry || !(leads || history.is_doubted() || history.is_proven(unit, now)) => {
+                    after(unit)
+                }
+                Target::Member(sequence)
+                    if sampling && (history.is_doubted() || !suspects.contains(sequence)) =>
+                {
                     // Each member has its own phase, so that a fault of this node shows at once and not after a whole round.
                     let phase = (unit / ROUTINE_RATE_MAX).as_nanos() * u128::from(*sequence);
-                    let round = |at: Instant| (u128::from(at.as_nanos()) + phase) / routine.as_nanos().max(1);
-                    round(last) < round(now)
+                    let turn = |at: Instant| (u128::from(at.as_nanos()) + phase) / routine.as_nanos().max(1);
+                    history.last_start().is_none_or(|last| turn(last) < turn(now))
                 }
-                Target::Member(_) | Target::Coordination => last + unit * ROUTINE <= now,
+                Target::Member(_) | Target::Coordination => after(unit * ROUTINE),
             };
-            let pending_max = if history.is_doubted() { PENDING_MAX } else { PENDING_MAX / 2 };
-            if self.pending < pending_max && history.last_start().is_none_or(is_due) {
+            if is_due && has_room(is_retry) {
                 history.start(now);
-                self.pending += 1;
-                probes.push(Probe { target: *target, started: now });
+                self.pending[usize::from(is_retry)] += 1;
+                probes.push(Probe { target: *target, started: now, is_retry });
             }
         }
         probes
@@ -170,7 +196,8 @@ impl Monitor {
 
     /// Records the result of a probe.
     pub fn finished(&mut self, probe: Probe, result: Result<(), String>) {
-        self.pending = self.pending.saturating_sub(1);
+        let pending = &mut self.pending[usize::from(probe.is_retry)];
+        *pending = pending.saturating_sub(1);
         if let Some(history) = self.targets.get_mut(&probe.target) {
             history.finish(probe.started, result);
         }
@@ -191,6 +218,16 @@ impl Monitor {
         Some(uncommitted_for).filter(|span| *span >= self.unit * FAILS_AFTER)
     }
 
+    fn round(&self, now: Instant) -> u64 {
+        if !self.leads() {
+            return self.round;
+        }
+        let mut missed = DefaultHasher::new();
+        self.failures(now).for_each(|(target, ..)| target.hash(&mut missed));
+        // In a small cluster, no result is older than the failure that the leader has to wait for.
+        if self.is_sampling() { missed.finish() } else { 0 }
+    }
+
     /// Returns the report that this node has to publish, if any.
     pub fn report(&self, now: Instant) -> Option<Reach> {
         let (since, _) = self.active?;
@@ -201,7 +238,8 @@ impl Monitor {
                 history.is_proven(self.unit, now)
             }
         };
-        let mut report = Reach { stalled: self.stall().is_some(), ..Reach::default() };
+        let mut report =
+            Reach { stalled: self.stall().is_some(), round: self.round(now), ..Reach::default() };
         for (target, history) in &self.targets {
             match target {
                 Target::Coordination => report.coordination_fails = !works(history),
@@ -221,7 +259,7 @@ impl Monitor {
             Role::Candidate { .. } if report.is_impaired() => {
                 (now.since(since) >= self.unit * PROVEN_AFTER).then_some(report)
             }
-            Role::Candidate { leader_impaired } => leader_impaired.then_some(report),
+            Role::Candidate { asked } => asked.map(|_| report),
             Role::Bystander => None,
         }
     }

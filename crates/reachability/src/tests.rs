@@ -2,8 +2,8 @@ use super::*;
 
 const UNIT: Duration = Duration::from_secs(1);
 const LEADER: Role = Role::Leader { uncommitted_for: Duration::ZERO };
-const ASKED: Role = Role::Candidate { leader_impaired: true };
-const CANDIDATE: Role = Role::Candidate { leader_impaired: false };
+const ASKED: Role = Role::Candidate { asked: Some(0) };
+const CANDIDATE: Role = Role::Candidate { asked: None };
 
 struct Bench {
     monitor: Monitor,
@@ -49,7 +49,7 @@ impl Bench {
                     }
                 }
             }
-            assert!(self.lost.len() <= PENDING_MAX);
+            assert!(self.lost.len() <= PENDING_MAX[0] + PENDING_MAX[1] + 4);
             reports.push(self.monitor.report(self.now));
             self.now = self.now + UNIT;
         }
@@ -121,7 +121,9 @@ fn a_member_that_works_intermittently_makes_no_candidate_look_better() {
         for _ in 0..3_600 {
             let leader_impaired = leader.run(LEADER, 1, |target| responds(percent, target))[0].is_some();
             let theirs =
-                candidate.run(Role::Candidate { leader_impaired }, 1, |target| responds(percent, target));
+                candidate.run(Role::Candidate { asked: leader_impaired.then_some(0) }, 1, |target| {
+                    responds(percent, target)
+                });
             reported += usize::from(leader_impaired);
             better_for = if leader_impaired && theirs[0] == reach(2, 0) { better_for + 1 } else { 0 };
             assert!(better_for <= 2, "the election would hand over at {percent} %");
@@ -139,7 +141,7 @@ fn an_outage_of_zookeeper_is_not_reported_as_a_fault_of_the_leader() {
     assert_eq!(bench.run(stalled, 20, members_only), [None; 20]);
     assert_eq!(bench.monitor.stall(), Some(UNIT * 20), "the status shows it all the same");
     bench.connected_since = Some(bench.now);
-    let own = Reach { reached: 2, unreachable: 0, coordination_fails: true, stalled: true };
+    let own = Reach { reached: 2, unreachable: 0, coordination_fails: true, stalled: true, round: 0 };
     assert_eq!(bench.run(stalled, 6, members_only), [None, None, None, None, None, Some(own)]);
 }
 
@@ -159,4 +161,18 @@ fn a_large_cluster_is_probed_at_a_bounded_rate_and_an_isolated_leader_still_repo
     assert!(bench.started <= 250 * (ROUTINE_RATE_MAX as usize + 1), "{}", bench.started);
     let reports = bench.run(LEADER, 10, |target| target == Target::Coordination);
     assert!(reports[9].is_some_and(|report| report.unreachable > 1), "{reports:?}");
+}
+
+#[test]
+fn a_candidate_of_a_large_cluster_does_not_rely_on_old_results() {
+    let (mut leader, mut candidate) = (Bench::new(200), Bench::new(200));
+    let without_a_rack = |target| !matches!(target, Target::Member(1..=20));
+    let first = leader.run(LEADER, 60, without_a_rack)[59].unwrap();
+    let theirs = candidate.run(Role::Candidate { asked: Some(first.round) }, 60, without_a_rack)[59];
+    assert_eq!((first.unreachable, theirs), (20, Some(first)), "failing members starve no probe");
+
+    let another = |target| without_a_rack(target) && target != Target::Member(150);
+    let second = leader.run(LEADER, 40, another)[39].unwrap();
+    assert_ne!(second.round, first.round);
+    assert_eq!(candidate.run(Role::Candidate { asked: Some(second.round) }, 1, another), [Some(second)]);
 }

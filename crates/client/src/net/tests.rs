@@ -51,7 +51,12 @@ impl LeaderRpc for Follower {
         Err("it never leads".to_owned())
     }
 
-    async fn probe(self, _: Context, padding: Padding, _: Option<String>) -> Result<Padding, String> {
+    async fn probe(
+        self,
+        _: Context,
+        padding: Padding,
+        _: Option<(NodeId, String)>,
+    ) -> Result<Padding, String> {
         Ok(padding)
     }
 

@@ -27,8 +27,8 @@ use zookeeper_client as zk;
 
 use crate::{ClientRuntime, Options};
 
-/// An open ZooKeeper session. There is a single owner, who decides how the session ends: by [`close`](Self::close) or
-/// by [`abandon`](Self::abandon).
+/// An open ZooKeeper session. There is a single owner, who decides how the session ends: by [`close`](Self::close),
+/// [`expire`](Self::expire) or [`abandon`](Self::abandon).
 ///
 /// Dropping it abandons the session and logs an error. A drop never closes the session, because that would delete its
 /// ephemeral nodes, and so permit other nodes to take over while this one may still be acting.
@@ -112,6 +112,19 @@ impl Session {
             }
             Err(_) => Err(CloseError { session, within }),
         }
+    }
+
+    /// Ends all calls on the session and drops its connection without telling the server. The session expires by its timeout, as
+    /// after a crash, so its ephemeral nodes outlast every lease that it has proved.
+    pub fn expire(mut self) {
+        let Some(Parts { link, closing, release, .. }) = self.parts.take() else { return };
+        // The client would close the session if its last handle were dropped before its tasks have ended.
+        std::mem::forget(link.take_client());
+        tracing::warn!(session = %link.session_id(), "ZooKeeper session left to expire");
+        link.note("abandon");
+        closing.cancel();
+        link.publish_closed();
+        release.cancel();
     }
 
     /// Ends all calls on the session, but keeps the session alive until this process ends. Its ephemeral nodes stay for

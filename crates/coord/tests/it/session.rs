@@ -263,3 +263,20 @@ async fn a_read_is_repeated_after_its_connection_has_timed_out() {
     read.unwrap();
     session.close(SOON).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_session_that_is_left_to_expire_keeps_its_ephemerals_for_its_timeout() {
+    let coordinator = harness::coordinator().await;
+    let (leaving, observer) = (session(coordinator.hosts()).await, session(coordinator.hosts()).await);
+    let (link, path) = (leaving.link(), format!("{}/expiring", layout().root()));
+    let before = Instant::now();
+    link.write(ephemeral(&path), SOON).await.unwrap();
+    leaving.expire();
+    assert_eq!(link.state().borrow().ended(), Some(Ended::Closed));
+    until("the session expires", SOON, async || {
+        observer.link().exists(&path).await.ok()?.is_none().then_some(())
+    })
+    .await;
+    assert!(before.elapsed() >= TIMEOUT, "it was closed");
+    observer.close(SOON).await.unwrap();
+}

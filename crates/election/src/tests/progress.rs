@@ -4,7 +4,7 @@ use failpoints::Bug;
 
 use super::*;
 
-const FINE: Reach = Reach { reached: 2, unreachable: 0, coordination_fails: false, stalled: false };
+const FINE: Reach = Reach { reached: 2, unreachable: 0, coordination_fails: false, stalled: false, round: 0 };
 const MISSES_ONE: Reach = Reach { reached: 1, unreachable: 1, ..FINE };
 const ISOLATED: Reach = Reach { reached: 0, unreachable: 2, ..FINE };
 const CANNOT_WRITE: Reach = Reach { coordination_fails: true, ..FINE };
@@ -54,6 +54,8 @@ fn a_leader_hands_over_only_to_a_candidate_that_does_strictly_better() {
         ([Some(ISOLATED), Some(CANNOT_WRITE), Some(CANNOT_WRITE)], None),
         // Candidates of an older release, or that have not measured yet.
         ([Some(ISOLATED), None, None], None),
+        // A candidate whose results are older than the leader's failure.
+        ([Some(Reach { round: 7, ..MISSES_ONE }), Some(FINE), None], None),
         // A candidate that does not know the member that the leader misses.
         ([Some(MISSES_ONE), Some(unaware), None], None),
     ] {
@@ -101,12 +103,15 @@ fn an_unexplained_stall_causes_one_attempt_and_no_storm() {
     let stalled = reported([Some(STALLED), Some(FINE), Some(FINE)]);
     assert_eq!(verdict(Bench::serving(), &stalled), Some(ResignReason::Stalled));
 
-    let tried = failed(stalled, "a", 1);
-    assert_eq!(verdict(Bench::serving(), &tried), None);
-    let mut bench = Bench::serving();
-    bench.surveyed(tried.clone());
+    let successor_of_a_stall = || {
+        let mut bench = Bench::serving();
+        bench.surveyed(reported([None, Some(STALLED), None]));
+        bench
+    };
+    assert_eq!(verdict(successor_of_a_stall(), &stalled), None);
+    let mut bench = successor_of_a_stall();
     bench.pass(ms(120_000));
-    assert_eq!(verdict(bench, &tried), Some(ResignReason::Stalled));
+    assert_eq!(verdict(bench, &stalled), Some(ResignReason::Stalled));
 }
 
 #[test]
@@ -148,4 +153,18 @@ fn a_former_leader_that_cannot_release_gives_up_its_session() {
     assert!(!joins(bench.pass(ms(2_499))));
     assert!(joins(bench.pass(ms(1))));
     assert!(!bench.core.may_own_leader());
+}
+
+#[test]
+fn a_successor_that_is_suspended_at_once_waits_longer_before_it_resigns() {
+    let suspended_for = |served_ms| {
+        let mut bench = Bench::candidate();
+        bench.surveyed(survey(1, &["me", "other"]));
+        bench.seen(Seen::Claimed { epoch: Epoch(2) });
+        bench.event(Event::Serving(Epoch(2)));
+        bench.pass(ms(served_ms));
+        bench.seen(Seen::LeaseLapsed { epoch: Epoch(2) });
+        (1..100).find(|_| bench.pass(ms(1_000)).contains(&Effect::DropLease { epoch: Epoch(2) }))
+    };
+    assert_eq!((suspended_for(4_999), suspended_for(5_000)), (Some(24), Some(6)));
 }

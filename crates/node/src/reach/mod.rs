@@ -102,7 +102,7 @@ impl Prober {
                     }
                     // Only the leader watches the members.
                     None if monitor.report(now).is_some()
-                        || role == (Role::Candidate { leader_impaired: true }) =>
+                        || matches!(role, Role::Candidate { asked: Some(_) }) =>
                     {
                         quorum.refresh();
                     }
@@ -174,9 +174,9 @@ fn role(state: &NodeState, view: &View, now: Instant) -> Role {
         Role::Bystander
     } else {
         // A former leader is no candidate for a moment after its handover, and has to retain its report.
-        let asked = view.candidates.contains(&view.node);
         let leader = view.leader.as_ref().and_then(|leader| view.reports.get(&leader.node));
-        Role::Candidate { leader_impaired: asked && leader.is_some_and(quorum::Reach::is_impaired) }
+        let asked = leader.filter(|report| report.is_impaired() && view.candidates.contains(&view.node));
+        Role::Candidate { asked: asked.map(|report| report.round) }
     }
 }
 

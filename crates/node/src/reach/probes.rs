@@ -6,7 +6,8 @@ use std::time::Duration;
 use client::net::{Connection, Identity, SharedNetwork, connect_leader};
 use clock::SharedClock;
 use coord::{Layout, Session};
-use proto::leader::Padding;
+use proto::NodeId;
+use proto::leader::{LeaderRpcClient, Padding};
 use quorum::Member;
 use tokio::sync::Mutex;
 
@@ -35,31 +36,46 @@ impl MemberProbe {
     pub(crate) async fn run(&self, member: &Member) -> Result<(), String> {
         if member.level < proto::level::THIRD {
             // Older releases close the connection at an unknown request.
-            let connected = connect_leader(&self.network, &member.address, &self.identity, TIMEOUT).await;
-            return connected.map(drop).map_err(|error| text::with_causes(&error));
+            return self.connect(&member.node, &member.address, TIMEOUT).await.map(drop);
         }
-        self.exchange(&member.address, Some(self.address.clone()), TIMEOUT).await
+        let own = self.identity.name().map(|node| (node.clone(), self.address.clone()));
+        self.exchange(&member.node, &member.address, own, TIMEOUT).await
     }
 
-    /// Responds to a probe. Probes the sender first if it has named its address.
-    pub(crate) async fn respond(&self, call_back: Option<String>) -> Result<Padding, String> {
-        if let Some(address) = call_back {
+    /// Responds to a probe. Probes the sender first if it has named itself and its address.
+    pub(crate) async fn respond(&self, call_back: Option<(NodeId, String)>) -> Result<Padding, String> {
+        if let Some((node, address)) = call_back {
             // The shorter timeout lets the sender learn which direction fails.
-            let called = self.exchange(&address, None, TIMEOUT.mul_f32(0.9)).await;
+            let called = self.exchange(&node, &address, None, TIMEOUT.mul_f32(0.9)).await;
             called.map_err(|error| format!("it cannot call back: {error}"))?;
         }
         Ok(Padding(vec![0; PADDING_BYTES]))
     }
 
+    /// Connects to `node`. Fails if another node responds, as happens at a loopback address that was advertised by mistake.
+    async fn connect(
+        &self,
+        node: &NodeId,
+        address: &str,
+        within: Duration,
+    ) -> Result<Connection<LeaderRpcClient>, String> {
+        let connected = connect_leader(&self.network, address, &self.identity, within).await;
+        let connection = connected.map_err(|error| text::with_causes(&error))?;
+        match &connection.peer.node {
+            Some(other) if other != node => Err(format!("{other} responds at {address} instead of {node}")),
+            _ => Ok(connection),
+        }
+    }
+
     async fn exchange(
         &self,
+        node: &NodeId,
         address: &str,
-        call_back: Option<String>,
+        call_back: Option<(NodeId, String)>,
         within: Duration,
     ) -> Result<(), String> {
         let deadline = tokio::time::Instant::now() + within;
-        let connected = connect_leader(&self.network, address, &self.identity, within).await;
-        let Connection { client, dispatch, .. } = connected.map_err(|error| text::with_causes(&error))?;
+        let Connection { client, dispatch, .. } = self.connect(node, address, within).await?;
         let call = client.probe(context_for(TIMEOUT * 2), Padding(vec![0; PADDING_BYTES]), call_back);
         tokio::select! {
             biased;

@@ -56,10 +56,14 @@ impl Driver {
         let (options, cancel) = (self.options.clone(), self.cancel.clone());
         self.spawn("joining again", async move {
             let deadline = Timer::now() + options.rejoin_deadline();
-            if let Some(held) = old {
-                // The server has ended this session, or it was given up and fences nothing.
-                let closed = held.session.close(options.coord.call_deadline).await;
-                tracing::debug!(?closed, "the session before");
+            match old {
+                Some(held) if held.calls.link.state().borrow().ended().is_some() => {
+                    let closed = held.session.close(options.coord.call_deadline).await;
+                    tracing::debug!(?closed, "the session before");
+                }
+                // The leases of virtual IPs may still be valid, so their znodes must not disappear yet.
+                Some(held) => held.session.expire(),
+                None => {}
             }
             let joined = join::attempt(&options, None, inputs, deadline, &cancel).await;
             TaskResult::Joined(generation, joined.map(Box::new))
