@@ -227,6 +227,7 @@ impl Driver {
             groups,
             limits: booted.limits,
             starting: Arc::new(Semaphore::new(STARTING_MAX)),
+            launched: Default::default(),
             failpoints: options.drill.clone(),
         });
         let now = options.clock.now();

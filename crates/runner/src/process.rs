@@ -10,6 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use failpoints::Failpoints;
@@ -63,6 +64,8 @@ pub(crate) struct Shims {
     pub(crate) limits: Limits,
     /// Permits for starting a shim. They are limited, because each start blocks a thread.
     pub(crate) starting: Arc<Semaphore>,
+    /// Number of shims that were launched.
+    pub(crate) launched: AtomicU64,
     pub(crate) failpoints: Failpoints,
 }
 
@@ -102,13 +105,21 @@ pub(crate) async fn run(
         reports,
     } = params;
     let clock = Arc::clone(&control.clock);
-    let start_by = time::Instant::now() + START_TIMEOUT;
-    let permit = tokio::select! {
-        biased;
-        request = control.ended() => return Ended::never_started(attempt, request.end, &clock),
-        permit = Arc::clone(&shims.starting).acquire_owned() => permit,
-        () = time::sleep_until(start_by) => return withdrawn(&shims.store, attempt, None, &clock),
+    let mut acquiring = std::pin::pin!(Arc::clone(&shims.starting).acquire_owned());
+    let permit = loop {
+        // A queue that moves is no sign of a hung disk.
+        let before = shims.launched.load(Ordering::Relaxed);
+        tokio::select! {
+            biased;
+            request = control.ended() => return Ended::never_started(attempt, request.end, &clock),
+            permit = &mut acquiring => break permit,
+            () = time::sleep(START_TIMEOUT) => {}
+        }
+        if shims.launched.load(Ordering::Relaxed) == before {
+            return withdrawn(&shims.store, attempt, None, &clock);
+        }
     };
+    let start_by = time::Instant::now() + START_TIMEOUT;
     let deadline = match control.check_start() {
         Ok(deadline) => deadline,
         Err(end) => return Ended::never_started(attempt, end, &clock),
@@ -181,7 +192,10 @@ pub(crate) async fn run(
     };
     let launched = launched.unwrap_or_else(|error| Err((Fault::own("start a thread", &error), None)));
     let (shim, link) = match launched {
-        Ok(launched) => launched,
+        Ok(launched) => {
+            shims.launched.fetch_add(1, Ordering::Relaxed);
+            launched
+        }
         Err((fault, problem)) => {
             tracing::warn!(%attempt, "this node {}: the attempt is given back", fault.words);
             // The shim may have started before the failure. Then its process tree must be ended first.

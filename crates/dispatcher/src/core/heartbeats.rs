@@ -19,6 +19,9 @@ impl Core {
     /// Handles a heartbeat and returns the answer. Returns none if the heartbeat must not be answered. The caller has to call
     /// [`answered`](Self::answered) when it sends the answer.
     pub(crate) fn heartbeat(&mut self, now: Now, beat: Heartbeat) -> Option<HeartbeatReply> {
+        if self.ignores_responses(now, &beat) {
+            return None;
+        }
         self.fleet.ensure(&beat.node);
         let used = self.attempts.slots_on(&beat.node, beat.incarnation);
         let known = self.fleet.is_heard(&beat.node, beat.incarnation);

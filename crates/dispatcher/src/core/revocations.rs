@@ -40,6 +40,17 @@ impl Core {
         }
     }
 
+    /// Returns true if a runner has not confirmed a new grant for a whole fence, so that it cannot use the responses to its heartbeats.
+    /// The leader must stop responding then, because only the fence can free the unconfirmed starts.
+    pub(super) fn ignores_responses(&self, now: Now, beat: &Heartbeat) -> bool {
+        let runner = self.fleet.get(&beat.node).filter(|runner| beat.grant != Some(runner.grant));
+        let Some(revocation) = runner.and_then(|runner| runner.revocation.as_ref()) else { return false };
+        let is_open = |attempt: &AttemptId| {
+            self.attempts.get(*attempt).is_some_and(|open| open.incarnation == beat.incarnation)
+        };
+        revocation.overdue(self.settings.fence_after, now.at).any(is_open)
+    }
+
     /// Completes or begins the revocation of the starts that a heartbeat does not confirm. The fleet must have accepted the
     /// heartbeat. Returns the grant for the response if it was replaced.
     pub(super) fn revoke_unconfirmed(&mut self, now: Now, beat: &Heartbeat) -> Option<Grant> {

@@ -12,8 +12,17 @@ use super::Fleet;
 #[derive(Debug)]
 pub(crate) struct Revocation {
     attempts: BTreeSet<AttemptId>,
+    begun_at: Instant,
     /// Arrival of the first heartbeat that confirmed a later grant.
     confirmed_at: Option<Instant>,
+}
+
+impl Revocation {
+    /// Returns the revoked attempts if no heartbeat has confirmed the new grant within `patience`.
+    pub(crate) fn overdue(&self, patience: Duration, now: Instant) -> impl Iterator<Item = &AttemptId> {
+        let is_overdue = self.confirmed_at.is_none() && now.since(self.begun_at) >= patience;
+        is_overdue.then_some(&self.attempts).into_iter().flatten()
+    }
 }
 
 impl Fleet {
@@ -22,7 +31,7 @@ impl Fleet {
         let grant = self.new_grant();
         self.change(node, now, |runner| {
             (runner.grant, runner.holds_grant) = (grant, false);
-            runner.revocation = Some(Revocation { attempts, confirmed_at: None });
+            runner.revocation = Some(Revocation { attempts, begun_at: now, confirmed_at: None });
         });
     }
 

@@ -167,14 +167,17 @@ impl Prober {
 }
 
 fn role(state: &NodeState, view: &View, now: Instant) -> Role {
-    if view.role.term().is_some() {
-        let progress = state.dispatcher.as_ref().map(|(_, dispatcher)| dispatcher.progress_at());
-        Role::Leader { uncommitted_for: progress.map(|at| now.since(at)).unwrap_or_default() }
+    if let Some((_, dispatcher)) = &state.dispatcher {
+        Role::Leader { uncommitted_for: now.since(dispatcher.progress_at()) }
     } else if view.obstacle.is_some() || view.readiness != Readiness::Ready {
         Role::Bystander
     } else {
         // A former leader is no candidate for a moment after its handover, and has to retain its report.
-        let leader = view.leader.as_ref().and_then(|leader| view.reports.get(&leader.node));
+        let leader = view
+            .leader
+            .as_ref()
+            .filter(|leader| leader.node != view.node)
+            .and_then(|leader| view.reports.get(&leader.node));
         let asked = leader.filter(|report| report.is_impaired() && view.candidates.contains(&view.node));
         Role::Candidate { asked: asked.map(|report| report.round) }
     }

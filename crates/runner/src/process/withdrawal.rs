@@ -19,8 +19,8 @@ use crate::attempt::{EndRequest, Ended, NodeProblem};
 use crate::fault::Fault;
 use crate::store::Store;
 
-/// Upper bound on the time from the acceptance of an attempt to the start of its process. A start takes milliseconds on a healthy
-/// node, and a task that is withdrawn after this time still starts elsewhere within 20 s.
+/// Upper bound on the time that a start takes, and on its wait behind other starts of which none completes. A start takes
+/// milliseconds on a healthy node, and a task that is withdrawn after this time still starts elsewhere within 20 s.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The right either to start an attempt's shim or to withdraw the attempt. Only one of its clones gets it.

@@ -43,7 +43,8 @@ const WEDGED: i32 = 70;
 
 /// What the node logs when its recovery has read the log, where a failpoints makes it hang, and when its boot fails.
 const HANGS: &str = "task log open";
-const BOOT_FAILED: &str = "the dispatcher could not recover";
+const BOOT_FAILED: &str = "the dispatcher could not recover epoch=";
+const RESIGNS: &str = "this node resigns";
 
 /// How far the recovery gets, in bytes that ZooKeeper sends on its data session.
 const CONNECTING: u64 = 0;
@@ -289,7 +290,7 @@ impl Incident {
     async fn replay_and_stop(&mut self, moment: Moment, times: usize) {
         let victim = self.follower().await;
         let session = self.session(&victim).await;
-        let failures = self.cluster.node(&victim).log().matches(BOOT_FAILED).count();
+        let resignations = self.cluster.node(&victim).log().matches(RESIGNS).count();
         let stalled = self.stalled_in_recovery(&victim, READING).await;
         let at = self.cluster.nodes.iter().position(|node| node.id == victim).unwrap();
         let (node, proxy, story) = (&mut self.cluster.nodes[at], &self.proxies[at], &self.story);
@@ -305,7 +306,8 @@ impl Incident {
             match moment {
                 Moment::IntoTheStall(offset) => sleep_until(stalled + offset).await,
                 Moment::AfterTheReturn(offset) => sleep_until(stalled + STALL + offset).await,
-                Moment::BootFailed => node.logged(BOOT_FAILED, failures + 1, SOON).await,
+                // On a slow machine, the term may end with the control session instead.
+                Moment::BootFailed => node.logged(RESIGNS, resignations + 1, SOON).await,
             }
             story.tell(&format!("SIGTERM, {times} times"));
             (0..times).for_each(|_| node.signal(Signal::SIGTERM));

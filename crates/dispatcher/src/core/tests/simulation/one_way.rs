@@ -43,7 +43,7 @@ impl SimulatedCluster {
             release: String::new(),
             level: if machine.old { 2 } else { THIRD },
         });
-        let levels = Levels { cluster: 2, members: members.collect() };
+        let levels = Levels { cluster: self.setup.level, members: members.collect() };
         self.core.settings.levels = tokio::sync::watch::channel(Arc::new(levels)).1;
     }
 
@@ -134,6 +134,21 @@ fn a_start_that_arrives_before_the_new_grant_is_not_revoked() {
         let task = world.core.db.get(id).expect("accepted");
         assert_eq!((task.state, task.attempt_count), (TaskState::Succeeded, 1), "{index} {finishes}");
     }
+}
+
+#[test]
+fn the_fence_frees_a_start_if_the_node_cannot_use_the_responses_to_its_heartbeats() {
+    let mut world = SimulatedCluster::new();
+    let id = world.start_over(0, Inbound::Stalled);
+    for _ in 0..250 {
+        world.send_beat(0);
+        world.deliver_beat(0, true);
+        world.live(20, Some(0));
+    }
+    world.deliver_late(0);
+    assert_eq!((world.state_of(id), world.runs_on(id)), (TaskState::Lost, vec![]));
+    world.live(100, None);
+    assert!(world.core.fleet.get(&world.machines[0].node).is_some_and(|runner| runner.holds_grant));
 }
 
 #[test]
