@@ -287,6 +287,8 @@ pub struct Holder {
     pub known_for: Duration,
     /// Time for which the recorded leader has not answered this node.
     pub silent_for: Option<Duration>,
+    /// True if the leader reports in ZooKeeper that it cannot reach all members.
+    pub misses_members: bool,
 }
 
 /// A candidate for the leadership. Candidates are listed in the order in which they would lead.

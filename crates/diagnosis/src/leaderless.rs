@@ -217,6 +217,17 @@ fn silent(input: &StatusInput, leader: &Holder) -> Finding {
         Some(since) => format!("{node} (epoch {epoch}) has not answered for {}", span(since)),
         None => format!("{node} (epoch {epoch}) does not answer"),
     };
+    if leader.misses_members {
+        return Finding::new(
+            format!(
+                "{says_nothing}; it is running and reports unreachable members, and hands over if another node reaches more"
+            ),
+            format!(
+                "check firewalls, routes and MTU between {} and {address}, in both directions",
+                input.node
+            ),
+        );
+    }
     let left = whole.saturating_sub(silent_for);
     if left.is_zero() {
         return Finding::new(

@@ -132,7 +132,9 @@ pub(crate) fn finish(input: &mut StatusInput) {
         let says = member.condition.as_ref().map(|condition: &Condition| condition.words.clone());
         let says = says.or_else(|| excluded.map(|excluded| format!("it {}", excluded.problem)));
         let clock = member.clock_off_ms.map(|off_ms| format!("its clock is {}", apart(off_ms, &service)));
-        let unfit = member.fault.as_ref().map(|_| UNFIT.to_owned());
+        // The leader's row of the member may say so already.
+        let is_noted = member.note.as_deref().is_some_and(|note| note.contains(UNFIT));
+        let unfit = member.fault.as_ref().filter(|_| !is_noted).map(|_| UNFIT.to_owned());
         let parts: Vec<_> =
             [member.note.take(), was, silent, says, clock, unfit].into_iter().flatten().collect();
         member.note = (!parts.is_empty()).then(|| parts.join("; "));

@@ -47,7 +47,10 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
             let held = still_named(input, &member.node);
             findings.push(Finding::new(
                 format!("{} does not answer at {}{heard}{held}{why}", member.node, member.address),
-                if why.is_empty() {
+                if why.is_empty() && member.heard_ms.is_some_and(|ms| ms <= HEARD_WITHIN_MS) {
+                    let (here, there) = (&input.node, &member.node);
+                    format!("check firewalls, routes and MTU from {here} to {there}; if {there} has just stopped, its tasks move by themselves")
+                } else if why.is_empty() {
                     format!(
                         "look at {}: its log, its machine, its network; if it is gone, its tasks move by themselves",
                         member.node
@@ -89,8 +92,20 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
             _ if one => "it runs again",
             _ => "the first runs again",
         };
+        let words = format!("{count} {tasks} of {node} {wait} surely ended there; {then} in {left}");
+        // A node that is running cannot be released, and need not be started.
+        let responds = |member: &MemberStatus| {
+            exclusion::covers(input, member) || input.asked && member.phase != UNREACHABLE
+        };
+        if input.member(node).is_some_and(responds) {
+            findings.push(Finding::new(
+                words,
+                format!("wait; {node} is running, but its heartbeats do not reach the leader"),
+            ));
+            continue;
+        }
         findings.push(Finding::new(
-            format!("{count} {tasks} of {node} {wait} surely ended there; {then} in {left}"),
+            words,
             Remedy::start(node, input.unit.as_deref(), |start| {
                 let release = format!("if {node} is powered off: taskd node release {node}");
                 format!("wait, or {start}: once it is back, {they} not wait; {release}")

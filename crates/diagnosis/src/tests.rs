@@ -72,6 +72,7 @@ fn healthy() -> StatusInput {
             serving: true,
             known_for: s(3_600.0),
             silent_for: None,
+            misses_members: false,
         }),
         serving: Some((node("n1"), Epoch(5))),
         leaderless_for: None,
@@ -625,6 +626,16 @@ fn texts() {
     row("only the leader cannot reach a member", &input);
     silent(&mut input.members[2]);
     row("nobody reaches a member", &input);
+    input.members[2].heard_ms = Some(700);
+    row("a member that sends heartbeats does not respond", &input);
+    let mut input = healthy();
+    input.fences = vec![FenceStatus { node: node("n3"), attempts: 1, run_again: 1, over_in_ms: 9_000 }];
+    row("a member that responds sends no heartbeats", &input);
+    let mut input = healthy();
+    input.serving = None;
+    silent(&mut input.members[0]);
+    input.leader.as_mut().unwrap().misses_members = true;
+    row("the leader reaches ZooKeeper and not this node", &input);
     let mut input = healthy();
     input.log = Some(LogStatus {
         bytes: 99 << 20,

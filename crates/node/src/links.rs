@@ -28,7 +28,7 @@ const REPORT_WITHIN: Duration = Duration::from_secs(3);
 /// leading yet", the runner would start no task before its next heartbeat.
 const SERVES_SOON: Duration = Duration::from_secs(1);
 
-pub(crate) fn context_for(within: Duration) -> Context {
+fn context_for(within: Duration) -> Context {
     let mut context = tarpc::context::current();
     context.deadline = Instant::now() + within;
     context
@@ -116,6 +116,8 @@ impl runner::LeaderLink for ToLeader {
                 Found::Here(handle) => handle.heartbeat(beat).await.map_err(LinkError::NotLeading),
                 Found::There(address, client) => {
                     let begun = self.clock.now();
+                    // Recorded in advance, because the runner abandons a heartbeat that is not answered in time.
+                    self.node_state.peer_history().leader_silent(&address, begun);
                     let answer = client.heartbeat(context_for(REPORT_WITHIN), beat).await;
                     self.answer(&address, begun, answer)
                 }

@@ -440,6 +440,11 @@ fn why_unsuited<'a>(need: &Need, runners: impl Iterator<Item = &'a Runner>) -> R
     let terms = terms.join(", ");
     (
         format!("no node that runs tasks of kind {:?} carries {terms}{slots}", need.kind),
-        Some(format!("give a node the labels {terms}; taskd node list shows those that there are")),
+        Some(match need.labels.iter().find(|(key, _)| key.as_str() == proto::placing::NODE_LABEL) {
+            Some((_, node)) => format!(
+                "start taskd on {node} and check its labels; if it was renamed, use the new name from taskd node list"
+            ),
+            None => format!("give a node the labels {terms}; taskd node list shows those that there are"),
+        }),
     )
 }

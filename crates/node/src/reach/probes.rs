@@ -11,8 +11,6 @@ use proto::leader::{LeaderRpcClient, Padding};
 use quorum::Member;
 use tokio::sync::Mutex;
 
-use crate::links::context_for;
-
 /// Size of a probe in each direction, in bytes. Larger than a jumbo frame.
 const PADDING_BYTES: usize = 10 * 1024;
 
@@ -46,7 +44,7 @@ impl MemberProbe {
     pub(crate) async fn respond(&self, call_back: Option<(NodeId, String)>) -> Result<Padding, String> {
         if let Some((node, address)) = call_back {
             // The shorter timeout lets the sender learn which direction fails.
-            let called = self.exchange(&node, &address, None, TIMEOUT.mul_f32(0.9)).await;
+            let called = self.exchange(&node, &address, None, TIMEOUT * 9 / 10).await;
             called.map_err(|error| format!("it cannot call back: {error}"))?;
         }
         Ok(Padding(vec![0; PADDING_BYTES]))
@@ -76,7 +74,8 @@ impl MemberProbe {
     ) -> Result<(), String> {
         let deadline = tokio::time::Instant::now() + within;
         let Connection { client, dispatch, .. } = self.connect(node, address, within).await?;
-        let call = client.probe(context_for(TIMEOUT * 2), Padding(vec![0; PADDING_BYTES]), call_back);
+        // The default deadline of the context is later than this one.
+        let call = client.probe(tarpc::context::current(), Padding(vec![0; PADDING_BYTES]), call_back);
         tokio::select! {
             biased;
             response = call => response.map_err(|error| error.to_string())?.map(drop),

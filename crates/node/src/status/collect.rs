@@ -27,6 +27,7 @@ pub(super) fn input(identity: &Identity, published: &NodeState, now: Instant) ->
             epoch: leader.epoch,
             serving: leader.serving,
             known_for: view.leader_since.map(|since| now.since(since)).unwrap_or_default(),
+            misses_members: view.reports.get(&leader.node).is_some_and(|report| report.unreachable > 0),
             silent_for: published.peer_history.silent_for(&leader.address, now),
         })
     });
