@@ -184,7 +184,11 @@ mod tests {
     fn a_later_connection_between_the_same_ports_does_not_count() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let first = TcpStream::connect(address).unwrap();
+        // A port that is chosen by `connect` may be shared with connections of other tests, and could not be bound later.
+        let first = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+        first.bind(&std::net::SocketAddr::new(address.ip(), 0).into()).unwrap();
+        first.connect(&address.into()).unwrap();
+        let first = TcpStream::from(first);
         let port = first.local_addr().unwrap();
         let accepted = listener.accept().unwrap().0;
         // Closed by a reset, so that the port is free at once.

@@ -223,6 +223,8 @@ async fn a_node_that_stays_away_loses_its_tasks_after_the_fence() {
         config.set("tasks.fence_after", "\"6s\"");
         if config.id != "n1" {
             config.set("node.labels", "{ pair = \"yes\" }");
+            // On a busy machine, a failover would outlast this short fence and end the other node's tasks too.
+            config.set("node.eligible", "false");
         }
     });
     let mut cluster = started.await;
@@ -251,7 +253,6 @@ async fn a_node_that_stays_away_loses_its_tasks_after_the_fence() {
 
     cluster.node_mut(&victim).kill();
     until("requeue-now does not wait for the fence", SOON, async || {
-        // It may have been the leader that was killed; what can be asked again tells soon enough.
         let ran = cluster.cli(&["task", "show", &quick, "-o", "json"]).await;
         (ran.code == 0 && ran.json()["attempt_count"] == 2).then_some(())
     })
