@@ -24,7 +24,7 @@ tests:
         description: >-
           No task starts, and submitted ones are not accepted. Running tasks end when the right to run of their nodes does.
           taskd cluster status names the reason.
-        runbook: docs/operations.md#taskdnoleader
+        runbook: docs/guides/monitoring.md#taskdnoleader
   - {eval_time: 100s, alertname: TaskdNoLeader, exp_alerts: []}
   - {eval_time: 45s, alertname: TaskdVipNotOnOne, exp_alerts: []}
   - eval_time: 50s
@@ -34,7 +34,7 @@ tests:
       exp_annotations:
         summary: The addresses of iscsi are on 0 nodes of taskd
         description: &one_node They belong on one node. taskd vip why SERVICE tells why they are not.
-        runbook: docs/operations.md#taskdvipnotonone
+        runbook: docs/guides/monitoring.md#taskdvipnotonone
   - {eval_time: 55s, alertname: TaskdVipNotOnOne, exp_alerts: []}
 
 # n2 detects a rollback at 20 s, and the cluster resumes at 60 s.
@@ -53,7 +53,7 @@ tests:
         description: >-
           Acknowledged tasks may be lost, and no task starts. Restore the newest data of the coordination service, or run taskd
           cluster accept-rollback.
-        runbook: docs/operations.md#taskdrollback
+        runbook: docs/guides/monitoring.md#taskdrollback
   - {eval_time: 60s, alertname: TaskdRollback, exp_alerts: []}
 
 # n1 stalls at 10 s and hands over to n2 at 20 s. From 60 s on, n2 stalls too and misses a member.
@@ -74,7 +74,7 @@ tests:
         description: >-
           Tasks are not accepted or started, and no other node does better. Check the MTU and packet loss on the way to ZooKeeper,
           and its disk and load.
-        runbook: docs/operations.md#taskdlogstalled
+        runbook: docs/guides/monitoring.md#taskdlogstalled
   - {eval_time: 115s, alertname: TaskdMemberUnreachable, exp_alerts: []}
   - eval_time: 120s
     alertname: TaskdMemberUnreachable
@@ -85,7 +85,7 @@ tests:
         description: >-
           The members reach ZooKeeper, but connections between them and the leader fail. taskd cluster status names them. Check
           firewalls, routes and MTU in both directions.
-        runbook: docs/operations.md#taskdmemberunreachable
+        runbook: docs/guides/monitoring.md#taskdmemberunreachable
 
 # No node answers at all, and two nodes say that they lead.
 - interval: 5s
@@ -110,7 +110,7 @@ tests:
         description: >-
           No task starts, and submitted ones are not accepted. Running tasks end when the right to run of their nodes does.
           taskd cluster status names the reason.
-        runbook: docs/operations.md#taskdnoleader
+        runbook: docs/guides/monitoring.md#taskdnoleader
   - eval_time: 80s
     alertname: TaskdVipNotOnOne
     exp_alerts:
@@ -118,7 +118,7 @@ tests:
       exp_annotations:
         summary: The addresses of nfs are on 2 nodes of taskd-b
         description: *one_node
-        runbook: docs/operations.md#taskdvipnotonone
+        runbook: docs/guides/monitoring.md#taskdvipnotonone
 
 # A node is silent from 30 s on, until it is back at 3 min. Stopped ones are none of these.
 - interval: 15s
@@ -136,7 +136,7 @@ tests:
         description: >-
           The nodes were not stopped, and do not answer. Their tasks run elsewhere once their fence has passed. Start taskd there
           again.
-        runbook: docs/operations.md#taskdnodelost
+        runbook: docs/guides/monitoring.md#taskdnodelost
   - {eval_time: 3m, alertname: TaskdNodeLost, exp_alerts: []}
 
 # n2 is unfit for three minutes with one interruption, and n3 for a moment.
@@ -155,7 +155,7 @@ tests:
         description: >-
           The node is running, but has a fault such as a full or hung disk, or the leader cannot reach it. Tasks that only this node can
           run are waiting. taskd cluster status shows the cause and the fix.
-        runbook: docs/operations.md#taskdnodeunfit
+        runbook: docs/guides/monitoring.md#taskdnodeunfit
   - {eval_time: 5m, alertname: TaskdNodeUnfit, exp_alerts: []}
 
 # The same queue in a cluster that works, in one that was paused, and a shorter one. The last one's log is full to 80 %.
@@ -179,7 +179,7 @@ tests:
       exp_annotations:
         summary: Tasks of taskd have waited for a slot for 16m 0s
         description: Slots are busy, or no available node meets their requirements. taskd task why ID shows the cause.
-        runbook: docs/operations.md#taskdqueuestands
+        runbook: docs/guides/monitoring.md#taskdqueuestands
   - {eval_time: 4m, alertname: TaskdLogFills, exp_alerts: []}
   - eval_time: 5m
     alertname: TaskdLogFills
@@ -188,7 +188,7 @@ tests:
       exp_annotations:
         summary: The task log of taskd is 81% full
         description: When it is full, new tasks are refused. Accepted ones go on.
-        runbook: docs/operations.md#taskdlogfills
+        runbook: docs/guides/monitoring.md#taskdlogfills
 
 # Of the commands, a quarter fails; of the others, a tenth. A cancelled task is no failed one.
 - interval: 1m
@@ -208,7 +208,7 @@ tests:
       exp_annotations:
         summary: More than a fifth of the exec tasks of taskd fail
         description: They have no retry left. taskd task list --state failed,dead shows them.
-        runbook: docs/operations.md#taskdtasksfail
+        runbook: docs/guides/monitoring.md#taskdtasksfail
 
 # A nightly schedule fails twice, another one once.
 - interval: 12h
@@ -225,7 +225,7 @@ tests:
       exp_annotations:
         summary: Schedule nightly of taskd has not succeeded for 2 ticks
         description: Its runs fail or do not start, or its ticks are skipped because a run does not finish.
-        runbook: docs/operations.md#taskdschedulefails
+        runbook: docs/guides/monitoring.md#taskdschedulefails
   - {eval_time: 60h1m, alertname: TaskdScheduleFails, exp_alerts: []}
 
 # No node can run backup for three minutes. The runs of scrub expire for half a minute.
@@ -244,7 +244,7 @@ tests:
         description: >-
           No available node meets its requirements. Start or undrain such a node, or correct the schedule. taskd schedule show
           backup prints the details.
-        runbook: docs/operations.md#taskdschedulestalled
+        runbook: docs/guides/monitoring.md#taskdschedulestalled
   - {eval_time: 3m15s, alertname: TaskdScheduleStalled, exp_alerts: []}
 
 # Time begins at 0 here. The certificate ends after eight days. n2 has access rules, and n3 gets them within the hour.
@@ -263,7 +263,7 @@ tests:
       exp_annotations:
         summary: The node certificate of n1 ends in 6d 23h 59m 0s
         description: After that, connections to the node fail.
-        runbook: docs/operations.md#taskdcertificateends
+        runbook: docs/guides/monitoring.md#taskdcertificateends
   - {eval_time: 59m, alertname: TaskdOpen, exp_alerts: []}
   - eval_time: 61m
     alertname: TaskdOpen
@@ -272,4 +272,4 @@ tests:
       exp_annotations:
         summary: Everybody who reaches n1 may run commands there
         description: The node has no access rules.
-        runbook: docs/operations.md#taskdopen
+        runbook: docs/guides/monitoring.md#taskdopen

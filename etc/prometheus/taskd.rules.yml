@@ -1,5 +1,5 @@
 # Alerts of taskd. Prometheus finds them with `rule_files: [/etc/prometheus/taskd.rules.yml]`, if the scrape job of each cluster is
-# called taskd or taskd-SOMETHING. What each means, and what to do: docs/operations.md, "Alerts".
+# called taskd or taskd-SOMETHING. What each means, and what to do: docs/guides/operations.md, "Alerts".
 groups:
 - name: taskd
   rules:
@@ -12,7 +12,7 @@ groups:
       description: >-
         No task starts, and submitted ones are not accepted. Running tasks end when the right to run of their nodes does.
         taskd cluster status names the reason.
-      runbook: docs/operations.md#taskdnoleader
+      runbook: docs/guides/monitoring.md#taskdnoleader
 
   - alert: TaskdRollback
     expr: max by (job) (taskd_rollback_pending) == 1
@@ -23,7 +23,7 @@ groups:
       description: >-
         Acknowledged tasks may be lost, and no task starts. Restore the newest data of the coordination service, or run taskd
         cluster accept-rollback.
-      runbook: docs/operations.md#taskdrollback
+      runbook: docs/guides/monitoring.md#taskdrollback
 
   - alert: TaskdNodeLost
     expr: max by (job) (taskd_nodes{state="silent"}) > 0
@@ -34,7 +34,7 @@ groups:
       description: >-
         The nodes were not stopped, and do not answer. Their tasks run elsewhere once their fence has passed. Start taskd there
         again.
-      runbook: docs/operations.md#taskdnodelost
+      runbook: docs/guides/monitoring.md#taskdnodelost
 
   - alert: TaskdLogStalled
     expr: max by (job) (taskd_log_stalled_seconds) > 0
@@ -45,7 +45,7 @@ groups:
       description: >-
         Tasks are not accepted or started, and no other node does better. Check the MTU and packet loss on the way to ZooKeeper,
         and its disk and load.
-      runbook: docs/operations.md#taskdlogstalled
+      runbook: docs/guides/monitoring.md#taskdlogstalled
 
   - alert: TaskdMemberUnreachable
     expr: max by (job) (taskd_members_unreachable) > 0
@@ -56,7 +56,7 @@ groups:
       description: >-
         The members reach ZooKeeper, but connections between them and the leader fail. taskd cluster status names them. Check
         firewalls, routes and MTU in both directions.
-      runbook: docs/operations.md#taskdmemberunreachable
+      runbook: docs/guides/monitoring.md#taskdmemberunreachable
 
   - alert: TaskdNodeUnfit
     expr: max by (job, node) (avg_over_time(taskd_node_unfit[1m])) > 0.5
@@ -67,7 +67,7 @@ groups:
       description: >-
         The node is running, but has a fault such as a full or hung disk, or the leader cannot reach it. Tasks that only this node can
         run are waiting. taskd cluster status shows the cause and the fix.
-      runbook: docs/operations.md#taskdnodeunfit
+      runbook: docs/guides/monitoring.md#taskdnodeunfit
 
   - alert: TaskdQueueStands
     expr: >-
@@ -78,7 +78,7 @@ groups:
     annotations:
       summary: Tasks of {{ $labels.job }} have waited for a slot for {{ $value | humanizeDuration }}
       description: Slots are busy, or no available node meets their requirements. taskd task why ID shows the cause.
-      runbook: docs/operations.md#taskdqueuestands
+      runbook: docs/guides/monitoring.md#taskdqueuestands
 
   - alert: TaskdLogFills
     expr: max by (job) (taskd_log_live_bytes / taskd_log_budget_bytes) > 0.8
@@ -87,7 +87,7 @@ groups:
     annotations:
       summary: The task log of {{ $labels.job }} is {{ $value | humanizePercentage }} full
       description: When it is full, new tasks are refused. Accepted ones go on.
-      runbook: docs/operations.md#taskdlogfills
+      runbook: docs/guides/monitoring.md#taskdlogfills
 
   - alert: TaskdTasksFail
     expr: >-
@@ -98,7 +98,7 @@ groups:
     annotations:
       summary: More than a fifth of the {{ $labels.kind }} tasks of {{ $labels.job }} fail
       description: They have no retry left. taskd task list --state failed,dead shows them.
-      runbook: docs/operations.md#taskdtasksfail
+      runbook: docs/guides/monitoring.md#taskdtasksfail
 
   - alert: TaskdScheduleFails
     expr: max by (job, schedule) (taskd_schedule_ticks_since_success) > 1
@@ -107,7 +107,7 @@ groups:
     annotations:
       summary: Schedule {{ $labels.schedule }} of {{ $labels.job }} has not succeeded for {{ $value }} ticks
       description: Its runs fail or do not start, or its ticks are skipped because a run does not finish.
-      runbook: docs/operations.md#taskdschedulefails
+      runbook: docs/guides/monitoring.md#taskdschedulefails
 
   - alert: TaskdScheduleStalled
     expr: max by (job, schedule, cause) (taskd_schedule_stalled) == 1
@@ -121,7 +121,7 @@ groups:
         {{- else if eq $labels.cause "no_task" }}Its ticks create no tasks. Make room in the queue, or correct the schedule.
         {{- else }}Its runs get no slot, lock or quota. Cancel hung tasks, or add slots.{{ end }}
         taskd schedule show {{ $labels.schedule }} prints the details.
-      runbook: docs/operations.md#taskdschedulestalled
+      runbook: docs/guides/monitoring.md#taskdschedulestalled
 
   - alert: TaskdVipNotOnOne
     expr: sum by (job, service) (taskd_vip_held) != 1
@@ -130,7 +130,7 @@ groups:
     annotations:
       summary: The addresses of {{ $labels.service }} are on {{ $value }} nodes of {{ $labels.job }}
       description: They belong on one node. taskd vip why SERVICE tells why they are not.
-      runbook: docs/operations.md#taskdvipnotonone
+      runbook: docs/guides/monitoring.md#taskdvipnotonone
 
   - alert: TaskdCertificateEnds
     expr: taskd_certificate_expiry_timestamp_seconds - time() < 604800
@@ -138,7 +138,7 @@ groups:
     annotations:
       summary: The {{ $labels.use }} certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}
       description: After that, connections to the node fail.
-      runbook: docs/operations.md#taskdcertificateends
+      runbook: docs/guides/monitoring.md#taskdcertificateends
 
   - alert: TaskdOpen
     expr: taskd_access_open == 1
@@ -147,4 +147,4 @@ groups:
     annotations:
       summary: Everybody who reaches {{ $labels.instance }} may run commands there
       description: The node has no access rules.
-      runbook: docs/operations.md#taskdopen
+      runbook: docs/guides/monitoring.md#taskdopen

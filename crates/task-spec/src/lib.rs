@@ -6,7 +6,7 @@
 //! schedule TOML ─┼── options() ──► Document ──validate──► TaskSpec ──► graph: names become ids
 //! HTTP ──────────┘       ▲                                   ▲
 //!                   options.rs ──► builder methods ──────────┘
-//!                        └───────► JSON Schema, OpenAPI, the table in docs/tasks.md
+//!                        └───────► JSON Schema, OpenAPI, the table in docs/reference/task-schema.md
 //! ```
 //!
 //! **Invariant:** an option is declared once, in `options.rs`. A format knows the [`Shape`]s and [`Form`]s of values, and no

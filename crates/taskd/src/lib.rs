@@ -47,7 +47,7 @@ pub use ::node::HangPolicy as LastRung;
 #[doc(hidden)]
 pub use frozen::{drill, failpoints, net, node, runner, vip};
 
-// Compiles the examples of docs/library.md as doctests.
+// Compiles the examples of docs/guides/embedding.md as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/library.md")]
+#[doc = include_str!("../../../docs/guides/embedding.md")]
 struct LibraryPage;

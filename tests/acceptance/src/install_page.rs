@@ -1,4 +1,4 @@
-//! `cargo xtask acceptance install`: three bare machines, and docs/install.md typed on them word for word.
+//! `cargo xtask acceptance install`: three bare machines, and docs/guides/install.md typed on them word for word.
 //!
 //! The section "Three machines" consists of steps: a paragraph that begins `**1. On each machine**` or `**1. On one machine**`, and
 //! what to type with what it prints. Every command has to succeed, and to print what the page says.
@@ -14,7 +14,7 @@ use tooling::workspace::{Profile, Workspace};
 use super::machines::{Debian, Machines};
 use crate::package;
 
-const PAGE: &str = "docs/install.md";
+const PAGE: &str = "docs/guides/install.md";
 const SECTION: &str = "## Three machines";
 const MACHINES: u8 = 3;
 /// The page's promise, from the first command to the last.

@@ -47,7 +47,7 @@ enum What {
     /// A living cluster that comes to encrypted connections, renews its certificates and its CA, and shuts out a thief and other
     /// strangers, without the loss of a task. Needs root
     Encryption,
-    /// Three bare Debian machines with a systemd each, on which docs/install.md is typed word for word. Needs root
+    /// Three bare Debian machines with a systemd each, on which docs/guides/install.md is typed word for word. Needs root
     Install {
         /// Build without optimisation
         #[arg(long)]

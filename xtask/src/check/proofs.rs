@@ -9,7 +9,7 @@ use crate::workspace::Workspace;
 
 /// A proof that is a command of its own.
 struct Proof {
-    /// Long proofs, as docs/verification.md lists them.
+    /// Long proofs, as docs/internals/verification.md lists them.
     what: &'static str,
     command: &'static str,
     /// A variable that makes tests larger.
@@ -44,7 +44,7 @@ const PROOFS: &[Proof] = &[
     proof("Credentials for ZooKeeper, given to a living cluster", "cargo xtask acceptance acl-rollout"),
     proof("The unit under systemd, with limits of whole tasks", "cargo xtask acceptance systemd"),
     proof("The package, upgraded and downgraded under tasks, and purged", "cargo xtask acceptance package"),
-    proof("docs/install.md, typed on three bare machines", "cargo xtask acceptance install"),
+    proof("docs/guides/install.md, typed on three bare machines", "cargo xtask acceptance install"),
     proof(
         "A living cluster comes to encryption, renews its certificates, and shuts out a thief",
         "cargo xtask acceptance encryption",
@@ -68,7 +68,7 @@ const PROOFS: &[Proof] = &[
     proof("The keeper killed 1,000 times", "cargo xtask conformance crash --kills 1000"),
 ];
 
-/// Runs every proof, also after one has failed, and prints the rows of docs/verification.md.
+/// Runs every proof, also after one has failed, and prints the rows of docs/internals/verification.md.
 pub(super) fn run(workspace: &Workspace) -> Result<()> {
     let (mut rows, mut failed) = (Vec::new(), Vec::new());
     for proof in PROOFS {
@@ -131,7 +131,7 @@ mod tests {
     /// The manual has a row with the last result of each.
     #[test]
     fn the_manual_shows_every_proof() {
-        let page = include_str!("../../../docs/verification.md");
+        let page = include_str!("../../../docs/internals/verification.md");
         for proof in PROOFS {
             assert!(page.contains(proof.what) && page.contains(proof.command), "{}", proof.command);
         }

@@ -1,4 +1,4 @@
-//! The lines by which `docs/security.md` makes certificates with OpenSSL.
+//! The lines by which `docs/guides/tls.md` makes certificates with OpenSSL.
 
 use crate::openssl::sh;
 use crate::tls::connect;
@@ -17,9 +17,9 @@ fn a_pki_made_by_openssl_as_the_page_says_connects() {
 
 #[test]
 fn the_page_has_the_same_lines() {
-    let page = include_str!("../../../../docs/security.md");
+    let page = include_str!("../../../../docs/guides/tls.md");
     // Each block that makes certificates, whichever section has it.
     for block in page.split("```sh\n").skip(1).filter(|block| block.starts_with("# A CA")) {
-        assert!(block.starts_with(LINES), "docs/security.md and docs/examples/own-pki.sh differ");
+        assert!(block.starts_with(LINES), "docs/guides/tls.md and docs/examples/own-pki.sh differ");
     }
 }

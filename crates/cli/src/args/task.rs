@@ -94,11 +94,11 @@ A file for --batch has a JSON object for each task, one per line or all in an ar
    \"delay\": \"5m\", \"priority\": 3, \"retries\": 2, \"limit\": {\"pool\": 4}}
   {\"command\": [\"report\"], \"after\": [\"copy*\"]}   all that begin like that, up to 10000
 The whole file is checked before anything is sent. Every flag that describes
-the task is a field, with underscores for hyphens: see docs/tasks.md.
+the task is a field, with underscores for hyphens: see docs/reference/task-schema.md.
 
 A command reports progress by writing lines like {\"percent\": 40, \"message\":
 \"..\", \"checkpoint\": ..} to the file descriptor TASKD_PROGRESS_FD. The next
-attempt finds the checkpoint in TASKD_CHECKPOINT: see docs/task-protocol.md.
+attempt finds the checkpoint in TASKD_CHECKPOINT: see docs/reference/task-protocol.md.
 
 With --wait the task's output goes to stdout and the exit code is the task's
 own: 128+N if signal N ended it, 125 if taskd itself failed. Ctrl-C

@@ -2,7 +2,7 @@
 //! task database when ZooKeeper stalls for 3.4 s; the connection is lost and comes back with the same session. There,
 //! the boot failed, told its own server to stop, and waited for itself for ever while its session kept the leadership.
 //!
-//! Each node is behind a proxy of its own. `docs/verification.md` says which mistake each test is about.
+//! Each node is behind a proxy of its own. `docs/internals/verification.md` says which mistake each test is about.
 
 use std::cell::RefCell;
 use std::process::ExitStatus;

@@ -1,6 +1,6 @@
 //! Three nodes, a ZooKeeper, and a machine on which the certificates are made. Each has a network of its own.
 //!
-//! The nodes are configured and started as docs/install.md has it, and every change is what an operator does: edit a file, put a
+//! The nodes are configured and started as docs/guides/install.md has it, and every change is what an operator does: edit a file, put a
 //! file somewhere, send SIGHUP.
 
 use std::fs;

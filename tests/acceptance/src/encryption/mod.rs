@@ -3,7 +3,7 @@
 //! ```text
 //! ┌────────────────────── a bridge, in a network namespace ──────────────────────┐
 //!  zookeeper      oslo  turin  varna          desk: the CA, and ada      stranger
-//!                 taskd serve, docs/install.md
+//!                 taskd serve, docs/guides/install.md
 //! ```
 //!
 //! | module | contents |

@@ -10,7 +10,7 @@ use harness::{Ensemble, Zoo, until};
 use super::{Machine, finds, on_disk};
 use crate::support::{Cluster, SOON};
 
-/// Servers as `docs/install.md` has them, with their data on a disk.
+/// Servers as `docs/guides/install.md` has them, with their data on a disk.
 const ZOO: Zoo = Zoo {
     tick: Duration::from_secs(2),
     address: std::net::Ipv4Addr::LOCALHOST,

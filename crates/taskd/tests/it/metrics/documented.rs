@@ -14,7 +14,7 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const RULES: &str = "etc/prometheus/taskd.rules.yml";
 const TESTS: &str = "etc/prometheus/taskd.rules.test.yml";
 const DASHBOARD: &str = "etc/grafana/taskd.json";
-const DOCS: &str = "docs/operations.md";
+const DOCS: &str = "docs/guides/operations.md";
 
 /// Start of every metric's name.
 const PREFIX: &str = "taskd_";
@@ -118,10 +118,10 @@ fn without_runbook(rules: &str, docs: &str) -> Vec<String> {
 fn what_is_wrong_is_named() {
     let text =
         "# HELP taskd_leader x\n# TYPE taskd_leader gauge\ntaskd_leader 1\n# TYPE taskd_wait histogram\n";
-    let rules = "- alert: Lost\n  expr: rate(taskd_wait_bucket[5m]) > taskd_lead\n  runbook: docs/operations.md#lost\n";
+    let rules = "- alert: Lost\n  expr: rate(taskd_wait_bucket[5m]) > taskd_lead\n  runbook: docs/guides/operations.md#lost\n";
     let docs = "`taskd_leader`\n### Found\n";
     assert_eq!(unknown(text, &[("r", rules), ("d", docs)]), ["r names taskd_lead, which no node exports"]);
-    assert_eq!(undocumented(text, docs), ["docs/operations.md does not explain taskd_wait"]);
+    assert_eq!(undocumented(text, docs), ["docs/guides/operations.md does not explain taskd_wait"]);
     assert_eq!(without_runbook(rules, docs).len(), 1);
     assert!(without_runbook(rules, "### Lost").is_empty());
 }
