@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_committed_table_of_options_is_that_of_the_declaration() {
-        check("tasks.md", |page| {
+        check("reference/task-schema.md", |page| {
             let (before, table) = page.split_once(HEADER).unwrap();
             let after: String =
                 table.split_inclusive('\n').skip_while(|line| line.starts_with('|')).collect();
