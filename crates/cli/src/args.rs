@@ -55,7 +55,7 @@ use crate::exit;
 const EXAMPLES: &str = "\
 Examples:
   taskd serve --config /etc/taskd/taskd.toml
-  taskd serve --embedded --allow-exec     # one machine, nothing else needed
+  taskd serve --embedded --allow-exec     # single machine, no ZooKeeper
   taskd coordination setup --members 10.0.0.1,10.0.0.2,10.0.0.3
   taskd task submit --wait -- sha256sum /etc/os-release
   taskd task list --state failed
@@ -71,7 +71,7 @@ Examples:
 /// Durable tasks and virtual IPs for a cluster of Linux machines
 #[derive(Debug, Parser)]
 #[command(name = "taskd", version, subcommand_required = true, arg_required_else_help = true)]
-#[command(after_help = "`taskd --help` explains the exit codes and shows examples.")]
+#[command(after_help = "Run `taskd --help` for exit codes and examples.")]
 #[command(after_long_help = format!("{EXAMPLES}{}", exit::HELP))]
 pub(super) struct Cli {
     #[command(subcommand)]
@@ -86,23 +86,26 @@ Examples:
   taskd serve --embedded --allow-exec
   taskd serve --node-id n1 --coordination zk1:2181,zk2:2181/taskd
 
-With --embedded the node runs its own coordination service: everything on one
-machine, and not highly available. For high availability, start a ZooKeeper
-ensemble and name it with --coordination instead. Existing tasks are not
-moved: wait until the queue is empty, and start with an empty data directory.
+With --embedded, the node runs its own coordination service. This is a
+single-machine setup and is not highly available. For high availability, start
+a ZooKeeper ensemble and pass it with --coordination instead. Existing tasks are
+not migrated: wait until the queue is empty, then start with an empty data
+directory.
 
-Every key of the file can be set in the environment too, as
-TASKD_<SECTION>__<KEY>, for example TASKD_EXEC__ALLOW=true. Flags win over
-the environment, which wins over the file. SIGTERM and SIGINT stop the node.
+Every configuration key can also be set in the environment as
+TASKD_<SECTION>__<KEY>, for example TASKD_EXEC__ALLOW=true. Flags override the
+environment, and the environment overrides the file.
 
-SIGHUP reloads the file. Some values apply at once: [vip] interfaces, on_take,
-on_release and scripts, and node.labels for virtual IPs. The others apply at
-the next start, and the log names them. An invalid file changes nothing.
+SIGTERM and SIGINT stop the node. SIGHUP reloads the configuration file. Some
+settings take effect immediately: [vip] interfaces, on_take, on_release and
+scripts, and node.labels for virtual IPs. Changes that require a restart are
+logged. If the file is invalid, the node keeps its current configuration.
 
-Virtual IPs need CAP_NET_ADMIN and CAP_NET_RAW, but not root. Without these
-the node makes a dry run: it takes part and reports what it would do.")]
+Virtual IPs require CAP_NET_ADMIN and CAP_NET_RAW, but not root. Without these
+capabilities, the node runs in dry-run mode: it participates in placement and
+reports the changes it would make.")]
     Serve(ServeArgs),
-    /// Run a ZooKeeper-compatible coordination service for one machine, without Java
+    /// Run a single-machine, ZooKeeper-compatible coordination service (no Java required)
     #[command(after_help = "\
 Examples:
   taskd keeper
@@ -110,146 +113,149 @@ Examples:
   taskd keeper --data-dir ./keeper --listen 127.0.0.1:2182
   taskd serve --coordination 127.0.0.1:2181
 
-The keeper is one server on one machine, and not highly available. While it is
-down, no node leads and no new task starts; running tasks go on until their
-fence. For high availability, start a ZooKeeper ensemble and name it with
---coordination instead. Existing tasks are not moved: wait until the queue is
-empty, and start with empty data directories. ZooKeeper's clients and tools
-work with the keeper, container nodes included. It refuses reconfig, quotas,
-SASL and nodes with a time to live (TTL).
+The keeper is a single server and is not highly available. While it is down, the
+cluster has no leader and no new tasks start; running tasks continue until they
+are fenced. For high availability, start a ZooKeeper ensemble and pass it with
+--coordination instead. Existing tasks are not migrated: wait until the queue is
+empty, then start with empty data directories.
 
-Nothing is encrypted. Anyone who can reach the port can read and change data
-that ACLs do not protect: listen beyond 127.0.0.1 only on a trusted network.
-With --private, the port is closed to this machine's other users: only root and
-the user that runs the keeper are served. Run the nodes as one of them.
+The keeper works with ZooKeeper clients and tools and supports container nodes.
+It does not support reconfig, quotas, SASL or TTL nodes.
 
-Acknowledged writes are on the disk. SIGTERM and SIGINT stop the keeper; a
-second signal ends it at once, without losing acknowledged writes.")]
+Traffic is not encrypted. Anyone who can reach the port can read and modify data
+that is not protected by ACLs, so listen on a non-loopback address only on a
+trusted network. With --private, the keeper accepts connections only from root
+and the user it runs as. Run the nodes as one of these users.
+
+Writes are flushed to disk before they are acknowledged. SIGTERM and SIGINT stop
+the keeper. A second signal terminates it immediately, without losing
+acknowledged writes.")]
     Keeper(KeeperArgs),
-    /// Submit tasks, inspect them, wait for them
+    /// Submit, inspect and manage tasks
     Task(TaskArgs),
-    /// Follow what happens: tasks, nodes, leaders, virtual IPs
+    /// Stream task, node, leader and virtual IP events
     #[command(after_help = events::HELP)]
     Events(EventsArgs),
-    /// Run tasks repeatedly, at the ticks of cron expressions
+    /// Run tasks on cron schedules
     Schedule(ScheduleArgs),
-    /// Show the cluster's status, change the leader, pause tasks
+    /// Show cluster status, transfer leadership, and pause or resume the cluster
     Cluster(ClusterArgs),
-    /// Find misconfigurations of this machine and its cluster before they cause trouble
+    /// Check this machine and its cluster for configuration problems
     Doctor(DoctorArgs),
-    /// List nodes, and drain them of tasks
+    /// List, drain and manage nodes
     Node(NodeArgs),
-    /// Limit the number and size of tasks of one kind
+    /// Limit the number and size of tasks of a given kind
     Quota(QuotaArgs),
-    /// List virtual IPs, and move them between nodes
+    /// List virtual IPs and move them between nodes
     Vip(VipArgs),
-    /// Configure the whole cluster with one file: virtual IPs, schedules and quotas
+    /// Manage the cluster configuration: virtual IPs, schedules and quotas
     Config(ConfigArgs),
-    /// Show who changed what, and who was refused
+    /// Show the audit log of changes and denied requests
     Audit(AuditArgs),
     /// Set up ZooKeeper on the cluster's machines
     Coordination(CoordinationArgs),
-    /// Make certificates for TLS between machines: the cluster's CA, nodes and clients
+    /// Create and inspect TLS certificates for the cluster CA, nodes and clients
     Cert(CertArgs),
-    /// Make bearer tokens, for callers over HTTP
+    /// Create bearer tokens for HTTP clients
     Token(TokenArgs),
-    /// Inspect the task log in the coordination service, without any node
+    /// Inspect the task log directly in the coordination service
     Db(DbArgs),
-    /// Save a cluster's state to a file, and restore it
+    /// Save the cluster state to a file, or restore it
     Snapshot(SnapshotArgs),
-    /// Print a script that completes taskd's commands and flags in a shell
+    /// Print a shell completion script
     #[command(after_help = "\
 Examples:
   taskd completions bash >~/.local/share/bash-completion/completions/taskd
   taskd completions zsh >/usr/local/share/zsh/site-functions/_taskd
   taskd completions fish >~/.config/fish/completions/taskd.fish
 
-Debian's package taskd-node has all three.")]
+The taskd-node Debian package installs all three scripts.")]
     Completions(CompletionsArgs),
-    /// Write a manual page for each command
+    /// Generate a manual page for each command
     #[command(after_help = "\
 Examples:
-  taskd man /usr/local/share/man/man1
+  sudo taskd man /usr/local/share/man/man1
   man taskd-task-submit
 
-Debian's package taskd-node has the pages.")]
+The taskd-node Debian package installs these pages.")]
     Man(ManArgs),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct ServeArgs {
-    /// Configuration file; see etc/taskd.toml
+    /// Node configuration file; see docs/reference/configuration.md
     #[arg(long, value_name = "FILE", env = "TASKD_CONFIG", value_parser = path())]
     pub(super) config: Option<PathBuf>,
-    /// This node's name, unique in the cluster [default: the machine's host name]
+    /// Name of this node, unique within the cluster [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub(super) node_id: Option<String>,
     /// Address to listen on [default: 127.0.0.1:10601]
     #[arg(long, value_name = "IP:PORT")]
     pub(super) listen: Option<String>,
-    /// ZooKeeper's servers, and the path for the cluster's data [default path: /taskd]
+    /// ZooKeeper servers and the root path of the cluster's data [default path: /taskd]
     #[arg(long, value_name = "HOSTS[/ROOT]")]
     pub(super) coordination: Option<String>,
-    /// Run the coordination service inside this node, on 127.0.0.1:2181: for one machine, not highly available
+    /// Run an embedded coordination service on 127.0.0.1:2181 (single machine, not highly available)
     #[arg(long, conflicts_with = "coordination")]
     pub(super) embedded: bool,
-    /// Directory for identity and output [default: /var/lib/taskd, or ~/.local/state/taskd if that directory is not yours]
+    /// Directory for identity and output [default: /var/lib/taskd, or ~/.local/state/taskd if you do not own that directory]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub(super) data_dir: Option<PathBuf>,
-    /// Run commands as tasks (kind exec), as this user
+    /// Allow tasks that run commands (kind exec) as the current user
     #[arg(long)]
     pub(super) allow_exec: bool,
-    /// Let everybody who reaches this node do everything. A new node without a --config file is private otherwise: only root and
-    /// this user submit and change, other users of this machine look
+    /// Grant full access to every client that can reach this node. By default, a new node started without --config is private:
+    /// root and the current user have full access, and other local users have read-only access
     #[arg(long)]
     pub(super) open: bool,
-    /// Address for HTTP: health checks, metrics, the API as JSON, the page; `off` for none [default: 127.0.0.1:10680 with
-    /// --allow-exec and without a --config file, if that port is free, otherwise none]
+    /// HTTP address for health checks, metrics, the JSON API and the web UI, or `off` to disable HTTP [default: 127.0.0.1:10680
+    /// with --allow-exec and without --config, if the port is free; otherwise off]
     #[arg(long, value_name = "IP:PORT")]
     pub(super) http: Option<String>,
-    /// Treatment of running tasks at a stop (SIGTERM). `leave`: they go on, and the next start adopts them, for upgrades;
-    /// `drain`: the stop waits for them; `kill`: they end, and run elsewhere at once [default: kill]
+    /// How to handle running tasks on SIGTERM: `leave` keeps them running for the next start to adopt (for upgrades), `drain`
+    /// waits for them to finish, and `kill` terminates them so that they are immediately requeued to run on the remaining nodes
+    /// [default: kill]
     #[arg(long, value_name = "leave|drain|kill", value_parser = ["leave", "drain", "kill"])]
     pub(super) on_stop: Option<String>,
-    /// User that commands run as if they would be root otherwise, because taskd is and the configuration has no exec.user
+    /// User to run commands as when taskd runs as root and exec.user is not set
     #[arg(long, value_name = "USER")]
     pub(super) exec_user_default: Option<String>,
-    /// Print the resulting configuration and exit
+    /// Print the effective configuration and exit
     #[arg(long)]
     pub(super) print_config: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct KeeperArgs {
-    /// Directory for the data [default: keeper in /var/lib/taskd, or in ~/.local/state/taskd if that directory is not yours]
+    /// Data directory [default: /var/lib/taskd/keeper, or ~/.local/state/taskd/keeper if you do not own /var/lib/taskd]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub(super) data_dir: Option<PathBuf>,
-    /// Address to listen on; beyond loopback only with --insecure
+    /// Address to listen on; a non-loopback address requires --insecure
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:2181")]
     pub(super) listen: SocketAddr,
-    /// Permit listening beyond loopback, although nothing is encrypted: for trusted networks
+    /// Allow listening on a non-loopback address without encryption; use only on trusted networks
     #[arg(long)]
     pub(super) insecure: bool,
-    /// Serve only root and this user; otherwise every user of this machine can read and change all tasks
+    /// Accept connections only from root and the current user; by default, any local user can read and modify all tasks
     #[arg(long)]
     pub(super) private: bool,
-    /// Unit of session timeouts, which are 2 to 20 ticks; use the same value as the nodes' coordination.tick
+    /// Base unit of session timeouts, which range from 2 to 20 ticks; use the same value as coordination.tick on the nodes
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
     pub(super) tick: Duration,
-    /// Number of clients that may be connected at a time
+    /// Maximum number of concurrent client connections
     #[arg(long, value_name = "N", default_value_t = 4_096)]
     pub(super) connections_max: usize,
-    /// Format of log lines on stderr
+    /// Format of the log written to stderr
     #[arg(long, value_enum, default_value_t = Lines::Human, value_name = "FORMAT", env = "TASKD_LOG__FORMAT")]
     pub(super) log_format: Lines,
-    /// Levels to log: error, warn, info, debug, trace, or directives such as info,keeper=debug
+    /// Log level: error, warn, info, debug, trace, or filter directives such as info,keeper=debug
     #[arg(long, value_name = "LEVEL", default_value = "info", env = "TASKD_LOG__LEVEL")]
     pub(super) log_level: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Lines {
-    /// Text for people
+    /// Human-readable text
     Human,
     /// One JSON object per line
     Json,
@@ -264,20 +270,20 @@ pub(super) struct Common {
         global = true,
         env = "TASKD_ADDR",
         value_name = "ADDR[,ADDR…]",
-        help = "Addresses of nodes, HOST:PORT or unix:PATH; the first one that answers is used\n\
-                [default: 127.0.0.1:10601, or unix:/run/taskd/taskd.sock if a node answers there]"
+        help = "Node addresses, as HOST:PORT or unix:PATH; the first node that responds is used\n\
+                [default: 127.0.0.1:10601, or unix:/run/taskd/taskd.sock if a node responds there]"
     )]
     pub(super) addr: Option<Addresses>,
-    /// Output format: `table` for people, `json` (stable) for scripts
+    /// Output format; use `json` in scripts
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table, value_name = "FORMAT")]
     pub(super) output: Format,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
-    /// Text for people
+    /// Human-readable text
     Table,
-    /// Stable, for scripts
+    /// Stable JSON for scripts
     Json,
 }
 
@@ -287,14 +293,14 @@ fn parse_prefix(text: &str) -> Result<String, String> {
     if (4..=32).contains(&digits.len()) && digits.bytes().all(|b| b.is_ascii_hexdigit()) {
         Ok(digits)
     } else {
-        Err("a task's id is 32 hexadecimal digits; its first 4 or more will do if they are unique".to_owned())
+        Err("expected a task ID of 32 hexadecimal digits, or a unique prefix of at least 4 digits".to_owned())
     }
 }
 
 fn parse_pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("use KEY=VALUE".to_owned()),
+        _ => Err("expected KEY=VALUE".to_owned()),
     }
 }
 

@@ -74,27 +74,27 @@ impl From<Exit> for ExitCode {
 pub(crate) const HELP: &str = "\
 Exit codes:
     0  success
-    1  failure; for `task wait`: a task ended without success; for
-       `config diff`: the file would change something
-    2  the command line or the request is invalid; for
-       `config diff`: the present configuration cannot be read
-    3  `cluster status`: the cluster is not healthy; `doctor`: something is
-       wrong; `coordination setup`: ZooKeeper runs on without the changes
-       until you add --restart; with --check: a member is missing
-    4  no such task, schedule, node, service or revision, or the prefix fits
-       several tasks
-    5  no node can be reached, there is no leader, or the asked node has no
-       session; nothing was done
-    6  the answer was lost: the request may have been executed
-   69  `serve`, `keeper`: the start or a component (the disk) failed
-   70  `serve`: a component hung, and the watchdog ended the process
-   71  `serve`, `keeper`: the stop missed its deadline, or was cut short
-   77  the node's access rules do not let you do that; nothing was done
-   78  `serve`: the configuration is invalid, or does not fit the cluster
-  125  `task submit --wait`: taskd's own failure; any other code is the task's
-128+N  `task submit --wait`: signal N ended the task
-  130  Ctrl-C while waiting; tasks go on
-  141  the reader of the output has closed it";
+    1  failure; `task wait`: a task did not succeed; `config diff`: the file
+       differs from the current configuration
+    2  invalid command line or request; `config diff`: the current
+       configuration cannot be read
+    3  `cluster status`: the cluster is not healthy; `doctor`: problems were
+       found; `coordination setup`: the changes require --restart, or --check
+       found a missing member
+    4  task, schedule, node, service or revision not found, or the ID prefix
+       matches several tasks
+    5  no node is reachable, there is no leader, or the node has no ZooKeeper
+       session; no changes were made
+    6  no response was received; the request may have been executed
+   69  `serve`, `keeper`: startup failed, or a component such as the disk failed
+   70  `serve`: a component hung and the watchdog terminated the process
+   71  `serve`, `keeper`: shutdown timed out or was interrupted
+   77  permission denied by the node's access rules; no changes were made
+   78  `serve`: the configuration is invalid or incompatible with the cluster
+  125  `task submit --wait`: taskd failed; any other code comes from the task
+128+N  `task submit --wait`: the task was terminated by signal N
+  130  interrupted by Ctrl-C while waiting; tasks keep running
+  141  the output pipe was closed";
 
 #[cfg(test)]
 mod tests {

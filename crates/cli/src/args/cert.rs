@@ -21,9 +21,9 @@ Examples:
   taskd cert client ada
   taskd cert show n1.pem
 
-Each node and each client gets one file, its bundle, which has everything that
-it needs: its key, its certificate, and whom it trusts. Run these commands on
-one machine, and bring the bundles to the others.")]
+Each node and client uses a single file, called a bundle, that contains its
+private key, its certificate and the CA certificates it trusts. Run these
+commands on one machine and copy the bundles to the others.")]
 pub(crate) struct CertArgs {
     #[command(flatten)]
     pub(crate) common: Common,
@@ -33,59 +33,62 @@ pub(crate) struct CertArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertCommand {
-    /// Make the cluster's CA, which signs the certificates of nodes and clients
+    /// Create the cluster CA, which signs node and client certificates
     #[command(after_help = "\
 Examples:
   taskd cert ca
   taskd cert ca --renew
   taskd cert ca --retire
 
-The CA lasts for ten years. To replace it while the cluster runs:
-  1. taskd cert ca --renew, then make every bundle again, and bring each to
-     its machine, one by one. Old and new bundles accept each other.
-  2. When all machines have theirs: taskd cert ca --retire, and the same once
-     more. Whoever has a bundle of the former CA alone is refused from then on.
+The CA is valid for ten years. To rotate it on a running cluster:
+  1. Run taskd cert ca --renew, reissue every bundle, and install the bundles
+     one machine at a time. Old and new bundles trust each other.
+  2. When every machine has its new bundle, run taskd cert ca --retire, then
+     reissue and install the bundles again. Bundles signed by the previous CA
+     are then rejected.
 
-Whoever reads the CA's folder can pose as a node: keep a copy in a safe place.")]
+Anyone who can read the CA directory can impersonate a node. Keep a backup of it
+in a secure location.")]
     Ca(CaArgs),
-    /// Make the bundles of nodes
+    /// Create or renew node bundles
     #[command(after_help = "\
 Examples:
   taskd cert node n1 n2 n3
-  scp n1.pem root@n1:/etc/taskd/node.pem
+  cat n1.pem | ssh n1 sudo install -m 600 /dev/stdin /etc/taskd/node.pem
 
-The node's configuration names the file: [tls] cert = \"/etc/taskd/node.pem\".
-To renew a certificate, run the same command again, and replace the file on the
-machine: the node notices within a minute. A bundle that is good for more than
-half of its time stays as it is.")]
+Set the path in the node configuration file: [tls] cert = \"/etc/taskd/node.pem\".
+To renew a certificate, run the same command again and replace the file on the
+machine. The node reloads it within a minute. A bundle with more than half of
+its lifetime remaining is left unchanged.")]
     Node(NodeCertArgs),
-    /// Make the bundle of a client: a person or a program that calls nodes from another machine
+    /// Create or renew a client bundle for a user or program that connects from another machine
     #[command(after_help = "\
 Examples:
   taskd cert client
   taskd cert client ada
   taskd cert client ci.example.org --days 30
 
-Without a name, the bundle is for you, and put where your commands find it:
-~/.config/taskd/client.pem. TASKD_CERT names another file. What the client may
-do is said by access.toml, where it is called \"cert:ada\".")]
+Without NAME, the bundle is issued to the current user and written to
+~/.config/taskd/client.pem, where taskd commands load it by default. Set
+TASKD_CERT to use another file. To grant the client a role, list it in
+access.toml, for example as \"cert:ada\".")]
     Client(ClientCertArgs),
-    /// Show certificates: whose they are, until when, and who signed them
+    /// Show the subject, expiry and issuer of certificates
     #[command(after_help = "\
 Examples:
   taskd cert show n1.pem
   taskd cert show certificate.pem key.pem
   taskd cert show
 
-Without a file, the CA and everything that it has signed are shown, or on a
-machine without a CA its node's or your own bundle.")]
+Without FILE, the command shows the CA and all certificates it has issued. On a
+machine without a CA, it shows the node's bundle or your client bundle.")]
     Show(ShowCertArgs),
 }
 
 /// Where the CA is.
 #[derive(Debug, Args)]
 pub(crate) struct CaDir {
-    /// Folder of the CA [default: /etc/taskd/ca for root, ~/.config/taskd/ca for others]
+    /// CA directory [default: /etc/taskd/ca for root, ~/.config/taskd/ca for other users]
     #[arg(long = "dir", value_name = "DIR", value_parser = path())]
     pub(crate) path: Option<PathBuf>,
 }
@@ -94,16 +97,16 @@ pub(crate) struct CaDir {
 pub(crate) struct CaArgs {
     #[command(flatten)]
     pub(crate) dir: CaDir,
-    /// Make the next CA. The present one stays trusted until it is retired
+    /// Create a new CA. The current CA remains trusted until it is retired
     #[arg(long, conflicts_with = "retire")]
     pub(crate) renew: bool,
-    /// End the trust in the former CA, after every machine has a bundle from since --renew
+    /// Stop trusting the previous CA. Use this after every machine has a bundle issued since --renew
     #[arg(long)]
     pub(crate) retire: bool,
-    /// Retire it although some nodes or clients have no new bundle: they are gone
+    /// Retire the previous CA even if some nodes or clients have no new bundle, for example because they were decommissioned
     #[arg(long, requires = "retire")]
     pub(crate) force: bool,
-    /// Draw another password for ZooKeeper, which the bundles of nodes have from then on: after a node's disk was stolen
+    /// Generate a new ZooKeeper password for node bundles issued from now on, for example after a node's disk was stolen
     #[arg(long, conflicts_with_all = ["renew", "retire"])]
     pub(crate) new_password: bool,
 }
@@ -111,10 +114,10 @@ pub(crate) struct CaArgs {
 /// Flags of commands that make bundles.
 #[derive(Debug, Args)]
 pub(crate) struct MakeArgs {
-    /// Lifetime in days
+    /// Certificate lifetime in days
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = value_parser!(u32).range(1..=DAYS_MAX))]
     pub(crate) days: u32,
-    /// Make a new key and certificate even if the present ones are good for long
+    /// Issue a new key and certificate even if the current ones are not due for renewal
     #[arg(long)]
     pub(crate) new: bool,
     #[command(flatten)]
@@ -123,10 +126,10 @@ pub(crate) struct MakeArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeCertArgs {
-    /// Ids of nodes, as in node.id
+    /// Node IDs, as set in node.id
     #[arg(required = true, value_name = "NODE")]
     pub(crate) nodes: Vec<NodeId>,
-    /// Folder for the bundles, NODE.pem [default: the current one]
+    /// Directory to write NODE.pem to [default: the current directory]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub(crate) out: Option<PathBuf>,
     #[command(flatten)]
@@ -135,10 +138,10 @@ pub(crate) struct NodeCertArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ClientCertArgs {
-    /// Name of the client, for example ada or ci.example.org [default: your user name]
+    /// Client name, for example ada or ci.example.org [default: your user name]
     #[arg(value_name = "NAME")]
     pub(crate) client: Option<ClientName>,
-    /// Folder for the bundle, NAME.pem [default: the current one; without NAME: ~/.config/taskd, as client.pem]
+    /// Directory to write NAME.pem to [default: the current directory; without NAME, the bundle is ~/.config/taskd/client.pem]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub(crate) out: Option<PathBuf>,
     #[command(flatten)]
@@ -147,7 +150,7 @@ pub(crate) struct ClientCertArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowCertArgs {
-    /// Bundles, certificates and keys, in PEM
+    /// Bundles, certificates or keys in PEM format
     #[arg(value_name = "FILE", value_parser = path())]
     pub(crate) files: Vec<PathBuf>,
     #[command(flatten)]

@@ -5,10 +5,10 @@ use proto::NodeId;
 
 use super::{Common, PauseArgs};
 
-/// Show the cluster's status, change the leader, pause tasks.
+/// Show cluster status, transfer leadership, and pause or resume the cluster.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
-With -o json (stable: fields may be added, none is renamed or removed):
+With -o json (stable: fields may be added, but are never renamed or removed):
   status    {\"health\": \"healthy\"|\"degraded\"|\"no_leader\", \"summary\",
              \"remedy\", \"notes\": [SENTENCE…], \"answered_by\", \"condition\": CONDITION,
              \"cluster\", \"level\", \"leader\": LEADER, \"members\": [MEMBER…],
@@ -19,27 +19,27 @@ With -o json (stable: fields may be added, none is renamed or removed):
   handover  {\"leader\"}
   priority  {\"node\", \"priority\"}
   finish-upgrade  {\"level\", \"was\", \"notes\": [SENTENCE…]}
-  accept-rollback  {\"evidence\": null if none was pending, \"resumes_in_ms\",
-             \"leader\", \"epoch\": both null unless the command has waited}
+  accept-rollback  {\"evidence\": null if no rollback was pending, \"resumes_in_ms\",
+             \"leader\", \"epoch\": both null unless the command waited}
   pause, resume  see taskd node --help
   LEADER    {\"node\", \"address\", \"epoch\", \"sequence\", \"serving\", \"lease_ms\"}
   MEMBER    {\"index\", \"sequence\", \"node\", \"address\", \"role\", \"phase\",
              \"priority\", \"slots\": {\"total\", \"free\"}, \"version\", \"level\",
              \"note\", \"condition\": CONDITION, \"heard_ms\",
-             \"clock_off_ms\": how far its clock is ahead, if too far,
+             \"clock_off_ms\": clock offset (positive if ahead), if excessive,
              \"fault\": see taskd node --help,
-             \"encryption\": the step of its tls.peers, and when its certificate expires,
-             \"audit_trouble\": why its audit log is not written, if so,
-             \"machine\": {\"zone\", \"zone_rules\", \"id\", \"boot\"}: its time zone,
-             and hashes of its ids, for taskd doctor}
-  CONDITION what a node says of itself if it is not simply running, or null:
+             \"encryption\": tls.peers setting and certificate expiry,
+             \"audit_trouble\": audit log write error, if any,
+             \"machine\": {\"zone\", \"zone_rules\", \"id\", \"boot\"}: time zone
+             and hashed machine and boot IDs, used by taskd doctor}
+  CONDITION the state that a node reports, or null if it is running normally:
              {\"kind\": \"wedged\"|\"stopping\"|\"suspended\"|\"recovering\"|
              \"resigning\"|\"handing_over\"|\"starting\"|\"rejoining\"|
              \"disconnected\"|\"barred\"|\"not_a_candidate\", \"words\", \"remedy\"}
   COORDINATION  {\"hosts\", \"state\", \"for_ms\", \"session\",
                  \"session_timeout_ms\", \"service\": SERVICE or null,
-                 \"servers\": [{\"address\", \"state\"}…] while there is no
-                 connection}
+                 \"servers\": [{\"address\", \"state\"}…] while
+                 disconnected}
   SERVICE   {\"kind\": \"embedded_keeper\"|\"keeper\"|\"standalone_zookeeper\"|
              \"ensemble\", \"version\", \"highly_available\": bool}")]
 pub(crate) struct ClusterArgs {
@@ -51,41 +51,42 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Show the cluster's health, its leader and every member; exit code 3 if it is not healthy
+    /// Show the cluster's health, leader and members; exits with code 3 if the cluster is not healthy
     Status,
-    /// Hand the leadership over to another node
+    /// Transfer leadership to another node
     #[command(visible_alias = "switchover")]
     Handover(HandoverArgs),
-    /// Set a node's priority for leading; the highest leads
+    /// Set a node's election priority; the node with the highest priority becomes the leader
     Priority(PriorityArgs),
-    /// Finish an upgrade once every node runs the new release: enables its new features, and no node can go back
+    /// Enable the features of a new release after every node has been upgraded; nodes cannot be downgraded afterward
     FinishUpgrade(FinishUpgradeArgs),
-    /// Accept the loss of data after the coordination service was restored to an older state, and resume work
+    /// Accept data loss and resume work after the coordination service was restored to an older state
     #[command(after_long_help = "\
-When the nodes detect that ZooKeeper or the keeper holds an older state than
-they have seen, no node leads and no task starts. This command accepts that
-everything after that state is lost. The nodes wait until all earlier attempts
-have ended, and elect a leader with an epoch 1,000 above every known one.
+If the nodes detect that ZooKeeper or the keeper has been rolled back to an
+older state, they elect no leader and start no tasks. This command confirms that
+all changes after that state are lost. The nodes then wait until all earlier
+attempts have stopped, and elect a leader with an epoch 1,000 higher than any
+known epoch.
 
-The command works on any node, without a leader. It is safe to interrupt and to
-repeat, and changes nothing if no rollback is pending.")]
+The command works on any node and does not require a leader. It is safe to
+interrupt or repeat, and has no effect if no rollback is pending.")]
     AcceptRollback(AcceptRollbackArgs),
-    /// Pause the cluster: no new task starts, running tasks go on, submissions wait
+    /// Pause the cluster: running tasks continue, but no new tasks start
     Pause(PauseArgs),
-    /// End a pause
+    /// Resume a paused cluster
     Resume,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct HandoverArgs {
-    /// Next leader [default: the next in line]
+    /// Node to transfer leadership to [default: the next candidate]
     #[arg(long, value_name = "NODE")]
     pub(crate) to: Option<NodeId>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct FinishUpgradeArgs {
-    /// Do not wait for this absent node with an older release (repeatable)
+    /// Finish without this absent node, which still has an older release (repeatable)
     #[arg(long, value_name = "NODE")]
     pub(crate) without: Vec<NodeId>,
 }
@@ -99,10 +100,10 @@ pub(crate) struct AcceptRollbackArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct PriorityArgs {
-    /// Node to set the priority of
+    /// Name of the node
     #[arg(value_name = "NODE")]
     pub(crate) node: NodeId,
-    /// Priority, 0 by default
+    /// Election priority; nodes have priority 0 by default
     #[arg(value_name = "N", allow_negative_numbers = true)]
     pub(crate) priority: i32,
 }

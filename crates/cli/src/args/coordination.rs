@@ -20,29 +20,32 @@ pub(crate) struct CoordinationArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CoordinationCommand {
-    /// Configure Debian's ZooKeeper on this machine as a member of an ensemble, and check that a quorum stands
+    /// Configure Debian's ZooKeeper on this machine as an ensemble member, and check for a quorum
     #[command(after_help = "\
-Examples, as root, the same line on each machine:
-  taskd coordination setup --members 10.0.0.1,10.0.0.2,10.0.0.3
-  taskd coordination setup --members n1,n2,n3 --node
-  taskd coordination setup --check
+Examples:
+  sudo taskd coordination setup --members 10.0.0.1,10.0.0.2,10.0.0.3
+  sudo taskd coordination setup --members n1,n2,n3 --node
+  sudo taskd coordination setup --check
 
-It writes /etc/zookeeper/conf_taskd, and makes that the configuration of the
-packages zookeeper and zookeeperd, which may be installed before or after. It
-can be repeated: what you add to the files stays. Values that it would change,
-and a configuration that it did not write, are left alone until you add
---replace, and are kept then too.
+Run the same command as root on each machine. It writes
+/etc/zookeeper/conf_taskd and selects it as the configuration of the zookeeper
+and zookeeperd packages, which can be installed before or after this step.
 
-ZooKeeper is started, and restarted if it has not been used yet. Where it is in
-use, the exit code is 3: add --restart, on one machine after the other. It
-restarts only while the other members have a majority.
+The command is safe to repeat and preserves settings that you add to the files.
+It changes existing values, or replaces a configuration that taskd did not
+write, only with --replace. In that case it keeps a copy of the previous files.
 
-To replace a lost machine, name another one in its place: on that machine
-first, then on the others, with --replace --restart. Replace one at a time,
-and go on once it serves, also where several are lost: machines with empty
-disks must not be a majority.")]
+The command starts ZooKeeper, or restarts it if it has not been used yet. If
+ZooKeeper is in use and needs a restart, the exit code is 3: rerun the command
+with --restart, one machine at a time. ZooKeeper is restarted only if the other
+members form a majority.
+
+To replace a lost machine, substitute the new machine in --members and run the
+command with --replace --restart, first on the new machine and then on the
+others. Even if several machines are lost, replace one at a time and wait until
+it is serving: machines with empty disks must never form a majority.")]
     #[command(after_long_help = "\
-With -o json (stable: fields may be added, none is renamed or removed):
+With -o json (stable: fields may be added, but are never renamed or removed):
   {\"quorum\": bool, \"leader\": HOST or null, \"problems\": [SENTENCE…],
    \"members\": [{\"host\", \"id\", \"state\": \"leader\"|\"follower\"|\"observer\"|
                 \"standalone\"|\"read-only\"|\"no quorum\"|\"not running\"|\"silent\"|
@@ -55,49 +58,52 @@ With -o json (stable: fields may be added, none is renamed or removed):
 
 #[derive(Debug, Args)]
 pub(crate) struct SetupArgs {
-    /// Machines of the ensemble, three or five, the same list on each: names or IP addresses
+    /// Host names or IP addresses of the three or five ensemble members; use the same list on every machine
     #[arg(long, value_name = "HOST,HOST,HOST", num_args = 1.., required_unless_present = "check")]
     pub(crate) members: Vec<String>,
-    /// Entry of this machine in the list [default: the one that has an address of this machine]
+    /// This machine's entry in --members [default: the entry that resolves to a local address]
     #[arg(long, value_name = "HOST")]
     pub(crate) me: Option<String>,
-    /// Only check the members; without --members those of this machine's configuration. Exit code 3 if one is missing
+    /// Check the members without changing anything; exits with code 3 if a member is missing. Without --members, the list is
+    /// read from this machine's configuration
     #[arg(long, conflicts_with_all = ["me", "replace", "restart", "dry_run", "insecure_node", "log_budget"])]
     pub(crate) check: bool,
-    /// Print the files, and change nothing
+    /// Print the files without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Change values that differ, and take the place of a configuration that taskd did not write. The former files are kept
+    /// Overwrite values that differ, and replace a configuration that taskd did not write. A copy of the previous files is kept
     #[arg(long)]
     pub(crate) replace: bool,
-    /// Restart ZooKeeper to apply changes although it is in use, if the other members have a majority
+    /// Restart ZooKeeper to apply changes even if it is in use, provided that the other members form a majority
     #[arg(long)]
     pub(crate) restart: bool,
-    /// Configure this machine's node too, in /etc/taskd/taskd.toml: its address, these members, and its certificate, which has to be
-    /// in /etc/taskd/node.pem (see taskd cert node)
+    /// Also configure this machine's node in /etc/taskd/taskd.toml: its address, the ensemble members and its certificate. The
+    /// certificate must be in /etc/taskd/node.pem (see taskd cert node)
     #[arg(long, conflicts_with_all = ["check", "dir", "insecure_node"])]
     pub(crate) node: bool,
-    /// Like --node, without a certificate: nothing between nodes is encrypted, and whoever reaches them can pose as one. For trusted
-    /// networks. The credentials for ZooKeeper are those in /etc/taskd/coordination.auth, if that file exists
+    /// Like --node, but without a certificate. Traffic between nodes is not encrypted, and anyone who can reach a node can
+    /// impersonate one, so use this only on trusted networks. ZooKeeper credentials are read from /etc/taskd/coordination.auth
+    /// if that file exists
     #[arg(long)]
     pub(crate) insecure_node: bool,
-    /// Size of the task log that ZooKeeper's heap has to hold [default: tasks.log_bytes_budget in /etc/taskd/taskd.toml, or 256M]
+    /// Task log size that the ZooKeeper heap must accommodate [default: tasks.log_bytes_budget in /etc/taskd/taskd.toml, or
+    /// 256M]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) log_budget: Option<u64>,
-    /// Ports of every member: for clients, for the leader, for elections
+    /// Client, quorum and election ports, the same on every member
     #[arg(long, value_name = "PORT,PORT,PORT", value_parser = ports, default_value = "2181,2888,3888")]
     pub(crate) ports: Ports,
-    /// Write the files to this directory, for a ZooKeeper that is not Debian's. Nothing is started
+    /// Write the files to this directory without starting ZooKeeper, for installations other than Debian's package
     #[arg(long, value_name = "DIR", value_parser = path(), conflicts_with = "insecure_node")]
     pub(crate) dir: Option<PathBuf>,
-    /// Time to wait for the members
+    /// Maximum time to wait for the members
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(crate) timeout: Duration,
 }
 
 /// Parses the three ports of a member.
 fn ports(text: &str) -> Result<Ports, String> {
-    let wrong = || "use three different ports, for example 2181,2888,3888".to_owned();
+    let wrong = || "expected three different ports, such as 2181,2888,3888".to_owned();
     let ports: Result<Vec<u16>, _> = text.split(',').map(|port| port.trim().parse()).collect();
     match ports.as_deref() {
         Ok(&[client, quorum, election])

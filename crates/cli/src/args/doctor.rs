@@ -6,37 +6,37 @@ use clap::Args;
 
 use super::{Common, path};
 
-/// Find misconfigurations of this machine and its cluster before they cause trouble.
+/// Check this machine and its cluster for configuration problems.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  taskd doctor                     # after an installation, before production, at 3 a.m.
-  sudo taskd doctor --all          # root sees more; with everything that is fine
+  taskd doctor                     # after installation, or to troubleshoot
+  sudo taskd doctor --all          # run more checks, and list those that pass
   taskd doctor --machine           # for installation scripts
 
-It changes nothing, works with and without a running node, and takes some
-seconds at most. It checks this machine; the configuration; ZooKeeper, and more
-of it on the machines where its servers run; and what the nodes say of each
-other. Run it on each machine.
+The command is read-only, works with or without a running node, and completes
+within seconds. It checks this machine, the configuration, ZooKeeper, and the
+status that the nodes report about each other. Additional ZooKeeper checks run
+on machines that host a ZooKeeper server. Run the command on every machine.
 
-Exit code 0: nothing was found. 3: something was. What could not be checked is
-listed with the reason, and changes no exit code.
+The exit code is 0 if no problems were found and 3 otherwise. Skipped checks are
+listed with a reason and do not affect the exit code.
 
-With -o json (stable: fields may be added, none is renamed or removed):
-  {\"summary\", \"findings\": [FINDING…] (the gravest first),
+With -o json (stable: fields may be added, but are never renamed or removed):
+  {\"summary\", \"findings\": [FINDING…] (most severe first),
    \"fine\": [{\"check\", \"found\"}…], \"unchecked\": [{\"check\", \"reason\"}…]}
-  FINDING  {\"id\": a name that stays the same, \"severity\": \"error\"|\"warning\",
+  FINDING  {\"id\": a stable identifier, \"severity\": \"error\"|\"warning\",
             \"problem\", \"consequence\", \"remedy\"}")]
 pub(crate) struct DoctorArgs {
     #[command(flatten)]
     pub(crate) common: Common,
-    /// The node's configuration file [default: /etc/taskd/taskd.toml, if there is one]
+    /// Node configuration file [default: /etc/taskd/taskd.toml, if it exists]
     #[arg(long, value_name = "FILE", env = "TASKD_CONFIG", value_parser = path())]
     pub(crate) config: Option<PathBuf>,
-    /// Check this machine alone, without asking a node or ZooKeeper. Prints only what is wrong, and always exits with 0
+    /// Check only this machine, without contacting a node or ZooKeeper. Prints only problems and always exits with code 0
     #[arg(long)]
     pub(crate) machine: bool,
-    /// Show what is fine as well, with what was found
+    /// Also show the checks that passed, with their results
     #[arg(short, long, visible_alias = "verbose", short_alias = 'v')]
     pub(crate) all: bool,
 }

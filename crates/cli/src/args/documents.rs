@@ -8,7 +8,7 @@ use super::values::path;
 
 #[derive(Debug, Args)]
 pub(crate) struct CompletionsArgs {
-    /// The shell that reads the script
+    /// Shell to generate the script for
     #[arg(value_enum, ignore_case = true)]
     pub(crate) shell: Shell,
 }
@@ -32,7 +32,7 @@ impl From<Shell> for clap_complete::Shell {
 
 #[derive(Debug, Args)]
 pub(crate) struct ManArgs {
-    /// Directory for the pages; created if it does not exist
+    /// Directory to write the pages to; created if it does not exist
     #[arg(value_name = "DIR", value_parser = path())]
     pub(crate) dir: PathBuf,
 }

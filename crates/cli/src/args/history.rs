@@ -21,10 +21,10 @@ const PAGE: u32 = 1_000;
 pub(crate) struct ListArgs {
     #[command(flatten)]
     pub(crate) filter: FilterArgs,
-    /// Continue an earlier list with its `next` cursor and the same filters
+    /// Continue a previous listing from its `next` cursor; use the same filters
     #[arg(long, value_name = "CURSOR")]
     pub(crate) after: Option<String>,
-    /// Number of tasks to list
+    /// Maximum number of tasks to list
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) limit: u32,
 }
@@ -41,38 +41,38 @@ impl ListArgs {
 #[derive(Debug, Args)]
 #[group(id = "filter", multiple = true)]
 pub(crate) struct FilterArgs {
-    /// Only tasks in one of these states: scheduled, blocked, queued, running, retrying, cancelling, succeeded, failed
+    /// Select tasks in any of these states: scheduled, blocked, queued, running, retrying, cancelling, succeeded, failed
     /// (includes dead), cancelled, timed_out, lost, dead (comma-separated, repeatable)
     #[arg(long = "state", value_name = "STATE,…", value_delimiter = ',')]
     pub(crate) states: Vec<TaskState>,
-    /// Only tasks of this kind
+    /// Select tasks of this kind
     #[arg(long)]
     pub(crate) kind: Option<String>,
-    /// Only tasks whose name contains this text
+    /// Select tasks whose name contains this text
     #[arg(long, value_name = "TEXT")]
     pub(crate) name: Option<String>,
-    /// Only tasks whose name begins with this text
+    /// Select tasks whose name starts with this text
     #[arg(long, value_name = "TEXT")]
     pub(crate) name_prefix: Option<String>,
-    /// Only tasks with an attempt on this node
+    /// Select tasks with an attempt on this node
     #[arg(long, value_name = "NODE")]
     pub(crate) node: Option<NodeId>,
-    /// Only tasks that require this label (repeatable: all must match)
+    /// Select tasks that require this label (repeatable; all must match)
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_pair)]
     pub(crate) labels: Vec<(String, String)>,
-    /// Only tasks of this schedule
+    /// Select tasks created by this schedule
     #[arg(long, value_name = "NAME")]
     pub(crate) schedule: Option<ScheduleName>,
-    /// Only tasks submitted at or after this time, or within this duration before now, for example 7d
+    /// Select tasks submitted at or after this time, given as a timestamp or an age such as 7d
     #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
     pub(crate) since: Option<u64>,
-    /// Only tasks submitted before this time
+    /// Select tasks submitted before this time
     #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
     pub(crate) until: Option<u64>,
-    /// Only tasks that ended at or after this time; sorted by their end, newest first
+    /// Select tasks that finished at or after this time, and sort by finish time, newest first
     #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
     pub(crate) ended_since: Option<u64>,
-    /// Only tasks that ended before this time; sorted by their end, newest first
+    /// Select tasks that finished before this time, and sort by finish time, newest first
     #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
     pub(crate) ended_until: Option<u64>,
 }
@@ -113,10 +113,10 @@ impl FilterArgs {
 pub(crate) struct ManyArgs {
     #[command(flatten)]
     pub(crate) filter: FilterArgs,
-    /// Do not ask before changing all tasks that match
+    /// Skip the confirmation prompt
     #[arg(short, long, requires = "filter", conflicts_with = "dry_run")]
     pub(crate) yes: bool,
-    /// Only count the tasks that match
+    /// Count the matching tasks without changing them
     #[arg(long, requires = "filter")]
     pub(crate) dry_run: bool,
 }
@@ -125,7 +125,7 @@ pub(crate) struct ManyArgs {
 pub(crate) struct ShowArgs {
     #[command(flatten)]
     pub(crate) task: TaskId,
-    /// Show the task's events in order
+    /// Show the task's events in chronological order
     #[arg(long)]
     pub(crate) timeline: bool,
 }
@@ -133,40 +133,41 @@ pub(crate) struct ShowArgs {
 /// Address of the coordination service, for commands that talk to no node.
 #[derive(Debug, Args)]
 pub(crate) struct StoreArgs {
-    /// ZooKeeper's servers, and the path of the cluster's data [default: from --config, or 127.0.0.1:2181/taskd]
+    /// ZooKeeper servers and the root path of the cluster's data [default: from --config, or 127.0.0.1:2181/taskd]
     #[arg(long, global = true, value_name = "HOSTS[/ROOT]")]
     pub(crate) coordination: Option<String>,
-    /// Node's configuration file, to read the servers and credentials from
+    /// Node configuration file to read the servers and credentials from
     #[arg(long, global = true, value_name = "FILE", env = "TASKD_CONFIG", value_parser = path())]
     pub(crate) config: Option<PathBuf>,
-    /// Output format: `table` for people, `json` (stable) for scripts
+    /// Output format; use `json` in scripts
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table, value_name = "FORMAT")]
     pub(crate) output: Format,
 }
 
-/// Inspect the task log in the coordination service, without any node.
+/// Inspect the task log directly in the coordination service.
 ///
-/// These commands need no leader and no node. All but `protect` only read.
+/// These commands do not require a leader or a running node. All except `protect` are read-only.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  taskd db stats --config /etc/taskd/taskd.toml
-  taskd db verify --coordination zk1:2181,zk2:2181/taskd
-  taskd db dump | jq 'select(.kind == \"task\" and .live) | .record.state'
+  sudo taskd db stats --config /etc/taskd/taskd.toml
+  sudo taskd db verify --config /etc/taskd/taskd.toml
+  sudo taskd db dump --config /etc/taskd/taskd.toml |
+    jq 'select(.kind == \"task\" and .live) | .record.state'
 
-With -o json (stable: fields may be added, none is renamed or removed):
+With -o json (stable: fields may be added, but are never renamed or removed):
   stats     {\"segments\", \"first\", \"tail\", \"bytes\", \"live_bytes\", \"epoch\",
-             \"records\": {KIND: live ones…}, \"tombstones\", \"dead_records\",
+             \"records\": {KIND: LIVE COUNT…}, \"tombstones\", \"dead_records\",
              \"tasks\": {STATE: COUNT…}, \"bodies\": {\"count\", \"bytes\",
              \"unreferenced\", \"unreferenced_bytes\"}}
   verify    {\"sound\": bool, \"segments\", \"records\",
              \"problems\": [SENTENCE…], \"notes\": [SENTENCE…]}
-  dump      always one object a line:
+  dump      always one object per line; for each segment
             {\"segment\", \"epoch\", \"writer\", \"oldest\", \"bytes\",
-             \"written_ms\", \"records\"}, then for each record of it
+             \"written_ms\", \"records\"}, then for each of its records
             {\"segment\", \"key\", \"revision\", \"kind\", \"live\": bool,
-             \"record\"}; kind is \"gone\" where the key was deleted, and
-            \"unreadable\" with an \"error\" where it cannot be decoded
+             \"record\"}; kind is \"gone\" if the key was deleted, and
+            \"unreadable\" with an \"error\" if the record cannot be decoded
   protect   {\"open\": bool, \"seen\", \"changed\"}")]
 pub(crate) struct DbArgs {
     #[command(flatten)]
@@ -179,64 +180,68 @@ pub(crate) struct DbArgs {
 pub(crate) enum DbCommand {
     /// Print every record of every segment, one JSON object per line
     Dump(DumpArgs),
-    /// Check that the log can be replayed and that nothing is missing; exit code 1 if it is damaged
+    /// Check that the task log is complete and can be replayed; exits with code 1 if it is damaged
     Verify,
-    /// Show the log's size, the share of live records, and their kinds
+    /// Show the size of the task log, the percentage of live data, and record counts by kind
     Stats,
-    /// Let only the nodes use the cluster's data in ZooKeeper, by their credentials
+    /// Restrict the cluster's data in ZooKeeper to clients with the nodes' credentials
     ///
-    /// The leader does this by itself once every node has the same credentials (coordination.auth_file). This command shows which
-    /// nodes keep the data open, and ends what --open has begun. It can be repeated, and changes nothing if a node would be locked
-    /// out.
+    /// The leader does this automatically once every node has the same credentials (coordination.auth_file). Use this command to
+    /// see which nodes prevent protection, or to restore protection after --open. It is safe to repeat, and makes no changes if
+    /// a node would be locked out.
     Protect(ProtectArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ProtectArgs {
-    /// Let every client of ZooKeeper use the data again, until the next `taskd db protect`: before nodes get other credentials, or go
-    /// back to a configuration or a release without any
+    /// Allow every ZooKeeper client to access the data until the next `taskd db protect`. Use this before changing the nodes'
+    /// credentials, or before reverting to a configuration or release without credentials
     #[arg(long)]
     pub(crate) open: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct DumpArgs {
-    /// Only this segment
+    /// Print only this segment
     #[arg(long, value_name = "N")]
     pub(crate) segment: Option<u64>,
-    /// Only live records, not those that a newer record has replaced
+    /// Print only live records, omitting those superseded by a newer record
     #[arg(long)]
     pub(crate) live: bool,
 }
 
-/// Save a cluster's state to a file, and restore it.
+/// Save the cluster state to a file, or restore it.
 ///
-/// A snapshot contains the task log (tasks, schedules, operators' settings), large payloads, priorities, and the
-/// configuration of virtual IPs. It does not contain the output of tasks, which is on the nodes' disks, nor the cluster's
-/// members and leader.
+/// A snapshot contains the task log (tasks, schedules and operator settings), large payloads, priorities, and the virtual IP
+/// configuration. It does not contain cluster membership, the current leader, or task output, which is stored on the nodes'
+/// disks.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  taskd snapshot save /backup/taskd-monday --config /etc/taskd/taskd.toml
-  taskd snapshot inspect /backup/taskd-monday
-  taskd snapshot restore /backup/taskd-monday --coordination zk1:2181/taskd
+  sudo taskd snapshot save /backup/taskd-monday --config /etc/taskd/taskd.toml
+  sudo taskd snapshot inspect /backup/taskd-monday
+  sudo taskd snapshot restore /backup/taskd-monday --config /etc/taskd/taskd.toml
 
-`save` works at any time, with or without a leader, and needs no node. The
-file contains every payload, so only its owner can read it.
+`save` works at any time and does not require a leader or a running node. The
+file contains every payload, so it is readable only by its owner.
 
-`restore` needs an empty root, or --force and no live member. It creates another
-cluster, with a new uuid, so that no attempt of the old one is valid in it. Start
-every node with an empty data directory (move the old one aside); a node with the
-old one refuses to join. Tasks that ran when the snapshot was saved count as lost
-with their node: they run again after the fence, or end as lost with --on-lost
-fail. Stop the old cluster first: nothing else keeps the two from running the same
-tasks. Tasks of a killed daemon go on until their fence (tasks.fence_after), even
-if the snapshot does not know of them: --force waits for that; if you restore into
-another root, wait yourself. For a node with coordination.embedded: stop it, move
-DATA_DIR aside, run `taskd keeper --data-dir DATA_DIR/keeper`, restore into that,
-stop the keeper, and start the node.
+`restore` requires an empty root path, or --force and no connected members. It
+creates a new cluster with a new UUID, so attempts from the old cluster are not
+valid in it. Move each node's data directory aside and start the node with an
+empty one; a node with its old data directory cannot join. Tasks that were
+running when the snapshot was saved are treated as lost: they run again after
+the fence, or finish as lost if they were submitted with --on-lost fail.
 
-With -o json (stable: fields may be added, none is renamed or removed):
+Stop the old cluster before you restore, or both clusters may run the same
+tasks. If a daemon was killed, its tasks keep running until they are fenced
+(tasks.fence_after), even if they are not in the snapshot. --force waits for
+this period. If you restore into a different root path, wait for it yourself.
+
+To restore a node that uses coordination.embedded, stop the node, move DATA_DIR
+aside, and run `taskd keeper --data-dir DATA_DIR/keeper` as the node's user.
+Restore into that keeper, stop it, and start the node. See docs/guides/backup.md.
+
+With -o json (stable: fields may be added, but are never renamed or removed):
   save, inspect  {\"file\", \"bytes\", \"format\", \"saved_ms\", \"by\", \"root\",
                   \"cluster\", \"epoch\", \"nodes\", \"segments\", \"bodies\",
                   \"tasks\": {STATE: COUNT…}, \"records\": {KIND: COUNT…}}
@@ -250,9 +255,9 @@ pub(crate) struct SnapshotArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
-    /// Save the cluster's state to a new file
+    /// Save the cluster state to a new file
     Save(SnapshotFile),
-    /// Check a snapshot and show its contents, without a cluster
+    /// Verify a snapshot and summarize its contents; does not require a cluster
     Inspect(SnapshotFile),
     /// Create a cluster from a snapshot
     Restore(RestoreArgs),
@@ -269,11 +274,11 @@ pub(crate) struct SnapshotFile {
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(crate) file: SnapshotFile,
-    /// Delete the cluster that the root contains now. Refused while one of its nodes is connected. Waits first until tasks that
-    /// its nodes may have left running have certainly ended
+    /// Delete the existing cluster under the root path, after waiting until any tasks left running by its nodes have been
+    /// fenced. Fails while any of its nodes is connected
     #[arg(long)]
     pub(crate) force: bool,
-    /// With --force: do not wait, because every node was stopped and none of its tasks runs
+    /// With --force, skip the wait. Use only if every node has been stopped and none of its tasks is still running
     #[arg(long, requires = "force")]
     pub(crate) stopped: bool,
 }
@@ -284,8 +289,12 @@ pub(super) fn parse_when(text: &str) -> Result<u64, String> {
         Ok(ago) => SystemTime::now().checked_sub(ago),
         Err(_) => text::parse_time(text).ok(),
     };
-    let wrong =
-        || format!("{text:?} is no time: use 2026-12-01T03:00:00Z, or how long ago, such as 2h or 7d");
+    let wrong = || {
+        format!(
+            "invalid time {text:?}: expected a timestamp such as 2026-12-01T03:00:00Z, or an age such as \
+             2h or 7d"
+        )
+    };
     let since = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).ok_or_else(wrong)?;
     u64::try_from(Duration::as_millis(&since)).map_err(|_| wrong())
 }

@@ -8,30 +8,30 @@ use proto::schedule::{Misfire, Overlap, ScheduleName, ScheduleOrder};
 use super::values::duration;
 use super::{Common, WorkArgs};
 
-/// Run tasks repeatedly, at the ticks of cron expressions.
+/// Run tasks on cron schedules.
 ///
-/// Every tick starts one task, even if the leader changes.
+/// Each scheduled run creates one task, even across leader changes.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
-With -o json (stable: fields may be added, none is renamed or removed):
+With -o json (stable: fields may be added, but are never renamed or removed):
   list      {\"schedules\": [SCHEDULE…]}
   show      SCHEDULE
   add, pause, resume, remove
             {\"changed\": bool, \"schedule\": SCHEDULE}
-  trigger   {\"task\": its id, \"schedule\": SCHEDULE}
+  trigger   {\"task\": ID, \"schedule\": SCHEDULE}
   SCHEDULE  {\"name\", \"id\", \"revision\", \"spec\": SPEC, \"paused\": bool,
              \"created_ms\", \"last\": {\"at_ms\", \"end\": END} or null,
-             \"last_state\": that tick's task's state or null,
-             \"next_ms\": [the next ticks; in a list only one],
+             \"last_state\": state of the last run's task, or null,
+             \"next_ms\": [times of the next runs; only one in a list],
              \"counts\": {\"tasks\", \"overlapped\", \"missed\"},
              \"trouble\": SENTENCE or null,
-             \"zone_data\": version of the IANA time zones, such as \"2026f\"}
+             \"zone_data\": IANA time zone database version, such as \"2026f\"}
   SPEC      {\"cron\", \"zone\", \"misfire\": \"skip\"|\"once\"|\"all\",
              \"misfire_grace_ms\", \"overlap\": \"allow\"|\"forbid\"|\"replace\",
-             \"task\": as a task's \"spec\": see taskd task --help}
-  END       {\"task\": ID}, {\"overlapped\": ID of the task that was not final},
+             \"task\": same as a task's \"spec\"; see taskd task --help}
+  END       {\"task\": ID}, {\"overlapped\": ID of the unfinished task},
              or \"missed\"
-Times are milliseconds since 1970.")]
+Times are in milliseconds since the Unix epoch.")]
 pub(crate) struct ScheduleArgs {
     #[command(flatten)]
     pub(crate) common: Common,
@@ -41,57 +41,57 @@ pub(crate) struct ScheduleArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ScheduleCommand {
-    /// Add a schedule; succeeds if the same one exists already
+    /// Add a schedule; succeeds if an identical schedule already exists
     #[command(after_help = "\
 Examples:
   taskd schedule add nightly --cron '30 3 * * *' --tz Europe/Vilnius -- backup
   taskd schedule add scrub --cron '0 2 * * SUN' --overlap forbid --label raid=yes -- scrub
-  taskd schedule add poll --cron '*/10 * * * * *' --misfire skip --kind http --payload @poll.json
+  taskd schedule add poll --cron '*/10 * * * * *' --misfire skip -- poll-sensors
 
-EXPR is MINUTE HOUR DAY MONTH WEEKDAY, with seconds in front if need be:
-lists (1,15), ranges (MON-FRI), steps (*/7: at 0, 7, … 56 of each hour), L
-for a month's last day, FRI#2 for its second Friday; or @hourly, @daily,
-@weekly, @monthly, @yearly.
+EXPR has the fields MINUTE HOUR DAY MONTH WEEKDAY, optionally preceded by
+seconds. Fields accept lists (1,15), ranges (MON-FRI), steps (*/7 is minutes 0,
+7, … 56 of each hour), L for the last day of the month, and FRI#2 for the second
+Friday. EXPR can also be @hourly, @daily, @weekly, @monthly or @yearly.
 
-The rules are those of cron. With both a DAY and a WEEKDAY, one match is enough;
-if one of them begins with *, both must match: '0 3 1-7 * */7' is the first
-Sunday. When clocks change, a fixed time still runs once: right after a skipped
-hour, and the first time in a repeated one. If MINUTE or HOUR begins with *, the
-schedule runs in every hour that really passes.
+Matching follows cron. If both DAY and WEEKDAY are set, a date matches if either
+field does. If one of them starts with *, both must match: '0 3 1-7 * */7' is
+the first Sunday of the month. When clocks change, a fixed time still runs once:
+immediately after a skipped hour, or at its first occurrence in a repeated hour.
+If MINUTE or HOUR starts with *, the schedule runs in every elapsed hour.
 
-A tick that is late by no more than --misfire-grace still runs, for example
-after a change of the leader. Later ones are missed, and --misfire decides about
-them. `all` makes up for at most 10,000 in a row, the oldest first, and skips
-the rest. If the clock goes back, no tick is repeated. While the queue is full,
-ticks wait; pause and --replace drop waiting ticks.
+A run that is late by at most --misfire-grace, for example after a leader change,
+still starts. Later runs count as missed and are handled according to --misfire.
+`all` catches up on at most 10,000 consecutive runs, oldest first, and skips the
+rest. No run is repeated if the clock moves backward. Runs are delayed while the
+queue is full; pausing or replacing the schedule discards delayed runs.
 
-A schedule keeps its command or payload in at most 4 KiB: put more on shared
-storage and pass its path. Each task is called NAME@TICK unless --name says
-otherwise. There may be 10,000 schedules.")]
+A schedule's command or payload is limited to 4 KiB. Put larger input on shared
+storage and pass its path. Tasks are named NAME@TIME unless --name is given. A
+cluster can have up to 10,000 schedules.")]
     Add(Box<AddArgs>),
-    /// List schedules by name
+    /// List schedules, sorted by name
     List,
-    /// Show one schedule with its next ticks, its last one and that tick's result
+    /// Show a schedule, its upcoming runs and the result of its last run
     Show(Name),
-    /// Pause a schedule: its ticks start no tasks; running tasks go on
+    /// Pause a schedule; running tasks are not affected
     Pause(Name),
-    /// Resume a schedule; ticks of the pause are not made up for
+    /// Resume a schedule; runs that were due during the pause are skipped
     #[command(after_help = "\
-This also restarts a schedule that waits because a former leader's clock was
-ahead. Ticks that ran too early do not run again.")]
+This also resumes a schedule that is waiting because a previous leader's clock
+was ahead. Runs that started too early are not repeated.")]
     Resume(Name),
-    /// Remove a schedule; its tasks go on
+    /// Remove a schedule; its existing tasks are not affected
     Remove(Name),
-    /// Run the schedule's task once, now, even if it is paused; prints the task's id
+    /// Run a schedule's task immediately, even if the schedule is paused, and print the task ID
     #[command(after_help = "\
-The extra run delays no tick, and --overlap ignores it. If two runs must never
-overlap, give the schedule a --lock.")]
+A triggered run does not delay scheduled runs and is ignored by --overlap. If
+runs must never overlap, add a --lock to the schedule.")]
     Trigger(Name),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
-    /// Schedule's name: 1 to 63 of a-z, 0-9 and '-'
+    /// Name of the schedule: 1 to 63 characters from a-z, 0-9 and '-'
     #[arg(value_name = "NAME")]
     pub(crate) schedule: ScheduleName,
     /// Cron expression, for example '30 3 * * *'
@@ -100,17 +100,17 @@ pub(crate) struct AddArgs {
     /// Time zone, for example Europe/Vilnius
     #[arg(long = "tz", value_name = "ZONE", default_value = "UTC")]
     pub(crate) zone: String,
-    /// Treatment of missed ticks: `skip` them, run only the newest `once`, or run `all`
+    /// How to handle missed runs: `skip` them, run the most recent one `once`, or run them `all`
     #[arg(long, value_enum, default_value_t = MisfireArg::Once, value_name = "POLICY")]
     pub(crate) misfire: MisfireArg,
-    /// Time after which a late tick counts as missed
+    /// Maximum delay before a late run counts as missed
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     pub(crate) misfire_grace: Duration,
-    /// Treatment of a tick while the previous tick's task still runs: `allow` both, `forbid` (skip the tick), or `replace`
-    /// (cancel the running task first)
+    /// How to handle a run while the previous one is unfinished: `allow` runs both, `forbid` skips the new run, and `replace`
+    /// cancels the previous run first
     #[arg(long, value_enum, default_value_t = OverlapArg::Allow, value_name = "POLICY")]
     pub(crate) overlap: OverlapArg,
-    /// Replace a schedule with the same name; no tick runs twice
+    /// Replace an existing schedule with the same name; no run is repeated
     #[arg(long)]
     pub(crate) replace: bool,
     #[command(flatten)]
@@ -153,7 +153,7 @@ impl From<OverlapArg> for Overlap {
 
 #[derive(Debug, Args)]
 pub(crate) struct Name {
-    /// Schedule's name
+    /// Name of the schedule
     #[arg(value_name = "NAME")]
     pub(crate) name: ScheduleName,
 }

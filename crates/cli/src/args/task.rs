@@ -9,9 +9,9 @@ use super::values::{duration, path};
 use super::work::excluded_by_batch;
 use super::{Common, ListArgs, ManyArgs, ShowArgs, WorkArgs, parse_prefix};
 
-/// Submit tasks, inspect them, wait for them.
+/// Submit, inspect and manage tasks.
 ///
-/// Tasks are named by their id, or by the first 4 or more digits if these are unique.
+/// Identify a task by its ID, or by a unique prefix of at least 4 digits.
 #[derive(Debug, Args)]
 #[command(after_long_help = JSON_HELP)]
 pub(crate) struct TaskArgs {
@@ -22,12 +22,12 @@ pub(crate) struct TaskArgs {
 }
 
 const JSON_HELP: &str = "\
-With -o json (stable: fields may be added, none is renamed or removed):
+With -o json (stable: fields may be added, but are never renamed or removed):
   submit               {\"id\", \"existing\": bool}
   submit --batch       {\"tasks\": [{\"line\", \"ref\", \"id\", \"existing\",
                        \"error\"}…]}
-  list                 {\"tasks\": [TASK…], \"total\": how many there are, or null
-                       where a filter would have to look at each of them,
+  list                 {\"tasks\": [TASK…], \"total\": number of matches, or null
+                       if counting them would require a full scan,
                        \"next\": cursor or null}
   show, cancel, retry  TASK
   show --timeline      {\"id\", \"state\", \"timeline\": [EVENT…],
@@ -39,9 +39,9 @@ With -o json (stable: fields may be added, none is renamed or removed):
   TASK     {\"id\", \"revision\", \"state\", \"spec\": SPEC, \"submitted_ms\",
             \"finished_ms\", \"not_before_ms\", \"attempt_count\",
             \"attempts\": [ATTEMPT…], \"waits_for\": [{\"task\", \"on\"}…],
-            \"note\": why it ended, where no attempt tells,
-            \"progress\": {\"percent\", \"message\"} while it runs, or null,
-            \"checkpoint\" (text; by show alone)}
+            \"note\": why the task finished, if no attempt explains it,
+            \"progress\": {\"percent\", \"message\"} while running, or null,
+            \"checkpoint\" (text; show only)}
   SPEC     {\"kind\", \"payload\" (text), \"name\", \"priority\", \"labels\",
             \"retries\": {\"max\", \"backoff_ms\", \"backoff_ms_max\"},
             \"run_timeout_ms\", \"on_lost\", \"idempotency_key\",
@@ -53,21 +53,21 @@ With -o json (stable: fields may be added, none is renamed or removed):
             \"progress_timeout_ms\", \"on_failure\",
             \"placing\": {\"require\": [TERM…], \"prefer\": [TERM…],
             \"spread\", \"slots\"}};
-            those that are not set are left out
+            unset fields are omitted
   ATTEMPT  {\"number\", \"node\", \"incarnation\", \"token\": {\"cluster\", \"epoch\"},
-            \"grant\", \"assigned_ms\", \"started_ms\" (by its node's clock),
+            \"grant\", \"assigned_ms\", \"started_ms\" (by the node's clock),
             \"ended_ms\", \"end\"; and if leftover processes were killed:
             \"leftovers\": {\"count\", \"names\"}}
   EVENT    {\"at_ms\", \"clock\": \"leader\"|\"node\", \"what\": \"submitted\"|
             \"scheduled\"|\"blocked\"|\"queued\"|\"assigned\"|\"started\"|
             \"attempt_ended\"|\"backing_off\"|\"cancel_asked\"|\"ended\",
-            \"attempt\", \"node\", \"until_ms\", \"detail\"; and who asked for it,
-            if the audit log tells: \"by\", \"through\" (a node)}
-Times are milliseconds since 1970.";
+            \"attempt\", \"node\", \"until_ms\", \"detail\"; and the caller, if found
+            in the audit log: \"by\", \"through\" (a node)}
+Times are in milliseconds since the Unix epoch.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TaskCommand {
-    /// Submit a task; prints its id
+    /// Submit a task and print its ID
     #[command(after_help = "\
 Examples:
   taskd task submit -- sha256sum /etc/os-release
@@ -86,23 +86,26 @@ Examples:
     echo \"{\\\"percent\\\": $i, \\\"checkpoint\\\": $i}\" >&$TASKD_PROGRESS_FD; done'
   taskd task submit --batch tasks.jsonl
 
-A file for --batch has a JSON object for each task, one per line or all in an array;
-\"ref\" names a task for the \"after\" of others in the same file, in any order:
+A --batch file contains one JSON object per task, either one per line or in an
+array. \"ref\" gives a task a name that other tasks in the file can use in \"after\",
+regardless of their order:
   {\"ref\": \"copy\", \"command\": [\"copy\", \"a\", \"b\"], \"lock\": [\"disk-b\"]}
   {\"ref\": \"undo\", \"command\": [\"rm\", \"b\"], \"after\": {\"copy\": \"failure\"}}
   {\"kind\": \"sleep\", \"payload\": {\"ms\": 5}, \"after\": {\"copy\": \"success\"},
    \"delay\": \"5m\", \"priority\": 3, \"retries\": 2, \"limit\": {\"pool\": 4}}
-  {\"command\": [\"report\"], \"after\": [\"copy*\"]}   all that begin like that, up to 10000
-The whole file is checked before anything is sent. Every flag that describes
-the task is a field, with underscores for hyphens: see docs/reference/task-schema.md.
+  {\"command\": [\"report\"], \"after\": [\"copy*\"]}
+A trailing * matches up to 10,000 refs with that prefix. The whole file is
+validated before any task is submitted. Each flag that describes a task is also
+a field, with underscores instead of hyphens; see docs/reference/task-schema.md.
 
 A command reports progress by writing lines like {\"percent\": 40, \"message\":
 \"..\", \"checkpoint\": ..} to the file descriptor TASKD_PROGRESS_FD. The next
-attempt finds the checkpoint in TASKD_CHECKPOINT: see docs/reference/task-protocol.md.
+attempt receives the checkpoint in TASKD_CHECKPOINT; see
+docs/reference/task-protocol.md.
 
-With --wait the task's output goes to stdout and the exit code is the task's
-own: 128+N if signal N ended it, 125 if taskd itself failed. Ctrl-C
-ends the waiting, not the task.")]
+With --wait, the command prints the task's output to stdout and exits with the
+task's exit code, with 128+N if the task was terminated by signal N, or with 125
+if taskd itself failed. Ctrl-C stops waiting but does not cancel the task.")]
     Submit(Box<SubmitArgs>),
     /// List tasks, newest first
     #[command(after_help = "\
@@ -112,45 +115,49 @@ Examples:
   taskd task list --schedule nightly --limit 10
   taskd task list --name-prefix copy- --label zone=a -o json
 
-A task is listed if it matches every filter. If there are more than --limit,
-the list ends with a cursor: continue with --after CURSOR and the same filters.
-The cursor stays valid when tasks come and go, and when the leader changes.")]
+A task is listed if it matches every filter. If more than --limit tasks match,
+the command prints a cursor. To get the next page, pass --after CURSOR with the
+same filters. The cursor remains valid when tasks are added or purged, and
+across leader changes.")]
     List(Box<ListArgs>),
-    /// Show one task with its attempts, or with --timeline its events
+    /// Show a task and its attempts, or its events with --timeline
     Show(ShowArgs),
-    /// Explain why a task is in its state, and what would change that
+    /// Explain why a task is in its current state and how to change it
     Why(TaskId),
-    /// Print a task's output, stdout and stderr together
+    /// Print a task's combined stdout and stderr
     Logs(LogsArgs),
-    /// Cancel a task, or all that match a filter; it counts as cancelled when its processes have ended
+    /// Cancel a task, or all tasks that match a filter; a task is cancelled once its processes have exited
     #[command(after_help = "\
 Examples:
   taskd task cancel 3f2a
   taskd task cancel --state queued --name-prefix scrub
   taskd task cancel --schedule nightly --yes -o json
 
-A filter is that of `taskd task list`. The command counts the tasks that match,
-asks, and changes no task that was submitted after the count. Without a terminal
-it needs --yes. With -o json: {\"matched\", \"done\", \"refused\":
-[{\"id\", \"message\"}…], \"refused_more\": how many others, \"as_of_ms\"}")]
+The filters are the same as for `taskd task list`. The command counts the
+matching tasks and prompts for confirmation; without a terminal, --yes is
+required. Tasks submitted after the count are not affected.
+
+With a filter and -o json:
+  {\"matched\", \"done\", \"refused\": [{\"id\", \"message\"}…],
+   \"refused_more\": number of rejections not listed, \"as_of_ms\"}")]
     Cancel(CancelArgs),
-    /// Wait until tasks have ended; fails if one of them did not succeed
+    /// Wait for tasks to finish; exits with code 1 unless all of them succeed
     Wait(WaitArgs),
-    /// Queue a task that ended without success again, with all of its retries; or all that match a filter
+    /// Requeue an unsuccessful task, or all tasks that match a filter, and reset the retry count
     #[command(after_help = "\
 Examples:
   taskd task retry 3f2a --with-dependents
   taskd task retry --state failed,lost --ended-since 8h
   taskd task retry --node n3 --dry-run
 
-A retry is rejected while the condition of a dependency (--after) is not met.
-A filter works as for `taskd task cancel`.")]
+A retry is rejected if the condition of a dependency (--after) is not met.
+Filters work as they do for `taskd task cancel`.")]
     Retry(RetryArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct TaskId {
-    /// Task's id, or its first 4 or more digits
+    /// Task ID, or a unique prefix of at least 4 digits
     #[arg(value_name = "ID", value_parser = parse_prefix)]
     pub(crate) id: String,
 }
@@ -165,11 +172,11 @@ pub(crate) struct CancelArgs {
 pub(crate) struct RetryArgs {
     #[command(flatten)]
     pub(crate) tasks: TasksArgs,
-    /// Also queue the tasks that were cancelled because of this one
+    /// Also requeue the tasks that were cancelled because they depend on this task
     #[arg(long, conflicts_with = "filter")]
     pub(crate) with_dependents: bool,
-    /// Retry even if a dependency has finished with a result that does not allow the task to run; unfinished dependencies are
-    /// still waited for
+    /// Retry even if a dependency finished with a result that prevents the task from running; the task still waits for
+    /// unfinished dependencies
     #[arg(long)]
     pub(crate) ignore_dependencies: bool,
 }
@@ -177,7 +184,7 @@ pub(crate) struct RetryArgs {
 /// Names one task, or all tasks that match a filter.
 #[derive(Debug, Args)]
 pub(crate) struct TasksArgs {
-    /// Task's id, or its first 4 or more digits
+    /// Task ID, or a unique prefix of at least 4 digits
     #[arg(value_name = "ID", value_parser = parse_prefix, required_unless_present = "filter", conflicts_with = "filter")]
     pub(crate) id: Option<String>,
     #[command(flatten)]
@@ -188,13 +195,13 @@ pub(crate) struct TasksArgs {
 pub(crate) struct SubmitArgs {
     #[command(flatten)]
     pub(crate) work: WorkArgs<false>,
-    /// Time to keep trying if no node or no leader answers
+    /// Maximum time to keep retrying while no node or leader responds
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(crate) submit_timeout: Duration,
     /// Wait for the task, print its output, and exit with its exit code
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Submit many tasks: a file with one JSON object per task, or - for stdin
+    /// Submit multiple tasks from a file with one JSON object per task, or - for stdin
     #[arg(long, value_name = "FILE|-", conflicts_with_all = excluded_by_batch(), value_parser = path())]
     pub(crate) batch: Option<PathBuf>,
 }
@@ -203,20 +210,20 @@ pub(crate) struct SubmitArgs {
 pub(crate) struct LogsArgs {
     #[command(flatten)]
     pub(crate) task: TaskId,
-    /// Keep printing new output until the task has ended
+    /// Stream new output until the task finishes
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Attempt to print, from 1 [default: the newest]
+    /// Number of the attempt to print, starting at 1 [default: the latest]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) attempt: Option<u32>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct WaitArgs {
-    /// Tasks' ids, or their first 4 or more digits
+    /// Task IDs, or unique prefixes of at least 4 digits
     #[arg(value_name = "ID", required = true, value_parser = parse_prefix)]
     pub(crate) ids: Vec<String>,
-    /// Longest time to wait [default: no limit]
+    /// Maximum time to wait [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) timeout: Option<Duration>,
 }

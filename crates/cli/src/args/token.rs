@@ -15,15 +15,15 @@ pub(crate) struct TokenArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a bearer token, with the lines for the file of access rules
+    /// Create a bearer token and print its entry for the access rules file
     #[command(after_help = "\
 Examples:
   taskd token new ci --expires 2027-03-01
   curl -H 'Authorization: Bearer taskd_…' http://127.0.0.1:10680/v1/status
 
-The token is shown once, and taskd stores it nowhere. Add the printed lines to
-access.toml on every node, name the token there (submitter = [\"token:ci\"]),
-and have the file read again: kill -HUP, or systemctl reload.")]
+The token is shown only once and is not stored. On every node, add the printed
+entry to access.toml, assign the token a role (submitter = [\"token:ci\"]), and
+reload the file with `systemctl reload taskd-node` or SIGHUP.")]
     New(NewTokenArgs),
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct NewTokenArgs {
     /// Name of the token: letters, digits, `-` and `_`
     #[arg(value_parser = parse_name)]
     pub(crate) name: String,
-    /// Last day of the token, for example 2027-03-01 [default: it has no end]
+    /// Last day on which the token is valid, for example 2027-03-01 [default: no expiry]
     #[arg(long, value_name = "DATE")]
     pub(crate) expires: Option<String>,
 }
@@ -43,5 +43,5 @@ fn parse_name(text: &str) -> Result<String, String> {
     if !text.is_empty() && text.len() <= 63 && text.chars().all(fits) {
         return Ok(text.to_owned());
     }
-    Err("a token's name has 1 to 63 letters, digits, '-' and '_'".to_owned())
+    Err("a token name must consist of 1 to 63 letters, digits, '-' or '_'".to_owned())
 }

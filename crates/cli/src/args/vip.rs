@@ -11,12 +11,12 @@ use proto::vip::{ServiceName, VipOrder};
 use super::Common;
 use super::values::{duration, path};
 
-/// List virtual IPs, and move them between nodes.
+/// List virtual IPs and move them between nodes.
 ///
-/// The addresses of a service move together. `taskd config` defines the services.
+/// A service is a group of addresses that move together. Define services with `taskd config`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
-With -o json (stable: fields may be added, none is renamed or removed):
+With -o json (stable: fields may be added, but are never renamed or removed):
   list     {\"revision\", \"services\": [SERVICE…], \"nodes\": [NODE…],
             \"drained\": {NODE: {\"since_ms\", \"why\"}…},
             \"events\": [{\"at_ms\", \"service\", \"what\"}…], \"answered_by\",
@@ -36,7 +36,7 @@ With -o json (stable: fields may be added, none is renamed or removed):
   NODE     {\"node\", \"incarnation\", \"backend\": \"netlink\"|\"dry_run\",
             \"why_dry\", \"unreadable\", \"stopping\", \"labels\",
             \"services\": {SERVICE: LOCAL…}}
-Times are milliseconds since 1970.")]
+Times are in milliseconds since the Unix epoch.")]
 pub(crate) struct VipArgs {
     #[command(flatten)]
     pub(crate) common: Common,
@@ -48,46 +48,47 @@ pub(crate) struct VipArgs {
 pub(crate) enum VipCommand {
     /// List services with their state, holder and problems
     List,
-    /// Show one service, and its state on each node
+    /// Show a service and its state on each node
     Show(Service),
-    /// Explain why a service is in its state, and what would change that
+    /// Explain why a service is in its current state and how to change it
     Why(Service),
-    /// Move a service to another node now
+    /// Move a service to another node
     #[command(after_help = "\
 Examples:
   taskd vip move iscsi --to n2
   taskd vip move iscsi
 
-A service with failback = true goes back to a better node after its hold-down.
-If the answer is lost (exit code 6), `taskd vip why SERVICE` shows whether the
-service has moved. With --to, the command can safely be repeated; without, the
-service would move once more.")]
+A service with failback = true returns to a more preferred node after its
+hold-down period. If the response is lost (exit code 6), run
+`taskd vip why SERVICE` to see whether the service has moved. The command is
+safe to repeat with --to. Without --to, repeating it moves the service again.")]
     Move(MoveArgs),
-    /// Release a service from its holder, even if no other node can take it
+    /// Release a service from its holder, even if no other node can take over
     #[command(after_help = "\
-During the service's hold-down, the node gets the service back only if the
-others can no longer hold it. If no other node can hold it from the start, the
-service is down for the hold-down: `taskd vip move SERVICE --to NODE` brings it
-back at once.")]
+During the hold-down period, the service returns to the node only if the other
+nodes become ineligible. If no other node is eligible at the time of the release,
+the service stays down for the hold-down period. To bring it back immediately,
+run `taskd vip move SERVICE --to NODE`.")]
     Release(Service),
-    /// Drain a node of virtual IPs, for example before maintenance
+    /// Move all virtual IPs off a node, for example before maintenance
     #[command(after_help = "\
 Examples:
   taskd vip drain n1 --why 'kernel update'
   taskd vip undrain n1
 
-The command returns before the node's services have moved. Reboot the node when
-`taskd vip list` no longer shows it as a holder; if no other node can hold a
-service, `taskd vip why` says so. The drain lasts until `taskd vip undrain`,
-also when the node restarts. The command works without a leader, too.")]
+The command returns before the services have moved. Do not reboot the node until
+`taskd vip list` no longer shows it as a holder. If no other node is eligible
+for a service, `taskd vip why` reports this. The drain persists across node
+restarts until you run `taskd vip undrain`. The command does not require a
+leader.")]
     Drain(DrainArgs),
-    /// Let a drained node hold services again
+    /// Allow a drained node to hold services again
     Undrain(UndrainArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Service {
-    /// Service's name
+    /// Name of the service
     #[arg(value_name = "SERVICE")]
     pub(crate) service: ServiceName,
 }
@@ -102,7 +103,7 @@ impl Service {
 pub(crate) struct MoveArgs {
     #[command(flatten)]
     service: Service,
-    /// Node to move it to [default: the next one that can hold it]
+    /// Node to move the service to [default: the next eligible node]
     #[arg(long, value_name = "NODE")]
     to: Option<NodeId>,
 }
@@ -115,10 +116,10 @@ impl MoveArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
-    /// Node's name
+    /// Name of the node
     #[arg(value_name = "NODE")]
     node: NodeId,
-    /// Reason, shown in the status
+    /// Reason for the drain, shown in the status
     #[arg(long, value_name = "TEXT", default_value = "")]
     why: String,
 }
@@ -131,7 +132,7 @@ impl DrainArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct UndrainArgs {
-    /// Node's name
+    /// Name of the node
     #[arg(value_name = "NODE")]
     node: NodeId,
 }
@@ -142,13 +143,13 @@ impl UndrainArgs {
     }
 }
 
-/// Configure the cluster: virtual IPs, schedules and quotas.
+/// Manage the cluster configuration: virtual IPs, schedules and quotas.
 ///
-/// This configuration belongs to the cluster: the coordination service stores it with a revision, and every node follows the
-/// newest one. A node's own file (`taskd serve --config`) is separate; only `check` accepts it.
+/// The cluster configuration is versioned and stored in the coordination service, and every node applies the latest revision. It
+/// is separate from the node configuration file (`taskd serve --config`), which only `check` accepts.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Example of a file:
+Example file:
   [service.iscsi]
   vips = [{ address = \"172.0.20.241/24\", interface = \"storage\" }]
   preferred = [\"n1\", \"n2\"]
@@ -163,29 +164,29 @@ Example of a file:
   [quota.exec]
   running = 20
 
-`interface` is an interface's name, or a role that each node maps to one of its
-own in [vip.interfaces] of its file.")]
+`interface` is an interface name, or a role that each node maps to a local
+interface in the [vip.interfaces] section of its configuration file.")]
 #[command(after_long_help = "\
-Example of a file, with every key of a service at its default:
+Example file, showing the default for every service key:
   [service.iscsi]
   vips = [{ address = \"172.0.20.241/24\", interface = \"storage\" }]
-  enabled = true            # false: no node holds it
-  preferred = []            # nodes that should hold it, best first
+  enabled = true            # if false, no node holds the service
+  preferred = []            # preferred holders, most preferred first
   labels = {}               # labels that a node must have in node.labels
-  failback = false          # true: it moves back to a better node
-  #spread = \"GROUP\"         # services of a group avoid each other's nodes
-  hold_down = \"10s\"         # time that a node which lost it is passed over
-  takeover_grace = \"2s\"     # wait for a holder that did not release it,
-                            # until its addresses are gone
+  failback = false          # if true, return to a more preferred node
+  #spread = \"GROUP\"         # spread services of a group across nodes
+  hold_down = \"10s\"         # time to skip a node after it loses the service
+  takeover_grace = \"2s\"     # time to wait for the addresses of a holder
+                            # that did not release them to be removed
 
-  [[service.iscsi.check]]   # as many as needed; the carrier is always checked
+  [[service.iscsi.check]]   # repeatable; the carrier is always checked
   tcp = \"127.0.0.1:3260\"    # or: script = [PROGRAM, ARG…], process = NAME,
                             # carrier = INTERFACE; a script runs only on nodes
-                            # whose own file says vip.scripts = true
+                            # that set vip.scripts = true
   interval = \"1s\"
   timeout = \"1s\"
-  fall = 2                  # failures in a row until the node is unfit
-  rise = 2                  # successes in a row until it is fit again
+  fall = 2                  # consecutive failures to become unhealthy
+  rise = 2                  # consecutive successes to become healthy
 
   [schedule.nightly]        # keys are the flags of `taskd schedule add`
   cron = \"30 3 * * *\"
@@ -196,24 +197,25 @@ Example of a file, with every key of a service at its default:
   command = [\"backup\", \"--all\"]   # or: kind = KIND, payload = TEXT or { … }
   env = { LANG = \"C\" }     # repeatable flags are tables or lists: labels,
   locks = [\"volume/v1\"]    # secrets, limits; locks, require, prefer, avoid
-  #paused = true            # without it, `taskd schedule pause` decides
+  #paused = true            # if omitted, set by `taskd schedule pause`
 
   [quota.exec]              # keys are the flags of `taskd quota set`
-  running = 20              # a limit that is left out does not exist
+  running = 20              # omitted limits are unlimited
   bytes = \"64MiB\"
 
-`interface` is an interface's name, or a role that each node maps to one of its
-own in [vip.interfaces] of its file.
+`interface` is an interface name, or a role that each node maps to a local
+interface in the [vip.interfaces] section of its configuration file.
 
-Schedules and quotas need `taskd cluster finish-upgrade`, once. Those that were
-added by hand and that no file names stay as they are.
+Before you define schedules or quotas in a file, run `taskd cluster
+finish-upgrade` once. Manually added schedules and quotas are left unchanged
+unless a file defines them.
 
-With -o json (stable: fields may be added, none is renamed or removed):
+With -o json (stable: fields may be added, but are never renamed or removed):
   check    {\"services\", \"addresses\", \"schedules\", \"quotas\",
             \"warnings\": [LINE…]}
   diff     {\"revision\", \"changes\": [LINE…], \"warnings\": [LINE…]}
   apply    {\"revision\", \"changes\": [LINE…], \"warnings\": [LINE…]}
-           diff and apply: \"pending\": TEXT if not all of it holds yet
+           diff and apply: \"pending\": TEXT if not yet fully applied
   export   {\"revision\", \"text\"}
   history  [{\"revision\", \"applied_ms\", \"by\", \"bytes\"}…]
   history --show  {\"revision\", \"applied_ms\", \"by\", \"text\"}")]
@@ -226,11 +228,11 @@ pub(crate) struct ConfigArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Check a file, also a node's own, without asking any node
+    /// Validate a cluster configuration, node configuration or access rules file without contacting a node
     Check(CheckArgs),
-    /// Show the changes that applying a file would make; exit code 1 if there are any, 2 on an error
+    /// Show the changes that applying a file would make; exits with code 1 if there are any, or 2 on error
     Diff(FileArgs),
-    /// Make a file the cluster's configuration, and show the changes
+    /// Apply a file as the cluster configuration and show the changes
     #[command(after_help = "\
 Examples:
   taskd config diff vips.toml
@@ -238,22 +240,23 @@ Examples:
   taskd config apply vips.toml --expect 7
   taskd config history --show 6 > old.toml && taskd config apply old.toml
 
-The command fails and changes nothing if another file was applied meanwhile, or
-after revision REV; and if services, schedules or quotas of the configuration
-are missing in the file, unless --remove is given. --expect any replaces a
-configuration that cannot be read.
+The command fails without making changes if another file is applied concurrently,
+or if the current revision does not match --expect. It also fails if the file
+omits services, schedules or quotas from the current configuration, unless
+--remove is given. Use --expect any to replace an unreadable configuration.
 
-What was changed by hand since the last apply becomes as the file says. Without
-a leader, virtual IPs follow the file at once, schedules and quotas as soon as a
-node leads. The schedules' tasks belong to whoever applies the file.")]
+Manual changes made since the last apply are reverted to match the file. If the
+cluster has no leader, virtual IP changes take effect immediately, and schedule
+and quota changes take effect once a leader is elected. Scheduled tasks are owned
+by the user who applies the file.")]
     Apply(ApplyArgs),
-    /// Print the present configuration, with the schedules and quotas that were added by hand
+    /// Print the current configuration, including manually added schedules and quotas
     #[command(after_help = "\
 Examples:
   taskd config export > cluster.toml
   taskd config diff cluster.toml")]
     Export,
-    /// List the stored revisions, newest first, or show one
+    /// List the stored revisions, newest first, or print one with --show
     History(HistoryArgs),
 }
 
@@ -271,7 +274,7 @@ pub(crate) struct CheckArgs {
     /// Session timeout of the cluster (coordination.session_timeout)
     #[arg(long, value_name = "DURATION", default_value = "4s", value_parser = duration)]
     pub(crate) session_timeout: Duration,
-    /// Tick of the ZooKeeper ensemble (coordination.tick)
+    /// Tick time of the ZooKeeper ensemble (coordination.tick)
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
     pub(crate) tick: Duration,
 }
@@ -281,10 +284,11 @@ pub(crate) struct ApplyArgs {
     /// Configuration file
     #[arg(value_name = "FILE", value_parser = path())]
     pub(crate) file: PathBuf,
-    /// Replace only this revision; 0 = only if there is none yet, `any` = whatever is there, even if it cannot be read
+    /// Apply only if this is the current revision. Use 0 to require that no configuration exists, or `any` to replace any
+    /// revision, even an unreadable one
     #[arg(long, value_name = "REV")]
     pub(crate) expect: Option<Expect>,
-    /// Remove services, schedules and quotas of the configuration that are missing in the file
+    /// Remove services, schedules and quotas that are in the current configuration but not in the file
     #[arg(long)]
     pub(crate) remove: bool,
 }
@@ -305,7 +309,7 @@ impl FromStr for Expect {
             number => number
                 .parse()
                 .map(Self::Revision)
-                .map_err(|_| "write a revision's number, or `any`".to_owned()),
+                .map_err(|_| "expected a revision number or `any`".to_owned()),
         }
     }
 }

@@ -68,8 +68,8 @@ pub(super) fn excluded_by_batch() -> impl Iterator<Item = &'static str> {
 fn flag(option: &'static TaskOption) -> Arg {
     let (usage, action) = match (option.shape, option.form) {
         (Shape::Arguments, _) => ("", ArgAction::Append),
-        (Shape::Payload, _) => (", from the argument, @FILE, or - for stdin", ArgAction::Set),
-        (Shape::One, Form::Content) => (", from a local file, or - for stdin", ArgAction::Set),
+        (Shape::Payload, _) => ("; given inline, as @FILE, or as - for stdin", ArgAction::Set),
+        (Shape::One, Form::Content) => ("; read from a local file, or - for stdin", ArgAction::Set),
         (Shape::One, _) => ("", ArgAction::Set),
         (Shape::List, Form::Range(..)) => (" (comma-separated)", ArgAction::Append),
         (Shape::List | Shape::Table | Shape::Dependencies, _) => (" (repeatable)", ArgAction::Append),
@@ -111,7 +111,7 @@ fn parse(option: &TaskOption, argument: &str) -> Result<Value, String> {
                 if option.form.is_number() { argument.rsplit_once('=') } else { argument.split_once('=') };
             let (key, text) = pair
                 .filter(|(key, _)| !key.is_empty())
-                .ok_or_else(|| format!("use {}", option.placeholder))?;
+                .ok_or_else(|| format!("expected {}", option.placeholder))?;
             (key.to_owned(), text)
         }
         Shape::Dependencies => {
@@ -139,7 +139,7 @@ mod tests {
             other => other.unwrap_err(),
         };
         assert_eq!(pair("secret", "DB_PASSWORD=vault-db"), "DB_PASSWORD vault-db");
-        assert_eq!(["vault-db", "=f"].map(|bad| pair("secret", bad)), ["use NAME=FILE"; 2]);
+        assert_eq!(["vault-db", "=f"].map(|bad| pair("secret", bad)), ["expected NAME=FILE"; 2]);
         assert_eq!([pair("env", "A=b=c"), pair("limit", "a=b=4")], ["A b=c", "a=b 4"]);
     }
 }
