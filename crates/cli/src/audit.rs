@@ -8,7 +8,7 @@ use super::failure::Failure;
 use super::output::{self, Output, Tone, clean, date, json, table};
 use crate::exit::Exit;
 
-const HEADER: [&str; 5] = ["TIME", "WHO", "NODE", "ANSWER", "WHAT"];
+const HEADER: [&str; 5] = ["TIME", "CALLER", "NODE", "RESULT", "REQUEST"];
 
 /// Length of a task's id.
 const ID_DIGITS: usize = 32;
@@ -34,11 +34,11 @@ pub(super) async fn run(client: &Client, output: Output, args: &AuditArgs) -> Re
         if let Some(last) = entries.last().filter(|_| more) {
             let (count, until) = (entries.len(), date(last.at_ms));
             output::say(&format!(
-                "{count} entries; more with --limit, or the next ones with --until {until}"
+                "showing {count} entries; increase --limit, or use --until {until} for the next page"
             ));
         }
         for AuditGap { node, why } in &missing {
-            output::say(&format!("entries of {node} are missing: it {}", clean(why)));
+            output::say(&format!("entries are missing: node {node} {}", clean(why)));
         }
     }
     Ok(Exit::Ok)

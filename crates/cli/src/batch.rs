@@ -36,7 +36,8 @@ pub(super) async fn run(
     let items = if path == Path::new("-") {
         parse(std::io::stdin())
     } else {
-        let file = std::fs::File::open(path).map_err(|error| usage(format!("{shown}: {error}")))?;
+        let file =
+            std::fs::File::open(path).map_err(|error| usage(format!("cannot open {shown}: {error}")))?;
         // The size of a pipe is checked while it is read.
         pieces::check_size(file.metadata().map_or(0, |metadata| metadata.len())).and_then(|()| parse(file))
     };
@@ -46,15 +47,18 @@ pub(super) async fn run(
         let (count, line) = (items.iter().filter(late).count(), first.position);
         let ago = super::submit::past(&first.submission.spec).unwrap_or_default();
         output::say(&match count {
-            1 => format!("taskd: line {line}: \"at\" was {ago}: the task starts as soon as it can"),
+            1 => format!(
+                "taskd: line {line}: \"at\" is in the past ({ago}); the task will start as soon as possible"
+            ),
             _ => format!(
-                "taskd: {count} tasks have an \"at\" that is past (line {line}: {ago}): they start as soon as they can"
+                "taskd: \"at\" is in the past for {count} tasks (line {line}: {ago}); they will start \
+                 as soon as possible"
             ),
         });
     }
     for (first, second) in same_keys(&items) {
         output::say(&format!(
-            "taskd: lines {first} and {second} have the same idempotency key: only one of them runs"
+            "taskd: lines {first} and {second} have the same idempotency key; only one of them will run"
         ));
     }
     let submissions = items.iter().map(|item| item.submission.clone()).collect();
@@ -95,14 +99,14 @@ fn interrupted(output: Output, items: &[Item], answers: &[Option<Submitted>]) ->
     let tasks = || items.iter().zip(answers).filter(|(item, _)| !item.join);
     let known = tasks().filter(|(_, answer)| answer.is_some()).count();
     let unknown = || {
-        let message = "it is not known whether it was accepted, since the answer was not waited for";
+        let message = "interrupted before the response arrived; the task may have been accepted";
         Submitted::Refused(ApiError::new(ApiErrorKind::Unknown, message))
     };
     let all: Vec<_> = answers.iter().map(|answer| answer.clone().unwrap_or_else(unknown)).collect();
     print(output, &ordered(items, &all))?;
     output::say(&format!(
-        "\ntaskd: interrupted: {known} of {} tasks were answered. Some of the others may have been accepted: taskd \
-         task list --since 1m",
+        "\ntaskd: interrupted after receiving responses for {known} of {} tasks; others may have been \
+         accepted\nhint: check with taskd task list --since 1m",
         tasks().count()
     ));
     Ok(Exit::Interrupted)

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::args::ManyArgs;
 use super::failure::Failure;
-use super::output::{self, Output, json};
+use super::output::{self, Output, json, tasks};
 use crate::exit::Exit;
 
 /// Time for which the order is repeated after its answer was lost. Long enough for a failover.
@@ -33,9 +33,9 @@ pub(super) async fn run(
     let matching = tasks(counted.matched);
     if args.dry_run || counted.matched == 0 {
         let text = || match counted.matched {
-            0 => "no task matches".to_owned(),
-            1 => format!("1 task matches; without --dry-run: {action} it"),
-            _ => format!("{matching} match; without --dry-run: {action} them"),
+            0 => "no tasks match".to_owned(),
+            1 => format!("1 task matches; rerun without --dry-run to {action} it"),
+            _ => format!("{matching} match; rerun without --dry-run to {action} them"),
         };
         output.either(|| json(&counted), text)?;
         return Ok(Exit::Ok);
@@ -48,12 +48,13 @@ pub(super) async fn run(
             return Err(Failure::new(
                 Exit::Usage,
                 format!(
-                    "{matching} would be changed, and there is no terminal to ask: nothing was done. To {action} them: {line}"
+                    "cannot prompt for confirmation without a terminal; no changes were made\nhint: \
+                     to {action} {matching}, run {line}"
                 ),
             ));
         }
         if !output::ask(&format!("{action} {matching}?"))? {
-            return Err(Failure::new(Exit::Failure, "nothing was changed"));
+            return Err(Failure::new(Exit::Failure, "no changes were made"));
         }
     }
     (order.expect, order.as_of_ms) = (Some(counted.matched), Some(counted.as_of_ms));
@@ -89,39 +90,33 @@ async fn carry_out(
             }
         };
         if !again || begun.elapsed() > REPEAT_FOR {
-            return Err(Failure::from(error).look("taskd task list; giving the order again is safe"));
+            return Err(Failure::from(error).look("taskd task list; the command is safe to repeat"));
         }
         if !std::mem::replace(&mut lost, true) {
             output::say(
-                "taskd: the leader's answer was lost; asking again, and counting only what is left to do",
+                "taskd: no response from the leader; retrying (the result will count only the \
+                 remaining tasks)",
             );
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-fn tasks(number: u64) -> String {
-    if number == 1 { "1 task".to_owned() } else { format!("{} tasks", count(number)) }
-}
-
 fn summary(action: BulkAction, done: &BulkDone) -> String {
-    let (are, what) = (
-        if done.done == 1 { "is" } else { "are" },
-        match action {
-            BulkAction::Cancel => "cancelled; what still runs of them is being ended",
-            BulkAction::Retry => "queued again",
-        },
-    );
-    let mut text = format!("{} {are} {what}", tasks(done.done));
+    let changed = tasks(done.done);
+    let mut text = match action {
+        BulkAction::Cancel => format!("cancelled {changed}; any running processes are being terminated"),
+        BulkAction::Retry => format!("requeued {changed}"),
+    };
     for refused in &done.refused {
         text.push_str(&format!("\n{}  {}", refused.id, output::clean(&refused.message)));
     }
     if done.refused_more > 0 {
-        text.push_str(&format!("\nand {} more were refused", count(done.refused_more)));
+        text.push_str(&format!("\nand {} more rejected", count(done.refused_more)));
     }
     for id in &done.with_cancelled_dependents {
         text.push_str(&format!(
-            "\n{id}  its dependent tasks remain cancelled; to requeue: taskd task retry --with-dependents {id}"
+            "\n{id}  dependent tasks remain cancelled; to requeue: taskd task retry --with-dependents {id}"
         ));
     }
     text

@@ -23,10 +23,10 @@ fn describe(status: &ClusterStatus) -> String {
     };
     let mut text = tone.paint(&clean(&status.summary));
     if let Some(remedy) = &status.remedy {
-        text.push_str(&format!("\nwhat to do: {}", clean(remedy)));
+        text.push_str(&format!("\nhint: {}", clean(remedy)));
     }
     for remedy in proto::finding::further_remedies(status) {
-        text.push_str(&format!("\nwhat to do: {}", clean(remedy)));
+        text.push_str(&format!("\nhint: {}", clean(remedy)));
     }
     for note in &status.notes {
         text.push_str(&format!("\nnote: {}", clean(note)));
@@ -53,7 +53,7 @@ fn describe(status: &ClusterStatus) -> String {
         ("session", coordination.session.clone().unwrap_or_else(|| "-".to_owned())),
         ("session timeout", span(coordination.session_timeout_ms)),
         ("cluster", status.cluster.map_or_else(|| "-".to_owned(), |cluster| cluster.to_string())),
-        ("answered by", status.answered_by.to_string()),
+        ("reported by", status.answered_by.to_string()),
     ];
     if let Some(access) = &status.access {
         rows.push(("access", access.words.clone()));
@@ -72,7 +72,7 @@ fn describe(status: &ClusterStatus) -> String {
         rows.push((
             "task log",
             format!(
-                "{} in {} segments, {} live, {}% of the budget of {}",
+                "{} in {} segments, {} live, {}% of the {} budget",
                 bytes(log.bytes),
                 log.segments,
                 bytes(log.live_bytes),
@@ -93,7 +93,7 @@ fn describe(status: &ClusterStatus) -> String {
     text.push_str("\n\n");
     text.push_str(&fields(&rows));
     if status.health != Health::Healthy {
-        text.push_str("\n\nmore: taskd doctor");
+        text.push_str("\n\nrun taskd doctor for details");
     }
     text
 }
@@ -133,9 +133,9 @@ fn row(status: &ClusterStatus, member: &MemberStatus) -> (Tone, Vec<String>) {
 pub(super) async fn handover(client: &Client, output: Output, args: &HandoverArgs) -> Result<Exit, Failure> {
     let leader = client.handover(args.to.clone()).await?;
     if let Some(to) = args.to.as_ref().filter(|to| **to != leader) {
-        return Err(Failure::new(Exit::Failure, format!("{to} did not take over; {leader} leads")));
+        return Err(Failure::new(Exit::Failure, format!("handover to {to} failed; {leader} is the leader")));
     }
-    output.either(|| serde_json::json!({ "leader": leader }), || format!("{leader} leads"))?;
+    output.either(|| serde_json::json!({ "leader": leader }), || format!("{leader} is the leader"))?;
     Ok(Exit::Ok)
 }
 
@@ -143,7 +143,7 @@ pub(super) async fn priority(client: &Client, output: Output, args: &PriorityArg
     client.set_priority(args.node.clone(), args.priority).await?;
     output.either(
         || serde_json::json!({ "node": args.node, "priority": args.priority }),
-        || format!("{} has priority {}", args.node, args.priority),
+        || format!("set the priority of {} to {}", args.node, args.priority),
     )?;
     Ok(Exit::Ok)
 }
@@ -157,9 +157,11 @@ pub(super) async fn finish_upgrade(
     let UpgradeFinished { level, was, notes } = &finished;
     let text = || {
         let mut text = if was < level {
-            format!("the cluster is at level {level}: nodes of older releases cannot join any more")
+            format!(
+                "the cluster is now at feature level {level}; nodes running older releases can no longer join"
+            )
         } else {
-            format!("the cluster is at level {level} already, the highest that its nodes know")
+            format!("the cluster is already at feature level {level}, the highest that its nodes support")
         };
         for note in notes {
             text.push_str(&format!("\nnote: {}", clean(note)));

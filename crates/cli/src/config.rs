@@ -35,7 +35,8 @@ pub(super) fn check(output: Output, args: &CheckArgs) -> Result<Exit, Failure> {
     if !verdict.errors.is_empty() {
         let timeout = humantime::format_duration(args.session_timeout);
         let mut message = format!(
-            "{} cannot be applied to a cluster with a session timeout of {timeout} (another: --session-timeout):",
+            "{} is invalid for a session timeout of {timeout} (use --session-timeout to check another \
+             value):",
             args.file.file.display()
         );
         verdict.errors.iter().for_each(|error| message.push_str(&format!("\n  {error}")));
@@ -57,7 +58,7 @@ pub(super) fn check(output: Output, args: &CheckArgs) -> Result<Exit, Failure> {
                     all.push_str(&format!(", {count} {what}{}", s(count)));
                 }
             }
-            format!("{}: fine: {all}", args.file.file.display())
+            format!("{}: valid: {all}", args.file.file.display())
         },
     )?;
     warn(output, &verdict.warnings);
@@ -94,7 +95,8 @@ async fn compare(client: &Client, output: Output, file: &Path) -> Result<Exit, F
             let remove = if gone(&now, &new).is_some() { " --remove" } else { "" };
             let file = file.display();
             format!(
-                "{}\nagainst revision {revision}: taskd config apply {file} --expect {revision}{remove}",
+                "{}\nto apply these changes to revision {revision}: taskd config apply {file} \
+                 --expect {revision}{remove}",
                 lines(&changes)
             )
         },
@@ -111,7 +113,7 @@ fn compare_texts(now: &ConfigText, new: &ClusterConfig) -> Applied {
     let verdict = vips::check(&new.services, timing(usual.session_timeout, usual.tick));
     let refusals = verdict.errors.iter().map(|error| {
         let timeout = humantime::format_duration(usual.session_timeout);
-        format!("a cluster with a session timeout of {timeout} refuses it: {error}")
+        format!("a cluster with a session timeout of {timeout} would reject this file: {error}")
     });
     let warnings = refusals.chain(verdict.warnings.iter().cloned()).collect();
     // If this release cannot read the present configuration, everything in the new one counts as added.
@@ -145,7 +147,7 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
     if let (false, Some(gone)) = (args.remove, looked_at.and_then(|now| gone(now, &new))) {
         let file = args.file.display();
         let message =
-            format!("{gone}. Nothing was changed. If that is intended: taskd config apply {file} --remove");
+            format!("{gone}; no changes were made\nhint: to confirm, run taskd config apply {file} --remove");
         return Err(Failure::new(Exit::Failure, message));
     }
     let whole = now.as_ref().map_or(!new.workload.is_empty(), |now| has_workload(now, &new));
@@ -161,13 +163,13 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
             ([], true) => same(applied.revision),
             (changes, true) => {
                 format!(
-                    "{}\nrevision {} holds as before; what was changed by hand is reverted",
+                    "{}\nrevision {} reapplied; manual changes were reverted",
                     lines(changes),
                     applied.revision
                 )
             }
-            ([], false) => format!("revision {} holds, and changes nothing", applied.revision),
-            (changes, _) => format!("{}\nrevision {} holds", lines(changes), applied.revision),
+            ([], false) => format!("revision {} applied with no changes", applied.revision),
+            (changes, _) => format!("{}\nrevision {} applied", lines(changes), applied.revision),
         },
     )?;
     warn(output, &applied.warnings);
@@ -180,7 +182,7 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
             ("quota ", "taskd quota list"),
         ];
         let lists = lists.iter().filter(|(what, _)| concerns(what)).map(|(_, list)| (*list).to_owned());
-        output::say(&format!("watch its effect with: {}", and(&lists.collect::<Vec<_>>())));
+        output::say(&format!("check the result with {}", and(&lists.collect::<Vec<_>>())));
     }
     Ok(Exit::Ok)
 }
@@ -196,7 +198,7 @@ fn say_pending(output: Output, pending: Option<&str>) {
 fn warn(output: Output, warnings: &[String]) {
     if !output.is_json() {
         for warning in warnings {
-            output::say(&format!("taskd: worth a look: {}", clean(warning)));
+            output::say(&format!("taskd: warning: {}", clean(warning)));
         }
     }
 }
@@ -216,7 +218,7 @@ fn gone(now: &ConfigText, new: &ClusterConfig) -> Option<String> {
     let revision = now.revision;
     let Ok(old) = parse(&now.text) else {
         return Some(format!(
-            "revision {revision} cannot be read by this release, and would be replaced completely"
+            "revision {revision} cannot be read by this release and would be replaced entirely"
         ));
     };
     let gone = [
@@ -229,7 +231,7 @@ fn gone(now: &ConfigText, new: &ClusterConfig) -> Option<String> {
     let names: Vec<_> = gone.into_iter().flat_map(|(_, names)| names).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "revision {revision} has {} that are not in the file, and would go: {}",
+            "revision {revision} has {} that are not in the file and would be removed: {}",
             and(&kinds),
             names.join(", ")
         )
@@ -249,7 +251,7 @@ pub(super) async fn export(client: &Client, output: Output) -> Result<Exit, Fail
             // A list has no payloads.
             let ScheduleView { name, spec, paused, .. } = client.schedule(&view.name).await?;
             if std::str::from_utf8(&spec.task.payload).is_err() {
-                output::say(&format!("taskd: schedule {name} is left out: its payload is no text"));
+                output::say(&format!("taskd: skipping schedule {name}: its payload is not valid UTF-8"));
                 continue;
             }
             sections.push(cluster_config::write_schedule(&name, &spec, paused));
@@ -279,7 +281,7 @@ pub(super) async fn history(client: &Client, output: Output) -> Result<Exit, Fai
     let entries = client.config_history().await?;
     let text = || {
         if entries.is_empty() {
-            return "no configuration was ever applied: taskd config apply FILE".to_owned();
+            return "no configuration has been applied; run taskd config apply FILE".to_owned();
         }
         let rows: Vec<_> = entries
             .iter()
@@ -295,7 +297,7 @@ pub(super) async fn history(client: &Client, output: Output) -> Result<Exit, Fai
                 (if index == 0 { Tone::Good } else { Tone::Plain }, cells)
             })
             .collect();
-        table(&["REVISION", "APPLIED", "AGO", "THROUGH", "SIZE"], &rows)
+        table(&["REVISION", "APPLIED", "AGE", "VIA NODE", "SIZE"], &rows)
     };
     output.either(|| json(&entries), text)?;
     Ok(Exit::Ok)
@@ -318,8 +320,9 @@ fn read(path: &Path) -> Result<(String, ClusterConfig), Failure> {
     if node_file::is_node_file(&text) {
         let file = path.display();
         let message = format!(
-            "{file} is a node's own file, not the cluster's configuration, which has [service.NAME], [schedule.NAME] and [quota.KIND] sections: a node takes \
-             it with taskd serve --config {file}, and taskd config check {file} checks it"
+            "{file} is a node configuration file; expected a cluster configuration with \
+             [service.NAME], [schedule.NAME] or [quota.KIND] sections\nhint: use it with taskd serve \
+             --config {file}, or validate it with taskd config check {file}"
         );
         return Err(Failure::new(Exit::Usage, message));
     }
@@ -327,7 +330,7 @@ fn read(path: &Path) -> Result<(String, ClusterConfig), Failure> {
         Ok(config) => Ok((text, config)),
         Err(errors) => {
             let lines: Vec<_> = errors.0.iter().map(|problem| format!("\n  {problem}")).collect();
-            let message = format!("{} cannot be applied:{}", path.display(), lines.concat());
+            let message = format!("{} is invalid:{}", path.display(), lines.concat());
             Err(Failure::new(Exit::Usage, message))
         }
     }
@@ -339,7 +342,7 @@ fn parse(text: &str) -> Result<ClusterConfig, ConfigErrors> {
 
 fn text(path: &Path) -> Result<String, Failure> {
     text::read_utf8(path, TEXT_BYTES_MAX)
-        .map_err(|error| Failure::new(Exit::Usage, format!("{} cannot be read: {error}", path.display())))
+        .map_err(|error| Failure::new(Exit::Usage, format!("cannot read {}: {error}", path.display())))
 }
 
 fn lines(changes: &[String]) -> String {
@@ -348,8 +351,8 @@ fn lines(changes: &[String]) -> String {
 
 fn same(revision: u64) -> String {
     match revision {
-        0 => "nothing differs: no configuration was ever applied, and the file is empty".to_owned(),
-        revision => format!("nothing differs from revision {revision}"),
+        0 => "no changes: the file is empty and no configuration has been applied".to_owned(),
+        revision => format!("no changes from revision {revision}"),
     }
 }
 

@@ -41,7 +41,7 @@ pub(super) async fn read(link: &Link, layout: &Layout) -> Result<Found, Failure>
     let epoch = link.exists(&layout.epoch()).await.map_err(|error| unread(&error))?;
     let epoch = epoch.and_then(|stat| u64::try_from(stat.version).ok());
     if log.segments.is_empty() && epoch.is_none() {
-        let message = format!("there is no cluster under {}: check --coordination HOSTS/ROOT", layout.root());
+        let message = format!("no cluster found under {}; check --coordination HOSTS/ROOT", layout.root());
         return Err(Failure::new(Exit::NotFound, message));
     }
     Ok(Found { log, parts, epoch })
@@ -110,16 +110,16 @@ fn stats(output: Output, found: &Found) -> Result<Exit, Failure> {
         fields(&[
             ("epoch", found.epoch.map_or_else(|| "-".to_owned(), |epoch| epoch.to_string())),
             ("segments", span),
-            ("bytes", format!("{} ({share} % of it is live)", bytes(survey.bytes))),
+            ("bytes", format!("{} ({share}% live)", bytes(survey.bytes))),
             ("large payloads", format!("{} parts, {}", found.parts.len(), bytes(body_bytes))),
             ("records", counts(kinds.iter().map(|(kind, count)| ((*kind).to_owned(), *count)).collect())),
-            ("dead records", format!("{}, and {} of deleted keys", survey.dead, survey.tombstones())),
+            ("dead records", format!("{} superseded, {} tombstones", survey.dead, survey.tombstones())),
             ("tasks", counts(states.iter().map(|(state, count)| (state.to_string(), *count)).collect())),
         ])
     };
     output.either(structured, text)?;
     if !output.is_json() && !survey.problems.is_empty() {
-        output::say(&format!("{} problems: see taskd db verify", survey.problems.len()));
+        output::say(&format!("problems found: {}; run taskd db verify for details", survey.problems.len()));
     }
     Ok(Exit::Ok)
 }
@@ -142,8 +142,10 @@ fn verify(output: Output, survey: &Survey) -> Result<Exit, Failure> {
         lines.extend(survey.notes.iter().map(|note| format!("note: {}", output::clean(note))));
         let verdict = format!("{} segments with {records} records", survey.segments.len());
         lines.push(match sound {
-            true => Tone::Good.paint(&format!("{verdict}: sound")),
-            false => format!("{verdict}: a leader would refuse this log, or has lost something of it"),
+            true => Tone::Good.paint(&format!("{verdict}: no problems found")),
+            false => {
+                format!("{verdict}: the task log is damaged; a leader would reject it, or data has been lost")
+            }
         });
         lines.join("\n")
     };

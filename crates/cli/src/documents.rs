@@ -29,14 +29,18 @@ pub(super) fn completions(args: &CompletionsArgs) -> Result<Exit, Failure> {
 
 pub(super) fn man(args: &ManArgs) -> Result<Exit, Failure> {
     let dir = &args.dir;
-    let failed =
-        |error| Failure::new(Exit::Failure, format!("failed to write pages to {}: {error}", dir.display()));
+    let failed = |error| {
+        Failure::new(Exit::Failure, format!("cannot write manual pages to {}: {error}", dir.display()))
+    };
     std::fs::create_dir_all(dir).map_err(failed)?;
     // `help` is no command of its own.
     let mut program = Cli::command().disable_help_subcommand(true);
     program.build();
     let count = write_pages(&program, &[], dir).map_err(failed)?;
-    output::line(&format!("{count} pages; to read the first one: man -l {}", dir.join("taskd.1").display()))?;
+    output::line(&format!(
+        "wrote {count} manual pages; view the main page with man -l {}",
+        dir.join("taskd.1").display()
+    ))?;
     Ok(Exit::Ok)
 }
 

@@ -30,7 +30,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &EventsArgs) -> R
             Ok(news) => news,
             Err(error) if !first && error.is_transient() => {
                 if !std::mem::replace(&mut silent, true) {
-                    output::say("taskd: the cluster does not answer; still waiting");
+                    output::say("taskd: the cluster is not responding; retrying");
                 }
                 tokio::time::sleep(PAUSE).await;
                 continue;
@@ -38,7 +38,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &EventsArgs) -> R
             Err(error) => return Err(error.into()),
         };
         if std::mem::take(&mut silent) {
-            output::say("taskd: the cluster answers again");
+            output::say("taskd: reconnected to the cluster");
         }
         if first {
             // The answer may be only the first part of what the leader remembers.
@@ -55,7 +55,8 @@ pub(super) async fn run(client: &Client, output: Output, args: &EventsArgs) -> R
                 line(&json!({ "reset": true }).to_string())?;
             } else {
                 output::say(
-                    "taskd: another node leads, or much has happened at once: changes may be missing",
+                    "taskd: events may be missing because the leader changed or the event buffer \
+                     overflowed",
                 );
             }
         }

@@ -38,7 +38,7 @@ impl Failure {
     pub(super) fn look(mut self, command: &str) -> Self {
         let (to_run, _) = command.split_once([';', ',']).unwrap_or((command, ""));
         if self.exit == Exit::Unknown && !self.message.contains(to_run) {
-            self.message.push_str(&format!(". Look: {command}"));
+            self.message.push_str(&format!("\nhint: check the result with {command}"));
         }
         self
     }
@@ -86,7 +86,7 @@ impl From<io::Error> for Failure {
         if error.kind() == io::ErrorKind::BrokenPipe {
             Self::new(Exit::BrokenPipe, "")
         } else {
-            Self::new(Exit::Failure, format!("stdout cannot be written: {error}"))
+            Self::new(Exit::Failure, format!("cannot write to stdout: {error}"))
         }
     }
 }

@@ -43,7 +43,7 @@ pub(super) enum From {
 
 pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Result<Exit, Failure> {
     if output.is_json() {
-        return Err(Failure::new(Exit::Usage, "output is bytes and has no JSON form: leave -o json out"));
+        return Err(Failure::new(Exit::Usage, "task output cannot be printed as JSON; omit -o json"));
     }
     let id = &args.task.id;
     if args.follow {
@@ -109,7 +109,7 @@ pub(super) async fn follow(client: &Client, task: TaskId, from: From) -> Result<
             Ok(views) => views.into_iter().next().ok_or_else(|| gone(task))?,
             Err(error) if is_transient(&error) => {
                 let since = *silent_since.get_or_insert_with(|| {
-                    output::say("taskd: the cluster does not answer; still waiting");
+                    output::say("taskd: the cluster is not responding; retrying");
                     Instant::now()
                 });
                 if since.elapsed() > PATIENCE {
@@ -121,14 +121,13 @@ pub(super) async fn follow(client: &Client, task: TaskId, from: From) -> Result<
             Err(error) => return Err(error.into()),
         };
         if silent_since.take().is_some() {
-            output::say("taskd: the cluster answers again");
+            output::say("taskd: reconnected to the cluster");
             final_since = None;
         }
         if view.is_purged() {
             let state = view.state;
             if printed.attempt > 0 {
-                let message =
-                    format!("task {task} {state}, but retention purged it before all of its output was read");
+                let message = format!("task {task} ({state}) was purged before all of its output was read");
                 return Err(Failure::new(Exit::NotFound, message));
             }
             output::say(&format!(
@@ -169,7 +168,7 @@ pub(super) async fn follow(client: &Client, task: TaskId, from: From) -> Result<
             if since.elapsed() > TAIL_WITHIN {
                 let node = node_of(&view, printed.attempt).map(|node| format!(" from {node}"));
                 output::say(&format!(
-                    "taskd: the rest of the output of attempt {} cannot be read{}",
+                    "taskd: cannot read the remaining output of attempt {}{}",
                     printed.attempt,
                     node.unwrap_or_default()
                 ));
@@ -211,7 +210,7 @@ impl Waits {
         let said: String = why.reason.chars().filter(|c| !c.is_ascii_digit() && *c != '.').collect();
         if said != self.said {
             output::say(&format!(
-                "taskd: task {} waits: {}",
+                "taskd: task {} is waiting: {}",
                 output::short(view.id),
                 output::clean(&why.reason)
             ));
@@ -246,7 +245,10 @@ async fn print_more(client: &Client, view: &TaskView, printed: &mut Printed) -> 
                 } else if (attempt.is_none() || end.is_some()) && printed.attempt < view.attempt_count {
                     // Only the newest attempt still writes. The node of an earlier one may be gone, so its output is
                     // skipped.
-                    output::say(&format!("taskd: the output of attempt {}: {error}", printed.attempt));
+                    output::say(&format!(
+                        "taskd: cannot read the output of attempt {}: {error}",
+                        printed.attempt
+                    ));
                     printed.complete = true;
                 }
                 break;
@@ -264,10 +266,10 @@ fn note_gap(asked: u64, chunk: &OutputChunk) {
     let missing = output::bytes(chunk.offset - asked);
     if chunk.bytes.is_empty() {
         output::say(&format!(
-            "\ntaskd: the output ends here, {missing} early: the node's disk did not take the rest"
+            "\ntaskd: output truncated: the node could not write the last {missing} to disk"
         ));
     } else {
-        output::say(&format!("taskd: {missing} of older output were dropped here"));
+        output::say(&format!("taskd: {missing} of older output was discarded"));
     }
 }
 

@@ -81,7 +81,7 @@ pub(super) fn instead(error: &Error, typed: &[String]) -> Option<String> {
         ErrorKind::UnknownArgument => {
             let word = text(ContextKind::InvalidArg)?;
             if let Some(flag) = word.strip_prefix(['–', '—']) {
-                return Some(format!("{word} begins with a long dash: type --{flag}"));
+                return Some(format!("{word} starts with an en or em dash; use --{flag}"));
             }
             let expression = |arg: &String| arg.split_whitespace().count() == 5;
             let is_schedule = typed.starts_with(&["schedule".to_owned(), "add".to_owned()]);
@@ -89,9 +89,9 @@ pub(super) fn instead(error: &Error, typed: &[String]) -> Option<String> {
                 && (typed.iter().any(|arg| arg == "--cron") || expression(&word.to_owned()))
                 && looks_like_time(word)
             {
-                return Some("the expression stands in quotes behind --cron: --cron '30 3 * * *'".to_owned());
+                return Some("pass the expression to --cron in quotes: --cron '30 3 * * *'".to_owned());
             }
-            behind_dashes(error, typed).map(|line| format!("a command stands behind `--`: `{line}`"))
+            behind_dashes(error, typed).map(|line| format!("put the command after `--`: `{line}`"))
         }
         _ => None,
     }
@@ -167,26 +167,29 @@ mod tests {
             (&["ps"], Some("use `taskd task list`")),
             (
                 &["task", "submit", "--wait", "echo", "a b"],
-                Some("a command stands behind `--`: `taskd task submit --wait -- echo 'a b'`"),
+                Some("put the command after `--`: `taskd task submit --wait -- echo 'a b'`"),
             ),
             (
                 &["schedule", "add", "nightly", "--cron", "30 3 * * *", "backup", "--all"],
                 Some(
-                    "a command stands behind `--`: `taskd schedule add nightly --cron '30 3 * * *' -- backup --all`",
+                    "put the command after `--`: `taskd schedule add nightly --cron '30 3 * * *' -- backup --all`",
                 ),
             ),
             (&["submit", "true"], Some("use `taskd task submit -- true`")),
             (&["task", "status", "3f2a"], Some("use `taskd task show 3f2a`")),
             (&["cluster", "leader"], Some("use `taskd cluster status`")),
-            (&["task", "submit", "–wait", "--", "true"], Some("–wait begins with a long dash: type --wait")),
+            (
+                &["task", "submit", "–wait", "--", "true"],
+                Some("–wait starts with an en or em dash; use --wait"),
+            ),
             (&["task", "submit", "--batch", "a.jsonl", "b.jsonl"], None),
             (
                 &["schedule", "add", "n", "30 3 * * *", "--", "backup"],
-                Some("the expression stands in quotes behind --cron: --cron '30 3 * * *'"),
+                Some("pass the expression to --cron in quotes: --cron '30 3 * * *'"),
             ),
             (
                 &["schedule", "add", "n", "--cron", "30", "3", "*", "--", "backup"],
-                Some("the expression stands in quotes behind --cron: --cron '30 3 * * *'"),
+                Some("pass the expression to --cron in quotes: --cron '30 3 * * *'"),
             ),
             (&["task", "frobnicate"], None),
             (&["task", "show", "--wide"], None),

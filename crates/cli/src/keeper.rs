@@ -24,10 +24,10 @@ pub(super) fn main(args: &KeeperArgs) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| died(&format!("the runtime cannot be started: {error}")))?;
+        .map_err(|error| died(&format!("cannot start the async runtime: {error}")))?;
     // Registered first: until then, SIGTERM ends the process without a message.
     let signals = runtime.block_on(async { Signals::listen() });
-    let signals = signals.map_err(|error| died(&format!("signals cannot be listened for: {error}")))?;
+    let signals = signals.map_err(|error| died(&format!("cannot install signal handlers: {error}")))?;
     let format = match args.log_format {
         Lines::Human => LogFormat::Human,
         Lines::Json => LogFormat::Json,
@@ -45,8 +45,8 @@ async fn run(args: &KeeperArgs, mut signals: Signals) -> Result<Exit, Failure> {
     refuse_node_directory(&data_dir)?;
     if !args.listen.ip().is_loopback() && !args.insecure {
         let why = format!(
-            "--listen: {} is reachable from other machines, and nothing there is encrypted: listen on 127.0.0.1, or \
-             use --insecure if the network is trusted",
+            "--listen: {} is reachable from other machines, and keeper traffic is not encrypted; \
+             listen on 127.0.0.1, or use --insecure on a trusted network",
             args.listen
         );
         return Err(Failure::new(Exit::Usage, why));
@@ -63,11 +63,12 @@ async fn run(args: &KeeperArgs, mut signals: Signals) -> Result<Exit, Failure> {
     // The server itself logs its address, that it is not highly available, and whom it serves if it is private.
     if !args.private {
         tracing::warn!(
-            "every user of this machine can read and change all tasks in it: with --private, only root and this user can"
+            "any local user can read and modify all tasks; use --private to restrict access to root \
+             and the current user"
         );
     }
     if !args.listen.ip().is_loopback() {
-        tracing::warn!(address = %server.address(), "reachable from other machines, and nothing is encrypted");
+        tracing::warn!(address = %server.address(), "listening on a non-loopback address without encryption");
     }
     tokio::select! {
         failure = server.failed() => return Err(ended(&failure)),
@@ -76,7 +77,7 @@ async fn run(args: &KeeperArgs, mut signals: Signals) -> Result<Exit, Failure> {
     let stopped = tokio::select! {
         stopped = tokio::time::timeout(STOP_WITHIN, server.stop()) => stopped.unwrap_or(Err(StopError::TooSlow)),
         name = again(&mut signals) => {
-            tracing::warn!(signal = name, "second request to stop: ending at once");
+            tracing::warn!(signal = name, "received a second stop signal; exiting immediately");
             return Ok(Exit::StopLate);
         }
     };
@@ -84,7 +85,10 @@ async fn run(args: &KeeperArgs, mut signals: Signals) -> Result<Exit, Failure> {
         Ok(()) => Ok(Exit::Ok),
         Err(StopError::Ended(Died::Stopped)) => Ok(Exit::Ok),
         Err(StopError::Ended(failure)) => Err(ended(&failure)),
-        Err(error) => Err(Failure::new(Exit::StopLate, format!("the keeper: {}", text::with_causes(&error)))),
+        Err(error) => Err(Failure::new(
+            Exit::StopLate,
+            format!("keeper shutdown failed: {}", text::with_causes(&error)),
+        )),
     }
 }
 
@@ -108,7 +112,7 @@ fn refuse_node_directory(data_dir: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     Err(died(&format!(
-        "{} is the data directory of a node, whose keeper has its data inside: use --data-dir {}",
+        "{} is a node data directory; to use the data of its embedded keeper, pass --data-dir {}",
         data_dir.display(),
         inside.display()
     )))
@@ -119,7 +123,8 @@ fn unstarted(error: StartError) -> Failure {
     match &error {
         StartError::Options(_) => Failure::new(Exit::Usage, text::with_causes(&error)),
         StartError::Listen { address, source } => died(&format!(
-            "failed to listen on {address}: {source}: choose another --listen, or stop what uses it"
+            "cannot listen on {address}: {source}; choose another --listen address, or stop the \
+             process that is using it"
         )),
         StartError::Store(_) => died(&format!("{} (--data-dir)", text::with_causes(&error))),
         _ => died(&text::with_causes(&error)),
@@ -128,9 +133,9 @@ fn unstarted(error: StartError) -> Failure {
 
 /// Describes why the keeper has failed while it was running.
 fn ended(failure: &Died) -> Failure {
-    Failure::new(Exit::Died, format!("the keeper has ended: {}", text::with_causes(failure)))
+    Failure::new(Exit::Died, format!("the keeper failed: {}", text::with_causes(failure)))
 }
 
 fn died(why: &str) -> Failure {
-    Failure::new(Exit::Died, format!("the keeper cannot run: {why}"))
+    Failure::new(Exit::Died, format!("cannot start the keeper: {why}"))
 }

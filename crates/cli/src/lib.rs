@@ -193,7 +193,7 @@ fn on_runtime<T>(action: impl AsyncFnOnce() -> Result<T, Failure>) -> Result<T, 
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::new(Exit::Failure, format!("the runtime cannot be started: {error}")))?;
+        .map_err(|error| Failure::new(Exit::Failure, format!("cannot start the async runtime: {error}")))?;
     let done = runtime.block_on(action());
     // A name lookup or a read that still waits must not delay the exit.
     runtime.shutdown_background();

@@ -34,7 +34,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
             Some(total) => format!("{} of {total} tasks", tasks.len()),
             None => format!("{} tasks", tasks.len()),
         };
-        output::say(&format!("{shown}; more with --limit, or the next ones with --after {next}"));
+        output::say(&format!("showing {shown}; increase --limit, or use --after {next} for the next page"));
     }
     Ok(Exit::Ok)
 }

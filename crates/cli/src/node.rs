@@ -12,21 +12,23 @@ use task_spec::millis;
 
 use super::args::{DrainArgs, SetQuotaArgs, Tasks};
 use super::failure::Failure;
-use super::output::{self, Output, Tone, ago, bytes, date, fields, json, span, table};
+use super::output::{self, Output, Tone, ago, bytes, date, fields, json, span, table, tasks};
 use crate::exit::Exit;
 
 pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failure> {
     let now = client.operations().await?;
     let text = || {
         let rows: Vec<_> = now.nodes.iter().map(row).collect();
-        let table = table(&["NODE", "STATE", "SLOTS", "RUNNING", "HEARD", "LABELS", "DRAINED BY"], &rows);
-        let paused = now
-            .paused
-            .iter()
-            .map(|said| format!("the cluster is paused {}; taskd cluster resume ends that", words(said)));
+        let table = table(&["NODE", "STATE", "SLOTS", "RUNNING", "LAST SEEN", "LABELS", "DRAINED"], &rows);
+        let paused = now.paused.iter().map(|said| {
+            format!("the cluster was paused {}; run taskd cluster resume to resume", words(said))
+        });
         let unfit = now.nodes.iter().filter_map(|node| {
             let fault = node.fault.as_ref()?;
-            Some(format!("{} takes no tasks: it {}; {}", node.node, fault.words, fault.remedy))
+            Some(format!(
+                "node {} is not accepting tasks because it {}; {}",
+                node.node, fault.words, fault.remedy
+            ))
         });
         let first: Vec<_> =
             paused.chain(unfit).map(|words| Tone::Busy.paint(&output::clean(&words))).collect();
@@ -56,11 +58,11 @@ fn row(node: &NodeView) -> (Tone, Vec<String>) {
     (tone, cells)
 }
 
-/// Returns a node's state in one word. A node that takes no tasks because of a fault of its own is "unfit". The protocol has no
+/// Returns a node's state in one word. A node that takes no tasks because of a fault of its own is "unhealthy". The protocol has no
 /// such state, because older releases would not know it.
 fn state(node: &NodeView) -> &'static str {
     match (node.state, &node.fault) {
-        (NodeState::Stopping, Some(_)) => "unfit",
+        (NodeState::Stopping, Some(_)) => "unhealthy",
         (state, _) => state.as_str(),
     }
 }
@@ -75,14 +77,14 @@ fn drained(drain: &Drain) -> String {
     let mut text = words(&drain.said);
     if let Some(deadline_ms) = drain.deadline_ms {
         let left = deadline_ms.saturating_sub(output::now_ms());
-        let when = if left == 0 { "the deadline is over".to_owned() } else { format!("{} left", span(left)) };
+        let when = if left == 0 { "deadline passed".to_owned() } else { format!("{} left", span(left)) };
         text.push_str(&format!("; {when}"));
     }
     text
 }
 
 fn words(said: &Said) -> String {
-    let by = said.by.as_deref().unwrap_or("somebody");
+    let by = said.by.as_deref().unwrap_or("an unknown user");
     let reason = said.reason.as_deref().map_or_else(String::new, |reason| format!(": {reason}"));
     format!("by {by} {} ago{reason}", ago(said.at_ms))
 }
@@ -95,35 +97,38 @@ pub(super) async fn show(client: &Client, output: Output, name: &NodeId) -> Resu
 }
 
 fn missing(name: &NodeId) -> Failure {
-    Failure::new(Exit::NotFound, format!("the leader knows no node {name}: see taskd node list"))
+    Failure::new(Exit::NotFound, format!("node {name} not found; see taskd node list"))
 }
 
 fn describe(now: &Operations, node: &NodeView) -> String {
     let mut rows = vec![
         ("node", node.node.to_string()),
         ("state", state(node).to_owned()),
-        ("slots", format!("{} of {} taken", node.used, node.slots)),
+        ("slots", format!("{} of {} in use", node.used, node.slots)),
         ("running", node.attempts.to_string()),
         ("labels", labels(node)),
         ("kinds", node.kinds.join(", ")),
         ("address", node.address.clone()),
-        ("heard", node.heard_ms.map_or_else(|| "not yet".to_owned(), |ms| format!("{} ago", span(ms)))),
+        ("last seen", node.heard_ms.map_or_else(|| "never".to_owned(), |ms| format!("{} ago", span(ms)))),
     ];
     if let Some(fault) = &node.fault {
-        rows.push(("takes no tasks", format!("it {}, since {}", fault.words, date(fault.since_ms))));
-        rows.push(("what to do", format!("{}; it takes tasks again by itself", fault.remedy)));
+        rows.push(("fault", format!("the node {} (since {})", fault.words, date(fault.since_ms))));
+        rows.push((
+            "hint",
+            format!("{}; the node will then resume accepting tasks automatically", fault.remedy),
+        ));
     }
     if let Some(Drain { said, deadline_ms }) = &node.drain {
         rows.push(("drained", words(said)));
         let deadline = match deadline_ms {
-            Some(ms) => format!("{}; what still runs then is ended and runs elsewhere", date(*ms)),
-            None => "none: running tasks may go on to their end".to_owned(),
+            Some(ms) => format!("{}; remaining tasks are then terminated and requeued", date(*ms)),
+            None => "none; running tasks are allowed to finish".to_owned(),
         };
         rows.push(("deadline", deadline));
-        rows.push(("what to do", format!("taskd node undrain {}", node.node)));
+        rows.push(("hint", format!("taskd node undrain {}", node.node)));
     }
     if let Some(said) = &now.paused {
-        rows.push(("paused", format!("{}; taskd cluster resume ends that", words(said))));
+        rows.push(("paused", format!("{}; run taskd cluster resume to resume", words(said))));
     }
     fields(&rows)
 }
@@ -132,7 +137,7 @@ pub(super) async fn drain(client: &Client, output: Output, args: &DrainArgs) -> 
     if args.tasks == Tasks::Requeue && args.deadline.is_some() {
         return Err(Failure::new(
             Exit::Usage,
-            "--tasks requeue ends running tasks at once: leave --deadline out, or use --tasks wait",
+            "--tasks requeue terminates running tasks immediately; omit --deadline, or use --tasks wait",
         ));
     }
     let deadline = if args.tasks == Tasks::Requeue { Some(Duration::ZERO) } else { args.deadline };
@@ -147,14 +152,14 @@ pub(super) async fn drain(client: &Client, output: Output, args: &DrainArgs) -> 
         let node = done.now.nodes.iter().find(|node| node.node == args.node);
         let running = node.map_or(0, |node| node.attempts);
         let what = match (running, deadline) {
-            (0, _) => "nothing runs there".to_owned(),
-            (count, None) => format!("{count} running may end by themselves; taskd node list shows when"),
-            (count, Some(Duration::ZERO)) => format!("{count} running are ended and run elsewhere"),
+            (0, _) => "no tasks are running".to_owned(),
+            (count, None) => format!("waiting for {} to finish (see taskd node list)", tasks(count)),
+            (count, Some(Duration::ZERO)) => format!("terminating and requeuing {}", tasks(count)),
             (count, Some(deadline)) => {
-                format!("{count} running may go on for {}, and then run elsewhere", span(millis(deadline)))
+                format!("{} will be requeued if still running in {}", tasks(count), span(millis(deadline)))
             }
         };
-        format!("node {} gets no new tasks; {what}", args.node)
+        format!("node {} no longer accepts new tasks; {what}", args.node)
     };
     report(output, &done, text)
 }
@@ -163,9 +168,9 @@ pub(super) async fn undrain(client: &Client, output: Output, node: &NodeId) -> R
     let done = client.operate(OperateOrder::Undrain { node: node.clone() }).await?;
     let text = || {
         if done.changed {
-            format!("node {node} takes tasks again")
+            format!("node {node} is accepting tasks again")
         } else {
-            format!("node {node} was not drained")
+            format!("node {node} is not drained")
         }
     };
     report(output, &done, text)
@@ -173,7 +178,10 @@ pub(super) async fn undrain(client: &Client, output: Output, node: &NodeId) -> R
 
 pub(super) async fn forget(client: &Client, output: Output, node: &NodeId) -> Result<Exit, Failure> {
     client.forget_node(node.clone()).await?;
-    output.either(|| json!({ "forgotten": node }), || format!("node {node} is forgotten"))?;
+    output.either(
+        || json!({ "forgotten": node }),
+        || format!("removed node {node} from the list of known nodes"),
+    )?;
     Ok(Exit::Ok)
 }
 
@@ -194,8 +202,9 @@ pub(super) async fn pause(client: &Client, output: Output, reason: Option<&Strin
         let running: u64 = done.now.nodes.iter().map(|node| node.attempts).sum();
         let before = if done.changed { "" } else { " already" };
         format!(
-            "the cluster is paused{before}: no new task starts, {running} running go on; taskd cluster resume ends \
-             the pause"
+            "the cluster is{before} paused with {} still running; no new tasks will start until you run taskd cluster \
+             resume",
+            tasks(running)
         )
     };
     report(output, &done, text)
@@ -204,7 +213,7 @@ pub(super) async fn pause(client: &Client, output: Output, reason: Option<&Strin
 pub(super) async fn resume(client: &Client, output: Output) -> Result<Exit, Failure> {
     let done = client.operate(OperateOrder::Resume).await?;
     let text = || {
-        let text = if done.changed { "tasks start again" } else { "the cluster was not paused" };
+        let text = if done.changed { "cluster resumed" } else { "the cluster is not paused" };
         text.to_owned()
     };
     report(output, &done, text)
@@ -214,7 +223,7 @@ pub(super) async fn quotas(client: &Client, output: Output) -> Result<Exit, Fail
     let now = client.operations().await?;
     let text = || {
         if now.quotas.is_empty() {
-            return "no kind has a quota: see taskd quota set --help".to_owned();
+            return "no quotas are set; see taskd quota set --help".to_owned();
         }
         quota_table(&now.quotas)
     };
@@ -241,7 +250,7 @@ fn quota_table(quotas: &[QuotaView]) -> String {
         (if full { Tone::Busy } else { Tone::Plain }, cells)
     };
     let rows: Vec<_> = quotas.iter().map(row).collect();
-    table(&["KIND", "RUNNING", "PER NODE", "WAITING", "PAYLOADS"], &rows)
+    table(&["KIND", "RUNNING", "PER NODE", "QUEUED", "PAYLOAD SIZE"], &rows)
 }
 
 pub(super) async fn set_quota(client: &Client, output: Output, args: &SetQuotaArgs) -> Result<Exit, Failure> {
@@ -249,10 +258,11 @@ pub(super) async fn set_quota(client: &Client, output: Output, args: &SetQuotaAr
     let known: BTreeSet<_> = now.nodes.iter().flat_map(|node| &node.kinds).map(String::as_str).collect();
     if !known.contains(args.kind.as_str()) {
         let names: Vec<_> = known.iter().copied().collect();
-        let said = format!("no node runs the kind {:?}; there are: {}", args.kind, names.join(", "));
+        let said =
+            format!("no node supports task kind {:?}; available kinds: {}", args.kind, names.join(", "));
         // Scripts may set the quota before nodes with this kind join.
-        if !output::confirm(&said, "Set a quota for it anyway?")? {
-            return Err(Failure::new(Exit::Failure, "nothing was changed"));
+        if !output::confirm(&said, "Set the quota anyway?")? {
+            return Err(Failure::new(Exit::Failure, "no changes were made"));
         }
     }
     let order = OperateOrder::SetQuota { kind: args.kind.clone(), quota: args.quota() };
@@ -263,8 +273,11 @@ pub(super) async fn set_quota(client: &Client, output: Output, args: &SetQuotaAr
 pub(super) async fn remove_quota(client: &Client, output: Output, kind: &str) -> Result<Exit, Failure> {
     let done = client.operate(OperateOrder::RemoveQuota { kind: kind.to_owned() }).await?;
     let text = || {
-        let had = if done.changed { "has no quota any more" } else { "had no quota" };
-        format!("kind {kind} {had}")
+        if done.changed {
+            format!("removed the quota for kind {kind}")
+        } else {
+            format!("kind {kind} has no quota")
+        }
     };
     report(output, &done, text)
 }

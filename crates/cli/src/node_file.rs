@@ -33,7 +33,7 @@ pub(super) fn check_access(output: Output, path: &Path) -> Result<Exit, Failure>
     Rules::load(path).map_err(|error| Failure::new(Exit::Usage, text::with_causes(&error)))?;
     output.either(
         || serde_json::json!({ "access_file": true, "warnings": [] }),
-        || format!("{file}: fine: access rules; name the file in access.file of every node"),
+        || format!("{file}: valid access rules; set access.file to this file on every node"),
     )?;
     Ok(Exit::Ok)
 }
@@ -47,12 +47,13 @@ pub(super) fn check(output: Output, path: &Path) -> Result<Exit, Failure> {
             match problem.key.as_str() {
                 "node.id" => {
                     flags.node_id = Some("n1".to_owned());
-                    missing.push("node.id is not set: taskd serve needs --node-id");
+                    missing.push("node.id is not set; taskd serve will require --node-id");
                 }
                 "coordination.hosts" => {
                     flags.embedded = true;
                     missing.push(
-                        "coordination.hosts is not set: taskd serve needs --coordination or --embedded",
+                        "coordination.hosts is not set; taskd serve will require --coordination or \
+                         --embedded",
                     );
                 }
                 _ => {}
@@ -61,10 +62,10 @@ pub(super) fn check(output: Output, path: &Path) -> Result<Exit, Failure> {
     }
     let file = path.display();
     config::load(Some(path), &flags)
-        .map_err(|error| Failure::new(Exit::Usage, format!("{file} is a node's own file: {error}")))?;
+        .map_err(|error| Failure::new(Exit::Usage, format!("node configuration file {file}: {error}")))?;
     output.either(
         || serde_json::json!({ "node_file": true, "warnings": missing }),
-        || format!("{file}: fine: a node's own file"),
+        || format!("{file}: valid node configuration file"),
     )?;
     if !output.is_json() {
         missing.iter().for_each(|line| output::say(&format!("taskd: {line}")));

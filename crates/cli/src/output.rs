@@ -223,6 +223,11 @@ pub(super) fn date(ms: u64) -> String {
     humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms)).to_string()
 }
 
+/// Formats a number of tasks: "1 task", "2,000 tasks".
+pub(super) fn tasks(number: u64) -> String {
+    if number == 1 { "1 task".to_owned() } else { format!("{} tasks", text::count(number)) }
+}
+
 /// Formats a number of bytes with a unit.
 pub(super) fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];

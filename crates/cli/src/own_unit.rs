@@ -19,7 +19,7 @@ pub(super) fn start_advice(failures: &[ConnectError]) -> String {
         .iter()
         .all(|failure| matches!(failure, ConnectError::Unreachable { address, .. } if is_own(address)));
     match stopped(Path::new("/")).filter(|_| own && !failures.is_empty()) {
-        Some(unit) => format!("\nthis machine's node is stopped; to start it: systemctl start {unit}"),
+        Some(unit) => format!("\nhint: the local node is stopped; start it with systemctl start {unit}"),
         None => String::new(),
     }
 }

@@ -29,7 +29,7 @@ pub(super) async fn accept(
     let resumes_in = (accepted.resumes_in_ms > 0).then(|| span(accepted.resumes_in_ms));
     let mut leader = None;
     let text = match accepted.evidence.as_deref().map(clean) {
-        None => "no rollback is pending; nothing was changed".to_owned(),
+        None => "no rollback is pending; no changes were made".to_owned(),
         Some(evidence) if args.no_wait => {
             let when = resumes_in.map_or_else(|| "now".to_owned(), |span| format!("in {span}"));
             format!("accepted the rollback ({evidence}); the cluster resumes {when}")
@@ -37,14 +37,15 @@ pub(super) async fn accept(
         Some(evidence) => {
             let wait = resumes_in.map_or_else(
                 || "for a leader".to_owned(),
-                |span| format!("{span} until earlier attempts have ended"),
+                |span| format!("{span} for earlier attempts to stop"),
             );
             output::say(&format!(
-                "accepted the rollback ({evidence}); waiting {wait}. The cluster resumes even if this command is interrupted"
+                "accepted the rollback ({evidence}); waiting {wait} (the cluster resumes even if this \
+                 command is interrupted)"
             ));
             let within = Duration::from_millis(accepted.resumes_in_ms) + ELECTION_WITHIN;
             let LeaderStatus { node, epoch, .. } = leader.insert(resumed(client, within).await?);
-            format!("the cluster has resumed: {node} leads (epoch {epoch})")
+            format!("the cluster has resumed: {node} is the leader (epoch {epoch})")
         }
     };
     let structured = || {
@@ -70,7 +71,10 @@ async fn resumed(client: &Client, within: Duration) -> Result<LeaderStatus, Fail
             command.is_some_and(|command| command.line.ends_with("cluster accept-rollback"));
         unaccepted = if needs_acceptance { unaccepted + 1 } else { 0 };
         if unaccepted > UNACCEPTED_MAX {
-            return Err(Failure::new(Exit::Unhealthy, "the state was restored again; repeat the command"));
+            return Err(Failure::new(
+                Exit::Unhealthy,
+                "another rollback was detected; run the command again",
+            ));
         }
         let state = match status {
             Ok(status) => match status.leader {
@@ -81,7 +85,7 @@ async fn resumed(client: &Client, within: Duration) -> Result<LeaderStatus, Fail
         };
         if Instant::now() >= deadline {
             let message =
-                format!("the rollback is accepted, but the cluster has not resumed yet: {}", clean(&state));
+                format!("the rollback was accepted, but the cluster has not resumed yet: {}", clean(&state));
             return Err(Failure::new(Exit::Unhealthy, message));
         }
         sleep(POLL).await;

@@ -60,25 +60,26 @@ fn say_changes(before: &ScheduleSpec, after: &ScheduleSpec) {
 
 pub(super) async fn order(client: &Client, output: Output, order: ScheduleOrder) -> Result<Exit, Failure> {
     let (did, had) = match &order {
-        ScheduleOrder::Add { replace: true, .. } => ("now has this content", "has this content already"),
-        ScheduleOrder::Add { .. } => ("is added", "is there already, with the same content"),
-        ScheduleOrder::Pause(_) => ("is paused", "was paused before"),
-        ScheduleOrder::Resume(_) => ("goes on", "was neither paused nor waiting for a wrong clock"),
-        ScheduleOrder::Remove(_) => ("is removed; its tasks go on", "was not there"),
-        ScheduleOrder::Trigger { .. } => ("was triggered", "was triggered before"),
+        ScheduleOrder::Add { replace: true, .. } => ("updated", "is unchanged"),
+        ScheduleOrder::Add { .. } => ("added", "already exists with the same settings"),
+        ScheduleOrder::Pause(_) => ("paused", "is already paused"),
+        ScheduleOrder::Resume(_) => ("resumed", "is already active"),
+        ScheduleOrder::Remove(_) => ("removed; its existing tasks are not affected", "does not exist"),
+        ScheduleOrder::Trigger { .. } => ("triggered", "was already triggered"),
     };
     let removed = matches!(order, ScheduleOrder::Remove(_));
     let reverts = removed || matches!(order, ScheduleOrder::Add { .. });
     let ScheduleDone { changed, schedule, .. } = client.schedule_order(order).await?;
     let text = || {
         let next = schedule.next_ms.first().filter(|_| !removed);
-        let next = next.map_or_else(String::new, |next| format!("; its next tick: {}", date(*next)));
+        let next = next.map_or_else(String::new, |next| format!("; next run: {}", date(*next)));
         format!("schedule {} {}{next}", schedule.name, if changed { did } else { had })
     };
     output.either(|| json!({ "changed": changed, "schedule": json(&schedule) }), text)?;
     if changed && reverts && schedule.configured && !output.is_json() {
         output::say(&format!(
-            "taskd: {} came with the cluster's configuration: change it there too, or the next taskd config apply reverts this",
+            "taskd: schedule {} is defined in the cluster configuration; update it there too, or the \
+             next taskd config apply will revert this change",
             schedule.name
         ));
     }
@@ -93,7 +94,7 @@ pub(super) async fn trigger(client: &Client, output: Output, name: &ScheduleName
         || task.to_string(),
     )?;
     if output::progress_is_seen() {
-        output::say(&format!("follow it with: taskd task logs -f {}", &task.to_string()[..8]));
+        output::say(&format!("to follow the output: taskd task logs -f {}", &task.to_string()[..8]));
     }
     Ok(Exit::Ok)
 }
@@ -102,10 +103,11 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
     let schedules = client.schedules().await?;
     let text = || {
         if schedules.is_empty() {
-            return "there are no schedules: see taskd schedule add --help".to_owned();
+            return "no schedules found; see taskd schedule add --help".to_owned();
         }
         let rows: Vec<_> = schedules.iter().map(row).collect();
-        let mut text = table(&["NAME", "CRON", "ZONE", "NEXT", "LAST", "BECAME", "TASKS", "SKIPPED"], &rows);
+        let mut text =
+            table(&["NAME", "CRON", "ZONE", "NEXT RUN", "LAST RUN", "RESULT", "TASKS", "SKIPPED"], &rows);
         for ScheduleView { name, trouble, .. } in &schedules {
             text.extend(trouble.as_ref().map(|trouble| format!("\n\n{name}: {}", output::clean(trouble))));
         }
@@ -150,7 +152,7 @@ fn became(schedule: &ScheduleView) -> String {
     match schedule.last.map(|tick| tick.end) {
         None => "-".to_owned(),
         Some(TickEnd::Task(_)) => {
-            schedule.last_state.map_or_else(|| "forgotten".to_owned(), |state| state.to_string())
+            schedule.last_state.map_or_else(|| "purged".to_owned(), |state| state.to_string())
         }
         Some(TickEnd::Overlapped(_)) => "overlapped".to_owned(),
         Some(TickEnd::Missed) => "missed".to_owned(),
@@ -167,39 +169,45 @@ fn describe(schedule: &ScheduleView) -> String {
     let ScheduleView { spec, counts, .. } = schedule;
     let mut rows = vec![("name", schedule.name.to_string())];
     rows.extend(settings(spec));
-    rows.extend(schedule.zone_data.clone().map(|version| ("time zones of", version)));
+    rows.extend(schedule.zone_data.clone().map(|version| ("tzdata version", version)));
     let added = format!("{} ({} ago)", date(schedule.created_ms), ago(schedule.created_ms));
     rows.push(("added", added));
     if schedule.configured {
-        rows.push(("belongs to", "the cluster's configuration: taskd config history".to_owned()));
+        rows.push(("defined in", "the cluster configuration (see taskd config history)".to_owned()));
     }
     if let Some(trouble) = &schedule.trouble {
-        rows.push(("trouble", trouble.clone()));
+        rows.push(("error", trouble.clone()));
     }
     if let Some(tick) = schedule.last {
         let end = match tick.end {
-            TickEnd::Task(task) => format!("task {task}, which is {}", became(schedule)),
-            TickEnd::Overlapped(task) => format!("skipped, since task {task} of a tick before was not final"),
-            TickEnd::Missed => "skipped, since no leader could act on it in time".to_owned(),
+            TickEnd::Task(task) => format!("task {task} ({})", became(schedule)),
+            TickEnd::Overlapped(task) => {
+                format!("skipped because task {task} from an earlier run had not finished")
+            }
+            TickEnd::Missed => "skipped because no leader could start it in time".to_owned(),
         };
-        rows.push(("last tick", date(tick.at_ms)));
-        rows.push(("became", end));
+        rows.push(("last run", date(tick.at_ms)));
+        rows.push(("last result", end));
     }
-    let overlapped = format!("{} skipped since they overlapped", counts.overlapped);
-    rows.push(("ticks", format!("{} tasks, {overlapped}, {} missed", counts.tasks, counts.missed)));
+    let overlapped = format!("{} skipped due to overlap", counts.overlapped);
+    rows.push(("runs", format!("{} tasks, {overlapped}, {} missed", counts.tasks, counts.missed)));
     if schedule.paused {
-        rows.push(("next ticks", format!("none: it is paused; taskd schedule resume {}", schedule.name)));
+        rows.push(("next runs", format!("none (paused; run taskd schedule resume {})", schedule.name)));
     }
     let now = output::now_ms();
     for (index, next) in schedule.next_ms.iter().enumerate() {
-        let what = if index == 0 { "next ticks" } else { "" };
+        let what = if index == 0 { "next runs" } else { "" };
         rows.push((what, format!("{} (in {})", date(*next), span(next.saturating_sub(now)))));
     }
     if schedule.runs.is_empty() {
         return fields(&rows);
     }
     let runs: Vec<_> = schedule.runs.iter().map(run).collect();
-    format!("{}\n\n{}", fields(&rows), table(&["RUN OF", "ENDED", "STATE", "NODE", "ID", "DETAIL"], &runs))
+    format!(
+        "{}\n\n{}",
+        fields(&rows),
+        table(&["SCHEDULED", "FINISHED", "STATE", "NODE", "ID", "DETAIL"], &runs)
+    )
 }
 
 fn run(run: &Run) -> (Tone, Vec<String>) {
@@ -225,11 +233,11 @@ fn settings(spec: &ScheduleSpec) -> Vec<(&'static str, String)> {
     };
     let mut rows = vec![
         ("cron", format!("{} in {}", spec.cron, spec.zone)),
-        ("runs", does),
-        ("missed ticks", format!("{} (late by more than {})", spec.misfire, span(spec.misfire_grace_ms))),
-        ("overlaps", spec.overlap.to_string()),
+        ("task", does),
+        ("misfire policy", format!("{} (grace period {})", spec.misfire, span(spec.misfire_grace_ms))),
+        ("overlap policy", spec.overlap.to_string()),
     ];
-    rows.extend(task.name.clone().map(|name| ("task's name", name)));
+    rows.extend(task.name.clone().map(|name| ("task name", name)));
     rows.extend(exec.iter().flat_map(command));
     rows.extend(super::task::options(task));
     rows
@@ -250,13 +258,13 @@ fn command(payload: &ExecPayload) -> Vec<(&'static str, String)> {
         ("umask", umask.map(|mask| format!("{mask:03o}"))),
         ("stdin", stdin.as_ref().map(|text| output::bytes(text.len() as u64))),
         ("memory", resources.memory_bytes.map(output::bytes)),
-        ("cpu time", resources.cpu_seconds.map(|seconds| span(seconds.saturating_mul(1_000)))),
+        ("CPU time", resources.cpu_seconds.map(|seconds| span(seconds.saturating_mul(1_000)))),
         ("open files", resources.open_files.map(|count| count.to_string())),
         ("processes", resources.processes.map(|count| count.to_string())),
         ("file size", resources.file_bytes.map(output::bytes)),
-        ("whole task's memory", task_limits.memory_bytes.map(output::bytes)),
-        ("whole task's processor time", task_limits.cpu_percent.map(|percent| format!("{percent} %"))),
-        ("whole task's processes", task_limits.processes.map(|count| count.to_string())),
+        ("task memory limit", task_limits.memory_bytes.map(output::bytes)),
+        ("task CPU quota", task_limits.cpu_percent.map(|percent| format!("{percent}%"))),
+        ("task process limit", task_limits.processes.map(|count| count.to_string())),
         ("PID namespace", (!pid_namespace.is_auto()).then(|| "never".to_owned())),
     ];
     rows.extend(texts.into_iter().filter_map(|(name, text)| Some((name, text?))));

@@ -40,7 +40,7 @@ pub(super) fn main(args: &ServeArgs) -> Result<Exit, Failure> {
 }
 
 fn died(error: anyhow::Error) -> Failure {
-    Failure::new(Exit::Died, format!("the node cannot run: {error:#}"))
+    Failure::new(Exit::Died, format!("cannot start the node: {error:#}"))
 }
 
 fn configured(args: &ServeArgs, runtime: &Runtime, signals: (Signals, Hangup)) -> Result<Exit, Failure> {
@@ -120,10 +120,7 @@ async fn run(
     let on_hang = Arc::new(EndProcess { log: log.clone(), manager: manager.clone() });
     let stop_within = stop_within(&config);
     if !failpoints.is_idle() {
-        tracing::warn!(
-            ?failpoints,
-            "FAULTS ARE SWITCHED ON: this is a test build, and it will fail on purpose"
-        );
+        tracing::warn!(?failpoints, "FAULT INJECTION IS ENABLED: this test build will fail deliberately");
     }
     let program = std::env::current_exe().map_err(|error| died(error.into()))?;
     let guard = GuardProgram { program, args: vec!["vip-guard".to_owned()] };
@@ -177,19 +174,19 @@ fn reload(reloader: &Reloader, loaded: Result<Config, ConfigError>) {
     let config = match loaded {
         Ok(config) => config,
         Err(error) => {
-            tracing::error!("SIGHUP: nothing is changed, since {error}");
+            tracing::error!("SIGHUP: reload failed, keeping the current configuration: {error}");
             return;
         }
     };
     let Reloaded { now, at_next_start } = reloader.reload(&config);
     if now.is_empty() && at_next_start.is_empty() {
-        tracing::info!("SIGHUP: the configuration is what it was");
+        tracing::info!("SIGHUP: configuration unchanged");
     }
     for line in now {
         tracing::info!("SIGHUP: {line}");
     }
     for line in at_next_start {
-        tracing::warn!("SIGHUP: {line} holds only from the next start on");
+        tracing::warn!("SIGHUP: restart required to apply: {line}");
     }
 }
 
@@ -200,12 +197,12 @@ fn exit_of(report: &StopReport, log: &telemetry::Queue, manager: &ServiceManager
         (exit, how)
     };
     let (exit, how) = match &report.cause {
-        StopCause::Failed(why) => failed(Exit::Died, format!("the node has ended: {why}")),
-        StopCause::Refused(why) => {
-            failed(Exit::Config, format!("the node cannot be part of the cluster: {why}"))
-        }
+        StopCause::Failed(why) => failed(Exit::Died, format!("the node failed: {why}")),
+        StopCause::Refused(why) => failed(Exit::Config, format!("the node cannot join the cluster: {why}")),
         StopCause::Requested if report.abandoned.is_empty() => (Exit::Ok, "stopped".to_owned()),
-        StopCause::Requested => (Exit::StopLate, "stopped, but not everything ended in time".to_owned()),
+        StopCause::Requested => {
+            (Exit::StopLate, "stopped, but some components did not shut down in time".to_owned())
+        }
     };
     manager.ended(&how);
     exit
@@ -221,9 +218,9 @@ struct EndProcess {
 impl HangPolicy for EndProcess {
     #[expect(clippy::disallowed_methods, reason = "a node that hangs can only be ended with its process")]
     fn abandon(&self, wedge: &Wedge) {
-        tracing::error!(%wedge, "ending the process");
+        tracing::error!(%wedge, "terminating the process");
         self.log.flush();
-        self.manager.ended(&format!("the process was ended: {wedge}"));
+        self.manager.ended(&format!("terminated by the watchdog: {wedge}"));
         let exit = match wedge {
             Wedge::Component { .. } | Wedge::Loop { .. } | Wedge::Overrun { .. } => Exit::Wedged,
             Wedge::Stop { .. } => Exit::StopLate,

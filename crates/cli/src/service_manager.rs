@@ -105,7 +105,7 @@ fn talk(queued: &Receiver<Message>, ping_every: Option<Duration>, alive: &Atomic
     let mut ping_at = ping_every.map(|every| Instant::now() + every);
     let send = |message: &[NotifyState<'_>]| {
         if let Err(error) = sd_notify::notify(message) {
-            tracing::debug!(%error, "the service manager was not reached");
+            tracing::debug!(%error, "cannot notify the service manager");
         }
     };
     loop {

@@ -43,7 +43,7 @@ pub(super) fn on_store_with<T>(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::new(Exit::Failure, format!("the runtime cannot be started: {error}")))?;
+        .map_err(|error| Failure::new(Exit::Failure, format!("cannot start the async runtime: {error}")))?;
     let done = runtime.block_on(async {
         let tunnel = Tunnel::of(&config).await;
         let tunnel = tunnel.map_err(|problem| Failure::new(Exit::Usage, problem.to_string()))?;
@@ -61,8 +61,9 @@ pub(super) fn on_store_with<T>(
 }
 
 async fn connect(options: &coord::Options) -> Result<Session, Failure> {
-    let threads = ClientRuntime::start()
-        .map_err(|error| Failure::new(Exit::Failure, format!("the client cannot be started: {error}")))?;
+    let threads = ClientRuntime::start().map_err(|error| {
+        Failure::new(Exit::Failure, format!("cannot start the ZooKeeper client: {error}"))
+    })?;
     let deadline = Instant::now() + CONNECT_WITHIN;
     loop {
         match Session::connect(options, Arc::clone(&threads), BootClock::shared()).await {

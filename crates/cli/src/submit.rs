@@ -22,9 +22,7 @@ const LOOK_WITHIN: Duration = Duration::from_secs(2);
 pub(super) async fn run(client: &Client, output: Output, args: &SubmitArgs) -> Result<Exit, Failure> {
     let usage = |message: String| Failure::new(Exit::Usage, message);
     if args.wait && output.is_json() {
-        return Err(usage(
-            "--wait prints the task's output, which has no JSON form: leave one of them out".into(),
-        ));
+        return Err(usage("--wait prints the task's output and cannot be combined with -o json".into()));
     }
     if let Some(path) = &args.batch {
         return super::batch::run(client, output, path, args.submit_timeout).await;
@@ -32,11 +30,11 @@ pub(super) async fn run(client: &Client, output: Output, args: &SubmitArgs) -> R
     let (mut spec, after) = work(&args.work).map_err(usage)?;
     wait_for(client, &mut spec, &after).await?;
     if let Some(past) = past(&spec) {
-        output::say(&format!("taskd: --at was {past}: the task starts as soon as it can"));
+        output::say(&format!("taskd: --at is in the past ({past}); the task will start as soon as possible"));
     } else if let (Some(at), true) = (spec.rules().start_at_ms, output::progress_is_seen()) {
         // Shown, because a time without an offset means UTC.
         let left = output::span(at.saturating_sub(output::now_ms()));
-        output::say(&format!("it starts at {}, in {left}", output::date(at)));
+        output::say(&format!("the task is scheduled for {} (in {left})", output::date(at)));
     }
     let outcome = submit(client, output, args, spec).await;
     if args.wait { outcome.map_err(|failure| failure.ending(Exit::Own)) } else { outcome }
@@ -56,10 +54,10 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
         Some(Submitted::Existing { id, .. }) if id == drawn => (id, None),
         Some(Submitted::Existing { id, state }) => (id, Some(state)),
         Some(Submitted::Refused(error)) => return Err(error.into()),
-        None => return Err(Failure::new(Exit::Unknown, "the node did not say what became of the task")),
+        None => return Err(Failure::new(Exit::Unknown, "the node returned no result for the task")),
     };
     if let Some(state) = existing {
-        output::say(&format!("taskd: this key was submitted before, as task {id}, which is {state}"));
+        output::say(&format!("taskd: the idempotency key was already used for task {id} ({state})"));
     }
     if !args.wait {
         output.either(
@@ -67,14 +65,15 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
             || id.to_string(),
         )?;
         if output::progress_is_seen() {
-            output::say(&format!("follow it with: taskd task logs -f {}", &id.to_string()[..8]));
+            output::say(&format!("to follow the output: taskd task logs -f {}", &id.to_string()[..8]));
         }
         return Ok(Exit::Ok);
     }
     tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c() => {
-            output::say(&format!("\ntaskd: task {id} goes on; to end it: taskd task cancel {id}"));
+            output::say(&format!("\ntaskd: stopped waiting; task {id} is still active\nhint: to cancel it, run taskd task \
+                 cancel {id}"));
             Ok(Exit::Interrupted)
         }
         ended = follow(client, id, From::FirstAttempt) => {
@@ -96,9 +95,14 @@ async fn interrupted(client: &Client, id: proto::TaskId) -> Exit {
     let seen = tokio::time::timeout(LOOK_WITHIN, client.show(&id.to_string())).await;
     output::say(&match seen {
         Ok(Ok(task)) => {
-            format!("\ntaskd: task {id} was queued and is {}; to end it: taskd task cancel {id}", task.state)
+            format!(
+                "\ntaskd: task {id} was submitted ({})\nhint: to cancel it, run taskd task cancel {id}",
+                task.state
+            )
         }
-        _ => format!("\ntaskd: it is not known whether the task was queued. Look: taskd task show {id}"),
+        _ => format!(
+            "\ntaskd: interrupted; the task may have been submitted\nhint: check with taskd task show {id}"
+        ),
     });
     Exit::Interrupted
 }
@@ -143,7 +147,7 @@ pub(super) fn work<const SCHEDULE: bool>(
     args: &WorkArgs<SCHEDULE>,
 ) -> Result<(TaskSpec, Vec<(String, Condition)>), String> {
     let explain = |problem: Invalid| match problem {
-        Invalid::NoCommand => "there is no command: put it after --, for example: -- uname -a".to_owned(),
+        Invalid::NoCommand => "no command given; put it after --, for example: -- uname -a".to_owned(),
         Invalid::PayloadForExec => format!("{problem}: put it after --"),
         _ => problem.to_string(),
     };
@@ -186,7 +190,7 @@ fn payload(given: &str) -> Result<Vec<u8>, String> {
         return read("stdin", std::io::stdin().lock());
     }
     let Some(path) = given.strip_prefix('@') else { return Ok(given.as_bytes().to_vec()) };
-    let wrong = |error: String| format!("the payload cannot be read: {error}");
+    let wrong = |error: String| format!("cannot read the payload: {error}");
     let whole = text::from_home(Path::new(path), std::env::home_dir().as_deref());
     let whole = whole.map_err(|error| wrong(error.to_string()))?;
     let shown = whole.display().to_string();
@@ -205,11 +209,12 @@ fn content(flag: &str, path: &Path) -> Result<String, String> {
     }?;
     if bytes.len() > PAYLOAD_BYTES_MAX {
         return Err(format!(
-            "{flag} {name} has more than {PAYLOAD_BYTES_MAX} bytes, the limit: put it on shared storage and pass its path"
+            "{flag} {name} exceeds the limit of {PAYLOAD_BYTES_MAX} bytes; put it on shared storage \
+             and pass its path"
         ));
     }
     String::from_utf8(bytes)
-        .map_err(|_| format!("{flag} {name} is no text (UTF-8): put it on shared storage and pass its path"))
+        .map_err(|_| format!("{flag} {name} is not valid UTF-8; put it on shared storage and pass its path"))
 }
 
 /// Reads a payload, up to one byte more than the size limit. The additional byte shows the caller that the payload is too large.
@@ -218,6 +223,6 @@ fn read(name: &str, from: impl Read) -> Result<Vec<u8>, String> {
     let limit = u64::try_from(PAYLOAD_BYTES_MAX).unwrap_or(u64::MAX).saturating_add(1);
     from.take(limit)
         .read_to_end(&mut payload)
-        .map_err(|error| format!("the payload cannot be read: {name}: {error}"))?;
+        .map_err(|error| format!("cannot read the payload: {name}: {error}"))?;
     Ok(payload)
 }

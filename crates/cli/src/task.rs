@@ -55,7 +55,8 @@ fn describe(task: &TaskView) -> String {
         rows.insert(1, ("name", name.clone()));
     }
     if let Some(origin) = &spec.origin {
-        let (how, at) = (if origin.triggered { "triggered at" } else { "tick of" }, date(origin.tick_ms));
+        let (how, at) =
+            (if origin.triggered { "triggered at" } else { "scheduled for" }, date(origin.tick_ms));
         rows.push(("schedule", format!("{}, {how} {at}", origin.schedule)));
     }
     if let Some(key) = &spec.idempotency_key {
@@ -70,7 +71,7 @@ fn describe(task: &TaskView) -> String {
     rows.extend(awaited(task));
     rows.extend(options(spec));
     if let Some(note) = &task.note {
-        rows.push(("ended because", output::clean(note).to_string()));
+        rows.push(("reason", output::clean(note).to_string()));
     }
     let waits = matches!(task.state, TaskState::Scheduled | TaskState::Retrying);
     if let Some(ms) = task.not_before_ms.filter(|_| waits) {
@@ -80,7 +81,7 @@ fn describe(task: &TaskView) -> String {
     if !task.attempts.is_empty() {
         let attempts: Vec<_> = task.attempts.iter().map(attempt).collect();
         text.push_str("\n\n");
-        text.push_str(&table(&["ATTEMPT", "NODE", "EPOCH", "ASSIGNED", "TOOK", "END"], &attempts));
+        text.push_str(&table(&["ATTEMPT", "NODE", "EPOCH", "ASSIGNED", "DURATION", "RESULT"], &attempts));
     }
     text
 }
@@ -88,7 +89,7 @@ fn describe(task: &TaskView) -> String {
 /// Lists a task's dependencies to print, and marks those that it still waits for.
 fn awaited(task: &TaskView) -> Vec<(&'static str, String)> {
     let after = task.spec.rules().after.iter().map(|dependency| {
-        let open = if task.waits_for.contains(dependency) { ", which is awaited" } else { "" };
+        let open = if task.waits_for.contains(dependency) { " (pending)" } else { "" };
         ("after", format!("task {} {}{open}", dependency.task, dependency.on))
     });
     after.collect()
@@ -100,7 +101,7 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
     let retries = match max {
         0 => "none".to_owned(),
         max => {
-            format!("{max}, after {} (doubled each time, at most {})", span(backoff_ms), span(backoff_ms_max))
+            format!("{max}, with a backoff of {} (doubling up to {})", span(backoff_ms), span(backoff_ms_max))
         }
     };
     let mut rows = vec![
@@ -116,7 +117,7 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
         }
     }
     if let Some(command) = &rules.on_failure {
-        let command = if command.is_empty() { "nothing".to_owned() } else { command.clone() };
+        let command = if command.is_empty() { "none".to_owned() } else { command.clone() };
         rows.push(("on failure", command));
     }
     if let Some(ms) = rules.start_at_ms {
@@ -151,7 +152,7 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
         }
         rows.extend(user.clone().map(|user| ("user", user)));
         if !abilities.is_empty() {
-            rows.push(("needs a node with", joined(abilities)));
+            rows.push(("required capabilities", joined(abilities)));
         }
     }
     rows
@@ -203,7 +204,7 @@ fn payload(payload: &[u8]) -> String {
             let beginning: String = text.chars().take(CHARS_MAX).collect();
             format!("{beginning}… ({}; see -o json)", output::bytes(payload.len() as u64))
         }
-        Err(_) => format!("{} that are no text", output::bytes(payload.len() as u64)),
+        Err(_) => format!("{} of binary data", output::bytes(payload.len() as u64)),
     }
 }
 
@@ -213,7 +214,7 @@ pub(super) async fn why(client: &Client, output: Output, args: &TaskId) -> Resul
         let mut text =
             format!("{}: {}", Tone::of(why.state).paint(why.state.as_str()), output::clean(&why.reason));
         if let Some(remedy) = &why.remedy {
-            text.push_str(&format!("\nto change it: {}", output::clean(remedy)));
+            text.push_str(&format!("\nhint: {}", output::clean(remedy)));
         }
         text
     };
@@ -228,7 +229,7 @@ pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -
     let task = client.cancel(id).await?;
     changed(output, &task)?;
     if task.state == TaskState::Cancelling && output::progress_is_seen() {
-        output::say("its processes are being ended; it is cancelled once they are gone");
+        output::say("the task's processes are being terminated; it will be cancelled once they have exited");
     }
     Ok(Exit::Ok)
 }
@@ -244,7 +245,9 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
         } else {
             client.retry_with_dependents(id).await?
         };
-        let (id, dependents) = ids.split_first().ok_or_else(|| Failure::new(Exit::Unknown, "no answer"))?;
+        let (id, dependents) = ids
+            .split_first()
+            .ok_or_else(|| Failure::new(Exit::Unknown, "the node returned an empty response"))?;
         // The task itself is not requeued if it already runs again, so its state is shown.
         let state =
             client.show(&id.to_string()).await.map(|task| format!("{}; ", task.state)).unwrap_or_default();

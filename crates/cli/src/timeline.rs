@@ -7,15 +7,15 @@ use super::output::{self, Tone, date, span, table};
 const fn words(what: What) -> &'static str {
     match what {
         What::Submitted => "submitted",
-        What::Scheduled => "waits for its time",
-        What::Blocked => "waits for other tasks",
+        What::Scheduled => "scheduled",
+        What::Blocked => "waiting for dependencies",
         What::Queued => "queued",
         What::Assigned => "assigned",
         What::Started => "started",
-        What::AttemptEnded => "attempt ended",
-        What::BackingOff => "waits for its retry",
-        What::CancelAsked => "cancel asked for",
-        What::Ended => "ended",
+        What::AttemptEnded => "attempt finished",
+        What::BackingOff => "waiting to retry",
+        What::CancelAsked => "cancellation requested",
+        What::Ended => "finished",
     }
 }
 
@@ -23,12 +23,15 @@ const fn words(what: What) -> &'static str {
 pub(super) fn text(told: &Timeline) -> String {
     let first = told.timeline.first().map_or(0, |event| event.at_ms);
     let rows: Vec<_> = told.timeline.iter().map(|event| row(event, first)).collect();
-    let mut text = table(&["TIME", "AFTER", "ATTEMPT", "NODE", "WHAT", "DETAIL"], &rows);
+    let mut text = table(&["TIME", "ELAPSED", "ATTEMPT", "NODE", "EVENT", "DETAIL"], &rows);
     for gap in &told.gaps {
-        text.push_str(&format!("\nnot remembered: {gap}"));
+        text.push_str(&format!("\nnot retained: {gap}"));
     }
     if !told.state.is_final() {
-        text.push_str(&format!("\nnow: {}; taskd task why {} says why", told.state, told.id));
+        text.push_str(&format!(
+            "\ncurrent state: {}; run taskd task why {} for details",
+            told.state, told.id
+        ));
     }
     text
 }
@@ -36,7 +39,7 @@ pub(super) fn text(told: &Timeline) -> String {
 /// Returns who caused the event, as words that follow its detail.
 fn caller(event: &Event) -> Option<String> {
     let by = event.by.as_ref().map(|by| format!("by {by}"));
-    let through = event.through.as_ref().map(|through| format!("through {through}"));
+    let through = event.through.as_ref().map(|through| format!("via {through}"));
     let words = [by, through].into_iter().flatten().reduce(|by, through| format!("{by} {through}"))?;
     Some(match (event.what, &event.detail) {
         (What::Queued, _) => format!("retried {words}"),
@@ -56,7 +59,7 @@ fn row(event: &Event, first_ms: u64) -> (Tone, Vec<String>) {
         detail.push_str(&format!("until {}", date(until)));
     }
     if event.clock == "node" {
-        detail.push_str("by the node's clock");
+        detail.push_str("measured by the node's clock");
     }
     let cells = vec![
         date(event.at_ms),
@@ -114,11 +117,11 @@ mod tests {
         let table = output_free(&text(&timeline));
         let lines: Vec<_> = table.lines().skip(1).map(|line| line.trim_end()).collect();
         let ends = [
-            "submitted  through n2",
+            "submitted  via n2",
             "queued",
-            "ended      failed; it went on after that",
-            "queued     retried by user:bob through n2",
-            "ended      cancelled by user:ada through n2",
+            "finished   failed; it went on after that",
+            "queued     retried by user:bob via n2",
+            "finished   cancelled by user:ada via n2",
         ];
         assert_eq!(lines.len(), ends.len(), "{table}");
         for (line, end) in lines.iter().zip(ends) {

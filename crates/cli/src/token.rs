@@ -20,7 +20,8 @@ pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> 
         || serde_json::json!({ "name": name, "token": secret, "sha256": sha256, "expires": args.expires });
     output.either(json, || {
         format!(
-            "{secret}\n\nThis is shown only once. For access.toml on every node, where \"token:{name}\" then names it:\n\n{}",
+            "{secret}\n\nThis token is shown only once. Add the following to access.toml on every \
+             node, and assign a role to \"token:{name}\":\n\n{}",
             lines.trim_end()
         )
     })?;

@@ -22,8 +22,8 @@ fn describe(page: &VipPage) -> String {
     let mut parts = Vec::new();
     if page.services.is_empty() {
         let hint = match page.revision {
-            0 => "no virtual IPs are configured: taskd config apply FILE; see taskd config --help",
-            _ => "the configuration has no service",
+            0 => "no virtual IPs are configured; run taskd config apply FILE (see taskd config --help)",
+            _ => "the cluster configuration defines no services",
         };
         parts.push(hint.to_owned());
     } else {
@@ -42,7 +42,7 @@ fn describe(page: &VipPage) -> String {
             (Tone::Busy, vec![node.to_string(), ago(drained.since_ms), drained.why.clone()])
         })
         .collect();
-    parts.extend((!drained.is_empty()).then(|| table(&["DRAINED", "FOR", "WHY"], &drained)));
+    parts.extend((!drained.is_empty()).then(|| table(&["DRAINED NODE", "DURATION", "REASON"], &drained)));
     parts.join("\n\n")
 }
 
@@ -73,7 +73,7 @@ fn trouble(service: &ServiceView) -> Option<String> {
     let trouble = service.trouble.as_ref()?;
     let mut text = tone(service).paint(&format!("{}: {}", service.service, clean(trouble)));
     if let Some(remedy) = &service.remedy {
-        text.push_str(&format!("\n  what to do: {}", clean(remedy)));
+        text.push_str(&format!("\n  hint: {}", clean(remedy)));
     }
     Some(text)
 }
@@ -97,7 +97,7 @@ const fn state(state: ServiceState) -> &'static str {
         ServiceState::Blocked => "BLOCKED",
         ServiceState::Down => "DOWN",
         ServiceState::Disabled => "disabled",
-        ServiceState::Unknown => "not known",
+        ServiceState::Unknown => "unknown",
     }
 }
 
@@ -106,11 +106,11 @@ pub(super) async fn show(client: &Client, output: Output, name: &ServiceName) ->
     let Some(service) = page.services.iter().find(|service| service.service == *name) else {
         let known: Vec<_> = page.services.iter().map(|service| service.service.as_str()).collect();
         let known = if known.is_empty() {
-            "none is configured".to_owned()
+            "no services are configured".to_owned()
         } else {
-            format!("there are {}", known.join(", "))
+            format!("available services: {}", known.join(", "))
         };
-        return Err(Failure::new(Exit::NotFound, format!("there is no service {name}; {known}")));
+        return Err(Failure::new(Exit::NotFound, format!("service {name} not found; {known}")));
     };
     output.either(|| json(service), || details(&page, service))?;
     Ok(Exit::Ok)
@@ -163,9 +163,7 @@ fn details(page: &VipPage, service: &ServiceView) -> String {
             (tone, cells)
         })
         .collect();
-    parts.extend(
-        (!nodes.is_empty()).then(|| table(&["NODE", "BACKEND", "PHASE", "SINCE", "REMARKS"], &nodes)),
-    );
+    parts.extend((!nodes.is_empty()).then(|| table(&["NODE", "BACKEND", "PHASE", "SINCE", "NOTES"], &nodes)));
     let events: Vec<_> =
         page.events.iter().filter(|event| event.service.as_ref() == Some(&service.service)).collect();
     let shown = events.len().saturating_sub(EVENTS_SHOWN);
@@ -174,14 +172,14 @@ fn details(page: &VipPage, service: &ServiceView) -> String {
         .map(|event| (Tone::Plain, vec![date(event.at_ms), event.what.clone()]))
         .collect();
     if let (Some(node), false) = (&page.answered_by, events.is_empty()) {
-        parts.push(table(&["WHEN", &format!("WHAT {} DID AND SAW", node.as_str().to_uppercase())], &events));
+        parts.push(table(&["TIME", &format!("EVENT (reported by {node})")], &events));
     }
     parts.join("\n\n")
 }
 
 fn remarks(local: &LocalService) -> Option<String> {
     let conflict =
-        local.conflict.as_ref().map(|conflict| format!("{} answers for {}", conflict.mac, conflict.address));
+        local.conflict.as_ref().map(|conflict| format!("{} is in use by {}", conflict.address, conflict.mac));
     let all: Vec<_> = [local.unfit.clone(), conflict, local.note.clone()].into_iter().flatten().collect();
     (!all.is_empty()).then(|| all.join("; "))
 }
@@ -203,7 +201,7 @@ pub(super) async fn why(client: &Client, output: Output, service: &ServiceName) 
         let reasons: Vec<_> = why.reasons.iter().map(|reason| clean(reason)).collect();
         let mut text = format!("{}: {}", state(why.state), reasons.join("\n  "));
         if let Some(remedy) = &why.remedy {
-            text.push_str(&format!("\nto change it: {}", clean(remedy)));
+            text.push_str(&format!("\nhint: {}", clean(remedy)));
         }
         text
     };
@@ -215,14 +213,14 @@ pub(super) async fn order(client: &Client, output: Output, order: VipOrder) -> R
     let look = match &order {
         // Repeating the order is harmless if it was executed.
         VipOrder::Move { service, to: Some(_) } => {
-            format!("taskd vip why {service}; or give the order again, which does no harm")
+            format!("taskd vip why {service}; the command is safe to repeat")
         }
         // Each repetition would move the service once more.
         VipOrder::Move { service, to: None } | VipOrder::Release { service } => {
-            format!("taskd vip why {service}, before you give the order again: it would be another one")
+            format!("taskd vip why {service}; repeating the command may move the service again")
         }
         VipOrder::Drain { .. } | VipOrder::Undrain { .. } => {
-            "taskd vip list; or give the order again, which does no harm".to_owned()
+            "taskd vip list; the command is safe to repeat".to_owned()
         }
     };
     let done = client.vip_order(order).await.map_err(|error| Failure::from(error).look(&look))?;

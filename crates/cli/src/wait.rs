@@ -36,7 +36,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &WaitArgs) -> Res
         tasks.insert(task.id, task);
     }
     let bar = ProgressBar::new(tasks.len() as u64);
-    if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos}/{len} ended  {elapsed}  {msg}") {
+    if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos}/{len} finished  {elapsed}  {msg}") {
         bar.set_style(style);
     }
     let poll = if output::progress_is_seen() { POLL_SEEN } else { POLL };
@@ -55,7 +55,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &WaitArgs) -> Res
             bar.finish_and_clear();
             return Err(Failure::new(
                 Exit::Failure,
-                format!("{} of {} tasks have not ended", open.len(), tasks.len()),
+                format!("timed out: {} of {} tasks have not finished", open.len(), tasks.len()),
             ));
         }
         // The other tasks follow in later calls. If they are purged by then, their final states remain.

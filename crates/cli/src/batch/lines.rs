@@ -24,7 +24,9 @@ pub(super) fn parse(from: impl Read + 'static) -> Result<Vec<Entry>, String> {
     let (mut items, mut dependencies) = (Vec::new(), 0);
     while let Some(piece) = pieces.next()? {
         if items.len() == TASKS_MAX {
-            return Err(format!("more than {TASKS_MAX} tasks: submit them in several files"));
+            return Err(format!(
+                "the file contains more than {TASKS_MAX} tasks; split it into several files"
+            ));
         }
         let entry = entry(&piece)?;
         // Each name is at least one dependency.
@@ -32,7 +34,7 @@ pub(super) fn parse(from: impl Read + 'static) -> Result<Vec<Entry>, String> {
         counted.map_err(|message| format!("line {}: {message}", piece.line))?;
         items.push(entry);
     }
-    if items.is_empty() { Err("it contains no task".to_owned()) } else { Ok(items) }
+    if items.is_empty() { Err("the file contains no tasks".to_owned()) } else { Ok(items) }
 }
 
 fn entry(piece: &Piece) -> Result<Entry, String> {
@@ -74,12 +76,12 @@ fn explain(piece: &Piece, error: &serde_json::Error) -> String {
     let rest = String::from_utf8_lossy(rest.get(error.column().saturating_sub(1)..).unwrap_or_default());
     let hint = match rest.chars().next() {
         Some(quote @ ('\'' | '“' | '”' | '„' | '‘' | '’' | '«' | '»')) => {
-            format!(" ({quote} is no quote in JSON: use \")")
+            format!(" ({quote} is not a valid JSON quote; use \")")
         }
         _ => String::new(),
     };
     let hint = match raw::message(error).as_str() {
-        "invalid escape" => " (a backslash is written \\\\)".to_owned(),
+        "invalid escape" => " (write a backslash as \\\\)".to_owned(),
         _ => hint,
     };
     let column = error.column() + if error.line() <= 1 { piece.column - 1 } else { 0 };
@@ -88,5 +90,5 @@ fn explain(piece: &Piece, error: &serde_json::Error) -> String {
 
 /// Returns a remark with the line where the task begins, for an error that was found in `line`. Empty if both lines are the same.
 fn began(piece: &Piece, line: usize) -> String {
-    if line == piece.line { String::new() } else { format!(" (in the task of line {})", piece.line) }
+    if line == piece.line { String::new() } else { format!(" (in the task starting on line {})", piece.line) }
 }

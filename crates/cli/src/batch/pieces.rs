@@ -19,7 +19,7 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 pub(super) fn check_size(bytes: u64) -> Result<(), String> {
     if bytes > FILE_BYTES_MAX {
         return Err(format!(
-            "it has more than {} MiB, which is the limit: split it into several files",
+            "the file exceeds the limit of {} MiB; split it into several files",
             FILE_BYTES_MAX >> 20
         ));
     }
@@ -129,11 +129,11 @@ impl Pieces {
     fn end(&self) -> Result<Option<Piece>, String> {
         match (&self.within, self.array) {
             (Some(within), _) => Err(format!(
-                "line {}: the task that begins here has no end: a }} or a quote is missing, or the file was cut",
+                "line {}: unterminated task: a }} or a quote is missing, or the file is truncated",
                 within.piece.line
             )),
             (None, Array::Open(line)) => {
-                Err(format!("line {line}: the array that begins here has no end: was the file cut?"))
+                Err(format!("line {line}: unterminated array: the file may be truncated"))
             }
             _ => Ok(None),
         }
@@ -152,7 +152,7 @@ impl Pieces {
         within.take(byte).map_err(|what| format!("line {line}: {what}"))?;
         if within.piece.json.len() > self.bytes_max {
             let (line, max) = (within.piece.line, self.bytes_max);
-            return Err(format!("line {line}: the task that begins here has more than {max} bytes"));
+            return Err(format!("line {line}: the task exceeds the limit of {max} bytes"));
         }
         Ok(if within.depth == 0 { self.within.take().map(|within| within.piece) } else { None })
     }
@@ -176,15 +176,18 @@ impl Pieces {
                 within.take(byte)?;
                 self.within = Some(within);
             }
-            (_, Array::Closed) => return Err(format!("line {line}: something follows the array of tasks")),
+            (_, Array::Closed) => {
+                return Err(format!("line {line}: unexpected data after the array of tasks"));
+            }
             _ => {
                 let what = if byte.is_ascii_graphic() {
                     format!("{:?}", char::from(byte))
                 } else {
-                    format!("a special character (byte 0x{byte:02X}; a no-break space?)")
+                    format!("byte 0x{byte:02X} (possibly a non-breaking space)")
                 };
                 return Err(format!(
-                    "line {line}: a task is a JSON object such as {{\"command\": [\"true\"]}}, and here stands {what}"
+                    "line {line}: expected a JSON object such as {{\"command\": [\"true\"]}}, found \
+                     {what}"
                 ));
             }
         }
@@ -200,7 +203,7 @@ impl Within {
                 _ if self.escaped => self.escaped = false,
                 b'\\' => self.escaped = true,
                 b'"' => self.text = false,
-                b'\n' => return Err("a text has no closing quote (a line break in it is written \\n)"),
+                b'\n' => return Err("unterminated string (write a line break as \\n)"),
                 _ => {}
             }
             return Ok(());
@@ -271,7 +274,7 @@ mod tests {
         assert!(error.contains("no text file"), "{error}");
         let mut spaces = Bounded { from: io::repeat(b' '), bytes: FILE_BYTES_MAX - 1 };
         assert_eq!(spaces.read(&mut [0]).unwrap(), 1);
-        assert!(spaces.read(&mut [0]).unwrap_err().to_string().contains("more than 256 MiB"));
+        assert!(spaces.read(&mut [0]).unwrap_err().to_string().contains("limit of 256 MiB"));
     }
 
     #[test]
@@ -280,13 +283,13 @@ mod tests {
         let rows = [
             (
                 "{}\nname,command\n",
-                "line 2: a task is a JSON object such as {\"command\": [\"true\"]}, and here stands 'n'",
+                "line 2: expected a JSON object such as {\"command\": [\"true\"]}, found 'n'",
             ),
-            ("{}\n{\"a\": \"x\n{}", "line 2: a text has no closing quote"),
-            ("{}\n\n{\"a\": {}\n{}\n", "line 3: the task that begins here has no end"),
-            ("\n[{},\n{}", "line 2: the array that begins here has no end"),
-            ("[{}]\n{}", "line 2: something follows"),
-            (long.as_str(), "line 2: the task that begins here has more than 40 bytes"),
+            ("{}\n{\"a\": \"x\n{}", "line 2: unterminated string"),
+            ("{}\n\n{\"a\": {}\n{}\n", "line 3: unterminated task"),
+            ("\n[{},\n{}", "line 2: unterminated array"),
+            ("[{}]\n{}", "line 2: unexpected data after"),
+            (long.as_str(), "line 2: the task exceeds the limit of 40 bytes"),
         ];
         for (text, expected) in rows {
             let said = cut(text.as_bytes()).unwrap_err();

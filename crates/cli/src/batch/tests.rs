@@ -35,7 +35,7 @@ fn a_graph_in_any_order_is_put_in_order() {
 #[test]
 fn what_is_wrong_is_said_with_its_line() {
     let rows = [
-        ("", "it contains no task"),
+        ("", "the file contains no tasks"),
         ("{\"kind\": \"noop\"}\n{\"kinds\": 1}", "line 2: there is no field `kinds`: did you mean `kind`?"),
         ("{}", "line 1: there is no command: write \"command\""),
         ("{\"kind\": \"noop\", \"after\": {\"x\": \"success\"}}", "neither a \"ref\" of this file nor"),
@@ -71,10 +71,10 @@ fn what_is_wrong_is_said_with_its_line() {
         ("{\"kind\": \"noop\"}\n  {\"kind\": noop}", "line 2, column 13: expected ident"),
         (
             "[\n {\"kind\": \"noop\",\n  \"delay\": 5\n }]",
-            "line 3: `delay`: 5 of what? Give the unit too, for example 5s (in the task of line 2)",
+            "line 3: `delay`: 5 of what? Give the unit too, for example 5s (in the task starting on line 2)",
         ),
-        ("{“kind”: “noop”}", "line 1, column 2: key must be a string (“ is no quote in JSON: use \")"),
-        ("{'kind': 'noop'}", "' is no quote in JSON"),
+        ("{“kind”: “noop”}", "line 1, column 2: key must be a string (“ is not a valid JSON quote; use \")"),
+        ("{'kind': 'noop'}", "' is not a valid JSON quote"),
         (
             "{\"command\": [\"true\"], \"resources\": {\"memory\": 5}}",
             "`resources`: there is no field `memory`: did you mean",

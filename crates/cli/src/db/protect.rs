@@ -18,14 +18,14 @@ const TOLD_EVERY: Duration = Duration::from_secs(2);
 pub(super) fn main(store: &StoreArgs, args: &ProtectArgs) -> Result<Exit, Failure> {
     let Changed { seen, changed } = on_store_with(store, async |link, options| {
         if options.auth.is_none() {
-            let message = "without credentials, nothing can be protected or opened: give a node's file, which names them in \
-                           coordination.auth_file, with --config FILE";
+            let message = "ZooKeeper credentials are required; use --config FILE with a node configuration file \
+                 that sets coordination.auth_file";
             return Err(Failure::new(Exit::Usage, message));
         }
         let mut told = Instant::now();
         let progress = |Changed { seen, changed }| {
             if told.elapsed() >= TOLD_EVERY && output::progress_is_seen() {
-                output::say(&format!("{seen} ZooKeeper nodes so far, {changed} of them changed"));
+                output::say(&format!("checked {seen} znodes, changed {changed}"));
                 told = Instant::now();
             }
         };
@@ -38,11 +38,11 @@ pub(super) fn main(store: &StoreArgs, args: &ProtectArgs) -> Result<Exit, Failur
     let structured = || json!({ "open": args.open, "seen": seen, "changed": changed });
     let text = || {
         let who = if args.open {
-            "every client of ZooKeeper can use the cluster's data now, until you type taskd db protect"
+            "the cluster's data is open to every ZooKeeper client until you run taskd db protect"
         } else {
-            "only clients with the nodes' credentials can use the cluster's data now"
+            "the cluster's data is restricted to clients with the nodes' credentials"
         };
-        format!("{who} ({changed} ZooKeeper nodes changed)")
+        format!("{who} ({changed} znodes changed)")
     };
     Output::from(store.output).either(structured, text)?;
     Ok(Exit::Ok)

@@ -63,7 +63,7 @@ impl Survey {
     fn chain(&mut self, found: &Found) {
         let segments = &found.log.segments;
         if segments.is_empty() && found.log.begun {
-            self.problems.push("segments have been written, and all of them are gone".to_owned());
+            self.problems.push("all segments of the task log are missing".to_owned());
         }
         for pair in segments.windows(2) {
             let (before, after) = (pair[0].sequence, pair[1].sequence);
@@ -80,17 +80,19 @@ impl Survey {
             let segment = match raw.decode() {
                 Ok(segment) => segment,
                 Err(error) => {
-                    self.problems.push(format!("segment {name} cannot be read: {error}"));
+                    self.problems.push(format!("cannot read segment {name}: {error}"));
                     continue;
                 }
             };
             if segment.sequence != name {
-                self.problems.push(format!("segment {name} says that it is segment {}", segment.sequence));
+                self.problems
+                    .push(format!("segment {name} contains the wrong sequence number {}", segment.sequence));
             }
             if segment.epoch < epoch {
                 let now = segment.epoch;
-                self.problems
-                    .push(format!("segment {name} is of term {now}, and one before it of term {epoch}"));
+                self.problems.push(format!(
+                    "segment {name} has epoch {now}, but an earlier segment has epoch {epoch}"
+                ));
             }
             epoch = epoch.max(segment.epoch);
             self.segments.insert(name, segment);
@@ -100,12 +102,12 @@ impl Survey {
             && tail.oldest != first.sequence
         {
             let (oldest, first) = (tail.oldest, first.sequence);
-            self.problems.push(format!("it should begin with segment {oldest} and begins with {first}"));
+            self.problems.push(format!("the task log starts at segment {first}, expected segment {oldest}"));
         }
         if let Some(known) = found.epoch.filter(|known| *known < epoch) {
             self.problems.push(format!(
-                "it has segments of term {epoch}, and the cluster's epoch is at {known}: that was made anew, and no leader \
-                 can fence this log"
+                "the task log has segments from epoch {epoch}, but the cluster epoch is {known}: the \
+                 epoch counter was recreated, so no leader can fence this log"
             ));
         }
     }
@@ -121,7 +123,8 @@ impl Survey {
                     if revision < newest.revision {
                         let (newer, there) = (newest.revision, newest.segment);
                         back.push(format!(
-                            "segment {name} has revision {revision} of {key:032x} behind revision {newer} in segment {there}"
+                            "segment {name} has revision {revision} of {key:032x}, which is older \
+                             than revision {newer} in segment {there}"
                         ));
                         continue;
                     }
@@ -147,16 +150,17 @@ impl Survey {
         for (key, body) in self.references() {
             // Listing the parts of a size that a damaged record claims could exhaust the memory.
             if body.bytes() > proto::FRAME_BYTES_MAX as u64 {
-                missing.push(format!("the payload of task {key:032x} claims {} bytes", body.bytes()));
+                missing.push(format!(
+                    "the payload of task {key:032x} has an invalid size of {} bytes",
+                    body.bytes()
+                ));
                 continue;
             }
             let names = body.parts();
             let lost = names.iter().filter(|name| !parts.contains_key(*name)).count();
             if lost > 0 {
-                missing.push(format!(
-                    "{lost} of {} parts of the payload of task {key:032x} are gone",
-                    names.len()
-                ));
+                missing
+                    .push(format!("{lost} of {} payload parts of task {key:032x} are missing", names.len()));
             }
             wanted.extend(names);
         }
@@ -165,7 +169,8 @@ impl Survey {
         (self.unreferenced, self.unreferenced_bytes) = (names.into_iter().collect(), bytes.iter().sum());
         if !self.unreferenced.is_empty() {
             self.notes.push(format!(
-                "{} parts of payloads ({} bytes) belong to no task: being submitted just now, or the next leader deletes them",
+                "{} payload parts ({} bytes) are unreferenced; unless they belong to a submission in \
+                 progress, the next leader will delete them",
                 self.unreferenced.len(),
                 self.unreferenced_bytes
             ));
@@ -178,7 +183,7 @@ impl Survey {
         problems.truncate(TOLD_MAX);
         self.problems.append(&mut problems);
         if more > 0 {
-            self.problems.push(format!("and {more} more like the last one"));
+            self.problems.push(format!("and {more} more similar problems"));
         }
     }
 
