@@ -177,185 +177,186 @@ pub enum Via {
     Peer,
 }
 
-/// A task to be accepted.
+/// A task to submit, with its ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submission {
-    /// The task's id, generated at random by the client.
+    /// The ID of the task, generated randomly by the client.
     pub id: TaskId,
-    /// Description of the task.
+    /// The task specification.
     #[serde(serialize_with = "crate::task::encoding::brief")]
     pub spec: TaskSpec,
 }
 
-/// Result of one submission.
+/// The result of submitting one task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Submitted {
     /// The task was accepted and stored durably.
     Accepted {
-        /// The accepted task.
+        /// The ID of the accepted task.
         id: TaskId,
     },
-    /// A task with the same id or idempotency key was accepted earlier.
+    /// A task with the same ID or idempotency key already exists.
     Existing {
-        /// The earlier task. Its id differs from the submitted one if the idempotency key matched.
+        /// The ID of the existing task. It differs from the submitted ID if the idempotency key matched.
         id: TaskId,
-        /// The earlier task's present state.
+        /// The current state of the existing task.
         state: TaskState,
     },
-    /// The task was refused; nothing was queued.
+    /// The task was rejected and not queued.
     Refused(ApiError),
 }
 
-/// Filter for a list of tasks. A task must match every condition that is set.
+/// A filter for listing tasks. A task must match every condition that is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListFilter {
     /// Matches tasks in this state.
     #[serde(default)]
     pub state: Option<TaskState>,
-    /// Matches tasks in any of these states or in `state`; empty = no condition.
+    /// Matches tasks in any of these states, or in `state`. Ignored if empty.
     #[serde(default)]
     pub states: Vec<TaskState>,
     /// Matches tasks of this kind.
     #[serde(default)]
     pub kind: Option<String>,
-    /// Matches tasks whose name contains this text.
+    /// Matches tasks whose name contains this string.
     #[serde(default)]
     pub name: Option<String>,
-    /// Matches tasks whose name begins with this text.
+    /// Matches tasks whose name starts with this prefix.
     #[serde(default)]
     pub name_prefix: Option<String>,
-    /// Matches tasks that ran on this node, as far as their records still contain the attempt.
+    /// Matches tasks that ran on this node. Only attempts that are still in the task's record are considered.
     #[serde(default)]
     pub node: Option<NodeId>,
     /// Matches tasks that require all of these labels.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// Matches tasks that this schedule created.
+    /// Matches tasks created by this schedule.
     #[serde(default)]
     pub schedule: Option<ScheduleName>,
-    /// Matches tasks accepted at or after this Unix time in milliseconds.
+    /// Matches tasks accepted at or after this time, in Unix milliseconds.
     #[serde(default)]
     pub since_ms: Option<u64>,
-    /// Matches tasks accepted before this Unix time in milliseconds.
+    /// Matches tasks accepted before this time, in Unix milliseconds.
     #[serde(default)]
     pub until_ms: Option<u64>,
-    /// Matches tasks that ended at or after this Unix time in milliseconds. Sorts the list by end time.
+    /// Matches tasks that finished at or after this time, in Unix milliseconds. If set, the list is sorted by finish time.
     #[serde(default)]
     pub ended_since_ms: Option<u64>,
-    /// Matches tasks that ended before this Unix time in milliseconds. Sorts the list by end time.
+    /// Matches tasks that finished before this time, in Unix milliseconds. If set, the list is sorted by finish time.
     #[serde(default)]
     pub ended_until_ms: Option<u64>,
-    /// Cursor from [`TaskPage::next`] of the previous page. A cursor stays valid whatever changes, also under another leader.
+    /// The cursor from [`TaskPage::next`] of the previous page. Cursors remain valid across task updates and leader changes.
     #[serde(default)]
     pub after: Option<String>,
-    /// Maximum number of tasks on the page. The server caps it at 1,000, at the size of a frame, and at the number of tasks that
-    /// it examines for one call.
+    /// The maximum number of tasks to return. The server also limits a page to 1,000 tasks, to the size of one frame, and to the
+    /// number of tasks that it scans per request.
     #[serde(default)]
     pub limit: Option<u32>,
 }
 
-/// A page of a list of tasks. It can contain fewer tasks than requested although more pages follow: only `next` tells.
+/// One page of a task list. A page can contain fewer tasks than requested even if more pages follow, so use `next` to detect the
+/// last page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct TaskPage {
     /// The tasks, newest first, without payloads.
     pub tasks: Vec<TaskView>,
-    /// Number of matching tasks on all pages. Only set if the filter has no conditions except states, because any other count
-    /// would have to examine every task.
+    /// The number of matching tasks across all pages. Set only if the filter has no conditions other than states, because any
+    /// other count would require a full scan.
     pub total: Option<u64>,
-    /// Cursor of the next page; none on the last one.
+    /// The cursor for the next page. Not set on the last page.
     #[serde(default)]
     pub next: Option<String>,
 }
 
-/// Explanation of a task's present state.
+/// An explanation of a task's current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Why {
-    /// Id of the task.
+    /// The ID of the task.
     pub id: TaskId,
-    /// The task's present state.
+    /// The current state of the task.
     pub state: TaskState,
     /// The reason, as a sentence.
     pub reason: String,
-    /// The command that would change the state, if there is one.
+    /// A command that would change the state, if any.
     #[serde(default)]
     pub remedy: Option<String>,
-    /// The task whose failure kept this one from starting, if the reason quotes how it ended.
+    /// The task whose failure prevented this task from starting. Set if `reason` includes the outcome of that task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<TaskId>,
-    /// Number of tasks that were cancelled because of this one and that a retry with dependents would restore. Absent if there
-    /// are none.
+    /// The number of tasks that were cancelled because of this task and that a retry with dependents would restore. Omitted if
+    /// zero.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cancelled_dependents: Option<u64>,
 }
 
-/// An error as it is shown to the user.
+/// An error returned by a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[error("{message}")]
 pub struct ApiError {
-    /// Category of the error, for scripts.
+    /// The machine-readable category of the error.
     pub kind: ApiErrorKind,
-    /// Text for the user: the operation that failed, on which object, and the remedy.
+    /// A human-readable message that names the failed operation and the affected object, and suggests a fix.
     pub message: String,
-    /// More precise category than `kind`, for programs that know it. Releases before 0.2.0 ignore it.
+    /// A more specific category than `kind`. Releases before 0.2.0 ignore this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<ApiErrorCode>,
 }
 
 impl ApiError {
-    /// Creates an error of `kind` with the text `message`.
+    /// Creates an error with the given kind and message.
     pub fn new(kind: ApiErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), code: None }
     }
 
-    /// Creates the error for a caller that may not make the call. Nothing was done.
+    /// Creates an error indicating that the caller is not permitted to make the request. The request was not executed.
     pub fn forbidden(message: impl Into<String>) -> Self {
         Self { code: Some(ApiErrorCode::Forbidden), ..Self::new(ApiErrorKind::Invalid, message) }
     }
 
-    /// Returns true if the node's access rules refused the call.
+    /// Returns `true` if the node's access rules denied the request.
     pub fn is_forbidden(&self) -> bool {
         self.code == Some(ApiErrorCode::Forbidden)
     }
 }
 
-/// Precise category of an [`ApiError`], beside its kind. New ones may be added.
+/// A more specific category of an [`ApiError`] than its kind. Later releases may add variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ApiErrorCode {
-    /// The caller's role does not permit the call.
+    /// The caller's role does not permit the request.
     Forbidden,
-    /// A task was not retried, because one of its dependencies has finished with a result that does not allow it to run.
+    /// The task was not retried because a dependency finished with a result that does not allow the task to run.
     UnmetDependency,
-    /// The category was added after this release.
+    /// A category added in a later release.
     #[serde(other)]
     Other,
 }
 
-/// Category of an [`ApiError`].
+/// The category of an [`ApiError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ApiErrorKind {
-    /// The request is not valid; retrying does not help.
+    /// The request is invalid and should not be retried.
     Invalid,
-    /// No task, node, schedule or service has this name or id.
+    /// No task, node, schedule or service with this name or ID exists.
     NotFound,
-    /// The prefix matches several tasks.
+    /// The ID prefix matches more than one task.
     Ambiguous,
-    /// The present state of the task, node or cluster does not allow the request.
+    /// The request conflicts with the current state of the task, node or cluster.
     Conflict,
-    /// The task database or the queue is full; a later attempt can succeed.
+    /// The task database or the queue is full. The request may succeed later.
     Full,
-    /// The cluster has no leader; nothing was done.
+    /// The cluster has no leader. The request was not executed.
     NoLeader,
-    /// The answer did not arrive in time; the request may or may not have been executed.
+    /// No response arrived in time. The request may or may not have been executed.
     Unknown,
-    /// An internal error: a bug, or a peer that does not follow the protocol.
+    /// An internal error, caused by a bug or by a peer that violates the protocol.
     Internal,
 }

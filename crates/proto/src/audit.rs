@@ -9,54 +9,54 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 
-/// Upper bound on the number of entries in an [`AuditPage`].
+/// The maximum number of entries in an [`AuditPage`].
 pub const ENTRIES_MAX: u32 = 1_000;
 
-/// An entry of the audit log.
+/// An entry in the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct AuditEntry {
-    /// Time of the answer by the node's wall clock: Unix time in milliseconds.
+    /// The time of the response according to the node's clock, in Unix milliseconds.
     pub at_ms: u64,
-    /// The node that was called.
+    /// The node that received the request.
     pub node: NodeId,
-    /// The caller, such as `user:ada`; `unknown` if the node could not tell.
+    /// The caller, such as `user:ada`, or `unknown` if the node could not identify the caller.
     pub who: String,
-    /// Origin of the connection: `unix`, or an address such as `127.0.0.1:41234`.
+    /// The source of the connection: `unix`, or an address such as `127.0.0.1:41234`.
     pub from: String,
-    /// Name of the RPC, such as `retry_with_dependents`.
+    /// The name of the RPC, such as `retry_with_dependents`.
     pub call: String,
-    /// Names and ids of the objects that the call is about: tasks, nodes, schedules, services.
+    /// The names and IDs of the tasks, nodes, schedules and services that the request refers to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub on: Vec<String>,
-    /// The order in a few words. Contains no arguments, variables or payloads of tasks.
+    /// A short summary of the request. Never contains task arguments, environment variables or payloads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
-    /// Result of the call.
+    /// The result of the request.
     pub answer: AuditAnswer,
-    /// Text of the error, if the caller got one.
+    /// The error message returned to the caller, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }
 
-/// Result of a call in the audit log.
+/// The result of an audited request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum AuditAnswer {
-    /// The order was executed.
+    /// The request was executed.
     Done,
-    /// The caller may not make this call; nothing was done.
+    /// The request was denied and not executed.
     Refused,
-    /// The call ended with an error; nothing was done.
+    /// The request failed and had no effect.
     Failed,
-    /// The result is not known: the answer came too late, or the caller did not wait for it.
+    /// The result is unknown because the response arrived too late or the caller did not wait for it.
     #[serde(other)]
     Unknown,
 }
 
 impl AuditAnswer {
-    /// Returns the result's name as it is displayed.
+    /// Returns the display name of the result.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Done => "done",
@@ -73,50 +73,50 @@ impl fmt::Display for AuditAnswer {
     }
 }
 
-/// Filter for the audit log. An entry must match every condition that is set.
+/// A filter for the audit log. An entry must match every condition that is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditFilter {
-    /// Matches entries written at or after this Unix time in milliseconds.
+    /// Matches entries written at or after this time, in Unix milliseconds.
     #[serde(default)]
     pub since_ms: Option<u64>,
-    /// Matches entries written before this Unix time in milliseconds.
+    /// Matches entries written before this time, in Unix milliseconds.
     #[serde(default)]
     pub until_ms: Option<u64>,
-    /// Matches entries about this object: the name of a task, node, schedule or service, or a task's id or its beginning (at least
-    /// 4 digits).
+    /// Matches entries that refer to this object: the name of a task, node, schedule or service, a task ID, or a task ID prefix
+    /// of at least 4 digits.
     #[serde(default)]
     pub on: Option<String>,
-    /// Matches entries of this caller: `user:ada`, or `ada` for a caller of any kind.
+    /// Matches entries for this caller: `user:ada`, or `ada` to match any kind of caller with that name.
     #[serde(default)]
     pub who: Option<String>,
-    /// Matches only refused calls.
+    /// Matches only denied requests.
     #[serde(default)]
     pub refused: bool,
-    /// Maximum number of entries on the page, 100 if none. The server caps it at [`ENTRIES_MAX`].
+    /// The maximum number of entries to return. Defaults to 100 and is capped at [`ENTRIES_MAX`].
     #[serde(default)]
     pub limit: Option<u32>,
 }
 
-/// Entries of the audit logs of all members.
+/// One page of audit log entries, merged from all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct AuditPage {
     /// The entries, newest first.
     pub entries: Vec<AuditEntry>,
-    /// True if older entries may match as well. Ask for them with [`AuditFilter::until_ms`].
+    /// Whether older entries may also match. Use [`AuditFilter::until_ms`] to fetch them.
     #[serde(default)]
     pub more: bool,
-    /// Members whose entries are missing or incomplete.
+    /// The members whose entries are missing or incomplete.
     #[serde(default)]
     pub missing: Vec<AuditGap>,
 }
 
-/// A member whose audit log is missing from an [`AuditPage`], or incomplete.
+/// A member whose entries in an [`AuditPage`] are missing or incomplete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct AuditGap {
-    /// The member.
+    /// The name of the member.
     pub node: NodeId,
-    /// The reason, as a clause that follows the node's name: "did not answer in time".
+    /// The reason, as a phrase to be printed after the node name.
     pub why: String,
 }

@@ -7,42 +7,43 @@ use serde::{Deserialize, Serialize};
 use crate::TaskId;
 use crate::api::ListFilter;
 
-/// Upper bound on the number of refused tasks that a [`BulkDone`] names.
+/// The maximum number of rejected tasks listed in a [`BulkDone`].
 pub const REFUSED_MAX: usize = 100;
 
-/// An order to cancel or retry all tasks that match a filter.
+/// A request to cancel or retry all tasks that match a filter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BulkOrder {
-    /// What to do with the tasks.
+    /// The action to apply to the tasks.
     pub action: BulkAction,
-    /// The tasks. The order is for all pages of the list, so that `after` and `limit` have to be empty.
+    /// Selects the tasks. The request applies to all matching tasks, so `after` and `limit` must not be set.
     #[serde(default)]
     pub filter: ListFilter,
-    /// Greatest number of tasks that may match. If more do, nothing is changed. Without this number the tasks are only counted.
+    /// The maximum number of tasks that may match. If more tasks match, none is changed. If not set, the tasks are only counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<u64>,
-    /// Matches only tasks of this owner, for example `user:ada`. A node sets it for callers that may change only their own tasks.
+    /// Matches only tasks with this owner, such as `user:ada`. The node sets this field for callers that may change only their
+    /// own tasks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// Time from [`BulkDone::as_of_ms`] of the count that the order is based on. Tasks that were accepted later, or that have ended
-    /// again since, do not match. An order with this time may be repeated if its answer was lost: no task is retried twice.
+    /// The [`BulkDone::as_of_ms`] of the count on which this request is based. Tasks that were accepted or finished again after
+    /// this time do not match. If set, the request can safely be repeated after a lost response: no task is retried twice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of_ms: Option<u64>,
 }
 
-/// What a [`BulkOrder`] does with tasks.
+/// The action that a [`BulkOrder`] applies to tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum BulkAction {
-    /// Cancels tasks that have not ended. Those that are being cancelled already do not match.
+    /// Cancels unfinished tasks. Tasks that are already being cancelled do not match.
     Cancel,
-    /// Queues tasks again that have ended without success.
+    /// Requeues tasks that finished unsuccessfully.
     Retry,
 }
 
 impl BulkAction {
-    /// Returns the action's name as it is displayed.
+    /// Returns the display name of the action.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Cancel => "cancel",
@@ -57,33 +58,34 @@ impl fmt::Display for BulkAction {
     }
 }
 
-/// Result of a [`BulkOrder`].
+/// The result of a [`BulkOrder`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct BulkDone {
-    /// Number of tasks that matched.
+    /// The number of matching tasks.
     pub matched: u64,
-    /// Number of tasks that were cancelled or queued again; 0 if the order only counted.
+    /// The number of tasks that were cancelled or requeued, or 0 if the tasks were only counted.
     pub done: u64,
-    /// Tasks for which the order was refused, at most [`REFUSED_MAX`].
+    /// The tasks for which the action was rejected, up to [`REFUSED_MAX`].
     #[serde(default)]
     pub refused: Vec<BulkRefused>,
-    /// Number of further refused tasks, which `refused` does not name.
+    /// The number of rejected tasks that are not listed in `refused`.
     #[serde(default)]
     pub refused_more: u64,
-    /// Time of the count by the leader's clock: Unix time in milliseconds. See [`BulkOrder::as_of_ms`].
+    /// The time of the count according to the leader's clock, in Unix milliseconds. See [`BulkOrder::as_of_ms`].
     #[serde(default)]
     pub as_of_ms: u64,
-    /// Retried tasks whose dependents remain cancelled, at most [`REFUSED_MAX`]. A retry with dependents restores these.
+    /// The retried tasks whose dependents remain cancelled, up to [`REFUSED_MAX`]. A retry with dependents restores those
+    /// dependents.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub with_cancelled_dependents: Vec<TaskId>,
 }
 
-/// A task that a [`BulkOrder`] matched and could not change.
+/// A task that matched a [`BulkOrder`] but could not be changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct BulkRefused {
-    /// Id of the task.
+    /// The ID of the task.
     pub id: TaskId,
     /// The reason, as a sentence.
     pub message: String,

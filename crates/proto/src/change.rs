@@ -10,70 +10,70 @@ use serde::{Deserialize, Serialize};
 
 use crate::{NodeId, TaskId};
 
-/// Number of changes that the leader keeps.
+/// The number of changes that the leader retains.
 pub const CHANGES_MAX: usize = 4_096;
 
-/// A part of the feed of changes.
+/// One page of the change feed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
     /// The changes, oldest first.
     pub changes: Vec<Change>,
-    /// Id to pass with the next call. It is set even if there are no changes.
+    /// The ID to pass in the next request. Set even if there are no changes.
     pub next: String,
-    /// True if changes may be missing in front of these, because another node leads now or the last seen change is too old.
-    /// Whoever shows lists has to read them again.
+    /// Whether earlier changes may have been missed, because the leader changed or the requested change is no longer retained.
+    /// If true, clients must reload any lists that they display.
     #[serde(default)]
     pub reset: bool,
 }
 
-/// Something that happened in the cluster. Its JSON form is stable.
+/// An event in the cluster. The JSON representation is stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Change {
-    /// Id of the change, `EPOCH.SEQUENCE`. Grows with every change, also when another node becomes leader.
+    /// The ID of the change, in the form `EPOCH.SEQUENCE`. IDs increase monotonically, even across leader changes.
     pub id: String,
-    /// Time of the change by the leader's clock: Unix time in milliseconds.
+    /// The time of the change according to the leader's clock, in Unix milliseconds.
     pub at_ms: u64,
-    /// Subject of the change.
+    /// The subject of the change.
     pub what: Subject,
-    /// The task, if the change is about a single one.
+    /// The affected task, if the change affects a single task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<TaskId>,
-    /// The node on which it happened, or that it happened to.
+    /// The node on which the change occurred, or the affected node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// State of the task or node since the change, for example `failed` or `silent`.
+    /// The new state of the task or node, such as `failed` or `silent`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// The change as a sentence without a full stop.
+    /// A description of the change, as a sentence without a final period.
     pub words: String,
 }
 
-/// Subject of a [`Change`].
+/// The subject of a [`Change`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Subject {
-    /// One task, or several that were submitted together.
+    /// A task, or several tasks that were submitted together.
     Task,
     /// A node.
     Node,
-    /// The leadership.
+    /// Cluster leadership.
     Leader,
     /// A virtual IP.
     Vip,
     /// A schedule.
     Schedule,
-    /// A setting of the whole cluster, such as a pause.
+    /// A cluster-wide setting, such as a pause.
     Cluster,
-    /// The subject was added after this release.
+    /// A subject added in a later release.
     #[serde(other)]
     Other,
 }
 
 impl Subject {
-    /// Returns the subject's name as it is displayed.
+    /// Returns the display name of the subject.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Task => "task",

@@ -8,22 +8,22 @@ use crate::NodeId;
 use crate::operate::Quota;
 use crate::schedule::{ScheduleName, ScheduleSpec};
 
-/// A request to replace the cluster's configuration, or to tell what that would change.
+/// A request to replace the cluster configuration, or to preview the resulting changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigChange {
-    /// Text of the new configuration, TOML.
+    /// The new configuration, as TOML.
     pub text: String,
-    /// Revision that has to be the current one; none = any.
+    /// The expected current revision. If not set, any revision is replaced.
     #[serde(default)]
     pub expected: Option<u64>,
-    /// True if nothing is to be changed.
+    /// Whether to report the changes without applying them.
     #[serde(default)]
     pub dry_run: bool,
-    /// The caller to whom the schedules' tasks belong, as access rules name it: `user:ada`. Set by the node that accepts the
-    /// request, whatever the caller writes here; none if that node cannot tell.
+    /// The owner of the tasks that the schedules create, as named in access rules, such as `user:ada`. The receiving node
+    /// overwrites this field with the caller's identity, or clears it if the caller cannot be identified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<Box<str>>,
-    /// The node that accepts the request, which sets this field, too.
+    /// The node that received the request. That node overwrites this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<NodeId>,
 }

@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 use crate::schedule::ScheduleName;
 use crate::status::{ClusterStatus, RemedyCommand};
 
-/// A problem and its remedy.
+/// A problem and a suggested fix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Finding {
-    /// Description of the problem and its cause.
+    /// A description of the problem and its cause.
     pub problem: String,
-    /// Remedy for the problem, if there is one.
+    /// A hint on how to fix the problem, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
-    /// Command of the remedy, if it can be typed. The text of the remedy contains it.
+    /// The command that the hint suggests, if any. The hint also contains the command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<RemedyCommand>,
 }
@@ -37,19 +37,19 @@ pub fn further_remedies(status: &ClusterStatus) -> impl Iterator<Item = &str> {
         .filter(move |remedy| seen.insert(remedy))
 }
 
-/// Work that the cluster has accepted and does not start.
+/// Work that the cluster has accepted but is not starting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct StalledWork {
-    /// Number of schedules whose runs do not start.
+    /// The number of schedules whose runs are not starting.
     pub schedules: u64,
-    /// Causes for the first few of these schedules, by name.
+    /// The causes for the first few of these schedules, keyed by schedule name.
     pub first_schedules: BTreeMap<ScheduleName, Finding>,
-    /// Number of queued tasks that no available node can run, including runs of schedules.
+    /// The number of queued tasks that no available node can run, including runs of schedules.
     pub tasks: u64,
-    /// Cause for one of these tasks.
+    /// The cause for one of these tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_task: Option<Finding>,
 }

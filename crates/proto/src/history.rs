@@ -4,28 +4,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::task::TaskState;
 
-/// A change of a task's state, kept for the task's history. Starts and ends of attempts are not recorded as steps, nor is the
-/// final state, because the task's record has other fields for them.
+/// A state transition in a task's history. The start and end of each attempt and the final state are not recorded as steps,
+/// because the task has separate fields for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Step {
-    /// Time of the change, by the leader's clock: Unix time in milliseconds.
+    /// The time of the transition according to the leader's clock, in Unix milliseconds.
     pub at_ms: u64,
-    /// The new state. If it is a final state, the task became active again later, through a retry or because its outcome was
-    /// corrected.
+    /// The new state. A final state appears here only if the task later became active again, because it was retried or its
+    /// outcome was corrected.
     pub state: TaskState,
-    /// End of the waiting period that begins with this step, if it has one: Unix time in milliseconds.
+    /// The end of the waiting period that starts with this step, if any, in Unix milliseconds.
     #[serde(default)]
     pub until_ms: Option<u64>,
 }
 
-/// The remembered [`Step`]s of a task, oldest first.
+/// The retained [`Step`]s of a task, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Steps {
-    /// The first and the newest steps. Steps between them are dropped if there are too many.
+    /// The earliest and the most recent steps. If there are too many steps, those in between are dropped.
     pub steps: Vec<Step>,
-    /// Number of steps dropped between the first and the newest ones.
+    /// The number of steps that were dropped between the earliest and the most recent ones.
     #[serde(default)]
     pub forgotten: u32,
 }

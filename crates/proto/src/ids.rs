@@ -6,9 +6,9 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// Error for a text that is not a valid identifier.
+/// The error returned when a string is not a valid identifier.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a {what}: {rule}")]
+#[error("invalid {what} {text:?}: {rule}")]
 pub struct InvalidId {
     what: &'static str,
     text: String,
@@ -24,7 +24,7 @@ pub(crate) fn parse_label(what: &'static str, text: &str) -> Result<String, Inva
     is_label.then(|| text.to_owned()).ok_or_else(|| InvalidId {
         what,
         text: text.chars().take(80).collect(),
-        rule: "use 1 to 63 of a-z, 0-9 and '-', with no '-' at either end",
+        rule: "expected 1 to 63 lowercase letters, digits or hyphens, with no leading or trailing hyphen",
     })
 }
 
@@ -42,7 +42,7 @@ macro_rules! label_id {
         pub struct $name(String);
 
         impl $name {
-            /// Returns the name as text.
+            /// Returns the name as a string slice.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -80,9 +80,9 @@ macro_rules! label_id {
 pub(crate) use label_id;
 
 label_id!(
-    /// A node's name: a DNS label, that is 1–63 of `a-z`, `0-9` and `-`, not starting or ending with `-`.
+    /// The name of a node. A name is a DNS label: 1 to 63 characters from `a-z`, `0-9` and `-`, with no leading or trailing `-`.
     NodeId,
-    "node id"
+    "node ID"
 );
 
 macro_rules! uuid_id {
@@ -98,26 +98,26 @@ macro_rules! uuid_id {
         pub struct $name(Uuid);
 
         impl Serialize for $name {
-            /// Serializes to hexadecimal digits in human-readable formats, and to 16 bytes in binary formats.
+            /// Serializes the ID as hexadecimal digits in human-readable formats, and as 16 bytes in binary formats.
             fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
                 if to.is_human_readable() { to.collect_str(self) } else { self.0.serialize(to) }
             }
         }
 
         impl $name {
-            /// Wraps 128 random bits drawn by the caller.
+            /// Creates an ID from 128 random bits supplied by the caller.
             pub const fn from_u128(bits: u128) -> Self {
                 Self(Uuid::from_u128(bits))
             }
 
-            /// Returns the 128 bits.
+            /// Returns the ID as a 128-bit integer.
             pub const fn as_u128(self) -> u128 {
                 self.0.as_u128()
             }
         }
 
         impl fmt::Display for $name {
-            /// Writes 32 lower-case hexadecimal digits.
+            /// Formats the ID as 32 lowercase hexadecimal digits.
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 fmt::Display::fmt(&self.0.simple(), f)
             }
@@ -130,7 +130,7 @@ macro_rules! uuid_id {
                 Uuid::try_parse(text).map(Self).map_err(|_| InvalidId {
                     what: $what,
                     text: text.chars().take(80).collect(),
-                    rule: "use 32 hexadecimal digits",
+                    rule: "expected 32 hexadecimal digits",
                 })
             }
         }
@@ -138,30 +138,31 @@ macro_rules! uuid_id {
 }
 
 uuid_id!(
-    /// Id of a task. The *client* generates it and reuses it when it retries, so that a lost reply never duplicates a task.
+    /// The ID of a task. The client generates the ID and reuses it when retrying a submission, so a lost response never
+    /// duplicates a task.
     TaskId,
-    "task id"
+    "task ID"
 );
 uuid_id!(
-    /// Id of a schedule. The ids of the schedule's tasks are derived from it, so they never repeat, even if a later schedule has
-    /// the same name.
+    /// The ID of a schedule. The IDs of the schedule's tasks are derived from it, so they remain unique even if a later schedule
+    /// reuses the name.
     ScheduleId,
-    "schedule id"
+    "schedule ID"
 );
 uuid_id!(
-    /// Id of a cluster, stored in the coordination service. After the service was wiped or restored, the cluster gets a new id,
-    /// so that nodes with the old id are kept out.
+    /// The ID of a cluster, stored in the coordination service. If the service is wiped or restored, the cluster gets a new ID
+    /// and rejects nodes that have the old one.
     ClusterId,
-    "cluster id"
+    "cluster ID"
 );
 uuid_id!(
-    /// Id of one incarnation of a node's daemon, drawn at random when the daemon starts.
+    /// The ID of one incarnation of a node, generated randomly each time the daemon starts.
     Incarnation,
     "incarnation"
 );
 
-/// Number of a leader's term; every later term of the cluster has a higher number. The coordination service stores it as the
-/// version of a znode.
+/// The number of a leader's term. Each term has a higher epoch than all earlier terms of the cluster. The coordination service
+/// stores the epoch as the version of a znode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(transparent)]
@@ -173,14 +174,14 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// Proof of a leader's authority, sent with its calls. A node refuses the token of another cluster, and a token whose epoch is
-/// lower than the highest one that the node has seen.
+/// A token that a leader sends with its requests to prove its authority. A node rejects tokens from other clusters and tokens
+/// with a lower epoch than the highest it has observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct FencingToken {
-    /// Id of the cluster that elected the leader.
+    /// The ID of the cluster that elected the leader.
     pub cluster: ClusterId,
-    /// Epoch of the leader's term.
+    /// The epoch of the leader's term.
     pub epoch: Epoch,
 }
 
@@ -190,12 +191,12 @@ impl fmt::Display for FencingToken {
     }
 }
 
-/// Id of one attempt at a task.
+/// The ID of one attempt of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AttemptId {
-    /// Id of the task.
+    /// The ID of the task.
     pub task: TaskId,
-    /// Number of the attempt, from 1.
+    /// The attempt number, starting at 1.
     pub number: u32,
 }
 
@@ -205,20 +206,20 @@ impl fmt::Display for AttemptId {
     }
 }
 
-/// Number of a runner's permission to run attempts. The leader grants it in heartbeat replies, and issues a new number after the
-/// permission has expired for lack of replies. Numbers grow across terms: the high 32 bits are the epoch.
+/// Identifies a runner's permission to run attempts. The leader issues grants in heartbeat responses. If a grant expires because
+/// no responses arrive, the leader issues a new one. Grants increase across terms because the high 32 bits contain the epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(transparent)]
 pub struct Grant(pub u64);
 
 impl Grant {
-    /// Returns the `n`th grant that the leader of `epoch` issues to one runner.
+    /// Returns the `n`th grant that the leader of `epoch` issues to a runner.
     pub const fn new(epoch: Epoch, n: u32) -> Self {
         Self((epoch.0 << 32) | n as u64)
     }
 
-    /// Returns the next grant of the same term.
+    /// Returns the next grant in the same term.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)

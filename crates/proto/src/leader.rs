@@ -101,7 +101,7 @@ pub struct OutcomeReport {
 
 /// Error of a node that does not lead, or whose lease is not valid at the moment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{node} does not lead{}", leader.as_deref().map(|l| format!("; the leader is {l}")).unwrap_or_default())]
+#[error("node {node} is not the leader{}", leader.as_deref().map(|l| format!("; the leader is {l}")).unwrap_or_default())]
 pub struct NotLeading {
     /// The node that was asked.
     pub node: NodeId,

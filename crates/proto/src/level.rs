@@ -34,7 +34,7 @@ pub const THIRD: u32 = 3;
 pub const HOOKS: u32 = 2;
 
 /// Description of the feature behind [`HOOKS`], as an argument for [`Levels::require`].
-pub const HOOKS_ARE: &str = "commands to run after a failure (--on-failure)";
+pub const HOOKS_ARE: &str = "failure hooks (--on-failure)";
 
 /// Lowest level at which commands can require an [`Ability`](crate::task::Ability) or a [secret](crate::task::secret) of their
 /// node.
@@ -42,14 +42,14 @@ pub const ABILITIES: u32 = 2;
 
 /// Description of the feature behind [`ABILITIES`], as an argument for [`Levels::require`].
 pub const ABILITIES_ARE: &str =
-    "secrets (--secret), --pid-namespace never and limits of a whole task (--task-memory-max and others)";
+    "secrets (--secret), --pid-namespace never and task-wide limits (such as --task-memory-max)";
 
 /// Lowest level at which the cluster's configuration can have schedules and quotas beside virtual IPs. Older releases refuse a text
 /// with these sections, and would keep the virtual IPs that they had.
 pub const WORKLOAD: u32 = 2;
 
 /// Description of the feature behind [`WORKLOAD`], as an argument for [`Levels::require`].
-pub const WORKLOAD_ARE: &str = "schedules and quotas in the cluster's configuration";
+pub const WORKLOAD_ARE: &str = "schedules and quotas in the cluster configuration";
 
 /// Upper bound on the nodes that a message lists by name. Further nodes are only counted, which keeps the message to one readable
 /// sentence.
@@ -86,14 +86,14 @@ pub struct FinishUpgrade {
     pub without: Vec<NodeId>,
 }
 
-/// Result of finishing an upgrade.
+/// The result of finishing an upgrade.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeFinished {
-    /// The cluster's level now.
+    /// The current feature level of the cluster.
     pub level: u32,
-    /// The cluster's level before the order.
+    /// The feature level of the cluster before the request.
     pub was: u32,
-    /// Remarks for the operator, one sentence each.
+    /// Notes for the operator, one sentence each.
     #[serde(default)]
     pub notes: Vec<String>,
 }
@@ -121,8 +121,10 @@ impl Levels {
         } else {
             format!("{}: upgrade {}, then run {FINISH}", releases(&behind), names(nodes(&behind)))
         };
-        let message =
-            format!("{what} need level {level}, and the cluster is at level {}; {next}", self.cluster);
+        let message = format!(
+            "{what} require feature level {level}, but the cluster is at level {}; {next}",
+            self.cluster
+        );
         Err(ApiError::new(ApiErrorKind::Conflict, message))
     }
 
@@ -147,11 +149,12 @@ impl Levels {
         match (older.is_empty(), rises) {
             (true, false) => None,
             (true, true) => Some(format!(
-                "every node runs {}: {FINISH} allows what is new in it; until then each can go back to the release before",
+                "all nodes run {}: run {FINISH} to enable its new features; until then, nodes can be \
+                 downgraded to the previous release",
                 newest.release
             )),
             (false, rises) => {
-                let then = if rises { format!(", then {FINISH}") } else { String::new() };
+                let then = if rises { format!(", then run {FINISH}") } else { String::new() };
                 Some(format!("{}: upgrade {}{then}", releases(&all), names(nodes(&older))))
             }
         }
@@ -225,13 +228,15 @@ mod tests {
             (levels(1, &[]), None),
             (
                 levels(1, &[new("n2"), old, new("n1")]),
-                Some("n1 and n2 run 0.2.0, n3 runs 0.1.0: upgrade n3, then `taskd cluster finish-upgrade`"),
+                Some(
+                    "n1 and n2 run 0.2.0, n3 runs 0.1.0: upgrade n3, then run `taskd cluster finish-upgrade`",
+                ),
             ),
             (
                 levels(1, &[new("n1"), new("n2")]),
                 Some(
-                    "every node runs 0.2.0: `taskd cluster finish-upgrade` allows what is new in it; until then each can go \
-                     back to the release before",
+                    "all nodes run 0.2.0: run `taskd cluster finish-upgrade` to enable its new features; until then, nodes \
+                     can be downgraded to the previous release",
                 ),
             ),
             // A release of the same level: nothing is to be finished.
@@ -249,12 +254,14 @@ mod tests {
             (levels(2, &[new]), None),
             (
                 levels(1, &[new]),
-                Some("hooks need level 2, and the cluster is at level 1; run `taskd cluster finish-upgrade`"),
+                Some(
+                    "hooks require feature level 2, but the cluster is at level 1; run `taskd cluster finish-upgrade`",
+                ),
             ),
             (
                 levels(1, &[new, ("n2", "0.1.0", 1), ("n3", "0.1.0", 1)]),
                 Some(
-                    "hooks need level 2, and the cluster is at level 1; n2 and n3 run 0.1.0: upgrade n2 and n3, then run \
+                    "hooks require feature level 2, but the cluster is at level 1; n2 and n3 run 0.1.0: upgrade n2 and n3, then run \
                      `taskd cluster finish-upgrade`",
                 ),
             ),

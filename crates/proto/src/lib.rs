@@ -39,17 +39,17 @@ pub use ids::{
     AttemptId, ClusterId, Epoch, FencingToken, Grant, Incarnation, InvalidId, NodeId, ScheduleId, TaskId,
 };
 
-/// Upper bound on the payload of one task, in bytes. Larger data belongs on shared storage.
+/// The maximum size of a task's payload, in bytes. Keep larger data on shared storage.
 pub const PAYLOAD_BYTES_MAX: usize = 256 * 1024;
 
-/// Upper bound on the number of tasks that a client submits in one call.
+/// The maximum number of tasks that a client submits in one request.
 pub const BATCH_TASKS_MAX: usize = 1_000;
 
-/// Upper bound on the payloads that a client submits in one call, in bytes altogether.
+/// The maximum total size of the payloads that a client submits in one request, in bytes.
 pub const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Upper bound on a frame, the unit of data on a connection, in bytes. Leaves room for a batch of submissions with payloads.
 pub const FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// TCP port on which a node listens unless configured otherwise.
+/// The default TCP port of a node.
 pub const DEFAULT_PORT: u16 = 10601;

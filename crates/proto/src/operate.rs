@@ -10,79 +10,81 @@ use crate::finding::StalledWork;
 use crate::runner::NodeFault;
 use crate::schedule::SchedulesAhead;
 
-/// Upper bound on the length of an order's reason, and of its author's name, in bytes.
+/// The maximum length of a command's reason and of its author's name, in bytes.
 pub const REASON_BYTES_MAX: usize = 512;
 
-/// Upper bound on the number of drained nodes in a cluster, and on the number of quotas.
+/// The maximum number of drained nodes in a cluster, and the maximum number of quotas.
 pub const SETTINGS_MAX: usize = 2_000;
 
-/// Upper bound on the time between a drain order and its deadline, in milliseconds: a year.
+/// The maximum drain deadline, in milliseconds from the time of the request (one year).
 pub const DEADLINE_MS_MAX: u64 = 366 * 24 * 3_600_000;
 
-/// Author, reason and time of an operator's order.
+/// The author, reason and time of an administrative command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Said {
-    /// Name of the author as the client reports it. Informative: it is not verified.
+    /// The name of the author, as reported by the client. The name is informational and is not verified.
     #[serde(default)]
     pub by: Option<String>,
-    /// The author's reason for the order.
+    /// The reason given by the author.
     #[serde(default)]
     pub reason: Option<String>,
-    /// Time of the order by the leader's clock: Unix time in milliseconds.
+    /// The time of the command according to the leader's clock, in Unix milliseconds.
     #[serde(default)]
     pub at_ms: u64,
 }
 
-/// Settings of a drained node, which gets no new attempts.
+/// The drain settings of a node. A drained node receives no new attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Drain {
-    /// Author, reason and time of the drain.
+    /// The author, reason and time of the drain.
     pub said: Said,
-    /// Unix time in milliseconds at which attempts that still run on the node are ended and queued again; none = they may finish.
+    /// The time at which attempts still running on the node are terminated and requeued, in Unix milliseconds. If not set, they
+    /// run to completion.
     #[serde(default)]
     pub deadline_ms: Option<u64>,
 }
 
-/// An operator's order.
+/// An administrative command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OperateOrder {
-    /// Drains a node: the node gets no new attempts. Its running attempts may finish, or are ended at the deadline if the order
-    /// has one.
+    /// Drains a node so that it receives no new attempts. Running attempts continue until they finish or until the deadline, if
+    /// one is set.
     Drain {
         /// The node to drain.
         node: NodeId,
-        /// Milliseconds until attempts that still run on the node are ended and queued again; 0 = at once, none = never.
+        /// The time until attempts still running on the node are terminated and requeued, in milliseconds. If 0, they are
+        /// terminated immediately. If not set, they run to completion.
         deadline_in_ms: Option<u64>,
-        /// Confirms that the node may be absent; without it, draining an unknown node is an error.
+        /// Allows draining a node that is absent. Otherwise, draining an unknown node is an error.
         absent: bool,
-        /// Author and reason; the leader adds the time.
+        /// The author and reason. The leader sets the time.
         said: Said,
     },
-    /// Ends a node's drain, so that it gets new attempts again.
+    /// Undrains a node so that it receives new attempts again.
     Undrain {
         /// The drained node.
         node: NodeId,
     },
     /// Pauses the cluster: no new attempts start on any node.
     Pause {
-        /// Author and reason; the leader adds the time.
+        /// The author and reason. The leader sets the time.
         said: Said,
     },
-    /// Ends the pause.
+    /// Resumes a paused cluster.
     Resume,
-    /// Sets the quota of a kind of tasks.
+    /// Sets the quota for a task kind.
     SetQuota {
-        /// The kind of tasks.
+        /// The task kind.
         kind: String,
-        /// The limits to change. A limit that is none keeps its present value.
+        /// The limits to change. Limits that are not set keep their current values.
         quota: Quota,
     },
-    /// Removes the quota of a kind of tasks.
+    /// Removes the quota for a task kind.
     RemoveQuota {
-        /// The kind of tasks.
+        /// The task kind.
         kind: String,
     },
 }
@@ -96,29 +98,29 @@ pub fn check_kind(kind: &str) -> Result<(), String> {
     if !kind.is_empty() && kind.len() <= 64 && kind.bytes().all(known) {
         return Ok(());
     }
-    Err(format!("{kind:?} is not a kind: use letters, digits, '.', '_' and '-'"))
+    Err(format!("invalid task kind {kind:?}: expected 1 to 64 letters, digits, '.', '_' or '-'"))
 }
 
-/// Limits for all tasks of one kind; none = no limit.
+/// Limits that apply to all tasks of one kind. A limit that is not set does not apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Quota {
-    /// Upper bound on the attempts that run at a time in the whole cluster.
+    /// The maximum number of concurrent attempts in the cluster.
     #[serde(default)]
     pub running: Option<u32>,
-    /// Upper bound on the attempts that run at a time on one node.
+    /// The maximum number of concurrent attempts on one node.
     #[serde(default)]
     pub per_node: Option<u32>,
-    /// Upper bound on the tasks that wait, for whatever reason. Further submissions are refused.
+    /// The maximum number of tasks that are waiting for any reason. Further submissions are rejected.
     #[serde(default)]
     pub queued: Option<u64>,
-    /// Upper bound on the total payload of all tasks that have not ended, in bytes. Further submissions are refused.
+    /// The maximum total payload size of all unfinished tasks, in bytes. Further submissions are rejected.
     #[serde(default)]
     pub bytes: Option<u64>,
 }
 
 impl Quota {
-    /// Returns this quota, changed by the limits that are set in `over`.
+    /// Returns this quota with each limit that is set in `over` replaced by that value.
     #[must_use]
     pub const fn with(self, over: Self) -> Self {
         const fn or<T: Copy>(first: Option<T>, second: Option<T>) -> Option<T> {
@@ -133,75 +135,75 @@ impl Quota {
     }
 }
 
-/// A kind's quota and its present use.
+/// The quota for a task kind and its current usage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct QuotaView {
-    /// The kind of tasks.
+    /// The task kind.
     pub kind: String,
-    /// The kind's limits.
+    /// The limits for this kind.
     pub quota: Quota,
-    /// Number of attempts that run or are being started.
+    /// The number of attempts that are running or starting.
     pub running: u64,
-    /// Number of waiting tasks.
+    /// The number of waiting tasks.
     pub queued: u64,
-    /// Total payload of the kind's tasks that have not ended, in bytes.
+    /// The total payload size of the unfinished tasks of this kind, in bytes.
     pub bytes: u64,
 }
 
-/// A node as the leader sees it.
+/// The leader's view of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct NodeView {
-    /// The node's name.
+    /// The name of the node.
     pub node: NodeId,
-    /// The node's present state.
+    /// The current state of the node.
     pub state: NodeState,
-    /// Settings of the node's drain, if it is drained.
+    /// The drain settings, if the node is drained.
     #[serde(default)]
     pub drain: Option<Drain>,
-    /// Number of slots that the node has.
+    /// The total number of slots on the node.
     pub slots: u32,
-    /// Number of slots in use.
+    /// The number of slots in use.
     pub used: u32,
-    /// Number of attempts that run on the node, or that may still run on it although the node does not answer.
+    /// The number of attempts that are running on the node, or that may still be running if the node is not responding.
     pub attempts: u64,
-    /// Labels of the node.
+    /// The labels of the node.
     pub labels: BTreeMap<String, String>,
-    /// Kinds of tasks that the node runs.
+    /// The task kinds that the node can run.
     pub kinds: Vec<String>,
-    /// Address of the node's runner; empty if unknown.
+    /// The address of the node's runner, or an empty string if unknown.
     pub address: String,
-    /// Milliseconds since the leader answered the node's last heartbeat; none if the present leader has received no heartbeat
-    /// from the node.
+    /// The time since the leader responded to the node's last heartbeat, in milliseconds. Not set if the current leader has not
+    /// received a heartbeat from the node.
     #[serde(default)]
     pub heard_ms: Option<u64>,
-    /// A failure on the node that prevents it from running tasks. The node's state is `stopping` while it lasts.
+    /// A fault that prevents the node from running tasks. The node's state is `stopping` until the fault clears.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<NodeFault>,
 }
 
-/// State of a node, as the leader sees it.
+/// The state of a node, as observed by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// The node accepts attempts.
+    /// The node accepts new attempts.
     Ready,
-    /// The node gets no new attempts, but some earlier attempts still run on it.
+    /// The node receives no new attempts, but earlier attempts are still running.
     Draining,
-    /// The node gets no new attempts, and runs none.
+    /// The node receives no new attempts and has no running attempts.
     Drained,
-    /// The node is being stopped, or has a [`NodeFault`].
+    /// The node is shutting down or has a [`NodeFault`].
     Stopping,
-    /// The node is a member, but the leader has received no heartbeat from it lately.
+    /// The node is a member, but the leader has not received a recent heartbeat from it.
     Silent,
     /// The node is not a member.
     Gone,
 }
 
 impl NodeState {
-    /// Returns the state's name as it is displayed.
+    /// Returns the display name of the state.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Ready => "ready",
@@ -214,40 +216,41 @@ impl NodeState {
     }
 }
 
-/// Answer to `operations`: drains, pause and quotas that operators have set, and the state of every node.
+/// The cluster's drain, pause and quota settings, and the state of every node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Operations {
-    /// Author, reason and time of the pause; none if the cluster is not paused.
+    /// The author, reason and time of the pause. Not set if the cluster is not paused.
     #[serde(default)]
     pub paused: Option<Said>,
-    /// Every node that the leader knows of, sorted by name.
+    /// All nodes known to the leader, sorted by name.
     pub nodes: Vec<NodeView>,
-    /// Quotas and their use, sorted by kind.
+    /// The quotas and their usage, sorted by kind.
     pub quotas: Vec<QuotaView>,
-    /// Schedules that create no tasks for now, because an earlier leader's clock was ahead; none if this affects no schedule.
+    /// The schedules that temporarily create no tasks because a previous leader's clock was ahead. Not set if no schedule is
+    /// affected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedules_ahead: Option<SchedulesAhead>,
-    /// Schedules and tasks that do not start; none if there are none.
+    /// The schedules and tasks that are not starting, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stalled_work: Option<StalledWork>,
 }
 
-/// Result of releasing the tasks of a node.
+/// The result of releasing a node's tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct NodeReleased {
-    /// Number of attempts that were given up. Zero if the node had no unfinished attempts.
+    /// The number of attempts that were abandoned, or 0 if the node had no unfinished attempts.
     pub attempts: u64,
 }
 
-/// Result of an [`OperateOrder`].
+/// The result of an [`OperateOrder`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct OperateDone {
-    /// True if the order changed a setting.
+    /// Whether the command changed a setting.
     pub changed: bool,
-    /// The settings and nodes after the order.
+    /// The settings and node states after the command.
     pub now: Operations,
 }

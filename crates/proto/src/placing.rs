@@ -8,35 +8,35 @@ use serde::{Deserialize, Serialize};
 
 use crate::task::InvalidSpec;
 
-/// Label that every node carries; its value is the node's name.
+/// The label that is set on every node. Its value is the name of the node.
 pub const NODE_LABEL: &str = "node";
 
-/// Rules about the nodes on which a task may run. Kept apart from the task's other [`Rules`](crate::task::Rules), since most
-/// tasks have none.
+/// Placement rules that select the nodes on which a task may run. They are separate from the other [`Rules`](crate::task::Rules)
+/// because most tasks have none.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Placing {
-    /// Conditions that a node must meet to get the task. All of them must hold.
+    /// Required conditions. A node must meet all of them to run the task.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "schema", schema(value_type = Vec<String>))]
     pub require: Vec<Term>,
-    /// Conditions that a node should meet. The task goes to a node with free slots that meets as many of these conditions as
-    /// possible.
+    /// Preferred conditions. Among the nodes with free slots, the task is placed on one that meets the most conditions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "schema", schema(value_type = Vec<String>))]
     pub prefer: Vec<Term>,
-    /// Key for spreading tasks over the nodes. The task goes to a node with free slots that runs as few tasks with the same key
-    /// as possible.
+    /// A key for spreading tasks across nodes. Among the nodes with free slots, the task is placed on one that runs the fewest
+    /// tasks with the same key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread: Option<String>,
-    /// Number of the node's slots that the task occupies.
+    /// The number of slots that the task occupies.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub slots: u32,
-    /// User as whom the task's command runs, which the node must permit. The leader takes it from the payload of the kind `exec`.
+    /// The user that the task's command runs as. The node must allow this user. The leader copies the value from the `exec`
+    /// payload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// Abilities that the node must have to run the task's command, each an [`Ability`](crate::task::Ability) by its flag. The
-    /// leader derives them from the payload of the kind `exec`.
+    /// The capabilities that a node needs to run the task's command, each given as the flag of an
+    /// [`Ability`](crate::task::Ability). The leader derives them from the `exec` payload.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub abilities: Vec<String>,
 }
@@ -51,7 +51,7 @@ const fn is_one(slots: &u32) -> bool {
 }
 
 impl Default for Placing {
-    /// Returns rules that allow every node and occupy one slot.
+    /// Returns rules that allow any node and require one slot.
     fn default() -> Self {
         Self {
             require: Vec::new(),
@@ -65,15 +65,15 @@ impl Default for Placing {
 }
 
 impl Placing {
-    /// Upper bound on the conditions of one task, required and preferred ones together.
+    /// The maximum number of required and preferred conditions per task, combined.
     pub const TERMS_MAX: usize = 32;
-    /// Upper bound on the slots that one task may occupy.
+    /// The maximum number of slots that one task may occupy.
     pub const SLOTS_MAX: u32 = 100_000;
 
     pub(crate) fn check(&self) -> Result<(), InvalidSpec> {
         let count = self.require.len() + self.prefer.len();
         if count > Self::TERMS_MAX {
-            let what = "terms about its node";
+            let what = "placement conditions";
             return Err(InvalidSpec::TooMany { what, count, limit: Self::TERMS_MAX });
         }
         for term in self.require.iter().chain(&self.prefer) {
@@ -84,7 +84,7 @@ impl Placing {
             return Err(InvalidSpec::EmptySpread);
         }
         if spread.len() > 128 {
-            let what = "the key to spread by";
+            let what = "the spread key";
             return Err(InvalidSpec::TooLong { what, chars: spread.len(), limit: 128 });
         }
         if self.slots == 0 || self.slots > Self::SLOTS_MAX {
@@ -94,8 +94,8 @@ impl Placing {
     }
 }
 
-/// A condition on a node's label: `KEY=VALUE` or `KEY!=VALUE`, with several values separated by `|`; `KEY` if the label must
-/// exist, `!KEY` if it must not.
+/// A condition on a node label. The forms are `KEY=VALUE` and `KEY!=VALUE`, where multiple values are separated by `|`; `KEY`,
+/// which requires the label to exist; and `!KEY`, which requires it to be absent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Term {
@@ -108,7 +108,7 @@ pub struct Term {
 }
 
 impl Term {
-    /// Returns true if a node with these labels meets the condition. `KEY!=VALUE` also holds if the node lacks the label.
+    /// Returns `true` if a node with these labels meets the condition. A node that lacks the label meets `KEY!=VALUE`.
     pub fn is_met_by(&self, labels: &BTreeMap<String, String>) -> bool {
         let has = match labels.get(&self.key) {
             Some(value) => self.values.is_none() || self.values().any(|accepted| accepted == value),
@@ -117,7 +117,7 @@ impl Term {
         has != self.not
     }
 
-    /// Returns the label and its value if the condition is a plain `KEY=VALUE`.
+    /// Returns the key and value if the condition has the form `KEY=VALUE` with a single value.
     pub fn label(&self) -> Option<(&str, &str)> {
         match &self.values {
             Some(value) if !self.not && !value.contains('|') => Some((&self.key, value)),
@@ -125,7 +125,7 @@ impl Term {
         }
     }
 
-    /// Returns the opposite condition, for labels that are to be avoided.
+    /// Returns the negation of this condition.
     #[must_use]
     pub fn negated(self) -> Self {
         Self { not: !self.not, ..self }
@@ -137,15 +137,14 @@ impl Term {
 
     fn check(&self) -> Result<(), InvalidSpec> {
         let longest = self.values().map(str::len).max().unwrap_or(0);
-        for (what, chars, limit) in [("a label's key", self.key.len(), 64), ("a label's value", longest, 256)]
-        {
+        for (what, chars, limit) in [("a label key", self.key.len(), 64), ("a label value", longest, 256)] {
             if chars > limit {
                 return Err(InvalidSpec::TooLong { what, chars, limit });
             }
         }
         let count = self.values().count();
         if count > 16 {
-            return Err(InvalidSpec::TooMany { what: "values of a label", count, limit: 16 });
+            return Err(InvalidSpec::TooMany { what: "values for one label", count, limit: 16 });
         }
         Ok(())
     }
@@ -163,9 +162,9 @@ impl fmt::Display for Term {
     }
 }
 
-/// Error for a text that is not a [`Term`].
+/// The error returned when a string is not a valid [`Term`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} says nothing about a label: use KEY=VALUE, KEY!=VALUE, KEY=ONE|OTHER, KEY or !KEY")]
+#[error("invalid label condition {0:?}: expected KEY=VALUE, KEY!=VALUE, KEY=ONE|OTHER, KEY or !KEY")]
 pub struct NoTerm(pub String);
 
 impl FromStr for Term {

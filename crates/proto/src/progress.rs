@@ -6,26 +6,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::AttemptId;
 
-/// Upper bound on the size of a checkpoint, in bytes. Larger data belongs on shared storage.
+/// The maximum size of a checkpoint, in bytes. Keep larger data on shared storage.
 pub const CHECKPOINT_BYTES_MAX: usize = 4 * 1024;
-/// Upper bound on a progress message, in bytes. Longer messages are truncated.
+/// The maximum length of a progress message, in bytes. Longer messages are truncated.
 pub const MESSAGE_BYTES_MAX: usize = 256;
 
-/// Progress of an attempt, as reported by the attempt itself.
+/// The progress reported by an attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Progress {
-    /// Percentage of the work that is done, 0 to 100.
+    /// The percentage of work completed, from 0 to 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub percent: Option<u8>,
-    /// Message for users, one line.
+    /// A single-line, human-readable message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }
 
 impl Progress {
-    /// Creates a progress report within the limits: more than 100 percent becomes 100, and the message is truncated to its first
-    /// line and to [`MESSAGE_BYTES_MAX`].
+    /// Creates a progress report. The percentage is clamped to 100, and the message is truncated to its first line and to
+    /// [`MESSAGE_BYTES_MAX`] bytes.
     pub fn new(percent: Option<u8>, message: Option<&str>) -> Self {
         let message = message.and_then(|text| text.lines().next()).map(|line| {
             let mut line = line.trim().to_owned();
@@ -38,7 +38,7 @@ impl Progress {
         }
     }
 
-    /// Returns true if there is neither a percentage nor a message.
+    /// Returns `true` if the report has neither a percentage nor a message.
     pub const fn is_empty(&self) -> bool {
         self.percent.is_none() && self.message.is_none()
     }
@@ -55,7 +55,8 @@ impl fmt::Display for Progress {
     }
 }
 
-/// State that an attempt saves for the next attempt at the same task: at most [`CHECKPOINT_BYTES_MAX`] bytes, opaque to taskd.
+/// State that an attempt saves for the next attempt of the same task. The contents are opaque to taskd and limited to
+/// [`CHECKPOINT_BYTES_MAX`] bytes.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Checkpoint(#[serde(with = "serde_bytes")] Vec<u8>);
@@ -64,7 +65,7 @@ impl Checkpoint {
     /// Creates a checkpoint from `bytes`.
     ///
     /// # Errors
-    /// There are more than [`CHECKPOINT_BYTES_MAX`] bytes.
+    /// Returns an error if `bytes` is longer than [`CHECKPOINT_BYTES_MAX`].
     pub fn new(bytes: impl Into<Vec<u8>>) -> Result<Self, CheckpointTooLarge> {
         let bytes = bytes.into();
         if bytes.len() > CHECKPOINT_BYTES_MAX {
@@ -79,7 +80,7 @@ impl Checkpoint {
         &self.0
     }
 
-    /// Returns the saved bytes, without a copy.
+    /// Consumes the checkpoint and returns its bytes without copying them.
     pub fn into_bytes(self) -> Vec<u8> {
         self.0
     }
@@ -91,13 +92,14 @@ impl fmt::Debug for Checkpoint {
     }
 }
 
-/// Error for a checkpoint above the limit. The previous checkpoint stays valid.
+/// The error returned when a checkpoint exceeds the size limit. The previous checkpoint remains valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the checkpoint has {bytes} bytes, the limit is {CHECKPOINT_BYTES_MAX}: keep the data on shared storage and save where it is"
+    "checkpoint is too large ({bytes} bytes, maximum {CHECKPOINT_BYTES_MAX}): keep the data on shared \
+     storage and save its location instead"
 )]
 pub struct CheckpointTooLarge {
-    /// Size of the refused checkpoint, in bytes.
+    /// The size of the rejected checkpoint, in bytes.
     pub bytes: usize,
 }
 

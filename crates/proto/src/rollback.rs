@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Result of accepting a rollback.
+/// The result of accepting a rollback.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RollbackAccepted {
-    /// Evidence of the rollback that was accepted. `None` if no rollback was pending, so that nothing was changed.
+    /// The evidence for the accepted rollback. Not set if no rollback was pending, in which case nothing was changed.
     pub evidence: Option<String>,
-    /// Time until all attempts from before the rollback have ended and the cluster resumes, in milliseconds.
+    /// The time until all attempts started before the rollback have terminated and the cluster resumes, in milliseconds.
     pub resumes_in_ms: u64,
 }

@@ -86,22 +86,22 @@ pub enum StartReply {
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
     /// The runner has seen a newer leader.
-    #[error("the token is stale: epoch {seen} has been seen")]
+    #[error("stale fencing token: the runner has already observed epoch {seen}")]
     StaleToken {
         /// The highest epoch that the runner has seen.
         seen: Epoch,
     },
     /// The caller leads another cluster.
-    #[error("the token is of another cluster")]
+    #[error("the fencing token belongs to another cluster")]
     ForeignCluster,
     /// The runner's node has restarted since the leader last heard of it.
-    #[error("this runner is incarnation {current}")]
+    #[error("incarnation mismatch: the runner's current incarnation is {current}")]
     WrongIncarnation {
         /// The node's present incarnation, which changes with every restart.
         current: Incarnation,
     },
     /// The request does not name the runner's present grant, which has expired or was replaced by a new one.
-    #[error("the grant is not current")]
+    #[error("the grant has expired or been replaced")]
     WrongGrant {
         /// The present grant, if there is one.
         current: Option<Grant>,
@@ -110,10 +110,10 @@ pub enum Refusal {
     #[error("the runner is draining")]
     Draining,
     /// The runner does not know the attempt, or no longer knows it.
-    #[error("no such attempt here")]
+    #[error("attempt not found on this node")]
     NoSuchAttempt,
     /// The attempt's output was deleted because of its age.
-    #[error("its {bytes} bytes of output were removed, because they were old or others needed the room")]
+    #[error("the attempt's output ({bytes} bytes) was removed because it expired or to free space")]
     OutputRemoved {
         /// Size that the output had, in bytes.
         bytes: u64,
@@ -164,16 +164,16 @@ pub struct Outcome {
 /// of the protocol: released runners report such a stop only by this text.
 pub const NODE_STOPPED: &str = "the node was stopped";
 
-/// A failure on a node that prevents it from running tasks.
+/// A fault that prevents a node from running tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct NodeFault {
-    /// Description of the failure, as a clause that follows the node's name: "cannot write below /var/lib/taskd/runner: No space
-    /// left on device".
+    /// A description of the fault, as a phrase to be printed after the node name, such as "cannot write to
+    /// /var/lib/taskd/runner: No space left on device".
     pub words: String,
-    /// What to do about the failure.
+    /// A hint on how to fix the fault.
     pub remedy: String,
-    /// Start of the failure by the node's clock: Unix time in milliseconds.
+    /// The time at which the fault began according to the node's clock, in Unix milliseconds.
     pub since_ms: u64,
 }
 
@@ -220,14 +220,14 @@ pub struct Inventory {
     pub outcomes: Vec<Outcome>,
 }
 
-/// Part of an attempt's output.
+/// A chunk of an attempt's output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputChunk {
-    /// Position of `bytes` in the whole output. Larger than the requested offset if older output was dropped.
+    /// The offset of `bytes` in the complete output. It is greater than the requested offset if older output was dropped.
     pub offset: u64,
-    /// The output from that position on; empty if the attempt has written no more yet.
+    /// The output starting at `offset`. Empty if no more output is available yet.
     #[serde(with = "serde_bytes")]
     pub bytes: Vec<u8>,
-    /// True if no output will follow this chunk.
+    /// Whether this is the last chunk of the output.
     pub complete: bool,
 }

@@ -8,31 +8,33 @@ use crate::ids::label_id;
 use crate::task::{InvalidSpec, Rules, TaskSpec, TaskState};
 use crate::{NodeId, ScheduleId, TaskId};
 
-/// Upper bound on the number of schedules in a cluster.
+/// The maximum number of schedules in a cluster.
 pub const SCHEDULES_MAX: usize = 10_000;
 
 label_id!(
-    /// A schedule's name: 1–63 of `a-z`, `0-9`, `-`, not starting or ending with `-`.
+    /// The name of a schedule: 1 to 63 characters from `a-z`, `0-9` and `-`, with no leading or trailing `-`.
     ScheduleName,
-    "schedule's name"
+    "schedule name"
 );
 
-/// Description of a schedule, as the user submits it.
+/// The specification of a schedule, as submitted by the user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct ScheduleSpec {
-    /// Cron expression: MINUTE HOUR DAY MONTH WEEKDAY, optionally with seconds in front, or a name such as `@hourly`.
+    /// The cron expression: `MINUTE HOUR DAY MONTH WEEKDAY` with an optional leading seconds field, or an alias such as
+    /// `@hourly`.
     pub cron: String,
-    /// IANA name of the time zone in which the expression is evaluated.
+    /// The IANA name of the time zone in which the expression is evaluated.
     #[serde(default = "utc")]
     pub zone: String,
-    /// Policy for missed ticks, that is for due times that passed without a leader to create the task.
+    /// The policy for missed ticks. A tick is missed if its scheduled time passes while no leader is available to create the
+    /// task.
     #[serde(default)]
     pub misfire: Misfire,
-    /// Delay after which a tick counts as missed if no leader has processed it, in milliseconds.
+    /// The time after which an unprocessed tick counts as missed, in milliseconds.
     #[serde(default = "grace")]
     pub misfire_grace_ms: u64,
-    /// Policy for a tick that comes due before the previous tick's task has ended.
+    /// The policy for a tick that is due before the previous tick's task has finished.
     #[serde(default)]
     pub overlap: Overlap,
     /// The task that the schedule creates at each tick.
@@ -48,16 +50,16 @@ const fn grace() -> u64 {
 }
 
 impl ScheduleSpec {
-    /// Lower bound on `misfire_grace_ms`: a second.
+    /// The minimum value of `misfire_grace_ms` (one second).
     pub const GRACE_MS_MIN: u64 = 1_000;
 
-    /// Upper bound on the payload of the schedule's task, in bytes. The task log keeps it with the schedule.
+    /// The maximum payload size of a schedule's task, in bytes. The payload is stored in the task log with the schedule.
     pub const PAYLOAD_BYTES_MAX: usize = 4 * 1024;
 
-    /// Default of `misfire_grace_ms`: a minute.
+    /// The default value of `misfire_grace_ms` (one minute).
     pub const GRACE_MS: u64 = 60_000;
 
-    /// Creates a schedule that runs `task` at the ticks of `cron` in UTC, with every option at its default.
+    /// Creates a schedule that runs `task` according to `cron` in UTC, with default options.
     pub fn new(cron: impl Into<String>, task: TaskSpec) -> Self {
         Self {
             cron: cron.into(),
@@ -69,10 +71,10 @@ impl ScheduleSpec {
         }
     }
 
-    /// Checks the task, and that it can run repeatedly. Does not check the cron expression.
+    /// Validates the task and checks that it can run repeatedly. Does not validate the cron expression.
     ///
     /// # Errors
-    /// Returns the first error found; its message says what to do about it.
+    /// Returns the first error found.
     pub fn check(&self) -> Result<(), InvalidSchedule> {
         self.task.check()?;
         if self.misfire_grace_ms > Rules::DELAY_MS_MAX {
@@ -85,42 +87,40 @@ impl ScheduleSpec {
             return Err(InvalidSchedule::OnlyOnce("an idempotency key"));
         }
         if self.task.rules().start_at_ms.is_some() {
-            return Err(InvalidSchedule::OnlyOnce("a time to start"));
+            return Err(InvalidSchedule::OnlyOnce("a start time"));
         }
         if !self.task.rules().after.is_empty() {
-            return Err(InvalidSchedule::OnlyOnce("a task to wait for"));
+            return Err(InvalidSchedule::OnlyOnce("a dependency"));
         }
         Ok(())
     }
 }
 
-/// Reason for refusing a [`ScheduleSpec`].
+/// The error returned when a [`ScheduleSpec`] is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSchedule {
-    /// The schedule's task is not valid.
+    /// The schedule's task is invalid.
     #[error(transparent)]
     Task(#[from] InvalidSpec),
-    /// The task has an option that only makes sense for a task that runs once.
-    #[error("{0} is for a task that comes once: leave it out, every tick is a task of its own")]
+    /// The task has an option that applies only to tasks that run once.
+    #[error("a schedule's task cannot have {0} because each run is a separate task: remove the option")]
     OnlyOnce(&'static str),
-    /// The value of `misfire_grace_ms` is above its limit.
-    #[error("the misfire grace is longer than ten years")]
+    /// `misfire_grace_ms` exceeds the maximum.
+    #[error("the misfire grace period must not exceed 10 years")]
     Grace,
-    /// The value of `misfire_grace_ms` is below [`ScheduleSpec::GRACE_MS_MIN`].
-    #[error(
-        "the misfire grace is below a second: no tick is looked at the very moment it comes, so that none would run"
-    )]
+    /// `misfire_grace_ms` is less than [`ScheduleSpec::GRACE_MS_MIN`].
+    #[error("the misfire grace period must be at least 1s; with a shorter period, every run would be missed")]
     NoGrace,
 }
 
-/// Policy for missed ticks: due times of a schedule that no leader has processed within `misfire_grace_ms`.
+/// The policy for missed ticks. A tick is missed if no leader processes it within `misfire_grace_ms` of its scheduled time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Misfire {
-    /// Creates no task for missed ticks.
+    /// Creates no tasks for missed ticks.
     Skip,
-    /// Creates one task, for the newest missed tick.
+    /// Creates one task for the most recent missed tick.
     #[default]
     Once,
     /// Creates a task for every missed tick, in order.
@@ -137,17 +137,17 @@ impl fmt::Display for Misfire {
     }
 }
 
-/// Policy for a tick that comes due before the previous tick's task has ended.
+/// The policy for a tick that is due before the previous tick's task has finished.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Overlap {
-    /// Runs both tasks side by side.
+    /// Runs both tasks concurrently.
     #[default]
     Allow,
-    /// Skips the new tick, so that it creates no task.
+    /// Skips the new tick without creating a task.
     Forbid,
-    /// Cancels the previous task. The new task starts when the previous task's processes are gone.
+    /// Cancels the previous task. The new task starts after the previous task's processes have exited.
     Replace,
 }
 
@@ -161,29 +161,29 @@ impl fmt::Display for Overlap {
     }
 }
 
-/// Origin of a task that a schedule created.
+/// The schedule and tick that created a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Origin {
-    /// Name of the schedule.
+    /// The name of the schedule.
     pub schedule: ScheduleName,
-    /// Time at which the schedule was due or was triggered by hand: Unix time in milliseconds.
+    /// The time at which the run was due or was triggered manually, in Unix milliseconds.
     pub tick_ms: u64,
-    /// True if a user triggered the schedule by hand; false if it was due by its cron expression.
+    /// Whether the run was triggered manually rather than by the cron expression.
     #[serde(default)]
     pub triggered: bool,
 }
 
-/// Result of a tick, that is of a due time of a schedule.
+/// The result of a tick (one scheduled time of a schedule).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TickEnd {
     /// The tick created this task.
     Task(TaskId),
-    /// The tick was skipped because an earlier tick's task had not ended. The value is the id of that task.
+    /// The tick was skipped because an earlier tick's task had not finished. Contains the ID of that task.
     Overlapped(TaskId),
-    /// The tick was skipped because no leader has processed it within the schedule's `misfire_grace_ms`.
+    /// The tick was skipped because no leader processed it within the schedule's `misfire_grace_ms`.
     Missed,
 }
 
@@ -191,166 +191,168 @@ pub enum TickEnd {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Tick {
-    /// Due time of the tick: Unix time in milliseconds.
+    /// The scheduled time of the tick, in Unix milliseconds.
     pub at_ms: u64,
-    /// Result of the tick.
+    /// The result of the tick.
     pub end: TickEnd,
 }
 
-/// Number of processed ticks of a schedule, by result.
+/// The number of processed ticks of a schedule, by result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct TickCounts {
-    /// Ticks that created a task.
+    /// The number of ticks that created a task.
     #[serde(default)]
     pub tasks: u64,
-    /// Ticks skipped because the previous tick's task had not ended.
+    /// The number of ticks skipped because the previous tick's task had not finished.
     #[serde(default)]
     pub overlapped: u64,
-    /// Ticks skipped because no leader has processed them in time. After a very long outage this number can be too low, because
-    /// not every tick is counted.
+    /// The number of ticks skipped because no leader processed them in time. After a very long outage, not every missed tick is
+    /// counted.
     #[serde(default)]
     pub missed: u64,
 }
 
-/// A schedule with its present state. Its JSON form is stable.
+/// A schedule and its current state. The JSON representation is stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct ScheduleView {
-    /// The schedule's name.
+    /// The name of the schedule.
     pub name: ScheduleName,
-    /// Id of the schedule, which differs from those of earlier schedules with the same name.
+    /// The ID of the schedule. It differs from the IDs of earlier schedules with the same name.
     pub id: ScheduleId,
-    /// Revision of the schedule; grows with every change.
+    /// The revision of the schedule, which increases with every change.
     pub revision: u64,
-    /// Description of the schedule. Lists of schedules omit the task's payload.
+    /// The schedule specification. Schedule lists omit the task's payload.
     pub spec: ScheduleSpec,
-    /// True if the schedule is paused: its ticks create no tasks.
+    /// Whether the schedule is paused. A paused schedule creates no tasks.
     pub paused: bool,
-    /// True if the schedule came with the cluster's configuration, whose next revision may change it again.
+    /// Whether the schedule is defined in the cluster configuration. If so, the next revision of the configuration may change
+    /// it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub configured: bool,
-    /// Time at which the schedule was added: Unix time in milliseconds.
+    /// The time at which the schedule was added, in Unix milliseconds.
     pub created_ms: u64,
-    /// The newest tick that a leader has processed.
+    /// The most recent tick that a leader has processed.
     #[serde(default)]
     pub last: Option<Tick>,
-    /// State of the task that the newest tick created; none if the task was deleted since.
+    /// The state of the task created by the most recent tick. Not set if that task has been purged.
     #[serde(default)]
     pub last_state: Option<TaskState>,
-    /// Due times of the next ticks: Unix times in milliseconds. A list of schedules contains only the first due time. Empty while
-    /// the schedule is paused.
+    /// The scheduled times of the next ticks, in Unix milliseconds. Schedule lists include only the first. Empty while the
+    /// schedule is paused.
     pub next_ms: Vec<u64>,
-    /// Number of processed ticks, by result.
+    /// The number of processed ticks, by result.
     pub counts: TickCounts,
-    /// The problem that prevents the schedule from running, as a sentence, if there is one.
+    /// A sentence describing the problem that prevents the schedule from running, if any.
     #[serde(default)]
     pub trouble: Option<String>,
-    /// Version of the IANA time zone database with which the leader computes the ticks, for example `2026f`.
+    /// The version of the IANA time zone database that the leader uses to compute ticks, such as `2026f`.
     #[serde(default)]
     pub zone_data: Option<String>,
-    /// The schedule's tasks that ended last, newest first. Lists of schedules omit them.
+    /// The most recently finished runs, newest first. Omitted from schedule lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub runs: Vec<Run>,
-    /// The schedule's tasks that ended last, oldest first, at most [`RECENT_MAX`]. Lists of schedules contain them, too.
+    /// A summary of the most recently finished runs, oldest first, up to [`RECENT_MAX`]. Included in schedule lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recent: Vec<RecentRun>,
 }
 
-/// Upper bound on the number of [recent runs](ScheduleView::recent) of a schedule.
+/// The maximum number of [recent runs](ScheduleView::recent) of a schedule.
 pub const RECENT_MAX: usize = 15;
 
-/// State and duration of an ended task of a schedule.
+/// The state and duration of a finished run of a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct RecentRun {
-    /// Final state of the task.
+    /// The final state of the task.
     pub state: TaskState,
-    /// Start of the task's last attempt by the leader's clock, or the end of a task that never began: Unix time in milliseconds.
+    /// The start time of the last attempt according to the leader's clock, or the finish time if the task never started, in Unix
+    /// milliseconds.
     pub at_ms: u64,
-    /// Duration of the last attempt in milliseconds; none if the task never began.
+    /// The duration of the last attempt, in milliseconds. Not set if the task never started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub took_ms: Option<u64>,
 }
 
-/// Schedules that create no tasks for now because an earlier leader's clock was ahead. That leader has processed their ticks up
-/// to a time in the future.
+/// Schedules that temporarily create no tasks because a previous leader's clock was ahead. That leader already processed their
+/// ticks up to a time that is still in the future.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct SchedulesAhead {
-    /// The first of these schedules, in alphabetical order.
+    /// The first affected schedule in alphabetical order.
     pub first: ScheduleName,
-    /// Number of these schedules.
+    /// The number of affected schedules.
     pub count: u64,
-    /// Time at which the last of these schedules creates tasks again: Unix time in milliseconds.
+    /// The time at which the last affected schedule resumes creating tasks, in Unix milliseconds.
     pub until_ms: u64,
 }
 
-/// An ended task of a schedule.
+/// A finished run of a schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Run {
-    /// Id of the task.
+    /// The ID of the task.
     pub task: TaskId,
-    /// Time at which the schedule was due or was triggered by hand: Unix time in milliseconds.
+    /// The time at which the run was due or was triggered manually, in Unix milliseconds.
     pub tick_ms: u64,
-    /// True if a user triggered the schedule by hand; false if it was due by its cron expression.
+    /// Whether the run was triggered manually rather than by the cron expression.
     #[serde(default)]
     pub triggered: bool,
-    /// Final state of the task.
+    /// The final state of the task.
     pub state: TaskState,
-    /// End time of the task: Unix time in milliseconds.
+    /// The time at which the task finished, in Unix milliseconds.
     pub ended_ms: u64,
-    /// The node of the task's last attempt, if it had one.
+    /// The node that ran the last attempt, if any.
     #[serde(default)]
     pub node: Option<NodeId>,
-    /// How the last attempt ended, or why there was none, as a text for users.
+    /// A human-readable description of the last attempt's outcome, or of the reason that no attempt was made.
     #[serde(default)]
     pub detail: Option<String>,
 }
 
-/// A page of a list of schedules.
+/// One page of a schedule list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchedulePage {
-    /// The schedules by name, without payloads.
+    /// The schedules, sorted by name, without payloads.
     pub schedules: Vec<ScheduleView>,
-    /// Number of schedules on all pages.
+    /// The number of schedules across all pages.
     pub total: u64,
 }
 
-/// An order to change a schedule.
+/// A request to change a schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ScheduleOrder {
-    /// Adds a schedule, or changes the one that has this name.
+    /// Adds a schedule, or updates the schedule with the same name.
     Add {
-        /// Name of the schedule.
+        /// The name of the schedule.
         name: ScheduleName,
-        /// Id for a new schedule, generated by the client; an existing schedule keeps its own.
+        /// The ID for a new schedule, generated by the client. An existing schedule keeps its ID.
         id: ScheduleId,
-        /// Description of the schedule.
+        /// The schedule specification.
         spec: Box<ScheduleSpec>,
         /// Allows replacing a different schedule with the same name.
         replace: bool,
     },
-    /// Pauses a schedule: its ticks create no tasks until it is resumed.
+    /// Pauses a schedule. It creates no tasks until it is resumed.
     Pause(ScheduleName),
-    /// Resumes a schedule. Ticks that came due during the pause create no tasks. If an earlier leader's clock has made the
-    /// schedule late, as [`SchedulesAhead`] describes, it creates tasks again from now on.
+    /// Resumes a schedule. Ticks that were due during the pause are skipped. A schedule that is delayed because a previous
+    /// leader's clock was ahead (see [`SchedulesAhead`]) resumes creating tasks immediately.
     Resume(ScheduleName),
-    /// Removes a schedule. Its existing tasks continue.
+    /// Removes a schedule. Its existing tasks are not affected.
     Remove(ScheduleName),
-    /// Runs a schedule's task now, in addition to its ticks.
+    /// Runs a schedule's task immediately, in addition to its regular runs.
     Trigger {
-        /// Name of the schedule.
+        /// The name of the schedule.
         name: ScheduleName,
-        /// Id of the new task, generated by the client, so that a lost reply never duplicates the task.
+        /// The ID of the new task. The client generates it so that a lost response never duplicates the task.
         task: TaskId,
     },
 }
 
 impl ScheduleOrder {
-    /// Returns the name of the schedule that the order is for.
+    /// Returns the name of the schedule that the request applies to.
     pub const fn name(&self) -> &ScheduleName {
         match self {
             Self::Add { name, .. } | Self::Trigger { name, .. } => name,
@@ -359,14 +361,14 @@ impl ScheduleOrder {
     }
 }
 
-/// Result of a [`ScheduleOrder`].
+/// The result of a [`ScheduleOrder`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleDone {
-    /// True if the order changed the schedule.
+    /// Whether the request changed the schedule.
     pub changed: bool,
-    /// The schedule after the order; if it was removed, as it was before.
+    /// The schedule after the request or, if the schedule was removed, before it.
     pub schedule: Box<ScheduleView>,
-    /// Id of the new task if the order triggered the schedule; none for all other orders.
+    /// The ID of the new task. Set only if the request triggered the schedule.
     #[serde(default)]
     pub task: Option<TaskId>,
 }
@@ -389,22 +391,19 @@ mod tests {
         );
         type Change = fn(&mut ScheduleSpec);
         let refused: [(Change, &str); 5] = [
-            (
-                |s| s.task.idempotency_key = Some("k".to_owned()),
-                "an idempotency key is for a task that comes once",
-            ),
+            (|s| s.task.idempotency_key = Some("k".to_owned()), "cannot have an idempotency key"),
             (
                 |s| s.task.rules = Some(Box::new(Rules { start_at_ms: Some(5), ..Rules::default() })),
-                "a time to start",
+                "a start time",
             ),
             (
                 |s| {
                     let after = vec![Dependency { task: TaskId::from_u128(1), on: Condition::Always }];
                     s.task.rules = Some(Box::new(Rules { after, ..Rules::default() }));
                 },
-                "a task to wait for",
+                "a dependency",
             ),
-            (|s| s.misfire_grace_ms = u64::MAX, "ten years"),
+            (|s| s.misfire_grace_ms = u64::MAX, "10 years"),
             (|s| s.task.priority = 101, "-100 to 100"),
         ];
         for (change, message) in refused {

@@ -8,7 +8,7 @@ pub(crate) fn bytes() -> Schema {
     OneOfBuilder::new()
         .item(ObjectBuilder::new().schema_type(Type::String))
         .item(ArrayBuilder::new().items(byte))
-        .description(Some("Text, or a list of bytes if it is none."))
+        .description(Some("A string, or an array of bytes if the data is not valid UTF-8."))
         .into()
 }
 

@@ -12,420 +12,427 @@ use crate::schedule::SchedulesAhead;
 use crate::task::TaskState;
 use crate::{ClusterId, Epoch, NodeId};
 
-/// The cluster's status, as one node sees it.
+/// The status of the cluster, as observed by one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct ClusterStatus {
-    /// Overall health of the cluster.
+    /// The overall health of the cluster.
     pub health: Health,
-    /// Summary in one sentence: which node leads, or why no node does, since when, and which node is next.
+    /// A one-sentence summary: which node is the leader or why there is none, since when, and which node is next in line.
     pub summary: String,
-    /// Remedy for the problem, if there is one.
+    /// A hint on how to fix the problem, if any.
     #[serde(default)]
     pub remedy: Option<String>,
-    /// Command of the remedy, if it can be typed. The text of the remedy contains it.
+    /// The command that the hint suggests, if any. The hint also contains the command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<RemedyCommand>,
-    /// All problems that the summary names, each with its remedy, the most urgent first. Empty unless the cluster is degraded.
+    /// All problems mentioned in the summary, with their hints, most urgent first. Empty unless the cluster is degraded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
-    /// Remarks that do not affect the cluster's health, as sentences.
+    /// Notes that do not affect the cluster's health, one sentence each.
     #[serde(default)]
     pub notes: Vec<String>,
-    /// The node that answered.
+    /// The responding node.
     pub answered_by: NodeId,
-    /// Condition of the node that answered; none if it runs normally.
+    /// The condition of the responding node. Not set if the node is running normally.
     #[serde(default)]
     pub condition: Option<Condition>,
-    /// Id of the cluster, once known.
+    /// The ID of the cluster, if known.
     #[serde(default)]
     pub cluster: Option<ClusterId>,
-    /// The cluster's [level](crate::level), once known.
+    /// The [feature level](crate::level) of the cluster, if known.
     #[serde(default)]
     pub level: Option<u32>,
-    /// The present leader, if there is one.
+    /// The current leader, if any.
     #[serde(default)]
     pub leader: Option<LeaderStatus>,
-    /// Members of the cluster, in the order in which they joined.
+    /// The members of the cluster, in the order in which they joined.
     pub members: Vec<MemberStatus>,
-    /// Nodes that were members during the last week but are not now. Empty without the leader's answer.
+    /// The nodes that were members during the past week but have since left. Empty if the leader did not respond.
     #[serde(default)]
     pub absent: Vec<AbsentNode>,
-    /// The coordination service's status.
+    /// The status of the coordination service.
     pub coordination: CoordinationStatus,
-    /// The task log's status, if the leader answered.
+    /// The status of the task log. Not set if the leader did not respond.
     #[serde(default)]
     pub log: Option<LogStatus>,
-    /// Number of tasks in each state. Empty without the leader's answer.
+    /// The number of tasks in each state. Empty if the leader did not respond.
     #[serde(default)]
     pub tasks: BTreeMap<TaskState, u64>,
-    /// Attempts on nodes that have stopped sending heartbeats. Empty without the leader's answer.
+    /// The attempts on nodes that have stopped sending heartbeats. Empty if the leader did not respond.
     #[serde(default)]
     pub fences: Vec<FenceStatus>,
-    /// Author, reason and time of the pause, if the cluster is paused and the leader answered.
+    /// The author, reason and time of the pause. Not set if the cluster is not paused or the leader did not respond.
     #[serde(default)]
     pub paused: Option<Said>,
-    /// Drained nodes, which get no new tasks. Empty without the leader's answer.
+    /// The drained nodes, which receive no new tasks. Empty if the leader did not respond.
     #[serde(default)]
     pub drained: BTreeMap<NodeId, Drain>,
-    /// Schedules that create no tasks for now because an earlier leader's clock was ahead. None if this affects no schedule, or
-    /// without the leader's answer.
+    /// The schedules that temporarily create no tasks because a previous leader's clock was ahead. Not set if no schedule is
+    /// affected or the leader did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedules_ahead: Option<SchedulesAhead>,
-    /// Schedules and tasks that do not start. None if there are none, or without the leader's answer.
+    /// The schedules and tasks that are not starting. Not set if there are none or the leader did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stalled_work: Option<StalledWork>,
-    /// Access rules of the answering node. None if it runs a release before 0.2.0, which lets everybody in.
+    /// The access rules of the responding node. Not set if the node runs a release before 0.2.0, which has no access control.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessStatus>,
-    /// Failures that keep the leader from making progress. None if it has none, or without the leader's answer.
+    /// The failures that prevent the leader from making progress. Not set if there are none or the leader did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stalls: Option<Stalls>,
 }
 
-/// Failures that keep the leader from making progress although it holds its lease. Each has lasted for several seconds.
+/// Failures that prevent the leader from making progress even though it holds its lease. Each has persisted for several seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Stalls {
-    /// Milliseconds for which the task log has had outstanding changes without committing any.
+    /// How long the task log has had pending changes without committing any, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_ms: Option<u64>,
-    /// Failure of the leader's large requests to the coordination service.
+    /// The failure of the leader's large requests to the coordination service, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coordination: Option<ProbeFailure>,
-    /// Members that the leader cannot reach, or that cannot reach the leader.
+    /// The members that the leader cannot reach, or that cannot reach the leader.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub members: BTreeMap<NodeId, ProbeFailure>,
 }
 
-/// Consecutive failures of the leader's probes of one destination.
+/// Consecutive failures of the leader's probes to one destination.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct ProbeFailure {
-    /// Milliseconds since the first failed probe.
+    /// The time since the first failed probe, in milliseconds.
     pub for_ms: u64,
-    /// Error of the last probe.
+    /// The error from the last probe.
     pub error: String,
 }
 
-/// A command that solves the cluster's problem.
+/// A command that fixes a problem in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct RemedyCommand {
-    /// The node on whose machine the command has to be typed. None if it works wherever `taskd` reaches the cluster.
+    /// The node on whose host the command must be run. If not set, the command can be run on any host from which `taskd` can
+    /// reach the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on: Option<NodeId>,
-    /// The command as it is typed into a shell.
+    /// The shell command line.
     pub line: String,
 }
 
-/// Access rules of a node.
+/// The access rules of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct AccessStatus {
-    /// Name of the rules, equal on nodes that let in the same callers: `open`, `private`, or the hash of an access file.
+    /// An identifier for the rules: `open`, `private`, or the hash of an access file. Nodes that admit the same callers have the
+    /// same identifier.
     pub rules: String,
-    /// Description in one line, for users.
+    /// A single-line, human-readable description of the rules.
     pub words: String,
 }
 
-/// A node that was a member of the cluster and is not now.
+/// A former member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct AbsentNode {
-    /// The node's name.
+    /// The name of the node.
     pub node: NodeId,
-    /// Address on which the node's RPC services listened.
+    /// The last RPC address of the node.
     pub address: String,
-    /// Time at which the node left: Unix time in milliseconds.
+    /// The time at which the node left, in Unix milliseconds.
     pub since_ms: u64,
-    /// True if the node was stopped in an orderly way, so that its absence is no problem.
+    /// Whether the node shut down gracefully. If so, its absence is not treated as a problem.
     pub stopped: bool,
 }
 
-/// Condition of a node that does not run normally: it is starting, for example, or has no connection to the coordination service.
+/// The condition of a node that is not running normally, for example because it is starting or is disconnected from the
+/// coordination service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Condition {
-    /// Category of the condition, for scripts.
+    /// The machine-readable category of the condition.
     pub kind: ConditionKind,
-    /// Description as a clause that calls the node "it": "its runner has been booting for 4.1 s".
+    /// A human-readable description of the condition, as a clause that does not name the node.
     pub words: String,
-    /// Remedy for the condition, if there is one.
+    /// A hint on how to resolve the condition, if any.
     #[serde(default)]
     pub remedy: Option<String>,
 }
 
-/// Category of a [`Condition`], the most urgent first.
+/// The category of a [`Condition`]. Variants are ordered from most to least urgent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ConditionKind {
-    /// A component blocks its thread; the process is about to be killed.
+    /// A component is blocking its thread. The process is about to be killed.
     Wedged,
-    /// The node is being stopped, or stops because of a failure.
+    /// The node is shutting down, on request or because of a failure.
     Stopping,
-    /// The node leads, but cannot prove its authority at the moment.
+    /// The node is the leader but currently cannot prove its authority.
     Suspended,
-    /// The node was elected and does not serve as leader yet.
+    /// The node was elected leader but is not serving yet.
     Recovering,
-    /// The node is giving up its term as leader.
+    /// The node is stepping down as leader.
     Resigning,
-    /// The node is handing its leadership over to a chosen successor.
+    /// The node is handing over leadership to a designated successor.
     HandingOver,
-    /// The node's components are starting, or it is joining the cluster.
+    /// The node is starting its components or joining the cluster.
     Starting,
-    /// The node's session with the coordination service has expired, and the node is joining the cluster again.
+    /// The node's session with the coordination service expired, and the node is rejoining the cluster.
     Rejoining,
-    /// The node has no connection to the coordination service.
+    /// The node is not connected to the coordination service.
     Disconnected,
-    /// The coordination service contains another cluster than the one that the node belongs to.
+    /// The coordination service contains a different cluster from the one that the node belongs to.
     Barred,
-    /// The node runs normally, but is not a candidate for the leadership.
+    /// The node is running normally but is not a candidate for leadership.
     NotACandidate,
 }
 
-/// Attempts on a node that has stopped sending heartbeats. The leader waits until the node must have ended them, and then runs
-/// their tasks elsewhere.
+/// The attempts on a node that has stopped sending heartbeats. The leader waits until the node is guaranteed to have terminated
+/// them, then runs their tasks elsewhere.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct FenceStatus {
-    /// The node that sends no heartbeats.
+    /// The node that has stopped sending heartbeats.
     pub node: NodeId,
-    /// Number of attempts on the node.
+    /// The number of attempts on the node.
     pub attempts: u64,
-    /// Number of these attempts whose tasks will run again. The remaining tasks end with their attempts.
+    /// The number of these attempts whose tasks will run again. The other tasks finish when their attempts do.
     pub run_again: u64,
-    /// Milliseconds until the node must have ended the attempts.
+    /// The time until the node is guaranteed to have terminated the attempts, in milliseconds.
     pub over_in_ms: u64,
 }
 
-/// Overall health of the cluster.
+/// The overall health of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
-    /// A leader serves, and all members are running.
+    /// A leader is serving, and all members are running.
     Healthy,
-    /// A leader serves, but something needs attention.
+    /// A leader is serving, but a problem needs attention.
     Degraded,
-    /// No node serves as leader.
+    /// No node is serving as leader.
     NoLeader,
 }
 
-/// Status of the present leader.
+/// The status of the current leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct LeaderStatus {
-    /// The leading node.
+    /// The name of the leader.
     pub node: NodeId,
-    /// Address on which the leader's RPC services listen.
+    /// The RPC address of the leader.
     pub address: String,
-    /// Epoch of the leader's term.
+    /// The epoch of the leader's term.
     pub epoch: Epoch,
-    /// The leader's sequence number, if it is among the members.
+    /// The sequence number of the leader, if it is in the member list.
     #[serde(default)]
     pub sequence: Option<u64>,
-    /// True if the leader serves requests; false while it is still preparing for that.
+    /// Whether the leader is serving requests. False while it is still preparing to serve.
     pub serving: bool,
-    /// Milliseconds until the leader's lease ends unless it is renewed; none without the leader's answer.
+    /// The time until the leader's lease expires unless renewed, in milliseconds. Not set if the leader did not respond.
     #[serde(default)]
     pub lease_ms: Option<u64>,
 }
 
-/// Status of a member of the cluster.
+/// The status of a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct MemberStatus {
-    /// Position of the member in the list of members, from 1.
+    /// The position of the member in the member list, starting at 1.
     pub index: u32,
-    /// Sequence number that the member got when it joined; later members have higher ones.
+    /// The sequence number assigned to the member when it joined. Members that joined later have higher numbers.
     pub sequence: u64,
-    /// The member's name.
+    /// The name of the member.
     pub node: NodeId,
-    /// Address on which the member's RPC services listen.
+    /// The RPC address of the member.
     pub address: String,
-    /// Role of the member: `leader`; `elected` (does not serve yet); `was leader` (its lease has ended, and it has no successor
-    /// yet); `candidate`; `member`.
+    /// The role of the member: `leader`, `elected` (not serving yet), `was leader` (its lease has expired and there is no
+    /// successor yet), `candidate` or `member`.
     pub role: String,
-    /// Phase of the member's quorum component, which joins the cluster and takes part in elections; `unreachable` if the member
-    /// does not answer.
+    /// The phase of the member's quorum component, which joins the cluster and participates in elections, or `unreachable` if
+    /// the member did not respond.
     pub phase: String,
-    /// The member's priority in elections; the highest leads first.
+    /// The election priority of the member. Higher priorities are elected first.
     pub priority: i32,
-    /// Slots of the member, if known.
+    /// The slots of the member, if known.
     #[serde(default)]
     pub slots: Option<Slots>,
-    /// The member's release.
+    /// The taskd release that the member runs.
     pub version: String,
-    /// The highest [level](crate::level) that the member supports, if the node that answers knows it.
+    /// The highest [feature level](crate::level) that the member supports, if known to the responding node.
     #[serde(default)]
     pub level: Option<u32>,
-    /// Remark about the member, as a phrase.
+    /// A short note about the member.
     #[serde(default)]
     pub note: Option<String>,
-    /// Condition of the member; none if it runs normally.
+    /// The condition of the member. Not set if the member is running normally.
     #[serde(default)]
     pub condition: Option<Condition>,
-    /// Milliseconds since the member's last heartbeat, if the leader answered and has received one.
+    /// The time since the member's last heartbeat, in milliseconds. Not set if the leader did not respond or has not received a
+    /// heartbeat.
     #[serde(default)]
     pub heard_ms: Option<u64>,
-    /// Difference between the member's wall clock and the coordination service's, in milliseconds; positive if the member's clock
-    /// is ahead. Set only if the difference exceeds the member's `tasks.clock_offset_max`.
+    /// The offset of the member's clock from the coordination service's clock, in milliseconds. Positive if the member's clock
+    /// is ahead. Set only if the offset exceeds the member's `tasks.clock_offset_max`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_off_ms: Option<i64>,
-    /// The failure that prevents the member from running tasks, if there is one.
+    /// The fault that prevents the member from running tasks, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<NodeFault>,
-    /// Name of the member's [access rules](AccessStatus::rules), if the member was asked and answered.
+    /// The identifier of the member's [access rules](AccessStatus::rules). Set only if the member was queried and responded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<String>,
-    /// Encryption of the member's connections, if the member was asked and answered.
+    /// The encryption status of the member's connections. Set only if the member was queried and responded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<EncryptionStatus>,
-    /// Reason why the member does not write its [audit log](crate::audit), if there is one.
+    /// The reason that the member is not writing its [audit log](crate::audit), if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audit_trouble: Option<String>,
-    /// The member's machine, if the member was asked and answered.
+    /// Information about the member's host. Set only if the member was queried and responded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<MachineStatus>,
 }
 
-/// Encryption of a member's connections with other machines.
+/// The encryption status of a member's connections to other hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct EncryptionStatus {
-    /// The step that the member has taken: `accept`, `dial` or `require`, as in `tls.peers`. None if it has no certificate.
+    /// The member's `tls.peers` mode: `accept`, `dial` or `require`. Not set if the member has no certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// Time at which the member's certificate expires, in milliseconds since 1970.
+    /// The time at which the member's certificate expires, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
-    /// Addresses that the member reaches without encryption although it prefers to encrypt, with the reasons.
+    /// The addresses to which the member fell back to an unencrypted connection, with the reason for each.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unencrypted: BTreeMap<String, String>,
 }
 
-/// Facts about a member's machine that have to agree, or to differ, between machines.
+/// Properties of a member's host that must either match or be unique across hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct MachineStatus {
-    /// Name of the time zone in which the member's tasks run, for example `Europe/Berlin`.
+    /// The name of the time zone in which the member's tasks run, such as `Europe/Berlin`.
     pub zone: String,
-    /// Rules of the zone, as in the variable `TZ`. Zones with other names can have the same rules.
+    /// The rules of the time zone, in the format of the `TZ` environment variable. Zones with different names can have the same
+    /// rules.
     pub zone_rules: String,
-    /// Hash of the machine's id. None if the machine has no id.
+    /// A hash of the machine ID. Not set if the host has no machine ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// Hash that is new with each boot, so that two machines with the same id can be told apart.
+    /// A hash that changes on every boot. It distinguishes hosts that have the same machine ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<String>,
 }
 
-/// Number of attempts that a node can run at a time.
+/// The number of attempts that a node can run concurrently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Slots {
-    /// Number of all slots.
+    /// The total number of slots.
     pub total: u32,
-    /// Number of free slots.
+    /// The number of free slots.
     pub free: u32,
 }
 
-/// Status of the coordination service, as the answering node sees it.
+/// The status of the coordination service, as observed by the responding node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct CoordinationStatus {
     /// The configured hosts and root path.
     pub hosts: String,
-    /// Connection state: `connected`, `disconnected` or `expired`.
+    /// The connection state: `connected`, `disconnected` or `expired`.
     pub state: String,
-    /// Milliseconds since the connection entered this state.
+    /// The time since the connection entered this state, in milliseconds.
     pub for_ms: u64,
-    /// Id of the node's session, in hexadecimal.
+    /// The ID of the node's session, in hexadecimal.
     #[serde(default)]
     pub session: Option<String>,
-    /// Session timeout that the service granted, in milliseconds.
+    /// The session timeout granted by the service, in milliseconds.
     pub session_timeout_ms: u64,
-    /// State of each configured server, as seen from the answering node. Only queried while the node has no connection.
+    /// The state of each configured server, as observed by the responding node. Servers are probed only while the node is
+    /// disconnected.
     #[serde(default)]
     pub servers: Vec<ServerStatus>,
-    /// Kind and release of the service, once known.
+    /// The type and version of the service, if known.
     #[serde(default)]
     pub service: Option<CoordinationService>,
 }
 
-/// A server of the coordination service, as seen from one node.
+/// The status of one server of the coordination service, as observed by one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct ServerStatus {
-    /// Address of the server, `HOST:PORT`.
+    /// The address of the server, as `HOST:PORT`.
     pub address: String,
-    /// Result of the last probe of the server.
+    /// The result of the last probe.
     pub state: ServerState,
 }
 
-/// Result of probing a server of the coordination service.
+/// The result of probing a server of the coordination service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ServerState {
-    /// The server answers requests.
+    /// The server is serving requests.
     Serves,
-    /// The server runs but answers no requests: its ensemble has no quorum, or the server is cut off from it.
+    /// The server is running but not serving requests, because its ensemble has no quorum or the server is partitioned from the
+    /// ensemble.
     NoQuorum,
-    /// The server's machine refuses connections: nothing listens on the port.
+    /// The connection was refused: no process is listening on the port.
     Refuses,
-    /// The server closes connections at once.
+    /// The server closes connections immediately.
     Closes,
-    /// The server accepts connections but sends nothing.
+    /// The server accepts connections but does not respond.
     Silent,
-    /// No reply arrives at all: the machine is off, or packets are lost.
+    /// The host does not respond: it is down, or packets are being dropped.
     NoAnswer,
-    /// The answering node has no route to the server.
+    /// The responding node has no route to the server.
     NoRoute,
     /// The server's host name cannot be resolved.
     UnknownName,
 }
 
-/// Writes the state as a phrase that follows the server's address.
+/// Formats the state as a phrase to be printed after the server's address.
 impl fmt::Display for ServerState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Serves => "answers",
-            Self::NoQuorum => "runs but has no quorum",
+            Self::Serves => "is serving requests",
+            Self::NoQuorum => "is running but has no quorum",
             Self::Refuses => "refuses connections",
-            Self::Closes => "closes connections at once",
-            Self::Silent => "takes connections and stays silent",
-            Self::NoAnswer => "does not answer",
-            Self::NoRoute => "cannot be reached: no route",
-            Self::UnknownName => "has a name that cannot be resolved",
+            Self::Closes => "closes connections immediately",
+            Self::Silent => "accepts connections but does not respond",
+            Self::NoAnswer => "does not respond",
+            Self::NoRoute => "is unreachable (no route to host)",
+            Self::UnknownName => "cannot be resolved",
         })
     }
 }
 
-/// Kind and release of the coordination service.
+/// The type and version of the coordination service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct CoordinationService {
-    /// Kind of the service: keeper or ZooKeeper, one server or several.
+    /// The type of the service: keeper, standalone ZooKeeper or ZooKeeper ensemble.
     pub kind: CoordinationKind,
-    /// Release that the service reports.
+    /// The version reported by the service.
     pub version: String,
-    /// True if the service survives the loss of a machine.
+    /// Whether the service tolerates the loss of a machine.
     pub highly_available: bool,
 }
 
 impl CoordinationService {
-    /// Creates the description of a service. Only an ensemble counts as highly available.
+    /// Creates a description of a service. Only an ensemble is considered highly available.
     pub fn new(kind: CoordinationKind, version: impl Into<String>) -> Self {
         Self { kind, version: version.into(), highly_available: kind == CoordinationKind::Ensemble }
     }
 }
 
-/// Writes a description for users, which points out a service that runs on a single machine.
+/// Formats a human-readable description, with a warning if the service runs on a single machine.
 impl fmt::Display for CoordinationService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
@@ -437,19 +444,19 @@ impl fmt::Display for CoordinationService {
         f.write_str(if self.highly_available {
             ""
         } else {
-            " (one machine, not highly available; for more, ZooKeeper)"
+            " (one machine, not highly available; use a ZooKeeper ensemble for high availability)"
         })
     }
 }
 
-/// Kinds of coordination service.
+/// The type of a coordination service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum CoordinationKind {
-    /// A keeper inside the answering node's own process.
+    /// A keeper embedded in the responding node's process.
     EmbeddedKeeper,
-    /// A keeper in a process of its own, or inside another node.
+    /// A keeper running as a separate process or embedded in another node.
     Keeper,
     /// A single ZooKeeper server.
     StandaloneZookeeper,
@@ -457,23 +464,23 @@ pub enum CoordinationKind {
     Ensemble,
 }
 
-/// A limit of ZooKeeper that restricts the growth of the task log.
+/// A ZooKeeper limit that restricts the growth of the task log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum LogLimit {
-    /// A quota allows the task log less space than its configured budget.
+    /// A quota limits the task log to less than its configured budget.
     Quota,
-    /// A quota allows no further znodes at present: new tasks are refused.
+    /// A quota currently allows no more znodes, so new tasks are rejected.
     QuotaNodes,
-    /// A quota is used up: ZooKeeper refuses every write.
+    /// A quota is exceeded, so ZooKeeper rejects all writes.
     QuotaExceeded,
-    /// The next segment of the task log is larger than the servers accept in one request.
+    /// The next segment of the task log exceeds the maximum request size of the servers.
     RequestBytes,
 }
 
 impl LogLimit {
-    /// Returns true if ZooKeeper refuses all writes until an operator changes its settings.
+    /// Returns `true` if ZooKeeper rejects all writes until an operator changes its settings.
     pub fn refuses(self) -> bool {
         match self {
             Self::Quota | Self::QuotaNodes => false,
@@ -482,36 +489,37 @@ impl LogLimit {
     }
 }
 
-/// Writes the limit's effect, as a clause.
+/// Formats the effect of the limit as a clause.
 impl fmt::Display for LogLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Quota => "a quota of ZooKeeper's leaves the task log less than its budget",
-            Self::QuotaNodes => "a quota of ZooKeeper's leaves the task log no more nodes",
-            Self::QuotaExceeded => "ZooKeeper refuses what the leader writes, since a quota is used up",
+            Self::Quota => "a ZooKeeper quota limits the task log to less than its budget",
+            Self::QuotaNodes => "a ZooKeeper quota prevents the task log from creating more znodes",
+            Self::QuotaExceeded => "ZooKeeper rejects the leader's writes because a quota is exceeded",
             Self::RequestBytes => {
-                "ZooKeeper closes the connection at what the leader writes, since it is above jute.maxbuffer"
+                "ZooKeeper closes the connection because the leader's write exceeds jute.maxbuffer"
             }
         })
     }
 }
 
-/// Status of the task log.
+/// The status of the task log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct LogStatus {
-    /// Size of the whole log in the coordination service, in bytes.
+    /// The total size of the log in the coordination service, in bytes.
     pub bytes: u64,
-    /// Size of the records that are still needed, in bytes.
+    /// The size of the live records, in bytes.
     pub live_bytes: u64,
-    /// Maximum size of the log, in bytes: the configured budget, or less if a quota restricts it.
+    /// The maximum size of the log, in bytes. This is the configured budget, or less if a quota applies.
     pub budget_bytes: u64,
-    /// Number of segments.
+    /// The number of segments.
     pub segments: u64,
-    /// Limit that ZooKeeper sets on the log, if it is smaller than the log's configured budget.
+    /// The ZooKeeper limit on the log, if it is lower than the configured budget.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<LogLimit>,
-    /// Part of `live_bytes` that the idempotency keys of purged tasks occupy. None if the leader runs a release before 0.3.0.
+    /// The portion of `live_bytes` used by the idempotency keys of purged tasks. Not set if the leader runs a release before
+    /// 0.3.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_bytes: Option<u64>,
 }

@@ -24,53 +24,55 @@ use crate::progress::{Checkpoint, Progress};
 use crate::schedule::Origin;
 use crate::{FencingToken, Grant, Incarnation, NodeId, TaskId};
 
-/// Description of a task, as the user submits it. Immutable once accepted.
+/// The specification of a task, as submitted by the user. It cannot be changed after the task is accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct TaskSpec {
-    /// Kind of the task, which selects the service that runs it: `exec`, `sleep`, `noop`, or one that the embedding program
-    /// registers.
+    /// The task kind, which selects the service that runs the task: `exec`, `sleep`, `noop`, or a kind registered by an
+    /// embedding application.
     pub kind: String,
-    /// Input for the task's service, at most [`PAYLOAD_BYTES_MAX`](crate::PAYLOAD_BYTES_MAX) bytes. JSON for the built-in kinds.
+    /// The input for the task's service, up to [`PAYLOAD_BYTES_MAX`](crate::PAYLOAD_BYTES_MAX) bytes. The built-in kinds use
+    /// JSON.
     #[cfg_attr(feature = "schema", schema(schema_with = crate::schema::bytes))]
     #[serde(with = "serde_bytes", default)]
     pub payload: Vec<u8>,
-    /// Name for lists and filters; need not be unique.
+    /// A name for display and filtering. It does not have to be unique.
     #[serde(default)]
     pub name: Option<String>,
-    /// Priority in the queue, −100 to 100; higher starts first.
+    /// The queue priority, from -100 to 100. Tasks with a higher priority start first.
     #[serde(default)]
     pub priority: i32,
-    /// Labels that the node must carry, with their values.
+    /// The labels and values that a node must have to run the task.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// Retry policy for failed attempts.
+    /// The retry policy for failed attempts.
     #[serde(default)]
     pub retries: Retries,
-    /// Upper bound on the duration of one attempt, in milliseconds; none = unlimited.
+    /// The maximum duration of one attempt, in milliseconds. Unlimited if not set.
     #[serde(default)]
     pub run_timeout_ms: Option<u64>,
-    /// Policy for the loss of the node that runs the task.
+    /// The policy that applies if the node running the task is lost.
     #[serde(default)]
     pub on_lost: LostPolicy,
-    /// Key that makes repeated submissions safe: a second submission with the same key returns the first one's task.
+    /// A key that deduplicates submissions. A later submission with the same key returns the existing task.
     #[serde(default)]
     pub idempotency_key: Option<String>,
-    /// Rules about when the task may start, and what ends it early; none = it starts as soon as a slot is free.
+    /// Rules that control when the task may start and when it is terminated early. If not set, the task starts as soon as a slot
+    /// is free.
     #[serde(default)]
     pub rules: Option<Box<Rules>>,
-    /// The schedule that created the task; none if a user submitted it. Submissions may not set it.
+    /// The schedule that created the task, if any. Must not be set in a submission.
     #[serde(default)]
     pub origin: Option<Box<Origin>>,
-    /// The caller that submitted the task or its schedule, as access rules name it: `user:ada`. Set by the node that accepts the
-    /// submission, whatever the caller writes here; none if that node cannot tell, or runs a release before 0.2.0.
+    /// The caller that submitted the task or its schedule, as named in access rules, such as `user:ada`. The receiving node
+    /// overwrites this field. Not set if that node cannot identify the caller or runs a release before 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
     pub owner: Option<Box<str>>,
 }
 
 impl TaskSpec {
-    /// Creates the description of a task of `kind` with `payload`, with every option at its default.
+    /// Creates a task specification with the given kind and payload, and default options.
     pub fn new(kind: impl Into<String>, payload: Vec<u8>) -> Self {
         Self {
             kind: kind.into(),
@@ -88,7 +90,7 @@ impl TaskSpec {
         }
     }
 
-    /// Returns the task's rules, or empty ones if it has none.
+    /// Returns the task's rules, or empty rules if none are set.
     pub fn rules(&self) -> &Rules {
         static NONE: Rules = Rules {
             start_at_ms: None,
@@ -105,18 +107,18 @@ impl TaskSpec {
     }
 }
 
-/// Retry policy: number of further attempts after a failure, and the pauses between them.
+/// A retry policy: the number of retries after a failure and the backoff between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Retries {
-    /// Number of attempts after the first. An attempt also counts if its node died, so that a task that crashes nodes ends as
-    /// [`TaskState::Dead`].
+    /// The maximum number of attempts after the first. Attempts lost to a node failure also count, so a task that crashes nodes
+    /// eventually becomes [`TaskState::Dead`].
     #[serde(default)]
     pub max: u32,
-    /// Pause before the first retry, in milliseconds; doubles each time.
+    /// The delay before the first retry, in milliseconds. The delay doubles with each retry.
     #[serde(default = "backoff_ms")]
     pub backoff_ms: u64,
-    /// Upper limit for the doubled pause, in milliseconds.
+    /// The maximum delay between retries, in milliseconds.
     #[serde(default = "backoff_ms_max")]
     pub backoff_ms_max: u64,
 }
@@ -130,32 +132,33 @@ const fn backoff_ms_max() -> u64 {
 }
 
 impl Default for Retries {
-    /// Returns a policy without retries after failures. A task whose node is lost can still run again, as its [`LostPolicy`]
-    /// says.
+    /// Returns a policy that does not retry failed attempts. A task whose node is lost can still run again, depending on its
+    /// [`LostPolicy`].
     fn default() -> Self {
         Self { max: 0, backoff_ms: backoff_ms(), backoff_ms_max: backoff_ms_max() }
     }
 }
 
 impl Retries {
-    /// Returns the pause after `failed` failed attempts, in milliseconds: `backoff × 2^(failed − 1)`, up to `backoff_ms_max`.
+    /// Returns the delay after `failed` failed attempts, in milliseconds: `backoff_ms × 2^(failed − 1)`, capped at
+    /// `backoff_ms_max`.
     pub fn pause_ms(&self, failed: u32) -> u64 {
         let doubled = self.backoff_ms.saturating_mul(1u64 << failed.saturating_sub(1).min(32));
         doubled.min(self.backoff_ms_max)
     }
 }
 
-/// Policy for a task whose node is lost while it runs.
+/// The policy for a task whose node is lost while the task is running.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum LostPolicy {
-    /// Runs the task on another node once its processes are certainly gone (the default).
+    /// Runs the task on another node after its processes are guaranteed to have exited. This is the default.
     #[default]
     Requeue,
-    /// Runs the task on another node at once, even if its old processes may still be running.
+    /// Runs the task on another node immediately, even if its previous processes may still be running.
     RequeueNow,
-    /// Ends the task as [`TaskState::Lost`].
+    /// Marks the task as [`TaskState::Lost`].
     Fail,
 }
 
@@ -169,39 +172,39 @@ impl fmt::Display for LostPolicy {
     }
 }
 
-/// State of a task.
+/// The state of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TaskState {
-    /// The task waits for its start time.
+    /// The task is waiting for its start time.
     Scheduled,
-    /// The task waits for other tasks to end.
+    /// The task is waiting for its dependencies to finish.
     Blocked,
-    /// The task waits for a free slot.
+    /// The task is waiting for a free slot.
     Queued,
     /// The task is assigned to a node.
     Running,
-    /// An attempt failed, and the task pauses before the next attempt.
+    /// An attempt failed, and the task is waiting to be retried.
     Retrying,
-    /// The task is being cancelled; some of its processes may still exist.
+    /// The task is being cancelled. Some of its processes may still be running.
     Cancelling,
-    /// The task has succeeded.
+    /// The task succeeded.
     Succeeded,
-    /// The task failed, and its retry policy or the kind of failure allows no retry.
+    /// The task failed, and its retry policy or the type of failure does not allow a retry.
     Failed,
-    /// The task was cancelled, and its processes are gone.
+    /// The task was cancelled, and its processes have exited.
     Cancelled,
     /// The task exceeded its run timeout, progress timeout or queue timeout.
     TimedOut,
     /// The task's node was lost, and its policy is [`LostPolicy::Fail`].
     Lost,
-    /// The task has used up its retries.
+    /// The task has exhausted its retries.
     Dead,
 }
 
 impl TaskState {
-    /// Every state, in the order in which a task passes through them.
+    /// All states, in lifecycle order.
     pub const ALL: [TaskState; 12] = [
         Self::Scheduled,
         Self::Blocked,
@@ -217,7 +220,7 @@ impl TaskState {
         Self::Dead,
     ];
 
-    /// Returns true if the task has ended.
+    /// Returns `true` if the task has finished.
     pub const fn is_final(self) -> bool {
         matches!(
             self,
@@ -225,12 +228,12 @@ impl TaskState {
         )
     }
 
-    /// Returns true if the task has ended without success and was not cancelled.
+    /// Returns `true` if the task finished unsuccessfully and was not cancelled.
     pub const fn is_failure(self) -> bool {
         matches!(self, Self::Failed | Self::TimedOut | Self::Lost | Self::Dead)
     }
 
-    /// Returns the state's name as it is displayed and sent.
+    /// Returns the name of the state, as displayed and serialized.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Scheduled => "scheduled",
@@ -261,59 +264,61 @@ impl std::str::FromStr for TaskState {
     fn from_str(text: &str) -> Result<Self, String> {
         Self::ALL.into_iter().find(|state| state.as_str() == text).ok_or_else(|| {
             let names: Vec<_> = Self::ALL.iter().map(|state| state.as_str()).collect();
-            format!("{text:?} is not a task state: use one of {}", names.join(", "))
+            format!("invalid task state {text:?}: expected one of {}", names.join(", "))
         })
     }
 }
 
-/// How an attempt ended.
+/// The outcome of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum AttemptEnd {
-    /// The process exited by itself, or an in-process service succeeded, which counts as exit code 0.
+    /// The process exited on its own, or an in-process service succeeded, which is reported as exit code 0.
     Exited {
-        /// Exit code of the process.
+        /// The exit code of the process.
         code: i32,
     },
-    /// A signal that taskd did not send ended the process.
+    /// The process was terminated by a signal that taskd did not send.
     Signaled {
-        /// Number of the signal.
+        /// The signal number.
         signal: i32,
     },
-    /// The attempt exceeded its run timeout and was ended.
+    /// The attempt was terminated because it exceeded its run timeout.
     TimedOut,
-    /// The attempt reported no progress within its progress timeout and was ended.
+    /// The attempt was terminated because it did not report progress within its progress timeout.
     NoProgress {
-        /// Duration of the progress timeout, in milliseconds.
+        /// The progress timeout, in milliseconds.
         after_ms: u64,
     },
-    /// The attempt was ended because its task is being cancelled.
+    /// The attempt was terminated because its task was cancelled.
     Cancelled,
-    /// The attempt was ended because its node stopped, or had heard from no leader for too long. Its processes are gone.
+    /// The attempt was terminated because its node stopped or lost contact with the leader for too long. Its processes have
+    /// exited.
     Lost {
-        /// Description of the cause, for users.
+        /// A human-readable description of the cause.
         reason: String,
     },
     /// The attempt could not be started, or an in-process service returned an error.
     Failed {
-        /// Description of the error, for users.
+        /// A human-readable description of the error.
         message: String,
     },
     /// An in-process service reported a permanent error, so the task is not retried.
     Refused {
-        /// Description of the error, for users.
+        /// A human-readable description of the error.
         message: String,
     },
 }
 
 impl AttemptEnd {
-    /// Returns true if the attempt succeeded.
+    /// Returns `true` if the attempt succeeded.
     pub const fn is_success(&self) -> bool {
         matches!(self, Self::Exited { code: 0 })
     }
 
-    /// Returns the exit code as a shell reports it: that of the process, or 128 plus the number of the signal that ended it.
+    /// Returns the exit code as a shell would report it: the exit code of the process, or 128 plus the signal number if a signal
+    /// terminated it.
     pub const fn exit_code(&self) -> Option<i32> {
         match self {
             Self::Exited { code } => Some(*code),
@@ -330,112 +335,108 @@ impl fmt::Display for AttemptEnd {
             Self::Signaled { signal } => write!(f, "signal {signal}"),
             Self::TimedOut => f.write_str("timed out"),
             Self::NoProgress { after_ms } => {
-                write!(
-                    f,
-                    "timed out: it said nothing of its progress for {:?}",
-                    Duration::from_millis(*after_ms)
-                )
+                write!(f, "timed out: no progress reported for {:?}", Duration::from_millis(*after_ms))
             }
             Self::Cancelled => f.write_str("cancelled"),
             Self::Lost { reason } => write!(f, "lost: {reason}"),
             Self::Failed { message } => write!(f, "failed: {message}"),
-            Self::Refused { message } => write!(f, "failed for good: {message}"),
+            Self::Refused { message } => write!(f, "failed permanently: {message}"),
         }
     }
 }
 
-/// An attempt at a task, as the task database records it.
+/// The record of one attempt of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Attempt {
-    /// Number of the attempt, from 1.
+    /// The attempt number, starting at 1.
     pub number: u32,
     /// The node that the attempt was assigned to.
     pub node: NodeId,
-    /// The node's incarnation when the attempt was assigned.
+    /// The incarnation of the node when the attempt was assigned.
     pub incarnation: Incarnation,
-    /// Token of the leader that assigned the attempt.
+    /// The fencing token of the leader that assigned the attempt.
     pub token: FencingToken,
-    /// The runner's permission to run attempts at the time of the assignment.
+    /// The runner's grant when the attempt was assigned.
     pub grant: Grant,
-    /// Time of the assignment by the leader's clock: Unix time in milliseconds.
+    /// The time of the assignment according to the leader's clock, in Unix milliseconds.
     pub assigned_ms: u64,
-    /// Start time of the process by its node's clock: Unix time in milliseconds; none if it never started or was not reported
-    /// yet.
+    /// The start time of the process according to its node's clock, in Unix milliseconds. Not set if the process never started
+    /// or its start has not been reported yet.
     #[serde(default)]
     pub started_ms: Option<u64>,
-    /// Time at which the leader recorded the end: Unix time in milliseconds.
+    /// The time at which the leader recorded the outcome, in Unix milliseconds.
     #[serde(default)]
     pub ended_ms: Option<u64>,
-    /// How the attempt ended; none while it runs.
+    /// The outcome of the attempt. Not set while the attempt is running.
     #[serde(default)]
     pub end: Option<AttemptEnd>,
-    /// Processes that outlived the command's main process and were killed; omitted if there were none.
+    /// The processes that outlived the command's main process and were killed. Omitted if there were none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leftovers: Option<Box<Leftovers>>,
 }
 
-/// A task with its present state and attempts. Its JSON form is stable.
+/// A task with its current state and attempts. The JSON representation is stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct TaskView {
-    /// Id of the task.
+    /// The ID of the task.
     pub id: TaskId,
-    /// Revision of the task; grows with every change.
+    /// The revision of the task, which increases with every change.
     pub revision: u64,
-    /// Description of the task. Lists of tasks omit the payload.
+    /// The task specification. Task lists omit the payload.
     pub spec: TaskSpec,
-    /// The task's present state.
+    /// The current state of the task.
     pub state: TaskState,
-    /// Time at which the task was accepted: Unix time in milliseconds.
+    /// The time at which the task was accepted, in Unix milliseconds.
     pub submitted_ms: u64,
-    /// Time at which the task ended: Unix time in milliseconds.
+    /// The time at which the task finished, in Unix milliseconds.
     #[serde(default)]
     pub finished_ms: Option<u64>,
-    /// Earliest start of the next attempt: Unix time in milliseconds. Set if the task has had to wait for its start time, or for
-    /// the pause before a retry.
+    /// The earliest start time of the next attempt, in Unix milliseconds. Set if the task has had to wait for its start time or
+    /// for a retry backoff.
     #[serde(default)]
     pub not_before_ms: Option<u64>,
-    /// Unfinished dependencies of a blocked task.
+    /// The unfinished dependencies of a blocked task.
     #[serde(default)]
     pub waits_for: Vec<Dependency>,
-    /// Reason for the task's end, if its attempts do not show it.
+    /// The reason that the task finished, if it is not evident from the attempts.
     #[serde(default)]
     pub note: Option<String>,
-    /// Number of all attempts so far.
+    /// The total number of attempts so far.
     pub attempt_count: u32,
-    /// The newest attempts, in the order in which they were assigned.
+    /// The most recent attempts, in the order in which they were assigned.
     pub attempts: Vec<Attempt>,
-    /// Progress of the running attempt, as reported by the attempt itself.
+    /// The progress reported by the running attempt.
     #[serde(default)]
     pub progress: Option<Progress>,
-    /// Checkpoint for the next attempt; omitted from lists.
+    /// The checkpoint for the next attempt. Omitted from task lists.
     #[cfg_attr(feature = "schema", schema(schema_with = crate::schema::maybe_bytes))]
     #[serde(default)]
     pub checkpoint: Option<Checkpoint>,
-    /// Earlier changes of state; omitted from lists.
+    /// The earlier state transitions. Omitted from task lists.
     #[serde(default)]
     pub steps: Steps,
 }
 
 impl TaskView {
-    /// Returns true if retention has purged the task, so that only `id` and `state` are valid. Such a view has an empty kind, and
-    /// is only returned to callers that wait for the task.
+    /// Returns `true` if the task has been purged by retention, in which case only `id` and `state` are valid. Such a view has
+    /// an empty kind and is returned only to callers that are waiting for the task.
     pub fn is_purged(&self) -> bool {
         self.spec.kind.is_empty()
     }
 
-    /// Returns how the newest finished attempt ended; none if no attempt has finished.
+    /// Returns the outcome of the most recent finished attempt, or `None` if no attempt has finished.
     pub fn last_end(&self) -> Option<&AttemptEnd> {
         self.attempts.iter().rev().find_map(|attempt| attempt.end.as_ref())
     }
 }
 
-/// Payload of the built-in kind `sleep`.
+/// The payload of the built-in `sleep` kind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SleepPayload {
-    /// Duration, in milliseconds.
+    /// The time to sleep, in milliseconds.
     #[serde(deserialize_with = "whole")]
     pub ms: u64,
 }
@@ -454,7 +455,7 @@ fn whole<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
         Ok(Number::Float(number)) if number.fract() == 0.0 && (0.0..9e15).contains(&number) => {
             Ok(number as u64)
         }
-        _ => Err(serde::de::Error::custom("no whole number")),
+        _ => Err(serde::de::Error::custom("expected a non-negative integer")),
     }
 }
 

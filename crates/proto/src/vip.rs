@@ -9,120 +9,122 @@ use crate::ids::label_id;
 use crate::{Incarnation, NodeId};
 
 label_id!(
-    /// Name of a virtual IP service, which is a group of addresses that move together. Like a node's name, it is a DNS label.
+    /// The name of a virtual IP service, a group of addresses that move together. Like a node name, it must be a DNS label.
     ServiceName,
     "service name"
 );
 
-/// How a node changes the addresses of its network interfaces.
+/// The mechanism that a node uses to change the addresses of its network interfaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Backend {
-    /// Changes the addresses in the kernel.
+    /// Adds and removes addresses in the kernel.
     Netlink,
-    /// Changes nothing, and only reports what the node would do.
+    /// Reports the changes that the node would make without applying them.
     DryRun,
 }
 
-/// A node's report about virtual IPs: the content of its ephemeral znode under `vip-nodes`, written only when it changes.
+/// A node's virtual IP report. It is stored in the node's ephemeral znode under `vip-nodes` and written only when it changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct NodeReport {
     /// The reporting node.
     pub node: NodeId,
-    /// The node's present incarnation, which changes with every restart.
+    /// The current incarnation of the node, which changes on every restart.
     pub incarnation: Incarnation,
-    /// How the node changes addresses. A node in a dry run never takes a service that another node could hold for real.
+    /// The node's backend. A node in dry-run mode never acquires a service that a node with a real backend could hold.
     pub backend: Backend,
-    /// Reason, with the remedy, why the node only simulates addresses although its configuration asks for real ones.
+    /// The reason that the node is in dry-run mode even though its configuration specifies real addresses, with a hint on how to
+    /// fix it.
     #[serde(default)]
     pub why_dry: Option<String>,
-    /// Reason why this report could not be parsed. The node that reads the report sets it, and fills the other fields with
-    /// placeholders.
+    /// The reason that this report could not be parsed. The node that reads the report sets this field and fills the other
+    /// fields with placeholders.
     #[serde(default)]
     pub unreadable: Option<String>,
-    /// True if the node is stopping, so that it takes no more services.
+    /// Whether the node is shutting down. If so, it acquires no more services.
     pub stopping: bool,
-    /// Labels of the node.
+    /// The labels of the node.
     pub labels: BTreeMap<String, String>,
-    /// The node's state for each configured service.
+    /// The state of each configured service on the node.
     pub services: BTreeMap<ServiceName, LocalService>,
 }
 
-/// State of one service on one node.
+/// The state of one service on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct LocalService {
-    /// Reason why the node cannot hold the service at present, as a clause ("eth1 has no carrier"); none if it can.
+    /// The reason that the node currently cannot hold the service, such as "eth1 has no carrier". Not set if the node can hold
+    /// it.
     pub unfit: Option<String>,
-    /// Present phase of the service on this node.
+    /// The current phase of the service on this node.
     pub phase: LocalPhase,
-    /// Start of the phase by the node's wall clock: Unix time in milliseconds.
+    /// The time at which the phase began according to the node's clock, in Unix milliseconds.
     pub since_ms: u64,
-    /// Remark for users, as a sentence.
+    /// A human-readable note, as a sentence.
     #[serde(default)]
     pub note: Option<String>,
-    /// Another machine that answers for one of the addresses, if there is one.
+    /// Another host that is using one of the addresses, if any.
     #[serde(default)]
     pub conflict: Option<Conflict>,
 }
 
-/// Phase of one service on one node.
+/// The phase of one service on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum LocalPhase {
-    /// The node does not have the addresses, and is not taking them.
+    /// The node does not hold the addresses and is not acquiring them.
     Idle,
-    /// The node has taken the service, and waits until the previous holder cannot have the addresses any more.
+    /// The node has acquired the service and is waiting until the previous holder is guaranteed to have removed the addresses.
     Waiting,
-    /// The node asks the network whether another machine has the addresses.
+    /// The node is probing the network to check whether another host is using the addresses.
     Probing,
-    /// The node has the addresses.
+    /// The node holds the addresses.
     Held,
-    /// Another machine answers for an address, so the node does not take the addresses yet.
+    /// Another host is using one of the addresses, so the node has not added them yet.
     Blocked,
-    /// The node is giving the service up.
+    /// The node is releasing the service.
     Releasing,
 }
 
-/// A conflict: another machine answers for an address of a service.
+/// An address conflict: another host is using one of a service's addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Conflict {
-    /// The address in conflict.
+    /// The conflicting address.
     #[cfg_attr(feature = "schema", schema(value_type = String))]
     pub address: IpAddr,
-    /// Hardware address of the other machine, such as `52:54:00:12:34:56`.
+    /// The MAC address of the other host, such as `52:54:00:12:34:56`.
     pub mac: String,
-    /// Network interface on which the answer was received.
+    /// The network interface on which the conflict was detected.
     pub interface: String,
 }
 
-/// Status of one virtual IP service, for users.
+/// The status of a virtual IP service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct ServiceView {
-    /// Name of the service.
+    /// The name of the service.
     pub service: ServiceName,
-    /// The service's present state.
+    /// The current state of the service.
     pub state: ServiceState,
-    /// The service's addresses with their prefixes, and the interface or role that the configuration names for each.
+    /// The addresses of the service, each with its prefix length and its configured interface or role.
     pub vips: Vec<VipView>,
     /// The node that holds the service, according to the coordination service.
     pub holder: Option<NodeId>,
-    /// Start of the present state: Unix time in milliseconds; none if unknown.
+    /// The time at which the service entered its current state, in Unix milliseconds. Not set if unknown.
     pub since_ms: Option<u64>,
-    /// Nodes by preference for holding the service, the preferred node first.
+    /// The nodes in order of preference for holding the service, most preferred first.
     pub order: Vec<NodeId>,
-    /// Reason for the order of the nodes, as a sentence.
+    /// A sentence explaining the order of the nodes.
     pub why: String,
-    /// Description of the present problem, as a sentence, if there is one.
+    /// A sentence describing the current problem, if any.
     pub trouble: Option<String>,
-    /// What to do about the problem.
+    /// A hint on how to fix the problem.
     pub remedy: Option<String>,
-    /// State of the service on each node.
+    /// The state of the service on each node.
     pub nodes: BTreeMap<NodeId, LocalService>,
 }
 
@@ -130,161 +132,163 @@ pub struct ServiceView {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct VipView {
-    /// The address with its prefix, such as `172.0.20.241/24`.
+    /// The address and its prefix length, such as `172.0.20.241/24`.
     pub address: String,
-    /// Name of the interface, or a role that each node maps to an interface.
+    /// The name of the interface, or a role that each node maps to an interface.
     pub interface: String,
 }
 
-/// State of a virtual IP service in the cluster.
+/// The cluster-wide state of a virtual IP service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ServiceState {
-    /// One node has the service's addresses.
+    /// A node holds the service's addresses.
     Held,
-    /// The node that would hold the service makes only a dry run: the addresses are on no interface.
+    /// The node that would hold the service is in dry-run mode, so the addresses are not assigned to any interface.
     DryRun,
-    /// A node is taking the service.
+    /// A node is acquiring the service.
     Taking,
-    /// Another machine answers for one of the addresses, so no node takes them.
+    /// Another host is using one of the addresses, so no node adds them.
     Blocked,
     /// No node holds the service.
     Down,
-    /// The configuration disables the service: no node is to hold it.
+    /// The service is disabled in the configuration, so no node may hold it.
     Disabled,
-    /// The answering node has no session with the coordination service, so the state is not known.
+    /// The state is unknown because the responding node has no session with the coordination service.
     Unknown,
 }
 
-/// Status of all virtual IPs.
+/// The status of all virtual IPs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct VipPage {
-    /// Revision of the cluster's configuration; 0 = no configuration was ever applied.
+    /// The revision of the cluster configuration, or 0 if no configuration has been applied.
     pub revision: u64,
     /// The services, sorted by name.
     pub services: Vec<ServiceView>,
-    /// The newest report of each node.
+    /// The latest report from each node.
     pub nodes: Vec<NodeReport>,
-    /// Drained nodes, which are to hold no services.
+    /// The drained nodes, which must not hold any service.
     pub drained: BTreeMap<NodeId, Drained>,
-    /// Recent events on the answering node, oldest first.
+    /// Recent events on the responding node, oldest first.
     pub events: Vec<VipEvent>,
-    /// The node that answered.
+    /// The responding node.
     #[serde(default)]
     pub answered_by: Option<NodeId>,
-    /// Remarks that concern more than one service, as sentences: for example dry runs, or a node without a session with the
-    /// coordination service.
+    /// Notes that apply to more than one service, such as dry-run mode or a node without a session with the coordination
+    /// service. Each note is a sentence.
     #[serde(default)]
     pub notes: Vec<String>,
 }
 
-/// Reason and time of a node's drain.
+/// The reason and start time of a node's drain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Drained {
-    /// Start of the drain: Unix time in milliseconds.
+    /// The time at which the drain began, in Unix milliseconds.
     pub since_ms: u64,
-    /// The operator's reason.
+    /// The reason given by the operator.
     pub why: String,
 }
 
-/// An event on one node that concerns virtual IPs.
+/// A virtual IP event on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct VipEvent {
-    /// Time of the event: Unix time in milliseconds.
+    /// The time of the event, in Unix milliseconds.
     pub at_ms: u64,
-    /// The service that the event concerns; none if the event does not concern a single service.
+    /// The affected service. Not set if the event is not specific to one service.
     pub service: Option<ServiceName>,
-    /// Description of the event, as a sentence.
+    /// A sentence describing the event.
     pub what: String,
 }
 
-/// An operator's order about virtual IPs.
+/// An administrative command for virtual IPs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VipOrder {
-    /// Moves a service to another node now.
+    /// Moves a service to another node immediately.
     Move {
-        /// Name of the service.
+        /// The name of the service.
         service: ServiceName,
-        /// The new holder; none = the next node in order that can hold the service.
+        /// The new holder. Defaults to the next eligible node in order of preference.
         to: Option<NodeId>,
     },
-    /// Makes the present holder give a service up. The node does not take the service again until its hold-down time has passed.
+    /// Makes the current holder release a service. That node does not reacquire the service until its hold-down time has
+    /// elapsed.
     Release {
-        /// Name of the service.
+        /// The name of the service.
         service: ServiceName,
     },
-    /// Drains a node: it holds no services until [`Undrain`](Self::Undrain).
+    /// Drains a node so that it holds no services until [`Undrain`](Self::Undrain).
     Drain {
         /// The node to drain.
         node: NodeId,
-        /// The operator's reason, shown in the status.
+        /// The reason given by the operator, shown in the status.
         why: String,
     },
-    /// Ends a node's drain, so that it can hold services again.
+    /// Undrains a node so that it can hold services again.
     Undrain {
         /// The drained node.
         node: NodeId,
     },
 }
 
-/// The cluster's configuration as it was applied.
+/// A revision of the cluster configuration, with its text as applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigText {
-    /// Revision of the configuration, from 1; 0 = no configuration was ever applied, and the text is empty.
+    /// The revision number, starting at 1. If 0, no configuration has been applied and the text is empty.
     pub revision: u64,
-    /// Time at which the revision was applied: Unix time in milliseconds.
+    /// The time at which the revision was applied, in Unix milliseconds.
     pub applied_ms: u64,
     /// The node through which the revision was applied.
     pub by: Option<NodeId>,
-    /// Text of the configuration file, TOML.
+    /// The contents of the configuration file, as TOML.
     pub text: String,
 }
 
-/// Result of applying a configuration.
+/// The result of applying a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Applied {
-    /// The current revision after the call.
+    /// The current revision after the request.
     pub revision: u64,
-    /// Differences from the previous revision, one per line. Without differences, no new revision is created.
+    /// The differences from the previous revision, one per line. If there are none, no new revision is created.
     pub changes: Vec<String>,
-    /// Valid settings that are probably not intended, one per line.
+    /// Warnings about settings that are valid but probably unintended, one per line.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// What does not hold yet although the revision does, and what happens next, as a text for users; none if all of it holds.
+    /// A human-readable description of the parts of the revision that have not taken effect yet, and of what happens next. Not
+    /// set if the whole revision is in effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<String>,
 }
 
-/// A revision of the cluster's configuration, without its text.
+/// A revision of the cluster configuration, without its text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigEntry {
-    /// Number of the revision, from 1.
+    /// The revision number, starting at 1.
     pub revision: u64,
-    /// Time at which the revision was applied: Unix time in milliseconds.
+    /// The time at which the revision was applied, in Unix milliseconds.
     pub applied_ms: u64,
     /// The node through which the revision was applied.
     pub by: Option<NodeId>,
-    /// Size of the text, in bytes.
+    /// The size of the text, in bytes.
     pub bytes: u64,
 }
 
-/// Explanation of a virtual IP service's present state.
+/// An explanation of a virtual IP service's current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct VipWhy {
-    /// Name of the service.
+    /// The name of the service.
     pub service: ServiceName,
-    /// The service's present state.
+    /// The current state of the service.
     pub state: ServiceState,
-    /// The reasons, one sentence each, the most important first.
+    /// The reasons, one sentence each, most important first.
     pub reasons: Vec<String>,
-    /// The command or action that would change the state, if there is one.
+    /// A command or action that would change the state, if any.
     #[serde(default)]
     pub remedy: Option<String>,
 }

@@ -4,94 +4,94 @@ use super::{Rules, TaskSpec};
 use crate::PAYLOAD_BYTES_MAX;
 use crate::placing::Placing;
 
-/// Reason for refusing a [`TaskSpec`].
+/// The error returned when a [`TaskSpec`] is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSpec {
     /// The payload is larger than [`PAYLOAD_BYTES_MAX`].
     #[error(
-        "the payload has {bytes} bytes, the limit is {PAYLOAD_BYTES_MAX}: put the data on shared storage and pass its path"
+        "payload is too large ({bytes} bytes, maximum {PAYLOAD_BYTES_MAX}): put the data on shared \
+         storage and pass its path"
     )]
     PayloadTooLarge {
-        /// Size of the payload, in bytes.
+        /// The size of the payload, in bytes.
         bytes: usize,
     },
     /// The priority is out of range.
-    #[error("priority {0} is out of range: use -100 to 100")]
+    #[error("priority {0} is out of range: expected -100 to 100")]
     Priority(i32),
-    /// A text is longer than its limit.
-    #[error("{what} has {chars} bytes, the limit is {limit}")]
+    /// A string exceeds its maximum length.
+    #[error("{what} is too long ({chars} bytes, maximum {limit})")]
     TooLong {
         /// The field that is too long.
         what: &'static str,
-        /// Length of the text, in bytes.
+        /// The length of the string, in bytes.
         chars: usize,
-        /// Upper bound on the text's length, in bytes.
+        /// The maximum length, in bytes.
         limit: usize,
     },
-    /// The task requires too many labels; the value is their number.
-    #[error("{0} labels, the limit is 32")]
+    /// The task requires too many labels. Contains the number of labels.
+    #[error("too many labels ({0}, maximum 32)")]
     TooManyLabels(usize),
     /// The run timeout is zero.
-    #[error("the run timeout is zero: leave it out to have none")]
+    #[error("the run timeout must be greater than zero: omit it to disable the timeout")]
     ZeroTimeout,
-    /// The task allows too many retries; the value is their number.
-    #[error("{0} retries, the limit is 1000")]
+    /// The task allows too many retries. Contains the number of retries.
+    #[error("too many retries ({0}, maximum 1000)")]
     TooManyRetries(u32),
-    /// A list has more entries than allowed.
-    #[error("{count} {what}, the limit is {limit}")]
+    /// A list has too many entries.
+    #[error("too many {what} ({count}, maximum {limit})")]
     TooMany {
-        /// Name of the list's entries, as a plural.
+        /// A plural noun that describes the entries.
         what: &'static str,
-        /// Number of entries.
+        /// The number of entries.
         count: usize,
-        /// Upper bound on the number of entries.
+        /// The maximum number of entries.
         limit: usize,
     },
     /// The task has both a start time and a delay.
-    #[error("a time to start and a delay: leave one of them out")]
+    #[error("cannot specify both a start time and a delay")]
     TwoStarts,
-    /// The delay is above its limit.
-    #[error("the delay is longer than ten years")]
+    /// The delay exceeds the maximum.
+    #[error("the delay must not exceed 10 years")]
     TooLate,
-    /// The start time is above its limit, which often means that its unit is not milliseconds.
-    #[error("the time to start is after the year 9999: it is counted in milliseconds since 1970")]
+    /// The start time exceeds the maximum. This usually means that it is not in milliseconds.
+    #[error("the start time is after the year 9999: expected milliseconds since the Unix epoch")]
     NoYear,
     /// The queue timeout is zero.
-    #[error("the queue timeout is zero: leave it out to have none")]
+    #[error("the queue timeout must be greater than zero: omit it to disable the timeout")]
     ZeroQueueTimeout,
     /// The progress timeout is zero.
-    #[error("the progress timeout is zero: leave it out to have none")]
+    #[error("the progress timeout must be greater than zero: omit it to disable the timeout")]
     ZeroProgressTimeout,
-    /// A lock or limit has no key, or allows no task at all.
-    #[error("a lock or limit needs a key, and a limit lets at least 1 run")]
+    /// A lock or limit has an empty key or a maximum of zero.
+    #[error("invalid lock or limit: the key must not be empty, and a limit must be at least 1")]
     EmptyLimit,
     /// Two locks or limits of the task have the same key.
-    #[error("{key:?} is locked or limited twice: name each key once")]
+    #[error("duplicate lock or limit key {key:?}: specify each key only once")]
     LimitTwice {
-        /// The repeated key.
+        /// The duplicate key.
         key: String,
     },
-    /// The key for spreading tasks over the nodes is empty.
-    #[error("the key to spread by is empty: leave it out, or name what is to be spread")]
+    /// The spread key is empty.
+    #[error("the spread key is empty: specify a key or omit the option")]
     EmptySpread,
-    /// The task asks for no slots, or for too many; the value is their number.
-    #[error("{0} slots: a task takes 1 to 100000 of its node's")]
+    /// The task requests zero slots or too many slots. Contains the number of slots.
+    #[error("slot count {0} is out of range: expected 1 to 100000")]
     Slots(u32),
-    /// The task has no kind.
-    #[error("the task has no kind: use exec, sleep, noop or a kind that the nodes register")]
+    /// The task kind is empty.
+    #[error("the task has no kind: use exec, sleep, noop or a kind registered on the nodes")]
     NoKind,
 }
 
 impl TaskSpec {
-    /// Error message for an empty idempotency key. It is refused because all submissions with an empty key would get the same
-    /// task.
-    pub const EMPTY_KEY: &str =
-        "the idempotency key is empty (a variable that is not set?): leave it out to have none";
+    /// The error message for an empty idempotency key. An empty key is rejected because all submissions that used it would
+    /// return the same task.
+    pub const EMPTY_KEY: &str = "the idempotency key is empty: check for an unset variable, or omit the key";
 
-    /// Checks the description against every limit.
+    /// Validates the specification against all limits.
     ///
     /// # Errors
-    /// Returns the first limit that is exceeded; the message says what to do about it.
+    /// Returns an error for the first limit that is exceeded.
     pub fn check(&self) -> Result<(), InvalidSpec> {
         let length = |what, text: &str, limit| {
             if text.len() > limit {
@@ -122,8 +122,8 @@ impl TaskSpec {
         length("the name", self.name.as_deref().unwrap_or(""), 256)?;
         length("the idempotency key", self.idempotency_key.as_deref().unwrap_or(""), 256)?;
         for (key, value) in &self.labels {
-            length("a label's key", key, 64)?;
-            length("a label's value", value, 256)?;
+            length("a label key", key, 64)?;
+            length("a label value", value, 256)?;
         }
         self.rules().check()
     }
@@ -134,7 +134,7 @@ impl Rules {
         let many = |what, count: usize, limit| {
             if count > limit { Err(InvalidSpec::TooMany { what, count, limit }) } else { Ok(()) }
         };
-        many("tasks to wait for", self.after.len(), Self::AFTER_MAX)?;
+        many("dependencies", self.after.len(), Self::AFTER_MAX)?;
         many("locks and limits", self.limits.len(), Self::LIMITS_MAX)?;
         many("exit codes", self.permanent_exit_codes.len(), Self::CODES_MAX)?;
         if self.start_at_ms.is_some() && self.delay_ms.is_some() {
@@ -154,7 +154,7 @@ impl Rules {
         }
         let on_failure = self.on_failure.as_deref().map_or(0, str::len);
         if on_failure > Self::ON_FAILURE_BYTES_MAX {
-            let (what, limit) = ("the command to run after a failure", Self::ON_FAILURE_BYTES_MAX);
+            let (what, limit) = ("the on-failure command", Self::ON_FAILURE_BYTES_MAX);
             return Err(InvalidSpec::TooLong { what, chars: on_failure, limit });
         }
         let mut keys: Vec<&str> = self.limits.iter().map(|limit| limit.key.as_str()).collect();
@@ -165,7 +165,7 @@ impl Rules {
             }
             if limit.key.len() > 128 {
                 return Err(InvalidSpec::TooLong {
-                    what: "a lock's or limit's key",
+                    what: "a lock or limit key",
                     chars: limit.key.len(),
                     limit: 128,
                 });
@@ -197,21 +197,21 @@ mod tests {
             (|s| s.payload = vec![0; PAYLOAD_BYTES_MAX + 1], "262145 bytes"),
             (|s| s.priority = 101, "-100 to 100"),
             (|s| s.kind.clear(), "no kind"),
-            (|s| s.run_timeout_ms = Some(0), "leave it out"),
-            (|s| s.name = Some("x".repeat(257)), "the limit is 256"),
+            (|s| s.run_timeout_ms = Some(0), "greater than zero"),
+            (|s| s.name = Some("x".repeat(257)), "257 bytes, maximum 256"),
             (
                 |s| {
                     s.rules =
                         Some(Box::new(Rules { start_at_ms: Some(1), delay_ms: Some(1), ..Rules::default() }))
                 },
-                "leave one of them out",
+                "both a start time and a delay",
             ),
             (
                 |s| {
                     let lock = Limit { key: "disk".into(), max: 1 };
                     s.rules = Some(Box::new(Rules { limits: vec![lock.clone(), lock], ..Rules::default() }));
                 },
-                "name each key once",
+                "duplicate lock or limit key",
             ),
             (
                 |s| {
@@ -225,7 +225,7 @@ mod tests {
                     let on = Dependency { task: TaskId::from_u128(1), on: Condition::Always };
                     s.rules = Some(Box::new(Rules { after: vec![on; 65], ..Rules::default() }));
                 },
-                "65 tasks to wait for, the limit is 64",
+                "too many dependencies (65, maximum 64)",
             ),
         ];
         for (change, message) in refused {

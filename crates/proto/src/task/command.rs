@@ -5,126 +5,128 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Payload of the built-in kind `exec`.
+/// The payload of the built-in `exec` kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ExecPayload {
-    /// The program and its arguments; not passed to a shell.
+    /// The program and its arguments. They are not interpreted by a shell.
     pub argv: Vec<String>,
-    /// Environment variables, in addition to those that taskd sets.
+    /// Environment variables to set in addition to those that taskd sets.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
-    /// Working directory; none = the attempt's own directory.
+    /// The working directory. Defaults to the attempt's own directory.
     #[serde(default)]
     pub cwd: Option<String>,
-    /// Text for the command's standard input; none = empty.
+    /// The text to write to the command's standard input. Empty by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stdin: Option<String>,
-    /// Environment variables that get the content of a file: the name of the file in the directory `exec.secrets` of the node that
-    /// runs the command, for each variable. [`secret::check`](super::secret::check) has the rules.
+    /// Environment variables to set from secret files. Maps each variable to the name of a file in the `exec.secrets` directory
+    /// of the node that runs the command. See [`secret::check`](super::secret::check) for the restrictions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,
-    /// User that the command runs as, by name or number; none = the one that the node's `exec.user` names, otherwise the daemon's
-    /// user.
+    /// The name or numeric ID of the user to run the command as. Defaults to the node's `exec.user` if set, or else to the
+    /// daemon's user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// File mode creation mask; none = the daemon's mask.
+    /// The file mode creation mask. Defaults to the daemon's mask.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub umask: Option<u32>,
-    /// Resource limits of each process.
+    /// The resource limits for each process.
     #[serde(default, skip_serializing_if = "ResourceLimits::is_none")]
     pub resources: ResourceLimits,
-    /// Resource limits of all processes together.
+    /// The resource limits for all processes of the task combined.
     #[serde(default, skip_serializing_if = "TaskLimits::is_none")]
     pub task_limits: TaskLimits,
-    /// Isolation of the command from the machine's other processes.
+    /// Whether the command is isolated from other processes on the host.
     #[serde(default, skip_serializing_if = "PidNamespace::is_auto")]
     pub pid_namespace: PidNamespace,
 }
 
 impl ExecPayload {
-    /// Returns the abilities that the node must have to run this command.
+    /// Returns the capabilities that a node needs to run this command.
     pub fn abilities(&self) -> Vec<Ability> {
         Ability::of(&self.task_limits, self.pid_namespace)
     }
 }
 
-/// Resource limits of each process of a task; none = no limit.
+/// Resource limits that apply to each process of a task. A limit that is not set does not apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ResourceLimits {
-    /// Upper bound on the address space, in bytes.
+    /// The maximum size of the address space, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
-    /// Upper bound on the processor time, in seconds. A process that exceeds it gets SIGXCPU.
+    /// The maximum CPU time, in seconds. A process that exceeds it receives SIGXCPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_seconds: Option<u64>,
-    /// Upper bound on the number of open files.
+    /// The maximum number of open files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_files: Option<u64>,
-    /// Upper bound on the processes and threads of the user as whom the task runs, including those of the user's other programs.
+    /// The maximum number of processes and threads for the user that the task runs as, including those outside the task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub processes: Option<u64>,
-    /// Upper bound on the size of a file that the process writes, in bytes. A process that exceeds it gets SIGXFSZ.
+    /// The maximum size of a file that the process writes, in bytes. A process that exceeds it receives SIGXFSZ.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_bytes: Option<u64>,
 }
 
 impl ResourceLimits {
-    /// Returns true if no limit is set.
+    /// Returns `true` if no limit is set.
     pub fn is_none(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// Resource limits of all processes of a task together; none = no limit. The node needs control groups with the matching
-/// controllers.
+/// Resource limits that apply to all processes of a task combined. A limit that is not set does not apply. The node must have
+/// cgroups with the corresponding controllers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TaskLimits {
-    /// Upper bound on the memory, in bytes, including cached files. If the processes exceed it, the kernel kills all of them.
+    /// The maximum memory usage, including the page cache, in bytes. If it is exceeded, the kernel kills all processes of the
+    /// task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
-    /// Upper bound on the processor time, in percent of one processor: 150 is one and a half. Processes that exceed it are
+    /// The maximum CPU usage, as a percentage of one CPU; for example, 150 means 1.5 CPUs. Processes that exceed it are
     /// throttled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_percent: Option<u64>,
-    /// Upper bound on the number of processes and threads. At the limit, the task cannot start further processes.
+    /// The maximum number of processes and threads. At the limit, the task cannot start more processes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub processes: Option<u64>,
 }
 
 impl TaskLimits {
-    /// Returns true if no limit is set.
+    /// Returns `true` if no limit is set.
     pub fn is_none(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// Isolation of a task in a PID namespace of its own.
+/// Controls whether a task runs in its own PID namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum PidNamespace {
-    /// Isolates the task where its node supports it.
+    /// Isolates the task if its node supports PID namespaces.
     #[default]
     Auto,
-    /// Does not isolate the task: it sees the machine's processes, and can signal those that its user may signal.
+    /// Does not isolate the task. The host's processes are visible to the task, and it can signal any process that its user is
+    /// permitted to signal.
     Never,
 }
 
 impl PidNamespace {
-    /// Returns true if the choice is left to the node.
+    /// Returns `true` if the node decides whether to isolate the task.
     pub const fn is_auto(&self) -> bool {
         matches!(self, Self::Auto)
     }
 }
 
-/// Feature that only some nodes have, and that a command can require. Its wire form is the name of the command line flag, so that
-/// a node can forward one that it does not know.
+/// A capability that a command can require and that only some nodes have. It is serialized as the name of the command-line flag,
+/// so nodes can forward capabilities that they do not recognize.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Ability {
     /// The ability to run commands with [`PidNamespace::Never`].
@@ -138,10 +140,10 @@ pub enum Ability {
 }
 
 impl Ability {
-    /// All abilities.
+    /// All capabilities.
     pub const ALL: [Self; 4] = [Self::MachineProcesses, Self::Memory, Self::Cpu, Self::Processes];
 
-    /// Returns the abilities that a node needs for a command with these limits and this isolation.
+    /// Returns the capabilities that a node needs to run a command with these limits and this PID namespace setting.
     pub fn of(limits: &TaskLimits, pid_namespace: PidNamespace) -> Vec<Self> {
         let asked = [
             (Self::MachineProcesses, !pid_namespace.is_auto()),
@@ -152,7 +154,7 @@ impl Ability {
         asked.into_iter().filter_map(|(ability, asked)| asked.then_some(ability)).collect()
     }
 
-    /// Returns the flag of `taskd task submit` that requires the ability.
+    /// Returns the `taskd task submit` flag that requires this capability.
     pub const fn flag(self) -> &'static str {
         match self {
             Self::MachineProcesses => "--pid-namespace never",

@@ -10,15 +10,15 @@ const NAMES_MAX: usize = 5;
 /// Upper bound on the length of a name, in bytes: the kernel's own limit.
 const NAME_BYTES_MAX: usize = 15;
 
-/// Processes that were still running after a command's main process had exited, and that taskd killed. Their work may be
+/// Processes that taskd killed because they were still running after the command's main process exited. Their work may be
 /// incomplete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Leftovers {
-    /// Number of processes.
+    /// The number of processes.
     pub count: u32,
-    /// Distinct names of the processes, in alphabetical order; at most five.
+    /// Up to five distinct process names, in alphabetical order.
     pub names: Vec<String>,
 }
 

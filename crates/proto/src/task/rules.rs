@@ -8,86 +8,88 @@ use super::TaskState;
 use crate::TaskId;
 use crate::placing::Placing;
 
-/// Rules about when a task may start, and what ends it early. Kept apart from the rest of a [`TaskSpec`](super::TaskSpec), since
-/// most tasks have none.
+/// Rules that control when a task may start and when it is terminated early. They are separate from the rest of the
+/// [`TaskSpec`](super::TaskSpec) because most tasks have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Rules {
-    /// Earliest start by the leader's clock: Unix time in milliseconds.
+    /// The earliest start time according to the leader's clock, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_at_ms: Option<u64>,
-    /// Pause between the task's acceptance and its earliest start, in milliseconds.
+    /// The minimum delay between accepting the task and starting it, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
-    /// Upper bound on the wait for a free slot before the first attempt, in milliseconds. The wait begins when the task could
-    /// start. A task that waits longer ends as [`TaskState::TimedOut`].
+    /// The maximum time to wait for a free slot before the first attempt, in milliseconds, measured from when the task becomes
+    /// ready to start. If it is exceeded, the task becomes [`TaskState::TimedOut`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue_timeout_ms: Option<u64>,
-    /// Tasks that must end before this task starts, each with the required kind of end.
+    /// The tasks that must finish before this task starts, each with its required outcome.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<Dependency>,
-    /// Locks and limits on tasks that share a key. The task starts only while each of its keys permits another running task.
+    /// Locks and concurrency limits, shared between tasks by key. The task starts only when every one of its keys has spare
+    /// capacity.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limits: Vec<Limit>,
-    /// Exit codes that mean a permanent failure, after which the task is not retried.
+    /// The exit codes that indicate a permanent failure. The task is not retried after these.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub permanent_exit_codes: Vec<i32>,
-    /// Upper bound on the time between two progress reports of an attempt, in milliseconds. An attempt that is silent for longer
-    /// ends as [`AttemptEnd::NoProgress`](super::AttemptEnd::NoProgress).
+    /// The maximum time between progress reports, in milliseconds. An attempt that exceeds it is terminated with
+    /// [`AttemptEnd::NoProgress`](super::AttemptEnd::NoProgress).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress_timeout_ms: Option<u64>,
-    /// Rules about the node that the task runs on; none = any node with the required labels.
+    /// The placement rules. If not set, the task can run on any node that has the required labels.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placing: Option<Box<Placing>>,
-    /// Shell command that runs as a separate task if this one ends as [`TaskState::Failed`], [`TaskState::Dead`],
-    /// [`TaskState::Lost`] or [`TaskState::TimedOut`]. It replaces the command that the nodes are configured with; an empty
-    /// command means that nothing runs.
+    /// A shell command to run as a separate task if this task finishes as [`TaskState::Failed`], [`TaskState::Dead`],
+    /// [`TaskState::Lost`] or [`TaskState::TimedOut`]. It overrides the command configured on the nodes. If it is empty, no
+    /// command runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_failure: Option<String>,
 }
 
 impl Rules {
-    /// Upper bound on the tasks that one task may wait for.
+    /// The maximum number of dependencies per task.
     pub const AFTER_MAX: usize = 64;
-    /// Upper bound on the locks and limits of one task.
+    /// The maximum number of locks and limits per task.
     pub const LIMITS_MAX: usize = 8;
-    /// Upper bound on the permanent exit codes of one task.
+    /// The maximum number of permanent exit codes per task.
     pub const CODES_MAX: usize = 32;
-    /// Latest start time, Unix time in milliseconds: the end of the year 9999. A larger value usually has the wrong unit.
+    /// The latest allowed start time, in Unix milliseconds (the end of the year 9999). A larger value usually indicates the
+    /// wrong unit.
     pub const START_MS_MAX: u64 = 253_402_300_799_999;
-    /// Upper bound on the length of a command to run after a failure, in bytes.
+    /// The maximum length of the `on_failure` command, in bytes.
     pub const ON_FAILURE_BYTES_MAX: usize = 4_096;
-    /// Upper bound on the delay, in milliseconds: ten years.
+    /// The maximum delay, in milliseconds (ten years).
     pub const DELAY_MS_MAX: u64 = 10 * 366 * 24 * 3_600_000;
 }
 
-/// A dependency: a task that must end before another one starts.
+/// A dependency on a task that must finish before the dependent task starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Dependency {
-    /// Id of the task to wait for.
+    /// The ID of the task to wait for.
     pub task: TaskId,
-    /// Required kind of end. If the task ends otherwise, the waiting task is cancelled.
+    /// The required outcome. If the dependency finishes with another outcome, the dependent task is cancelled.
     #[serde(default)]
     pub on: Condition,
 }
 
-/// The kind of end that a waiting task requires of a task that it depends on.
+/// The outcome that a task requires of a dependency.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = DependencyCondition))]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
-    /// The task must succeed.
+    /// The dependency must succeed.
     #[default]
     Success,
-    /// The task must end without success, for example because the waiting task cleans up after a failure.
+    /// The dependency must finish unsuccessfully. This is useful for tasks that clean up after a failure.
     Failure,
-    /// The task must end, with or without success.
+    /// The dependency must finish, with any outcome.
     Always,
 }
 
 impl Condition {
-    /// Returns true if a task that ended as `state` meets the condition.
+    /// Returns `true` if a dependency that finished in `state` meets the condition.
     pub const fn is_met_by(self, state: TaskState) -> bool {
         match self {
             Self::Success => matches!(state, TaskState::Succeeded),
@@ -107,13 +109,13 @@ impl fmt::Display for Condition {
     }
 }
 
-/// Limit on the number of tasks with the same key that run at a time. A lock is a limit of 1.
+/// A limit on the number of concurrently running tasks with the same key. A lock is a limit of 1.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Limit {
-    /// Key that tasks share, whatever their kind.
+    /// The key, which is shared by tasks of all kinds.
     pub key: String,
-    /// Number of tasks with this key that may run at a time, including this one.
+    /// The maximum number of tasks with this key that may run concurrently, including this task.
     #[serde(default = "one")]
     pub max: u32,
 }

@@ -24,21 +24,19 @@ pub fn ability(file: &str) -> String {
 /// The name is empty or too long, begins with a dot, or contains a slash or a control character.
 pub fn check_file(name: &str) -> Result<(), String> {
     let wrong = if name.is_empty() {
-        "it is empty"
+        "must not be empty"
     } else if name.len() > NAME_BYTES_MAX {
-        "it is longer than 128 bytes"
+        "must not be longer than 128 bytes"
     } else if name.starts_with('.') {
-        "it begins with a dot"
+        "must not start with a dot"
     } else if name.contains('/') {
-        "it contains a slash"
+        "must not contain a slash"
     } else if name.contains(char::is_control) {
-        "it contains a control character"
+        "must not contain control characters"
     } else {
         return Ok(());
     };
-    Err(format!(
-        "{name:?} cannot name a secret, since {wrong}: use the name of a file in the directory exec.secrets of the nodes"
-    ))
+    Err(format!("secret name {name:?} {wrong}: use the name of a file in the nodes' exec.secrets directory"))
 }
 
 /// Checks the secrets of a command: their number, their variables and their files.
@@ -48,19 +46,19 @@ pub fn check_file(name: &str) -> Result<(), String> {
 pub fn check(payload: &ExecPayload) -> Result<(), String> {
     let secrets = &payload.secrets;
     if secrets.len() > COUNT_MAX {
-        return Err(format!(
-            "{} secrets are too many for one command: use {COUNT_MAX} or fewer",
-            secrets.len()
-        ));
+        return Err(format!("too many secrets for one command ({}, maximum {COUNT_MAX})", secrets.len()));
     }
     for (variable, file) in secrets {
         if variable.is_empty() || variable.starts_with("TASKD_") || variable.contains(['=', '\0']) {
             return Err(format!(
-                "{variable:?} cannot be set to a secret: names are not empty, without '=' and not TASKD_*"
+                "invalid variable name {variable:?} for a secret: the name must not be empty, contain \
+                 '=' or start with TASKD_"
             ));
         }
         if payload.env.contains_key(variable) {
-            return Err(format!("{variable} is set twice, to a text and to a secret: leave one of them out"));
+            return Err(format!(
+                "variable {variable} is set to both a value and a secret: remove one of them"
+            ));
         }
         check_file(file)?;
     }
@@ -78,7 +76,7 @@ mod tests {
         }
         let long = "x".repeat(NAME_BYTES_MAX + 1);
         for (bad, says) in [
-            ("", "it is empty"),
+            ("", "must not be empty"),
             (".", "dot"),
             ("..", "dot"),
             (".hidden", "dot"),
@@ -104,16 +102,16 @@ mod tests {
         assert_eq!(check(&payload(&[("DB_PASSWORD", "vault-db"), ("OTHER", "vault-db")])), Ok(()));
         for (secrets, says) in [
             (&[("TASKD_TOKEN", "f")][..], "TASKD_TOKEN"),
-            (&[("", "f")], "not empty"),
-            (&[("A=B", "f")], "without '='"),
-            (&[("COLOUR", "f")], "set twice"),
-            (&[("A", "../f")], "begins with a dot"),
+            (&[("", "f")], "must not be empty"),
+            (&[("A=B", "f")], "contain '='"),
+            (&[("COLOUR", "f")], "both a value and a secret"),
+            (&[("A", "../f")], "must not start with a dot"),
         ] {
             let error = check(&payload(secrets)).unwrap_err();
             assert!(error.contains(says), "{secrets:?}: {error}");
         }
         let mut many = payload(&[]);
         many.secrets = (0..=COUNT_MAX).map(|n| (format!("S{n}"), "f".to_owned())).collect();
-        assert!(check(&many).unwrap_err().contains("33 secrets are too many"));
+        assert!(check(&many).unwrap_err().contains("too many secrets for one command (33, maximum 32)"));
     }
 }
