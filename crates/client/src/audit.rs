@@ -6,10 +6,10 @@ use proto::audit::{AuditFilter, AuditPage};
 use super::{CallError, Client, Repeat, TimeLimits};
 
 impl Client {
-    /// Returns entries of the audit logs of all members, newest first. The page names the members whose entries are missing.
+    /// Returns audit log entries from all members, newest first. The page also lists the members whose entries are missing.
     ///
     /// # Errors
-    /// The asked node's release is older than 0.2.0; see [`CallError`].
+    /// Returns an error if the contacted node runs a release before 0.2.0. See [`CallError`] for other errors.
     pub async fn audit(&self, filter: AuditFilter) -> Result<AuditPage, CallError> {
         self.call_since("0.2.0", TimeLimits::short(), Repeat::Yes, |api, context| {
             let filter = filter.clone();

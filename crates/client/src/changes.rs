@@ -12,12 +12,11 @@ use super::{CallError, Client, Repeat, TimeLimits};
 const BULK_WITHIN: Duration = Duration::from_secs(60);
 
 impl Client {
-    /// Returns what has changed in the cluster since the change with the id `after`, or the newest changes that the leader
-    /// remembers. If there are none yet, waits for the next one, but at most for `patience`. Pass [`Changes::next`] with the next
-    /// call.
+    /// Returns the changes that follow the change with ID `after`, or the most recent changes that the leader retains. If there
+    /// are none yet, waits up to `patience` for one. Pass [`Changes::next`] as `after` in the next call.
     ///
     /// # Errors
-    /// The leader's release or that of the asked node is older than 0.2.0; see [`CallError`].
+    /// Returns an error if the leader or the contacted node runs a release before 0.2.0. See [`CallError`] for other errors.
     pub async fn changes(&self, after: Option<String>, patience: Duration) -> Result<Changes, CallError> {
         let patience_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
         self.call_since("0.2.0", TimeLimits::poll(patience), Repeat::Yes, move |api, context| {
@@ -27,13 +26,14 @@ impl Client {
         .await
     }
 
-    /// Cancels or retries all tasks that match a filter. Without [`BulkOrder::expect`], only counts them. If the answer is lost,
-    /// sends the order again where that is safe: tasks are retried a second time only if the order lacks
-    /// [`BulkOrder::as_of_ms`].
+    /// Cancels or retries all tasks that match a filter. If [`BulkOrder::expect`] is not set, only counts them.
+    ///
+    /// The request is resent if the response is lost. The exception is a retry without [`BulkOrder::as_of_ms`], because
+    /// resending it could retry a task twice.
     ///
     /// # Errors
-    /// More tasks match than expected, and none was changed; or the release of the leader or of the asked node is older than
-    /// 0.2.0; see [`CallError`].
+    /// Returns an error without changing any task if more tasks match than expected, or if the leader or the contacted node runs
+    /// a release before 0.2.0. See [`CallError`] for other errors.
     pub async fn bulk(&self, order: BulkOrder) -> Result<BulkDone, CallError> {
         self.call_since("0.2.0", TimeLimits::poll(BULK_WITHIN), repeatable(&order), move |api, context| {
             let order = order.clone();
@@ -42,10 +42,11 @@ impl Client {
         .await
     }
 
-    /// Like [`bulk`](Self::bulk), but retries as [`retry_ignoring_dependencies`](Self::retry_ignoring_dependencies) does.
+    /// Like [`bulk`](Self::bulk), but retries tasks in the same way as
+    /// [`retry_ignoring_dependencies`](Self::retry_ignoring_dependencies).
     ///
     /// # Errors
-    /// As for `bulk`, or the leader or the contacted node runs a release before 0.3.0.
+    /// Returns the same errors as `bulk`, and also fails if the leader or the contacted node runs a release before 0.3.0.
     pub async fn bulk_ignoring_dependencies(&self, order: BulkOrder) -> Result<BulkDone, CallError> {
         self.call_since("0.3.0", TimeLimits::poll(BULK_WITHIN), repeatable(&order), move |api, context| {
             let order = order.clone();

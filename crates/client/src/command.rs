@@ -5,16 +5,16 @@ use task_spec::{Document, EXEC};
 
 use super::Task;
 
-/// A command to run as a task of kind `exec`. [`Task::from`] creates that task, which has the options that apply to every kind:
+/// A command to run as an `exec` task. Convert it with [`Task::from`] to set the options that apply to all task kinds:
 /// `Task::from(Command::new(["scrub", "v1"]).user("backup")).retries(3)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use = "it becomes a task by `Task::from`"]
+#[must_use = "a command does nothing until it is converted with `Task::from` and submitted"]
 pub struct Command {
     command: ExecPayload,
 }
 
 impl Command {
-    /// Creates a command from a program and its arguments, which no shell interprets.
+    /// Creates a command from a program and its arguments. They are not interpreted by a shell.
     pub fn new(argv: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let argv = argv.into_iter().map(Into::into).collect();
         Self { command: ExecPayload { argv, ..ExecPayload::default() } }

@@ -22,61 +22,64 @@ const CHUNK_BYTES: u32 = 256 * 1024;
 /// Largest output that can be read as a whole, in bytes.
 const OUTPUT_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Reasons why a task was not submitted.
+/// The error returned when submitting a task fails.
 #[derive(Debug, thiserror::Error)]
 pub enum SubmitError {
-    /// The cluster refused the task, and nothing was queued. The message says what to change, or whether to try again later.
-    #[error("the task was refused: {}", .0.message)]
+    /// The cluster rejected the task, so it was not queued. The message explains what to change or whether to retry later.
+    #[error("task rejected: {}", .0.message)]
     Refused(ApiError),
-    /// The answer was lost, so the task may have been accepted. It is safe to submit a clone of the task, because the clone has
-    /// the same id and cannot be queued twice.
-    #[error("it is not known whether the task was accepted; submit it again under the same id: {}", .0.message)]
+    /// The response was lost, so the task may have been accepted. Submitting a clone of the task is safe, because the clone has
+    /// the same ID and cannot be queued twice.
+    #[error("the task may or may not have been accepted ({}); resubmit it with the same ID", .0.message)]
     Unknown(ApiError),
-    /// No node could be reached, and nothing was queued.
+    /// No node could be reached, so the task was not queued.
     #[error(transparent)]
     Call(#[from] CallError),
 }
 
-/// Reasons why a task's result cannot be read.
+/// The error returned when a task's result cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ResultError {
-    /// The task ended without success.
+    /// The task finished unsuccessfully.
     #[error("task {} {}", .0.id, how(.0))]
     Ended(Box<TaskView>),
-    /// The task has not ended yet. Use [`wait`](Handle::wait) first.
-    #[error("task {id} is {state}: it has no result before it has succeeded")]
+    /// The task has not finished yet. Call [`wait`](Handle::wait) first.
+    #[error("task {id} has no result yet: its state is {state}")]
     NotYet {
-        /// The task.
+        /// The ID of the task.
         id: TaskId,
-        /// The task's present state.
+        /// The current state of the task.
         state: TaskState,
     },
-    /// The output does not parse as the requested type.
-    #[error("the output of task {id} does not fit")]
+    /// The output cannot be deserialized into the requested type.
+    #[error("cannot deserialize the output of task {id}")]
     Output {
-        /// The task.
+        /// The ID of the task.
         id: TaskId,
-        /// The parser's error.
+        /// The deserialization error.
         #[source]
         source: serde_json::Error,
     },
-    /// The output is too long to be parsed; read it with [`Client::output`].
-    #[error("the output of task {id} is longer than {OUTPUT_BYTES_MAX} bytes")]
+    /// The output is too large to read at once. Read it in chunks with [`Client::output`].
+    #[error("the output of task {id} exceeds {OUTPUT_BYTES_MAX} bytes")]
     TooLong {
-        /// The task.
+        /// The ID of the task.
         id: TaskId,
     },
-    /// No node answered, or the output cannot be read from the node that stores it.
+    /// No node responded, or the output could not be read from the node that stores it.
     #[error(transparent)]
     Call(#[from] CallError),
 }
 
 fn how(task: &TaskView) -> String {
     let why = task.note.clone().or_else(|| task.last_end().map(ToString::to_string));
-    why.map_or_else(|| format!("ended as {}", task.state), |why| format!("ended as {}: {why}", task.state))
+    why.map_or_else(
+        || format!("finished in state {}", task.state),
+        |why| format!("finished in state {}: {why}", task.state),
+    )
 }
 
-/// Handle to a task in a cluster, to wait for it and to read its result. Dropping the handle does not affect the task.
+/// A handle for waiting on a task and reading its result. Dropping the handle does not affect the task.
 #[derive(Clone, Copy, Debug)]
 pub struct Handle<'c> {
     client: &'c Client,
@@ -84,14 +87,16 @@ pub struct Handle<'c> {
 }
 
 impl Client {
-    /// Submits a task. If no node answers or the cluster has no leader, tries again under the same id for as long as
-    /// [`Task::submit_within`] permits. On success, the task is stored and survives the loss of any node.
+    /// Submits a task. Once this method succeeds, the task is stored durably and survives the loss of any node.
+    ///
+    /// If no node responds or the cluster has no leader, the submission is retried with the same ID until
+    /// [`Task::submit_within`] elapses.
     ///
     /// # Errors
     /// See [`SubmitError`].
     ///
     /// # Cancel safety
-    /// If the future is dropped, the task may or may not have been accepted. Submit a clone to be sure.
+    /// If the future is dropped, the task may or may not have been accepted. Submit a clone to ensure that it is.
     pub async fn submit(&self, task: Task) -> Result<Handle<'_>, SubmitError> {
         let within = task.within;
         let answers = self
@@ -102,15 +107,17 @@ impl Client {
         self.handle(answer)
     }
 
-    /// Submits several tasks together, which is much faster than one by one. Each task is accepted or refused on its own. If a
-    /// task waits for another task, put it after that task. The longest [`Task::submit_within`] applies to all tasks.
+    /// Submits several tasks at once, which is much faster than submitting them individually.
+    ///
+    /// Each task is accepted or rejected independently. A task must come after any tasks in the batch that it depends on. The
+    /// longest [`Task::submit_within`] applies to the whole batch.
     ///
     /// # Errors
-    /// Fails only if the outcome of every task is unknown. If single tasks are refused, the returned list contains the errors, in
-    /// the order of the tasks.
+    /// Returns an error only if the outcome of every task is unknown. Errors for individual tasks are reported in the returned
+    /// list, which has the same order as the tasks.
     ///
     /// # Cancel safety
-    /// If the future is dropped, some tasks may have been accepted. Submit clones to be sure.
+    /// If the future is dropped, some of the tasks may have been accepted. Submit clones to ensure that all of them are.
     pub async fn submit_batch(
         &self,
         tasks: impl IntoIterator<Item = Task>,
@@ -127,7 +134,7 @@ impl Client {
         Ok(answers.into_iter().map(|answer| self.handle(answer)).collect())
     }
 
-    /// Returns a handle to the task with this id, without checking that the task exists.
+    /// Returns a handle to the task with the given ID, without checking that the task exists.
     pub const fn task(&self, id: TaskId) -> Handle<'_> {
         Handle { client: self, id }
     }
@@ -154,7 +161,7 @@ fn asked(error: CallError) -> SubmitError {
 }
 
 impl CallError {
-    /// True if the same call may succeed later, for example after a failover.
+    /// Returns `true` if the same call may succeed later, for example after a failover.
     pub fn is_transient(&self) -> bool {
         self.kind().is_none_or(|kind| {
             matches!(kind, ApiErrorKind::NoLeader | ApiErrorKind::Unknown | ApiErrorKind::Internal)
@@ -163,12 +170,12 @@ impl CallError {
 }
 
 impl Handle<'_> {
-    /// Returns the task's id.
+    /// Returns the ID of the task.
     pub const fn id(&self) -> TaskId {
         self.id
     }
 
-    /// Returns the task's present state, with its attempts and progress.
+    /// Returns the current state of the task, including its attempts and progress.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -176,7 +183,7 @@ impl Handle<'_> {
         self.client.show(&self.id.to_string()).await
     }
 
-    /// Explains why the task is in its present state, and what would change that.
+    /// Explains why the task is in its current state and how to change that state.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -184,14 +191,14 @@ impl Handle<'_> {
         self.client.why(&self.id.to_string()).await
     }
 
-    /// Waits until the task has ended, with or without success (see [`state`](TaskView::state)). Keeps waiting while the cluster
-    /// replaces its leader.
+    /// Waits until the task finishes, successfully or not (see [`state`](TaskView::state)). Continues waiting across leader
+    /// changes.
     ///
     /// # Errors
-    /// The task does not exist, or no node has answered for two minutes.
+    /// Returns an error if the task does not exist or no node responds for two minutes.
     ///
     /// # Cancel safety
-    /// Cancel safe: wait again.
+    /// This method is cancel safe.
     pub async fn wait(&self) -> Result<TaskView, CallError> {
         loop {
             if let Some(task) = self.wait_for(Duration::from_secs(3_600)).await? {
@@ -200,24 +207,25 @@ impl Handle<'_> {
         }
     }
 
-    /// Waits until the task has ended, but at most for `timeout`. Returns `None` if the task has not ended by then.
+    /// Waits up to `timeout` for the task to finish. Returns `None` if the timeout elapses first.
     ///
     /// # Errors
-    /// The task does not exist, or no node has answered for two minutes.
+    /// Returns an error if the task does not exist or no node responds for two minutes.
     ///
     /// # Cancel safety
-    /// Cancel safe: wait again.
+    /// This method is cancel safe.
     pub async fn wait_for(&self, timeout: Duration) -> Result<Option<TaskView>, CallError> {
         self.follow(timeout, |_| {}).await
     }
 
-    /// Waits like [`wait_for`](Self::wait_for), and calls `news` for every change of the task, such as new progress.
+    /// Like [`wait_for`](Self::wait_for), but also calls `news` each time the task changes, for example when it reports
+    /// progress.
     ///
     /// # Errors
-    /// The task does not exist, or no node has answered for two minutes.
+    /// Returns an error if the task does not exist or no node responds for two minutes.
     ///
     /// # Cancel safety
-    /// Cancel safe: wait again.
+    /// This method is cancel safe.
     pub async fn follow(
         &self,
         timeout: Duration,
@@ -231,7 +239,7 @@ impl Handle<'_> {
                 Ok(views) => {
                     answered = Instant::now();
                     let unknown =
-                        || ApiError::new(ApiErrorKind::NotFound, format!("there is no task {}", self.id));
+                        || ApiError::new(ApiErrorKind::NotFound, format!("task {} not found", self.id));
                     let view = views.into_iter().find(|view| view.id == self.id).ok_or_else(unknown)?;
                     revision = view.revision;
                     news(&view);
@@ -252,16 +260,16 @@ impl Handle<'_> {
         }
     }
 
-    /// Requests that the task is cancelled. Its processes may still run for a moment: use [`wait`](Self::wait) to wait until they
-    /// have ended.
+    /// Requests cancellation of the task. Its processes may keep running briefly; call [`wait`](Self::wait) to wait until they
+    /// have exited.
     ///
     /// # Errors
-    /// See [`CallError`]. A task that has ended already is a [conflict](ApiErrorKind::Conflict).
+    /// Returns a [conflict](ApiErrorKind::Conflict) if the task has already finished. See [`CallError`] for other errors.
     pub async fn cancel(&self) -> Result<TaskView, CallError> {
         self.client.cancel(&self.id.to_string()).await
     }
 
-    /// Runs the task again if it ended without success.
+    /// Requeues the task if it finished unsuccessfully.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -269,10 +277,11 @@ impl Handle<'_> {
         self.client.retry(&self.id.to_string()).await
     }
 
-    /// Returns the output of the newest attempt so far, up to 8 MiB. Output is removed some time after the attempt.
+    /// Returns the output that the latest attempt has produced so far, up to 8 MiB. Output is retained for a limited time after
+    /// the attempt finishes.
     ///
     /// # Errors
-    /// The node that ran the attempt does not answer, or has removed the output.
+    /// Returns an error if the node that ran the attempt does not respond or has removed the output.
     pub async fn output(&self) -> Result<Vec<u8>, ResultError> {
         let mut output: Vec<u8> = Vec::new();
         let mut offset = 0;
@@ -290,7 +299,8 @@ impl Handle<'_> {
         }
     }
 
-    /// Returns the result of the task, parsed from its output. A task without output has the result `null`, which `()` accepts.
+    /// Returns the result of the task, deserialized from its output. Empty output is treated as `null`, which deserializes to
+    /// `()`.
     ///
     /// # Errors
     /// See [`ResultError`].

@@ -46,27 +46,27 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
 const PAUSE_FIRST: Duration = Duration::from_millis(25);
 /// Upper bound on the pause between attempts to connect.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Default timeout of a call.
+/// The default timeout for a call.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// Upper bound on the time that a call tries to connect to a node. Short, because callers can simply try again.
 const REACH_WITHIN: Duration = Duration::from_millis(1_500);
 /// Timeout of one node's answer. After it, the client asks another node.
 const ATTEMPT: Duration = Duration::from_secs(5);
 
-/// Addresses of one or more nodes, separated by commas: `HOST:PORT`, or `unix:PATH` for the Unix socket of a node on this
-/// machine.
+/// The addresses of one or more nodes, parsed from a comma-separated list. Each address is either `HOST:PORT` or `unix:PATH` for
+/// the Unix socket of a local node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses(Vec<String>);
 
 impl Addresses {
-    /// Returns the address of this machine's own node: that of its Unix socket, `/run/taskd/taskd.sock`, if root or the calling
-    /// user listens there, otherwise `127.0.0.1:10601`. Has to be awaited inside of a tokio runtime.
+    /// Returns the address of the local node. This is the Unix socket `/run/taskd/taskd.sock` if a process of root or the
+    /// current user is listening on it, and `127.0.0.1:10601` otherwise. Must be awaited within a Tokio runtime.
     pub async fn of_this_machine() -> Self {
         Self(vec![own_node(Path::new(net::DEFAULT_SOCKET)).await])
     }
 }
 
-/// Error for text that is not a list of addresses.
+/// The error returned when a string is not a valid list of addresses.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidAddresses(String);
@@ -89,26 +89,26 @@ impl std::fmt::Display for Addresses {
     }
 }
 
-/// Reasons why a call failed.
+/// The error returned when a call fails.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// No node could be reached, so the request was not executed.
     #[error("{0}")]
     Unreachable(Unreachable),
-    /// A node answered with an error.
+    /// A node responded with an error.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// The answer did not come in time. The request may have been executed.
-    #[error("no answer from {address} within {}: it is not known whether it was done", humantime::format_duration(round(*within)))]
+    /// No response arrived in time. The request may have been executed.
+    #[error("no response from {address} within {}; the request may or may not have been executed", humantime::format_duration(round(*within)))]
     NoAnswer {
-        /// Address of the node that was asked last.
+        /// The address of the last node that was contacted.
         address: String,
-        /// Time since the call began.
+        /// The time elapsed since the call started.
         within: Duration,
     },
 }
 
-/// Error of a client that could not reach any node.
+/// The error returned when a client cannot reach any node.
 #[derive(Debug)]
 pub struct Unreachable {
     /// The last error for each address.
@@ -117,19 +117,19 @@ pub struct Unreachable {
 
 impl std::fmt::Display for Unreachable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("no node can be reached")?;
+        f.write_str("cannot reach any node")?;
         for failure in &self.failures {
             write!(f, "\n  {failure}")?;
             if let Some(source) = std::error::Error::source(failure) {
                 write!(f, ": {source}")?;
             }
         }
-        f.write_str("\nname a node that runs with --addr HOST:PORT[,HOST:PORT] or in TASKD_ADDR")
+        f.write_str("\nspecify a running node with --addr HOST:PORT[,HOST:PORT] or TASKD_ADDR")
     }
 }
 
 impl CallError {
-    /// Returns the kind of error that a node has answered with. `None` if the call failed without an answer.
+    /// Returns the kind of error that the node responded with, or `None` if there was no response.
     pub fn kind(&self) -> Option<ApiErrorKind> {
         match self {
             Self::Api(error) => Some(error.kind),
@@ -138,7 +138,7 @@ impl CallError {
     }
 }
 
-/// Client of a cluster. It connects to any of the given nodes, and to another node if that fails. Share it by reference.
+/// A client for a cluster. It connects to one of the given nodes and fails over to the others. Share it by reference.
 #[derive(Debug)]
 pub struct Client {
     peers: Peers,
@@ -148,14 +148,14 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client of the nodes at `addresses`. It connects when the first call is made. Has to be created inside of a tokio
+    /// Creates a client for the nodes at `addresses`. The client connects on the first call. Must be called within a Tokio
     /// runtime.
     pub fn new(addresses: Addresses) -> Self {
         Self::over(Tcp::shared(), addresses)
     }
 
-    /// Creates a client that connects over `network` instead of the operating system's TCP. Unix sockets are always the operating
-    /// system's.
+    /// Creates a client that connects over `network` instead of the operating system's TCP stack. Unix sockets always use the
+    /// operating system.
     #[doc(hidden)]
     pub fn over(network: SharedNetwork, addresses: Addresses) -> Self {
         Self {
@@ -165,10 +165,10 @@ impl Client {
         }
     }
 
-    /// Creates a client and connects it to one of `addresses`. Gives up after 10 s.
+    /// Creates a client and connects it to one of `addresses`.
     ///
     /// # Errors
-    /// No node can be reached.
+    /// Returns an error if no node can be reached within 10 seconds.
     pub async fn connect(addresses: Addresses) -> Result<Self, CallError> {
         let client = Self::new(addresses);
         match client.reach(Instant::now() + CALL_DEADLINE).await {
@@ -180,12 +180,12 @@ impl Client {
         }
     }
 
-    /// Closes all connections and waits until they are closed.
+    /// Closes all connections and waits for them to shut down.
     pub async fn close(&self) {
         self.peers.close().await;
     }
 
-    /// Returns a task by its id, or by the beginning of its id if no other task's id begins like that.
+    /// Returns the task with the given ID or unique ID prefix.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -210,7 +210,7 @@ impl Client {
         .await
     }
 
-    /// Explains why a task is in its present state.
+    /// Explains why a task is in its current state.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -219,8 +219,8 @@ impl Client {
             .await
     }
 
-    /// Requests that a task is cancelled. Its processes may still run for a moment. The task counts as cancelled when they have
-    /// ended.
+    /// Requests cancellation of a task. Its processes may keep running briefly, and the task becomes cancelled only after they
+    /// have exited.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -233,7 +233,7 @@ impl Client {
         .await
     }
 
-    /// Runs a task again after it has ended without success.
+    /// Requeues a task that finished unsuccessfully.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -246,8 +246,8 @@ impl Client {
         .await
     }
 
-    /// Runs a task again after it has ended without success, together with the tasks that were cancelled because they depended on
-    /// it. Returns the ids of all these tasks, the given task first.
+    /// Requeues a task that finished unsuccessfully, along with the tasks that were cancelled because they depended on it.
+    /// Returns the IDs of all these tasks, starting with the given task.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -258,11 +258,11 @@ impl Client {
         .await
     }
 
-    /// Runs a task again even if its dependencies have finished with results that do not allow it to run. Returns the task's id,
-    /// followed by those of the restored dependents if `with_dependents` is set.
+    /// Requeues a task even if its dependencies finished with results that do not allow it to run. Returns the ID of the task,
+    /// followed by the IDs of the restored dependents if `with_dependents` is set.
     ///
     /// # Errors
-    /// The leader or the contacted node runs a release before 0.3.0; see [`CallError`].
+    /// Returns an error if the leader or the contacted node runs a release before 0.3.0. See [`CallError`] for other errors.
     pub async fn retry_ignoring_dependencies(
         &self,
         id: &str,
@@ -274,8 +274,8 @@ impl Client {
         .await
     }
 
-    /// Waits until at least one of several tasks has ended, or has changed since the revision that is given with its id. Returns
-    /// the present state of all these tasks then, or after `patience`.
+    /// Waits until at least one of the tasks has finished or has changed since the revision given with its ID, or until
+    /// `patience` elapses. Returns the current state of all the tasks.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -292,8 +292,7 @@ impl Client {
         .await
     }
 
-    /// Reads a part of the output of an attempt at a task: up to `bytes_max` bytes, from `offset` on. Attempt 0 means the newest
-    /// attempt.
+    /// Reads up to `bytes_max` bytes of an attempt's output, starting at `offset`. Attempt 0 selects the latest attempt.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -310,7 +309,7 @@ impl Client {
         .await
     }
 
-    /// Returns the cluster's status as one node sees it.
+    /// Returns the status of the cluster, as observed by one node.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -321,8 +320,7 @@ impl Client {
         .await
     }
 
-    /// Asks the leader to hand its leadership over to the node `to`, or to the next candidate if `to` is `None`. Returns the next
-    /// leader.
+    /// Transfers leadership to the node `to`, or to the next candidate if `to` is `None`. Returns the new leader.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -334,7 +332,7 @@ impl Client {
         .await
     }
 
-    /// Sets a node's priority in the leader election. The candidate with the highest priority leads.
+    /// Sets the election priority of a node. The candidate with the highest priority is elected.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -408,8 +406,8 @@ impl Client {
                     None => ApiError::new(
                         ApiErrorKind::Conflict,
                         format!(
-                            "nothing was done: the node at {address} runs taskd {release}, and this is known since {since}: \
-                             upgrade that node first"
+                            "the request was not sent: it requires taskd {since} or later, but the \
+                             node at {address} runs {release}; upgrade that node first"
                         ),
                     )
                     .into(),
@@ -437,7 +435,7 @@ impl Client {
                 }
                 Ok(answer) => return Ok(answer?),
                 Err(error) => {
-                    tracing::debug!(address, %error, "a call was not answered");
+                    tracing::debug!(address, %error, "no response to a request");
                     self.peers.forget(&address);
                     self.next_address();
                     if matches!(repeat, Repeat::No) || Instant::now() >= patience.deadline {

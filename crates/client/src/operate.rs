@@ -9,8 +9,8 @@ use proto::rollback::RollbackAccepted;
 use super::{CallError, Client, Repeat, TimeLimits};
 
 impl Client {
-    /// Executes an operator's order, for example to pause the cluster or to drain a node. If the answer is lost, sends the order
-    /// again, which is safe because the second order changes nothing.
+    /// Executes an administrative command, such as pausing the cluster or draining a node. Commands are idempotent and are
+    /// resent if the response is lost.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -22,12 +22,15 @@ impl Client {
         .await
     }
 
-    /// Finishes an upgrade after all nodes run the new release: the cluster may then use its new features, and no node can return
-    /// to the old release. `without` names absent nodes with the old release that will not come back. If the answer is lost,
-    /// sends the request again, which is safe.
+    /// Finishes an upgrade once all nodes run the new release. Afterward, the cluster can use the new features and nodes can no
+    /// longer be downgraded.
+    ///
+    /// `without` lists absent nodes that ran the old release and will not return. The request is idempotent and is resent if the
+    /// response is lost.
     ///
     /// # Errors
-    /// A member's release is too old, or the asked node's release is older than 0.2.0; see [`CallError`].
+    /// Returns an error if a member's release is too old, or if the contacted node runs a release before 0.2.0. See
+    /// [`CallError`] for other errors.
     pub async fn finish_upgrade(&self, without: Vec<NodeId>) -> Result<UpgradeFinished, CallError> {
         let order = FinishUpgrade { without };
         self.call_since("0.2.0", TimeLimits::short(), Repeat::Yes, |api, context| {
@@ -37,12 +40,14 @@ impl Client {
         .await
     }
 
-    /// Accepts the loss of data after the coordination service was rolled back to an older state. Returns immediately; the
-    /// cluster resumes automatically once all earlier attempts have ended. Changes nothing if no rollback is pending. If the
-    /// response is lost, sends the request again, which is safe.
+    /// Accepts the data loss caused by a rollback of the coordination service to an older state.
+    ///
+    /// Returns immediately; the cluster resumes automatically once all earlier attempts have terminated. Has no effect if no
+    /// rollback is pending. The request is idempotent and is resent if the response is lost.
     ///
     /// # Errors
-    /// The node cannot reach the coordination service, or its release is older than 0.3.0; see [`CallError`].
+    /// Returns an error if the contacted node cannot reach the coordination service or runs a release before 0.3.0. See
+    /// [`CallError`] for other errors.
     pub async fn accept_rollback(&self) -> Result<RollbackAccepted, CallError> {
         self.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, |api, context| async move {
             api.accept_rollback(context, Via::Client).await
@@ -53,7 +58,8 @@ impl Client {
     /// Removes an absent node from the cluster's list of known nodes.
     ///
     /// # Errors
-    /// The node is unknown or still a member, or the asked node's release is older than 0.2.0; see [`CallError`].
+    /// Returns an error if the node is unknown or still a member, or if the contacted node runs a release before 0.2.0. See
+    /// [`CallError`] for other errors.
     pub async fn forget_node(&self, node: NodeId) -> Result<(), CallError> {
         self.call_since("0.2.0", TimeLimits::short(), Repeat::No, |api, context| {
             let node = node.clone();
@@ -62,12 +68,14 @@ impl Client {
         .await
     }
 
-    /// Gives up all unfinished attempts on a node without waiting for its fence, which frees their tasks and locks. Call this only
-    /// if the machine is powered off: an attempt that still runs there overlaps with the next one. If the response is lost, sends
-    /// the request again, which is safe.
+    /// Abandons all unfinished attempts on a node without waiting for its fence, releasing their tasks and locks.
+    ///
+    /// Call this only if the machine is powered off. Otherwise, an attempt that is still running there can overlap with the next
+    /// attempt. The request is idempotent and is resent if the response is lost.
     ///
     /// # Errors
-    /// The node is unknown, is a member or sends heartbeats, or the leader's release is older than 0.3.0; see [`CallError`].
+    /// Returns an error if the node is unknown, is still a member or is sending heartbeats, or if the leader runs a release
+    /// before 0.3.0. See [`CallError`] for other errors.
     pub async fn release_node(&self, node: NodeId) -> Result<NodeReleased, CallError> {
         self.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, |api, context| {
             let node = node.clone();
@@ -76,7 +84,7 @@ impl Client {
         .await
     }
 
-    /// Returns the settings that operators have made, such as a pause, and the list of nodes.
+    /// Returns the cluster's administrative settings, such as a pause, and the list of nodes.
     ///
     /// # Errors
     /// See [`CallError`].

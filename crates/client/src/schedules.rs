@@ -25,15 +25,15 @@ use super::{CallError, Client, Handle, Repeat, Task, TimeLimits, draw_id};
 /// # }
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use = "it is added by `Client::put_schedule`"]
+#[must_use = "a schedule does nothing until it is added with `Client::put_schedule`"]
 pub struct Schedule {
     name: ScheduleName,
     spec: ScheduleSpec,
 }
 
 impl Schedule {
-    /// Creates a schedule that runs `task` at the times of a cron expression: MINUTE HOUR DAY MONTH WEEKDAY, optionally with
-    /// seconds in front, or a name such as `@hourly`. The time zone is UTC unless [`zone`](Self::zone) is set.
+    /// Creates a schedule that runs `task` according to a cron expression: `MINUTE HOUR DAY MONTH WEEKDAY` with an optional
+    /// leading seconds field, or an alias such as `@hourly`. The time zone is UTC unless set with [`zone`](Self::zone).
     pub fn new(name: ScheduleName, cron: impl Into<String>, task: Task) -> Self {
         Self { name, spec: ScheduleSpec::new(cron, task.into()) }
     }
@@ -44,14 +44,14 @@ impl Schedule {
         self
     }
 
-    /// Sets what happens when the schedule is due while its previous task still runs. Default: both tasks run.
+    /// Sets the policy for a run that is due while the previous run is still in progress. By default, both run concurrently.
     pub const fn overlap(mut self, overlap: Overlap) -> Self {
         self.spec.overlap = overlap;
         self
     }
 
-    /// Sets what happens to runs that are late by more than `grace`, because the cluster had no leader at the time. Default:
-    /// after one minute, only the newest missed run takes place.
+    /// Sets the policy for runs that are more than `grace` late because the cluster had no leader. By default, the grace period
+    /// is one minute and only the most recent missed run is started.
     pub fn misfire(mut self, misfire: Misfire, grace: Duration) -> Self {
         self.spec.misfire = misfire;
         self.spec.misfire_grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
@@ -60,7 +60,7 @@ impl Schedule {
 }
 
 impl Client {
-    /// Adds the schedule to the cluster. Replaces a schedule of the same name if it differs.
+    /// Adds a schedule to the cluster, replacing any schedule that has the same name and a different specification.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -70,7 +70,7 @@ impl Client {
         Ok(*self.schedule_order(order).await?.schedule)
     }
 
-    /// Runs the schedule's task once now. The regular runs take place as before.
+    /// Runs the schedule's task once, immediately. Regular runs are not affected.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -80,8 +80,8 @@ impl Client {
         Ok(self.task(done.task.unwrap_or(task)))
     }
 
-    /// Adds, changes or removes a schedule. If the answer is lost, sends the order again, except for a removal. This is safe
-    /// because the order contains the ids of what it creates.
+    /// Adds, changes or removes a schedule. Requests other than removals are resent if the response is lost. This is safe
+    /// because a request contains the IDs of the objects that it creates.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -98,7 +98,7 @@ impl Client {
         .await
     }
 
-    /// Returns one schedule.
+    /// Returns the schedule with the given name.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -135,7 +135,7 @@ impl Client {
     }
 }
 
-/// Returns a new random schedule id.
+/// Returns a new random schedule ID.
 pub fn draw_schedule_id() -> ScheduleId {
     ScheduleId::from_u128(rand::random())
 }

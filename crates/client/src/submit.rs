@@ -20,21 +20,21 @@ const SMALL_BATCH_TASKS_MAX: usize = 16;
 const SUBMIT_AGAIN_MIN: Duration = Duration::from_millis(100);
 
 impl Client {
-    /// Submits a task under a new random id, and tries for up to `within`.
+    /// Submits a task with a new random ID, retrying for up to `within`.
     ///
     /// # Errors
-    /// No node answered; see [`submit_all`](Self::submit_all).
+    /// Returns an error if no node responded. See [`submit_all`](Self::submit_all).
     pub async fn submit_spec(&self, spec: TaskSpec, within: Duration) -> Result<Submitted, CallError> {
         let answers = self.submit_all(vec![Submission { id: draw_id(), spec }], within).await?;
         answers.into_iter().next().ok_or_else(|| too_few().into())
     }
 
-    /// Submits tasks and returns an answer for each task, in the same order. If no node answers or the cluster has no leader,
-    /// tries again under the same ids for up to `within`.
+    /// Submits tasks and returns one result per task, in the same order. If no node responds or the cluster has no leader,
+    /// retries with the same IDs for up to `within`.
     ///
     /// # Errors
-    /// Fails only if the outcome of every task is unknown, because no node was reached or answered. If single tasks are refused,
-    /// or their outcome is unknown, the returned list says so.
+    /// Returns an error only if no node could be reached or responded, so that the outcome of every task is unknown. Rejections
+    /// and unknown outcomes of individual tasks are reported in the returned list.
     pub async fn submit_all(
         &self,
         tasks: Vec<Submission>,
@@ -43,15 +43,15 @@ impl Client {
         self.submit_each(tasks, within, |_, _| ()).await
     }
 
-    /// Submits tasks like [`submit_all`](Self::submit_all), and calls `answered` with the position and the answer of each task as
-    /// soon as the answer arrives. So a caller who gives up early knows which tasks were accepted. If `answered` is called again
-    /// for the same task, the later answer counts.
+    /// Like [`submit_all`](Self::submit_all), but calls `answered` with the index and result of each task as soon as the result
+    /// arrives. This lets a caller that stops early determine which tasks were accepted. If `answered` is called more than once
+    /// for a task, the last result applies.
     ///
     /// # Errors
-    /// No node answered; see [`submit_all`](Self::submit_all).
+    /// Returns an error if no node responded. See [`submit_all`](Self::submit_all).
     ///
     /// # Cancel safety
-    /// If the future is dropped, the tasks of the call in progress may or may not have been accepted.
+    /// If the future is dropped, the tasks in the request in flight may or may not have been accepted.
     pub async fn submit_each(
         &self,
         mut tasks: Vec<Submission>,
@@ -130,7 +130,7 @@ impl Client {
         let unsent = || {
             Submitted::Refused(ApiError::new(
                 ApiErrorKind::NoLeader,
-                "nothing was sent of it: submit it again",
+                "the task was not sent: submit it again",
             ))
         };
         Ok(answers.into_iter().map(|answer| answer.unwrap_or_else(unsent)).collect())
@@ -150,13 +150,13 @@ fn wait_for_known(tasks: &mut [Submission], known: &BTreeMap<TaskId, TaskId>) {
     }
 }
 
-/// Returns a new random task id.
+/// Returns a new random task ID.
 pub fn draw_id() -> TaskId {
     TaskId::from_u128(rand::random())
 }
 
 pub(super) fn too_few() -> ApiError {
-    ApiError::new(ApiErrorKind::Internal, "the node did not answer for every task")
+    ApiError::new(ApiErrorKind::Internal, "the node did not return a result for every task")
 }
 
 /// Returns the answer for a task that was refused. If the cluster had no leader this time, but an earlier attempt has an unknown

@@ -12,8 +12,8 @@ use super::draw_id;
 /// Default time for which a submission waits for the cluster to have a leader.
 const WITHIN: Duration = Duration::from_secs(30);
 
-/// A task to submit. It has a random id that stays the same when the task is sent again, so that a lost answer cannot duplicate
-/// the task. A clone has the same id.
+/// A task to submit. Each task has a random ID that is reused when the task is resent, so a lost response cannot create a
+/// duplicate. Clones have the same ID.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -30,16 +30,16 @@ const WITHIN: Duration = Duration::from_secs(30);
 /// # }
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use = "it is submitted by `Client::submit`"]
+#[must_use = "a task does nothing until it is submitted with `Client::submit`"]
 pub struct Task {
     pub(super) id: TaskId,
     pub(super) spec: TaskSpec,
     pub(super) within: Duration,
 }
 
-/// Error for a payload that cannot be written as JSON, for example a map whose keys are not strings.
+/// The error returned when a payload cannot be serialized as JSON, for example a map with non-string keys.
 #[derive(Debug, thiserror::Error)]
-#[error("the payload of kind {kind:?} cannot be written as JSON")]
+#[error("cannot serialize the payload for task kind {kind:?} as JSON")]
 pub struct PayloadError {
     kind: String,
     #[source]
@@ -47,7 +47,7 @@ pub struct PayloadError {
 }
 
 impl Task {
-    /// Creates a task of `kind` with `payload` as JSON and default options.
+    /// Creates a task of the given kind with default options. The payload is serialized as JSON.
     ///
     /// # Errors
     /// See [`PayloadError`].
@@ -59,7 +59,7 @@ impl Task {
         }
     }
 
-    /// Returns the task's id.
+    /// Returns the ID of the task.
     pub const fn id(&self) -> TaskId {
         self.id
     }
@@ -71,24 +71,24 @@ impl Task {
         self.retry_backoff(first).retry_backoff_max(longest)
     }
 
-    /// Alias of [`at`](Self::at).
+    /// An alias for [`at`](Self::at).
     pub fn start_at(self, at: SystemTime) -> Self {
         self.at(at)
     }
 
-    /// Starts this task only after `task` has succeeded. If `task` ends in any other way, this task is cancelled.
+    /// Starts this task only after `task` succeeds. If `task` finishes with any other outcome, this task is cancelled.
     pub fn after(self, task: TaskId) -> Self {
         self.after_end(task, Condition::Success)
     }
 
-    /// Starts this task only after `task` has ended in the way that `on` requires. If `task` ends in another way, this task is
-    /// cancelled.
+    /// Starts this task only after `task` finishes with the outcome that `on` requires. If `task` finishes with any other
+    /// outcome, this task is cancelled.
     pub fn after_end(mut self, task: TaskId, on: Condition) -> Self {
         self.spec.rules.get_or_insert_default().after.push(Dependency { task, on });
         self
     }
 
-    /// Sets the longest time that submitting this task may wait for the cluster to have a leader. Default: 30 s.
+    /// Sets how long the submission may wait for the cluster to elect a leader. The default is 30 seconds.
     pub fn submit_within(mut self, within: Duration) -> Self {
         self.within = within;
         self
@@ -96,7 +96,7 @@ impl Task {
 }
 
 impl From<TaskSpec> for Task {
-    /// Creates a task from its specification. Needed for payloads that are not JSON.
+    /// Creates a task from its specification. Use this for payloads that are not JSON.
     fn from(spec: TaskSpec) -> Self {
         Self { id: draw_id(), spec, within: WITHIN }
     }

@@ -12,7 +12,7 @@ use super::{CallError, Client, Repeat, TimeLimits};
 const FAILOVER: Duration = Duration::from_secs(10);
 
 impl Client {
-    /// Returns the cluster's virtual IPs and their holders, as one node sees them.
+    /// Returns the cluster's virtual IPs and their holders, as observed by one node.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -23,7 +23,7 @@ impl Client {
         .await
     }
 
-    /// Explains why a virtual IP service is in its present state.
+    /// Explains why a virtual IP service is in its current state.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -35,8 +35,8 @@ impl Client {
         .await
     }
 
-    /// Executes an operator's order about virtual IPs, such as to move a service, and returns what was done. If the answer is
-    /// lost, only orders to drain a node, or to end its drain, are sent again.
+    /// Executes a virtual IP command, such as moving a service, and returns a description of the result. Only drain and undrain
+    /// commands are resent if the response is lost.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -52,7 +52,7 @@ impl Client {
         .await
     }
 
-    /// Returns the text of the cluster's configuration: the given revision, or the current revision if `None`.
+    /// Returns the given revision of the cluster configuration, or the current revision if `revision` is `None`.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -63,7 +63,7 @@ impl Client {
         .await
     }
 
-    /// Lists the stored revisions of the cluster's configuration, newest first.
+    /// Lists the stored revisions of the cluster configuration, newest first.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -74,11 +74,13 @@ impl Client {
         .await
     }
 
-    /// Replaces the cluster's configuration as `change` says, or returns what that would change. `change.owner` and `change.by` are ignored. If the
-    /// answer is lost, only a dry run is sent again. Applying the same text again is safe.
+    /// Replaces the cluster configuration or, in a dry run, reports what would change. `change.owner` and `change.by` are
+    /// ignored.
+    ///
+    /// Only dry runs are resent if the response is lost. Applying the same text again is safe.
     ///
     /// # Errors
-    /// The asked node's release is older than 0.2.0; see [`CallError`].
+    /// Returns an error if the contacted node runs a release before 0.2.0. See [`CallError`] for other errors.
     pub async fn config_change(&self, change: ConfigChange) -> Result<Applied, CallError> {
         let repeat = if change.dry_run { Repeat::Yes } else { Repeat::No };
         // If the leader is lost meanwhile, the node waits for the next one.
@@ -89,8 +91,8 @@ impl Client {
         .await
     }
 
-    /// Replaces the cluster's configuration by `text`, if `expected` is still the current revision. If the answer is lost, the
-    /// request is not sent again. [`config_history`](Self::config_history) then shows whether it was executed.
+    /// Replaces the cluster configuration with `text` if `expected` is still the current revision. The request is not resent if
+    /// the response is lost; use [`config_history`](Self::config_history) to check whether it was applied.
     ///
     /// # Errors
     /// See [`CallError`].

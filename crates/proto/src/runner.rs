@@ -113,7 +113,7 @@ pub enum Refusal {
     #[error("attempt not found on this node")]
     NoSuchAttempt,
     /// The attempt's output was deleted because of its age.
-    #[error("the attempt's output ({bytes} bytes) was removed because it expired or to free space")]
+    #[error("{bytes} bytes of output were removed because of their age or to free space")]
     OutputRemoved {
         /// Size that the output had, in bytes.
         bytes: u64,

@@ -1,4 +1,4 @@
-//! Client that submits tasks and administers a cluster through any of its nodes.
+//! A client that submits tasks and administers a cluster through any of its nodes.
 //!
 //! ```no_run
 //! use taskd::client::{Client, Command, Task};
@@ -15,13 +15,13 @@
 //! # }
 //! ```
 //!
-//! A [`Client`] knows several addresses and uses one that answers. Calls that may safely be repeated are retried, also at
-//! other addresses, until their deadline. Submissions are among them: the client chooses the task's id, and a node reports a
-//! task that it already has as [`Existing`](crate::proto::api::Submitted::Existing).
+//! A [`Client`] is given several addresses and uses one that responds. Idempotent calls are retried until their deadline, at
+//! other addresses if necessary. Submissions are idempotent: the client chooses the task ID, and a node reports a duplicate as
+//! [`Existing`](crate::proto::api::Submitted::Existing).
 //!
 //! # Cancel safety
-//! Every call may be dropped; the client stays usable. The request may or may not have been executed then. Repeating it is
-//! harmless, except for [`retry`](Client::retry), [`handover`](Client::handover) and removing a schedule.
+//! The future of any call can be dropped, and the client remains usable. The request may or may not have been executed.
+//! Repeating it is safe, except for [`retry`](Client::retry), [`handover`](Client::handover) and removing a schedule.
 
 pub use ::client::net::ConnectError;
 pub use ::client::{

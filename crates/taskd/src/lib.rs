@@ -1,19 +1,19 @@
 //! Durable tasks and virtual IPs for a cluster of Linux machines.
 //!
-//! An application can run a node in its own process, with task kinds written in Rust, and can be a client of any node.
+//! An application can run a node in its own process, with task kinds written in Rust, and can connect to any node as a client.
 //!
-//! | to | use |
+//! | To | Use |
 //! |---|---|
 //! | run a node | [`Node::builder`] with a [`Config`], then the [`NodeHandle`] |
 //! | execute tasks in Rust | [`service::Service`], registered with [`Builder::service`] |
 //! | submit tasks and administer a cluster | [`client::Client`] and [`client::Task`] |
 //! | run commands or virtual IPs on an embedded node | [`shim`] and [`guard`] |
 //!
-//! A node installs no signal handler and no log subscriber, and never exits the process. If it hangs, it calls the
+//! A node installs no signal handler and no log subscriber, and never exits the process. If the node hangs, it calls the
 //! application's [`HangPolicy`].
 //!
-//! A program that compiles with one release compiles with every later one. Structs may gain fields, so build them from another
-//! value and match them with `..`.
+//! Code that compiles with one release compiles with every later release. Structs may gain fields, so construct them with struct
+//! update syntax and match them with `..`.
 
 // Every export is listed by name, so that a new `pub` item of an internal crate does not become public API. See ADR 19.
 
@@ -31,7 +31,7 @@ pub use ::node::{
     StopCause, StopReport, StopRequester, Summaries, Wedge,
 };
 
-/// The helper process that supervises a command. Required by nodes that run tasks of the kind `exec`; see [`Builder::shim`].
+/// The helper process that supervises a command. Required on nodes that run `exec` tasks; see [`Builder::shim`].
 pub mod shim {
     pub use ::runner::ShimProgram;
     pub use ::runner::shim::main;

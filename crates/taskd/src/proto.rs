@@ -1,6 +1,6 @@
 //! Identifiers, and the data that a [`Client`](crate::client::Client) sends and receives.
 //!
-//! Later releases may add fields to these structs. Build them from another value, as in
+//! Later releases may add fields to these structs. Construct them with struct update syntax, as in
 //! `ListFilter { name, ..ListFilter::default() }`, and match them with `..`.
 
 pub use ::proto::{
@@ -24,17 +24,17 @@ pub mod audit {
     pub use ::proto::audit::{AuditAnswer, AuditEntry, AuditFilter, AuditGap, AuditPage, ENTRIES_MAX};
 }
 
-/// Commands that cancel or retry all tasks that match a filter.
+/// Requests that cancel or retry all tasks that match a filter.
 pub mod bulk {
     pub use ::proto::bulk::{BulkAction, BulkDone, BulkOrder, BulkRefused, REFUSED_MAX};
 }
 
-/// The feed of changes in the cluster.
+/// The cluster's change feed.
 pub mod change {
     pub use ::proto::change::{CHANGES_MAX, Change, Changes, Subject};
 }
 
-/// Changes to the cluster's configuration.
+/// Changes to the cluster configuration.
 pub mod config {
     pub use ::proto::config::ConfigChange;
 
@@ -106,7 +106,7 @@ pub mod task {
     include!("frozen/proto/task.rs");
 }
 
-/// Virtual IPs, and revisions of the cluster's configuration.
+/// Virtual IPs, and revisions of the cluster configuration.
 pub mod vip {
     pub use ::proto::vip::{
         Applied, Backend, ConfigEntry, ConfigText, Conflict, Drained, LocalPhase, LocalService, NodeReport,

@@ -1,4 +1,4 @@
-//! Task services written in Rust: typed payload in, typed output out.
+//! Task services written in Rust, with typed payloads and outputs.
 //!
 //! ```
 //! use serde::Deserialize;
@@ -34,16 +34,16 @@
 //! # Guarantees and obligations
 //!
 //! - **An invalid payload never reaches the handler.** The attempt fails permanently, with a message that names the field.
-//! - **A cancelled attempt counts as ended only when its code has ended.** When an attempt has to end (its task is
-//!   cancelled, its time is up, its node stops or lost the right to run it), [`Context::cancelled`] resolves. At most two
-//!   seconds later the future is dropped at its next await point. The cluster counts the attempt as ended, and frees its
-//!   locks, when the future *and* every thread started by [`Context::blocking`] have ended. An attempt that outlives its
-//!   node's fence deadline calls the node's [`HangPolicy`](crate::HangPolicy), which has to end the process: the `taskd`
-//!   program does, [`LogOnly`](crate::LogOnly) only logs. The watchdog handles a future that never reaches an await point in
-//!   the same way.
-//! - **At most one attempt runs at a time**, unless a whole machine is paused and resumed. Work on shared storage should
-//!   therefore pass its [`Token`] to the storage's guard; see `examples/storage-maintenance`.
-//! - **At least once.** A node can be lost after the work was done and before the result was reported. The next attempt then
-//!   gets the last [checkpoint](Context::checkpoint).
+//! - **A cancelled attempt is not finished until its code has stopped.** [`Context::cancelled`] resolves when an attempt must
+//!   stop: its task is cancelled, it times out, or its node shuts down or loses its grant. At most two seconds later, the
+//!   future is dropped at its next await point. The cluster considers the attempt finished, and releases its locks, once the
+//!   future *and* every thread started by [`Context::blocking`] have stopped. If an attempt outlives its node's fence
+//!   deadline, the node calls its [`HangPolicy`](crate::HangPolicy), which must terminate the process. The policy of the
+//!   `taskd` binary does so; [`LogOnly`](crate::LogOnly) only logs. The watchdog handles a future that never reaches an await
+//!   point in the same way.
+//! - **At most one attempt runs at a time**, unless a whole machine is paused and resumed. A task that works on shared storage
+//!   should therefore pass its [`Token`] to the storage's guard; see `examples/storage-maintenance`.
+//! - **Execution is at least once.** A node can be lost after the work is done but before the result is reported. The next
+//!   attempt then receives the last [checkpoint](Context::checkpoint).
 
 pub use ::node::service::{Context, SaveError, Service, TaskError, Token};

@@ -1,5 +1,5 @@
-//! The log subscriber of the `taskd` binary: text or JSON on stderr, behind a bounded queue.
+//! The log subscriber used by the `taskd` binary. It writes text or JSON to stderr through a bounded queue.
 //!
-//! Optional. A node logs through `tracing`, and works with any subscriber that does not block.
+//! Using it is optional. A node logs through `tracing` and works with any non-blocking subscriber.
 
 pub use ::node::telemetry::{Queue, directives, install};

@@ -14,11 +14,11 @@ pub fn parse_address(text: &str) -> Result<&str, String> {
     let Some((host, port)) = text.rsplit_once(':') else { return wrong("has no port") };
     let bracketed = host.starts_with('[') && host.ends_with(']');
     if host.is_empty() || host.contains(['/', ' ', '@']) || (host.contains(':') && !bracketed) {
-        return wrong("has no usable host");
+        return wrong("has an invalid host");
     }
     match port.parse::<u16>() {
         Ok(port) if port > 0 => Ok(text),
-        _ => wrong("has no usable port"),
+        _ => wrong("has an invalid port"),
     }
 }
 
@@ -32,11 +32,11 @@ pub(crate) fn parse_client_address(text: &str) -> Result<&str, String> {
             Err(format!("{text:?} has no path: use {SCHEME}PATH, for example {SCHEME}{DEFAULT_SOCKET}"))
         }
         Some(path) if path.len() > PATH_BYTES_MAX => {
-            Err(format!("{text:?} is too long for a socket: its path may have {PATH_BYTES_MAX} bytes"))
+            Err(format!("socket path in {text:?} is too long (maximum {PATH_BYTES_MAX} bytes)"))
         }
         Some(_) => Ok(text),
         None if text.starts_with(['/', '.']) => {
-            Err(format!("{text:?} is a path: for a socket, use {SCHEME}{text}"))
+            Err(format!("{text:?} is a path: to connect to a Unix socket, use {SCHEME}{text}"))
         }
         None => parse_address(text),
     }

@@ -149,10 +149,10 @@ impl Hall {
                     Ok(Ok(encrypted)) => encrypted,
                     Ok(Err(error)) => {
                         let why = tls::objection(&error).unwrap_or_else(|| error.to_string());
-                        return Err(Rejection::Refused(format!("its encryption failed: {why}")));
+                        return Err(Rejection::Refused(format!("TLS handshake failed: {why}")));
                     }
                     Err(_) => {
-                        let what = format!("it did not finish its encryption within {DEADLINE:?}");
+                        let what = format!("TLS handshake timed out after {DEADLINE:?}");
                         return Err(Rejection::NotTaskd(what));
                     }
                 };

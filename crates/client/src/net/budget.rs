@@ -44,7 +44,10 @@ pub struct Reservation(Option<[OwnedSemaphorePermit; 2]>);
 
 /// Error for a large request that the node had no capacity for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this node is busy with other large requests, so nothing was done: retry later, or use another node")]
+#[error(
+    "the request was not executed because this node is busy with other large requests: retry later or use \
+     another node"
+)]
 #[non_exhaustive]
 pub struct Busy;
 

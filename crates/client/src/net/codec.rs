@@ -50,7 +50,10 @@ fn check_deadline(frame: &[u8]) -> io::Result<()> {
         (Some(Some(Deadline { secs, nanos })), _)
             if secs > DEADLINE_MAX.as_secs() || nanos >= 1_000_000_000 =>
         {
-            Err(io::Error::new(io::ErrorKind::InvalidData, "the request's deadline is over a day away"))
+            Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the request's deadline is more than a day in the future",
+            ))
         }
         (Some(_), _) | (None, Ok(())) => Ok(()),
         (None, Err(error)) => Err(error),

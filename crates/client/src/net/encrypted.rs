@@ -118,7 +118,7 @@ pub fn is_loopback(address: &str) -> bool {
 }
 
 /// Reason why a connection could not be encrypted whose other end did not understand the attempt.
-const SPEAKS_NO_TLS: &str = "it speaks no TLS there";
+const SPEAKS_NO_TLS: &str = "the peer does not accept TLS at this address";
 
 /// Puts the cause of a failed encryption into words.
 fn explained(error: io::Error) -> io::Error {

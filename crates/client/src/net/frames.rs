@@ -47,7 +47,7 @@ pub(super) fn checked(length: usize) -> io::Result<usize> {
     if length <= FRAME_BYTES_MAX {
         return Ok(length);
     }
-    let message = format!("a frame of {length} bytes, where at most {FRAME_BYTES_MAX} are allowed");
+    let message = format!("frame is too large ({length} bytes, maximum {FRAME_BYTES_MAX})");
     Err(io::Error::new(io::ErrorKind::InvalidData, message))
 }
 

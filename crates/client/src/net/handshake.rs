@@ -31,7 +31,7 @@ pub struct Identity {
 
 /// Error for a process that already belongs to a different cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this process already belongs to cluster {ours}, it cannot join {theirs}")]
+#[error("cannot join cluster {theirs}: this process already belongs to cluster {ours}")]
 pub struct IdentityConflict {
     ours: ClusterId,
     theirs: ClusterId,
@@ -131,7 +131,7 @@ pub(super) async fn receive<P>(
         Ok(reason) = told_to_leave => return Err(refuse(wire, reason).await),
     };
     let first = match first {
-        Err(_) => return Err(Rejection::NotTaskd(format!("it sent no hello within {DEADLINE:?}"))),
+        Err(_) => return Err(Rejection::NotTaskd(format!("no handshake received within {DEADLINE:?}"))),
         Ok(None) => return Err(Rejection::Silent),
         Ok(Some(Err(_))) if is_http(wire.0.read_buffer()) => return Err(Rejection::Http),
         Ok(Some(Err(_))) if wire.0.read_buffer().first() == Some(&tls::FIRST_BYTE) => {
@@ -140,7 +140,7 @@ pub(super) async fn receive<P>(
         Ok(Some(Err(error))) => return Err(Rejection::NotTaskd(stranger(&error))),
         Ok(Some(Ok(frame))) => frame,
     };
-    let not_ours = || Rejection::NotTaskd("its first frame is not a hello of taskd".to_owned());
+    let not_ours = || Rejection::NotTaskd("the first frame is not a taskd handshake".to_owned());
     let preamble: Preamble = decode(&first).map_err(|_| not_ours())?;
     if preamble.magic != MAGIC {
         return Err(not_ours());
@@ -148,17 +148,18 @@ pub(super) async fn receive<P>(
     let verdict = if let Err(reason) = door {
         Err(reason)
     } else if preamble.protocol == PROTOCOL {
-        decode::<Hello>(&first).map_err(|error| format!("its hello cannot be read: {error}"))
+        decode::<Hello>(&first).map_err(|error| format!("cannot decode the handshake: {error}"))
     } else {
         Err(format!(
-            "protocol {} was offered, this node ({VERSION}) speaks {PROTOCOL}: run the same release on both sides",
+            "unsupported protocol version {}; this node ({VERSION}) uses version {PROTOCOL}: run the \
+             same release on both sides",
             preamble.protocol
         ))
     };
     let verdict = verdict.and_then(|hello| match (hello.cluster, identity.cluster()) {
         (Some(theirs), Some(ours)) if theirs != ours => Err(format!(
-            "the caller belongs to cluster {theirs}, this node to cluster {ours}: check coordination.hosts and \
-             coordination.root of both"
+            "the caller belongs to cluster {theirs}, but this node belongs to cluster {ours}: check \
+             coordination.hosts and coordination.root on both nodes"
         )),
         _ => Ok(hello),
     });
@@ -178,7 +179,7 @@ pub(super) async fn receive<P>(
             send(wire, &welcome).await.map_err(|_| Rejection::Silent)?;
             Ok(accepted)
         }
-        (Ok(_), None) => Err(refuse(wire, "this process is no node".to_owned()).await),
+        (Ok(_), None) => Err(refuse(wire, "this process is not a node".to_owned()).await),
         (Err(reason), _) => Err(refuse(wire, reason).await),
     }
 }
@@ -271,9 +272,9 @@ fn is_http(first: &[u8]) -> bool {
 
 fn stranger(error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::InvalidData {
-        "its first bytes are not a hello of taskd".to_owned()
+        "the first bytes are not a taskd handshake".to_owned()
     } else {
-        format!("the connection failed before its hello: {error}")
+        format!("the connection failed before the handshake: {error}")
     }
 }
 

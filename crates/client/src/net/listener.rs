@@ -173,16 +173,16 @@ impl Listener {
                     Ok(Ok(arrival)) => return arrival,
                     Ok(Err((from, turned))) => self.log_limiter.turned(from, &turned),
                     Err(error) if error.is_cancelled() => self.log_limiter.say(|more| {
-                        tracing::warn!(more, "ended a handshake that kept others waiting");
+                        tracing::warn!(more, "aborted a pending handshake to make room for new connections");
                     }),
-                    Err(error) => tracing::error!(%error, "a handshake ended abnormally"),
+                    Err(error) => tracing::error!(%error, "handshake task failed"),
                 },
                 accepted = self.source.accept() => {
                     match accepted {
                         Ok((stream, caller)) => self.begin(stream, caller),
                         Err(error) => {
                             self.log_limiter.say(|more| {
-                                tracing::warn!(%error, more, "failed to accept a connection; going on");
+                                tracing::warn!(%error, more, "cannot accept a connection; continuing");
                             });
                             tokio::time::sleep(ACCEPT_PAUSE).await;
                         }
@@ -270,18 +270,18 @@ impl RejectionLog {
 
     fn turned(&mut self, from: Caller, turned: &Rejection) {
         match turned {
-            Rejection::Silent => tracing::debug!(%from, "a connection was closed without a word from its client"),
+            Rejection::Silent => tracing::debug!(%from, "the client closed the connection without sending data"),
             Rejection::NotTaskd(what) => self.say(|more| {
-                tracing::warn!(%from, more, "closed a connection that does not speak taskd's protocol: {what}");
+                tracing::warn!(%from, more, "closed a connection that does not use the taskd protocol: {what}");
             }),
             Rejection::Http => self.say(|more| {
-                tracing::warn!(%from, more, "closed a connection that speaks HTTP: that has a port of its own, http.listen");
+                tracing::warn!(%from, more, "closed an HTTP connection to the RPC port: HTTP is served on http.listen");
             }),
             Rejection::Tls => self.say(|more| {
-                tracing::warn!(%from, more, "closed an encrypted connection: this node has no certificate, tls.cert");
+                tracing::warn!(%from, more, "closed a TLS connection: this node has no certificate (tls.cert)");
             }),
             Rejection::Refused(reason) => self.say(|more| {
-                tracing::warn!(%from, more, "refused a connection: {reason}");
+                tracing::warn!(%from, more, "rejected a connection: {reason}");
             }),
         }
     }

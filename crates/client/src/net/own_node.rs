@@ -25,7 +25,7 @@ pub(crate) async fn own_node(socket: &Path) -> String {
     match tokio::time::timeout(ANSWERS_WITHIN, is_ours(socket)).await {
         Ok(Ok(true)) => format!("{SCHEME}{}", socket.display()),
         other => {
-            tracing::debug!(socket = %socket.display(), ?other, "the default socket is not used");
+            tracing::debug!(socket = %socket.display(), ?other, "not using the default socket");
             format!("127.0.0.1:{DEFAULT_PORT}")
         }
     }

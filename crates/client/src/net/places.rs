@@ -85,31 +85,29 @@ impl Full {
     pub(super) fn open(self) -> String {
         match self {
             Self::User { .. } | Self::Users { .. } => {
-                format!(
-                    "{self} to this node, which is their limit: close some, or wait until some have ended"
-                )
+                format!("too many connections (maximum {self}): close some connections or retry later")
             }
-            Self::All { max } => {
-                format!("this node has {max} connections, which is its limit: try another node")
+            Self::All { .. } => {
+                format!("too many connections (maximum {self}): try another node")
             }
         }
     }
 
     /// Tells the peer why its handshake was ended before its hello was read.
     pub(super) fn begun(self) -> String {
-        format!("{self} that have only begun, which is the limit, and this one made place: try again")
+        format!("too many pending handshakes (maximum {self}): try again")
     }
 }
 
-/// Names who has how many connections.
+/// Formats the limit and its scope, such as "2 for user 4001".
 impl fmt::Display for Full {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::User { user, max } => write!(f, "the programs of user {user} have {max} connections"),
+            Self::User { user, max } => write!(f, "{max} for user {user}"),
             Self::Users { max } => {
-                write!(f, "the users other than root and the node's own have {max} connections")
+                write!(f, "{max} for all users other than root and the node's user")
             }
-            Self::All { max } => write!(f, "this node has {max} connections"),
+            Self::All { max } => write!(f, "{max} for this node"),
         }
     }
 }

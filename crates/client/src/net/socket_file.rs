@@ -54,10 +54,10 @@ pub(super) async fn listen(path: &Path) -> io::Result<(UnixListener, SocketFile)
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(error),
         Ok(found) if !found.file_type().is_socket() => {
-            return Err(io::Error::new(ErrorKind::AlreadyExists, "a file that is not a socket is there"));
+            return Err(io::Error::new(ErrorKind::AlreadyExists, "the path exists and is not a socket"));
         }
         Ok(_) if answers(path).await => {
-            return Err(io::Error::new(ErrorKind::AddrInUse, "a running process answers there"));
+            return Err(io::Error::new(ErrorKind::AddrInUse, "another process is listening on the socket"));
         }
         Ok(_) => fs::remove_file(path)?,
     }
@@ -85,7 +85,7 @@ impl Drop for SocketFile {
         if is_at(&self.handle, &self.path)
             && let Err(error) = fs::remove_file(&self.path)
         {
-            tracing::debug!(path = %self.path.display(), %error, "failed to remove the socket's file");
+            tracing::debug!(path = %self.path.display(), %error, "cannot remove the socket file");
         }
     }
 }
@@ -151,7 +151,7 @@ impl Turn {
                     tokio::time::sleep(TURN_RETRY).await;
                 }
                 Ok(()) | Err(TryLockError::WouldBlock) => {
-                    let why = format!("another process has locked {}", path.display());
+                    let why = format!("{} is locked by another process", path.display());
                     return Err(io::Error::new(ErrorKind::AddrInUse, why));
                 }
                 Err(TryLockError::Error(error)) => return Err(error),

@@ -165,7 +165,7 @@ async fn who_says_nothing_keeps_nobody_out() {
     let ended = timeout(Duration::from_millis(500), silent.read_to_end(&mut answer)).await;
     ended.unwrap().unwrap();
     let Welcome::Refused { reason, .. } = decode(&answer[4..]).unwrap() else { panic!("{answer:?}") };
-    assert!(reason.ends_with("and this one made place: try again"), "{reason}");
+    assert!(reason.starts_with("too many pending handshakes"), "{reason}");
     peers.close().await;
 }
 
@@ -181,7 +181,9 @@ async fn a_peer_of_another_version_is_told_so() {
     assert_eq!(magic, MAGIC);
     assert_eq!(
         reason,
-        format!("protocol 2 was offered, this node ({VERSION}) speaks 1: run the same release on both sides")
+        format!(
+            "unsupported protocol version 2; this node ({VERSION}) uses version 1: run the same release on both sides"
+        )
     );
 }
 
@@ -231,7 +233,7 @@ async fn what_is_not_taskd_is_named() {
     let error = connect_api(&tcp, &address, &client, SOON).await.unwrap_err();
     assert!(matches!(error, ConnectError::Stranger { .. }), "{error:?}");
     let error = connect_api(&tcp, &address, &client, Duration::from_millis(50)).await.unwrap_err();
-    assert_eq!(error.to_string(), format!("{address} did not answer within 50ms"));
+    assert_eq!(error.to_string(), format!("connection to {address} timed out after 50ms"));
     tasks.shutdown().await;
     let error = connect_api(&tcp, &address, &client, SOON).await.unwrap_err();
     assert!(matches!(error, ConnectError::Unreachable { .. }), "{error:?}");
@@ -243,7 +245,7 @@ async fn one_connection_too_many_hears_why() {
     let peers = Peers::new(Tcp::shared(), identity("n2", 1), SOON);
     let first = peers.leader(&fixture.address).await.unwrap();
     let error = peers.api(&fixture.address).await.unwrap_err();
-    assert!(error.to_string().contains("1 connections, which is its limit"), "{error}");
+    assert!(error.to_string().contains("too many connections (maximum 1 for this node)"), "{error}");
     assert_eq!(beat(&first, "n2").await, Ok(node("n2")), "the first one is not disturbed");
     peers.close().await;
 }
@@ -324,7 +326,7 @@ async fn a_connection_that_nobody_wants_any_more_is_closed() {
     assert_eq!(beat(&client, "n2").await, Ok(node("n2")));
     let others = Peers::new(Tcp::shared(), identity("n3", 1), SOON);
     let full = others.leader(&fixture.address).await.unwrap_err();
-    assert!(full.to_string().contains("1 connections"), "{full}");
+    assert!(full.to_string().contains("too many connections (maximum 1 "), "{full}");
 
     tokio::time::pause();
     // Asked for now and then, it stays.
@@ -463,7 +465,7 @@ async fn a_socket_is_taken_over_from_the_dead_only() {
     let error = at(&path).await.unwrap_err();
     assert_eq!(
         (error.kind(), error.to_string()),
-        (io::ErrorKind::AddrInUse, "a running process answers there".into())
+        (io::ErrorKind::AddrInUse, "another process is listening on the socket".into())
     );
 
     // Whose file has been replaced leaves the new one alone.

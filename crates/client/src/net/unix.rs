@@ -30,8 +30,8 @@ pub(crate) const PATH_BYTES_MAX: usize = 107;
 const SPARES: usize = 16;
 
 /// Answer to a user for whom no file descriptor is left.
-const OUT_OF_FILES: &str = "this node has as many files open as it may, and keeps the last ones for root and its own user: try again \
-    later, or have the limit raised (LimitNOFILE of its unit)";
+const OUT_OF_FILES: &str = "this node has reached its open file limit, and the remaining descriptors are reserved for root and \
+     the node's user: retry later or raise LimitNOFILE in its systemd unit";
 
 /// Pause between two attempts to connect to a socket at which too many others wait. The kernel tells nobody when one has left.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
@@ -85,7 +85,7 @@ impl UnixSocket {
             }
             // Its descriptor is a spare again before anything else can have it. Who has gone needs no answer.
             let _ = SockRef::from(&stream).send(&self.out_of_files);
-            tracing::debug!(user = peer.uid(), "refused a connection: this process may open no more files");
+            tracing::debug!(user = peer.uid(), "rejected a connection: too many open files");
         }
     }
 }

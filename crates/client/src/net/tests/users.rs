@@ -71,16 +71,15 @@ async fn one_user_leaves_places_to_the_others_and_all_of_them_to_root() {
     let mut held: Vec<_> = (0..2).map(|_| open(ADA).unwrap()).collect();
     assert_eq!(
         open(ADA).unwrap_err(),
-        "the programs of user 4001 have 2 connections to this node, which is their limit: close some, or wait until some \
-         have ended"
+        "too many connections (maximum 2 for user 4001): close some connections or retry later"
     );
     for user in [4_002, 4_002, 4_003, 4_003] {
         held.push(open(user).unwrap());
     }
     let full = open(4_004).unwrap_err();
-    assert!(full.starts_with("the users other than root and the node's own have 6 connections"), "{full}");
+    assert!(full.contains("maximum 6 for all users other than root and the node's user"), "{full}");
     held.extend((0..2).map(|_| open(ROOT).unwrap()));
-    assert!(open(ROOT).unwrap_err().starts_with("this node has 8 connections, which is its limit"));
+    assert!(open(ROOT).unwrap_err().starts_with("too many connections (maximum 8 for this node)"));
     tasks.shutdown().await;
 }
 
@@ -91,8 +90,7 @@ async fn who_begins_too_many_connections_ends_only_its_own() {
     let mut of_ada: Vec<_> = (0..20).map(|_| silent(&dir, ADA)).collect();
     assert_eq!(
         refused(&mut of_ada[0]).unwrap(),
-        "the programs of user 4001 have 2 connections that have only begun, which is the limit, and this one made place: try \
-         again"
+        "too many pending handshakes (maximum 2 for user 4001): try again"
     );
     introduce(of_root).unwrap();
     introduce(of_another).unwrap();
