@@ -132,13 +132,13 @@ impl Options {
     pub fn check(&self) -> Result<(), InvalidOptions> {
         let refuse = |message: &str| Err(InvalidOptions(message.to_owned()));
         if self.slots == 0 || self.slots > 100_000 {
-            refuse("the slots are out of range: use 1 to 100000")
+            refuse("the number of slots must be between 1 and 100000")
         } else if self.kill_grace > Duration::from_secs(2) {
-            refuse("the kill grace is longer than 2 s, which the fence does not leave room for")
+            refuse("the kill grace must be at most 2 s to fit within the fence")
         } else if self.heartbeat < Duration::from_millis(10) || self.heartbeat > Duration::from_secs(10) {
-            refuse("the heartbeat is out of range: use 10 ms to 10 s")
+            refuse("the heartbeat interval must be between 10 ms and 10 s")
         } else if self.output_bytes_max < 1024 {
-            refuse("the limit on output is below 1024 bytes")
+            refuse("the output limit must be at least 1024 bytes")
         } else {
             Ok(())
         }
@@ -150,13 +150,13 @@ impl Options {
 #[error("{0}")]
 pub struct InvalidOptions(String);
 
-/// Command that starts a shim, the process that supervises the processes of a task. The program must call
+/// The command that starts a shim, the process that supervises a task's processes. The executable must call
 /// [`shim::main`](crate::shim::main) with the arguments that follow `args`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShimProgram {
-    /// Path of the program.
+    /// The path of the executable.
     pub program: PathBuf,
-    /// Arguments that make the program run as a shim. The runner appends further arguments.
+    /// The arguments that make the executable run as a shim. The runner appends more arguments.
     pub args: Vec<String>,
 }
 

@@ -58,10 +58,11 @@ const STANDARD: i32 = 3;
 /// Environment variable with the number of the descriptor for progress reports.
 const PROGRESS_FD: &str = "TASKD_PROGRESS_FD";
 
-/// Entry point of the shim. The program calls it from a hidden subcommand, before it starts any thread; `args` are the arguments that
-/// follow the subcommand. With other threads the program cannot fork shims, and is started for each.
+/// Runs the shim. Call this from a hidden subcommand before starting any threads, and pass the arguments that follow the
+/// subcommand as `args`. If other threads are running, the process cannot fork shims, so the executable is started separately
+/// for each one.
 ///
-/// Returns failure only if not even a record of the failure could be written.
+/// Returns a failure exit code only if the shim failed and could not record the failure.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     let done = clear_ambient_capabilities().and_then(|()| match args.as_slice() {
@@ -79,7 +80,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
         _ => Err(io::Error::new(
             io::ErrorKind::InvalidInput,
-            "the shim is started by taskd itself, with the directory of an attempt",
+            "the shim is an internal command that taskd runs with an attempt directory",
         )),
     });
     match done {

@@ -52,17 +52,18 @@ use wire::Held;
 /// Upper bound on the time that [`Handle::hold`] waits for the guard's confirmation.
 pub const ACK_WITHIN: Duration = Duration::from_millis(50);
 
-/// Program that is started as the guard: a separate process that removes virtual IPs if the daemon dies or hangs.
+/// The command that starts the guard, a separate process that removes virtual IPs if the daemon dies or hangs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuardProgram {
-    /// Path of the guard's executable.
+    /// The path of the executable.
     pub program: PathBuf,
-    /// Arguments with which the executable calls [`main`], and so becomes the guard.
+    /// The arguments that make the executable call [`main`] and run as the guard.
     pub args: Vec<String>,
 }
 
-/// Runs the guard, a separate process that removes virtual IPs if the daemon dies or hangs. The program that [`GuardProgram`]
-/// names has to call this before anything else. With the argument `--dry-run` the guard only reports what it would remove.
+/// Runs the guard, a separate process that removes virtual IPs if the daemon dies or hangs. The executable specified by
+/// [`GuardProgram`] must call this function before doing anything else. With the `--dry-run` argument, the guard only reports
+/// the addresses that it would remove.
 pub fn main() -> ExitCode {
     match process::run(std::env::args_os().any(|arg| arg == "--dry-run")) {
         Ok(()) => ExitCode::SUCCESS,
@@ -114,7 +115,7 @@ impl Guard {
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
         if let Some(program) = program {
             let keep = link::keep(program, dry_run, Arc::clone(&shared), stop.clone());
-            tasks.spawn(stalls.watch("the guard's daemon side", keep));
+            tasks.spawn(stalls.watch("address guard link", keep));
         }
         Self { handle: Handle(shared), stop, tasks }
     }
@@ -132,7 +133,7 @@ impl Guard {
         self.stop.cancel();
         let joined = async { while self.tasks.join_next().await.is_some() {} };
         if time::timeout(within, joined).await.is_err() {
-            tracing::warn!("the guard of the VIPs does not end in time: it is left to itself");
+            tracing::warn!("the address guard did not exit in time; leaving it running");
         }
     }
 }
@@ -143,7 +144,7 @@ pub struct Handle(Arc<Shared>);
 
 /// Error of [`Handle::hold`]: the guard process has not confirmed in time that it watches the addresses.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("nobody guards them if taskd dies, but the kernel's own timer: {0}")]
+#[error("the addresses are unguarded, so only the kernel's address lifetime removes them if taskd crashes: {0}")]
 pub struct Unguarded(String);
 
 impl Handle {
@@ -229,11 +230,11 @@ impl Shared {
         }
         Err(Unguarded(match &*self.status.borrow() {
             Status::Down(why) => format!("the guard is down: {why}"),
-            Status::Starting => "the guard is being started".to_owned(),
+            Status::Starting => "the guard is starting".to_owned(),
             Status::Up { pid } => {
-                format!("the guard (process {pid}) has not answered within {} ms", ACK_WITHIN.as_millis())
+                format!("the guard (process {pid}) did not respond within {} ms", ACK_WITHIN.as_millis())
             }
-            Status::None => "there is none".to_owned(),
+            Status::None => "no guard is running".to_owned(),
         }))
     }
 
