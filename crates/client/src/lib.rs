@@ -99,7 +99,10 @@ pub enum CallError {
     #[error(transparent)]
     Api(#[from] ApiError),
     /// No response arrived in time. The request may have been executed.
-    #[error("no response from {address} within {}; the request may or may not have been executed", humantime::format_duration(round(*within)))]
+    #[error(
+        "no response from {address} within {}; the request may or may not have been executed",
+        humantime::format_duration(round(*within))
+    )]
     NoAnswer {
         /// The address of the last node that was contacted.
         address: String,

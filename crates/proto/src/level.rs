@@ -261,8 +261,8 @@ mod tests {
             (
                 levels(1, &[new, ("n2", "0.1.0", 1), ("n3", "0.1.0", 1)]),
                 Some(
-                    "hooks require feature level 2, but the cluster is at level 1; n2 and n3 run 0.1.0: upgrade n2 and n3, then run \
-                     `taskd cluster finish-upgrade`",
+                    "hooks require feature level 2, but the cluster is at level 1; n2 and n3 run 0.1.0: upgrade n2 and n3, \
+                     then run `taskd cluster finish-upgrade`",
                 ),
             ),
         ];
