@@ -69,7 +69,7 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         if let Some(entry) = self.entry.take() {
-            let message = Some("the caller did not wait for the answer".to_owned());
+            let message = Some("the caller did not wait for the response".to_owned());
             self.audit.record(Entry { message, ..entry });
         }
     }

@@ -87,7 +87,7 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
         ApiRequest::Operate { order, .. } => Some(operate_order(order, &mut on)),
         ApiRequest::FinishUpgrade { order, .. } => {
             on.extend(order.without.iter().map(ToString::to_string));
-            (!on.is_empty()).then(|| "without these nodes".to_owned())
+            (!on.is_empty()).then(|| "excluding these nodes".to_owned())
         }
         ApiRequest::AcceptRollback { .. } => None,
         ApiRequest::ForgetNode { node, .. } | ApiRequest::ReleaseNode { node, .. } => {
@@ -187,7 +187,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
             of(answer, |tasks| {
                 let dependents = tasks.len().saturating_sub(1);
                 let on = tasks.iter().take(TASKS_MAX).map(ToString::to_string).collect();
-                (on, (dependents > 0).then(|| format!("{dependents} of them depend on the first")))
+                (on, (dependents > 0).then(|| format!("including dependents: {dependents}")))
             })
         }
         ApiResponse::ScheduleOrder(answer) => of(answer, |_| (Vec::new(), None)),
@@ -234,7 +234,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::Changes(answer) => read(answer),
         ApiResponse::Bulk(answer) | ApiResponse::BulkIgnoringDependencies(answer) => of(answer, |done| {
             let refused = done.refused.len() as u64 + done.refused_more;
-            let refused = (refused > 0).then(|| format!(", {refused} refused"));
+            let refused = (refused > 0).then(|| format!(", {refused} rejected"));
             (Vec::new(), Some(format!("{} tasks{}", done.done, refused.unwrap_or_default())))
         }),
     }
@@ -290,7 +290,7 @@ fn submission(tasks: &[Submitted]) -> Outcome {
         _ => Some(format!("{count} {what}")),
     };
     let parts: Vec<_> =
-        [counted(existing, "existed already".to_owned()), counted(refused, "not accepted".to_owned())]
+        [counted(existing, "already existed".to_owned()), counted(refused, "rejected".to_owned())]
             .into_iter()
             .flatten()
             .collect();
@@ -540,11 +540,11 @@ mod tests {
         };
         let full = || "the queue is full".to_owned();
         assert_eq!(told(&[&accepted]), (AuditAnswer::Done, String::new(), 0, String::new()));
-        assert_eq!(told(&[&existing]), (AuditAnswer::Done, String::new(), 1, "existed already".to_owned()));
-        assert_eq!(told(&[&refused]), (AuditAnswer::Failed, full(), 0, "not accepted".to_owned()));
+        assert_eq!(told(&[&existing]), (AuditAnswer::Done, String::new(), 1, "already existed".to_owned()));
+        assert_eq!(told(&[&refused]), (AuditAnswer::Failed, full(), 0, "rejected".to_owned()));
         assert_eq!(
             told(&[&accepted, &refused, &existing]),
-            (AuditAnswer::Done, full(), 1, "1 existed already and 1 not accepted".to_owned())
+            (AuditAnswer::Done, full(), 1, "1 already existed and 1 rejected".to_owned())
         );
     }
 }

@@ -52,7 +52,7 @@ impl Audit {
         };
         // The thread holds the permit: a disk that hangs blocks a few threads and no more.
         let Ok(permit) = Arc::clone(self.searches()).acquire_owned().await else {
-            return gap("is stopping".to_owned());
+            return gap("is shutting down".to_owned());
         };
         let cancelled = CancellationToken::new();
         let (_guard, directory) = (cancelled.clone().drop_guard(), self.directory().to_owned());
@@ -64,7 +64,8 @@ impl Audit {
         match searched.await {
             Ok(Ok((mut page, given_up))) => {
                 if let Some(back_to_ms) = given_up {
-                    page.missing = gap(format!("was searched only back to {}", date(back_to_ms))).missing;
+                    page.missing =
+                        gap(format!("searched its audit log only back to {}", date(back_to_ms))).missing;
                 }
                 page
             }

@@ -195,7 +195,7 @@ impl Writer {
     pub async fn stop(mut self, within: Duration) -> bool {
         self.close();
         if tokio::time::timeout(within, &mut self.ended).await.is_err() {
-            tracing::warn!(target: LOG_TARGET, "the audit log could not be ended within {within:?}: its disk hangs");
+            tracing::warn!(target: LOG_TARGET, "timed out after {within:?} closing the audit log; the disk is not responding");
             return false;
         }
         // The thread has nothing left to do.
@@ -253,7 +253,7 @@ impl Shared {
         }
         state.lost = state.lost.filter(|lost| lost.count > 0);
         if state.failure.take().is_some() {
-            tracing::info!(target: LOG_TARGET, "the audit log of this node is written again");
+            tracing::info!(target: LOG_TARGET, "audit log writes have resumed");
         }
     }
 
@@ -277,8 +277,8 @@ impl Shared {
         let mut state = self.state();
         if state.failure.is_none() {
             tracing::warn!(
-                target: LOG_TARGET, "the audit log of this node cannot be written: {why}. Up to {} entries wait until it can; further \
-                 ones are lost. Make room in {}, or see that taskd may write there",
+                target: LOG_TARGET, "cannot write the audit log: {why}. Up to {} entries are buffered; further entries \
+                     are lost. Free up space in {}, or check that taskd can write to it",
                 self.limits.queue_max,
                 self.directory.display()
             );
@@ -302,7 +302,7 @@ fn write_out(shared: &Shared, mut orders: Files, mut submissions: Files) {
                 if files.append(&line).is_ok() {
                     break;
                 }
-                tracing::warn!(target: LOG_TARGET, "the last entries of the audit log were lost: {error}");
+                tracing::warn!(target: LOG_TARGET, "the last audit log entries were lost: {error}");
                 return;
             }
         }
@@ -333,7 +333,7 @@ fn log(entry: &AuditEntry, more: u64) {
 /// Adds to the words about a refused call how often its caller was refused lately.
 fn numbered(detail: Option<String>, count: u64) -> String {
     let detail = detail.map(|detail| format!("{detail}; ")).unwrap_or_default();
-    format!("{detail}refusal {count} of this caller within a minute")
+    format!("{detail}denied request {count} from this caller within a minute")
 }
 
 /// Cuts a text after [`TEXT_BYTES_MAX`] bytes.

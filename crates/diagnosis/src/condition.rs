@@ -10,26 +10,27 @@ use crate::phrases::{in_brackets, name, problem_and_remedy, servers, span};
 pub(crate) fn coordination_remedy(service: &Service) -> String {
     let states = || service.servers.iter().map(|server| server.state);
     if service.embedded {
-        return "look at this node's log: it runs the coordination service itself".to_owned();
+        return "check this node's log; the coordination service is embedded in this node".to_owned();
     }
     if !service.servers.is_empty() && states().all(|state| state == ServerState::Serves) {
-        return "wait: it goes on by itself; if this stays, look at this node's log".to_owned();
+        return "wait for the node to recover; if the problem persists, check this node's log".to_owned();
     }
     if !service.servers.is_empty() && states().all(|state| state == ServerState::NoRoute) {
-        return "check this machine's network: ip route; ip addr".to_owned();
+        return "check this machine's network with `ip route` and `ip addr`".to_owned();
     }
     if states().any(|state| state == ServerState::UnknownName) {
         return "check coordination.hosts and this machine's name resolution".to_owned();
     }
     if let [ServerStatus { address, state: ServerState::Closes }] = &service.servers[..] {
         return format!(
-            "if {address} is a private keeper, which serves only root and its own user, run this node as one of them; \
-             otherwise look at that server's log"
+            "if {address} is a private keeper, run this node as root or as the keeper's user; \
+             otherwise check that server's log"
         );
     }
     if matches!(service.kind, Some(CoordinationKind::Keeper)) {
         return format!(
-            "see that the keeper runs at {}: `taskd keeper` on its data directory",
+            "check that the keeper is running at {}; to start it, run `taskd keeper` on its data \
+             directory",
             service.hosts
         );
     }
@@ -40,11 +41,13 @@ pub(crate) fn coordination_remedy(service: &Service) -> String {
         targets = hosts.split(',').map(|host| host.trim().to_owned()).collect();
     }
     let command = targets.first().and_then(|target| target.rsplit_once(':'));
-    let command = command.map(|(host, port)| format!(": echo srvr | nc {host} {port}")).unwrap_or_default();
+    let command = command
+        .map(|(host, port)| format!(" (for example: echo srvr | nc {host} {port})"))
+        .unwrap_or_default();
     let check = if states().any(|state| state == ServerState::NoQuorum) {
-        "bring a majority of the ZooKeeper servers back; look at"
+        "restore the ZooKeeper quorum; check"
     } else {
-        "check that ZooKeeper answers at"
+        "check that ZooKeeper responds at"
     };
     format!("{check} {}{command}", and(&targets))
 }
@@ -57,14 +60,16 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
         return condition(
             ConditionKind::Wedged,
             format!(
-                "its {} has been blocked in phase {} for {}; it gives up its leadership and ends in {}",
+                "its {} has been blocked in phase {} for {}; the node is giving up leadership and \
+                 will exit in {}",
                 wedged.component,
                 wedged.phase,
                 span(wedged.since),
                 span(wedged.left)
             ),
             Some(
-                "wait: its supervisor, such as systemd, starts it again; keep its log and report the bug"
+                "wait for the service manager, such as systemd, to restart the node; save its log and \
+                 report the bug"
                     .to_owned(),
             ),
         );
@@ -73,13 +78,13 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
         let doing: Vec<_> = own.busy.iter().map(|(work, _)| work.doing().to_owned()).collect();
         let because = ending.failure.as_ref().map(|why| format!(" because {why}")).unwrap_or_default();
         let remedy = match &ending.failure {
-            Some(_) => "look at its log, and start it again",
-            None => "it was asked to stop; start it again if you still need it",
+            Some(_) => "check the node's log, then restart the node",
+            None => "the shutdown was requested; restart the node if you still need it",
         };
         return condition(
             ConditionKind::Stopping,
             format!(
-                "it has been stopping for {}{}{because}; it has ended in {} at the latest",
+                "it has been stopping for {}{}{because}; it will exit within {}",
                 span(ending.since),
                 in_brackets(&doing.join(", ")),
                 span(ending.left)
@@ -105,14 +110,17 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
                 let since = span(*since);
                 return condition(
                     ConditionKind::Rejoining,
-                    format!("it has been joining again for {since} (try {tries}), because {why}: {problem}"),
+                    format!(
+                        "it has been rejoining the cluster for {since} (attempt {tries}) because {why}: \
+                         {problem}"
+                    ),
                     Some(remedy.to_owned()),
                 );
             }
             return condition(
                 ConditionKind::Rejoining,
                 format!(
-                    "it has been joining again for {} (try {tries}), because {why}{}{trouble}",
+                    "it has been rejoining the cluster for {} (attempt {tries}) because {why}{}{trouble}",
                     span(*since),
                     in_brackets(&servers(&input.service))
                 ),
@@ -123,7 +131,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
             return condition(
                 ConditionKind::Disconnected,
                 format!(
-                    "it has had no connection to {service} for {}{}",
+                    "it has been disconnected from {service} for {}{}",
                     span(*since),
                     in_brackets(&servers(&input.service))
                 ),
@@ -135,19 +143,29 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
     if input.rollback.is_some() {
         return condition(
             ConditionKind::Barred,
-            "it cannot lead until the rollback is resolved".to_owned(),
+            "it cannot become leader until the rollback is resolved".to_owned(),
             None,
         );
     }
     if let Some(error) = &input.unrecorded {
         return condition(
             ConditionKind::Barred,
-            format!("it cannot record the epoch ({error}), so it neither leads nor runs tasks in a new term"),
-            Some("check that the disk of its data directory responds and has free space, and that taskd may write there; it retries every second".to_owned()),
+            format!(
+                "it cannot record the epoch ({error}), so it cannot become leader or run tasks in a new term"
+            ),
+            Some(
+                "check that the data directory is writable by taskd and that its disk is responsive and \
+                 has free space; the node retries every second"
+                    .to_owned(),
+            ),
         );
     }
     if let Some(obstacle) = &input.obstacle {
-        return condition(ConditionKind::Barred, format!("it takes no part: {obstacle}"), None);
+        return condition(
+            ConditionKind::Barred,
+            format!("it cannot participate in elections: {obstacle}"),
+            None,
+        );
     }
     if let Some(own) = crate::exclusion::own(input) {
         return condition(ConditionKind::Barred, format!("it {}", own.problem), Some(own.remedy.clone()));
@@ -155,8 +173,8 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
     if !own.eligible {
         return condition(
             ConditionKind::NotACandidate,
-            "it is not eligible".to_owned(),
-            Some("set node.eligible = true in its configuration, and restart it".to_owned()),
+            "it is not eligible for leadership".to_owned(),
+            Some("set node.eligible = true in the node configuration file and restart the node".to_owned()),
         );
     }
     let trouble = own.trouble.as_ref().filter(|_| input.is_connected())?;
@@ -171,64 +189,67 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
 fn term_condition(input: &StatusInput) -> Option<Condition> {
     let term = input.own.term.as_ref()?;
     let epoch = term.epoch;
-    let (kind, words, remedy) = match &term.state {
-        TermState::Serving => return None,
-        TermState::Recovering { left } => {
-            let recovering = input.own.busy.iter().find(|(work, _)| *work == Work::Recover);
-            let doing = recovering.map_or_else(
-                || "is about to recover the task database".to_owned(),
-                |(_, since)| format!("has been recovering the task database for {}", span(*since)),
-            );
-            (
+    let (kind, words, remedy) =
+        match &term.state {
+            TermState::Serving => return None,
+            TermState::Recovering { left } => {
+                let recovering = input.own.busy.iter().find(|(work, _)| *work == Work::Recover);
+                let doing = recovering.map_or_else(
+                    || "is about to recover the task database".to_owned(),
+                    |(_, since)| format!("has been recovering the task database for {}", span(*since)),
+                );
+                (
                 ConditionKind::Recovering,
                 format!(
-                    "it was elected (epoch {epoch}), {doing}, and resigns if it gets no further for {}",
+                    "it was elected (epoch {epoch}) and {doing}; it will resign if it makes no \
+                     progress for {}",
                     span(*left)
                 ),
-                Some("wait; if that fails again and again, look at its log and at ZooKeeper's".to_owned()),
+                Some("wait for recovery to finish; if it fails repeatedly, check the logs of the node and \
+                     of ZooKeeper".to_owned()),
             )
-        }
-        TermState::Suspended { since, left } => {
-            let why = match &input.link {
-                Link::Connected => format!("{} commits nothing", name(&input.service)),
-                _ => format!("its connection to {} is lost", name(&input.service)),
-            };
-            (
-                ConditionKind::Suspended,
-                format!(
-                    "it leads (epoch {epoch}), but has suspended its work for {}: {why}{}; it goes on if that comes \
-                     back, and resigns in {} otherwise",
-                    span(*since),
-                    in_brackets(&servers(&input.service)),
-                    span(*left)
-                ),
-                Some(coordination_remedy(&input.service)),
-            )
-        }
-        TermState::Resigning { why, to, left, overdue } => {
-            let ending = if *overdue {
-                "its work has not ended by the deadline".to_owned()
-            } else {
-                format!("its work ends in {} at the latest", span(*left))
-            };
-            let (kind, words) = match to {
-                Some(to) => (
-                    ConditionKind::HandingOver,
-                    format!("it hands over to {to} (epoch {epoch}): {ending}, then {to} takes over"),
-                ),
-                None => (
-                    ConditionKind::Resigning,
-                    format!("it gives up its term (epoch {epoch}) because {why}; {ending}"),
-                ),
-            };
-            let remedy = if *overdue {
-                "restart it: part of its work hangs"
-            } else {
-                "wait: a node takes over by itself"
-            };
-            (kind, words, Some(remedy.to_owned()))
-        }
-    };
+            }
+            TermState::Suspended { since, left } => {
+                let why = match &input.link {
+                    Link::Connected => format!("{} is not committing writes", name(&input.service)),
+                    _ => format!("the connection to {} was lost", name(&input.service)),
+                };
+                (
+                    ConditionKind::Suspended,
+                    format!(
+                        "it is the leader (epoch {epoch}) but has been suspended for {}: {why}{}; it will \
+                     resign in {} unless it recovers",
+                        span(*since),
+                        in_brackets(&servers(&input.service)),
+                        span(*left)
+                    ),
+                    Some(coordination_remedy(&input.service)),
+                )
+            }
+            TermState::Resigning { why, to, left, overdue } => {
+                let ending = if *overdue {
+                    "it did not stop its work by the deadline".to_owned()
+                } else {
+                    format!("it will stop its work within {}", span(*left))
+                };
+                let (kind, words) = match to {
+                    Some(to) => (
+                        ConditionKind::HandingOver,
+                        format!("it is transferring leadership to {to} (epoch {epoch}); {ending}"),
+                    ),
+                    None => (
+                        ConditionKind::Resigning,
+                        format!("it is resigning as leader (epoch {epoch}) because {why}; {ending}"),
+                    ),
+                };
+                let remedy = if *overdue {
+                    "restart the node; a component is hung"
+                } else {
+                    "wait for automatic failover"
+                };
+                (kind, words, Some(remedy.to_owned()))
+            }
+        };
     Some(Condition { kind, words, remedy })
 }
 
@@ -238,15 +259,17 @@ fn starting(own: &Own, input: &StatusInput) -> Option<Condition> {
     let (words, remedy) = match work {
         Work::StartKeeper => (
             format!("its embedded keeper has been starting for {since}"),
-            "wait, or look at its log".to_owned(),
+            "wait, or check the node's log".to_owned(),
         ),
         Work::BootRunner => (
-            format!("its runner has been booting for {since}"),
-            "wait, or look at its log: the runner first ends the tasks of its previous run".to_owned(),
+            format!("its runner has been starting for {since}"),
+            "wait, or check the node's log; the runner first terminates tasks left by the previous \
+             taskd process"
+                .to_owned(),
         ),
         Work::CleanVips => (
             format!("it has been removing leftover virtual IPs for {since}"),
-            "wait, or look at its log: it joins once they are removed".to_owned(),
+            "wait, or check the node's log; the node joins after the addresses are removed".to_owned(),
         ),
         Work::Join if let Some(barrier) = &own.barrier => {
             let (problem, remedy) = problem_and_remedy(barrier);
@@ -255,14 +278,14 @@ fn starting(own: &Own, input: &StatusInput) -> Option<Condition> {
         Work::Join => {
             let failed = match own.joins_failed {
                 0 => String::new(),
-                1 => "; one try has failed".to_owned(),
-                count => format!("; {count} tries have failed"),
+                1 => "; 1 attempt failed".to_owned(),
+                count => format!("; {count} attempts failed"),
             };
             let servers = servers(&input.service);
             // The servers' present states say more than the last error.
             let last = own.trouble.as_ref().filter(|_| servers.is_empty() && own.joins_failed > 0);
             let failed =
-                last.map_or_else(|| failed.clone(), |trouble| format!("{failed}, the last one: {trouble}"));
+                last.map_or_else(|| failed.clone(), |trouble| format!("{failed} (last error: {trouble})"));
             let with = if servers.is_empty() { String::new() } else { format!(": {servers}") };
             (
                 format!("it has been joining the cluster for {since}{with}{failed}"),

@@ -29,8 +29,10 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         let nodes = names(without.iter().map(|(member, _)| &member.node));
         let has = if without.len() == 1 { "has" } else { "have" };
         found.push(Finding::new(
-            format!("{nodes} {has} no certificate, so connections there are not encrypted"),
-            format!("on {nodes}: put the node's certificate there (taskd cert node), name it in tls.cert, and reload taskd"),
+            format!("{nodes} {has} no certificate, so some connections between nodes are not encrypted"),
+            format!(
+                "on {nodes}: install a node certificate (taskd cert node), set tls.cert, and reload taskd"
+            ),
         ));
     }
     for (member, encryption) in &with {
@@ -41,16 +43,17 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
                 continue;
             }
             found.push(Finding::new(
-                format!("{node} reaches {} without encryption: {why}", other.node),
+                format!("the connection from {node} to {} is not encrypted: {why}", other.node),
                 format!(
-                    "have a certificate made for {} by the same CA (taskd cert node), and reload taskd there",
+                    "issue a certificate for {} from the same CA (taskd cert node) and reload taskd \
+                     on that node",
                     other.node
                 ),
             ));
         }
         let left = encryption.expires_ms.map(|at| at.checked_sub(input.wall_ms).map(Duration::from_millis));
         let words = match left {
-            Some(None) => format!("the certificate of {node} has expired: others do not accept it any more"),
+            Some(None) => format!("the certificate of {node} has expired and is rejected by other nodes"),
             Some(Some(left)) if left < input.timing.certificate_warning => {
                 format!("the certificate of {node} expires in {}", span(left))
             }
@@ -59,8 +62,8 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         found.push(Finding::new(
             words,
             format!(
-                "where the CA is: taskd cert node {node}; put the new file in the place of the old one on {node}, and \
-                 reload taskd there"
+                "run `taskd cert node {node}` on the machine that has the CA, replace the certificate \
+                 file on {node}, and reload taskd"
             ),
         ));
     }
@@ -82,11 +85,11 @@ pub(crate) fn next_step(input: &StatusInput) -> Option<String> {
     let (least, behind) = at.first_key_value()?;
     let next = *STEPS.get(least + 1)?;
     let (says, also) = match next {
-        "require" => ("every connection can be encrypted", ", without node.insecure,"),
+        "require" => ("every connection can be encrypted", " and remove node.insecure"),
         _ => ("every node accepts encrypted connections", ""),
     };
     Some(format!(
-        "{says}; next, set tls.peers = \"{next}\"{also} on {} and reload taskd there",
+        "{says}; next, set tls.peers = \"{next}\"{also} on {}, then reload taskd",
         names(behind.iter().copied())
     ))
 }

@@ -6,9 +6,9 @@ use crate::input::{Link, StatusInput, TermState};
 /// Checks that no component blocks its thread.
 pub fn is_live(input: &StatusInput) -> Result<String, String> {
     match (&input.own.wedged, own_condition(input)) {
-        (Some(_), Some(condition)) => Err(format!("{} is wedged: {}", input.node, condition.words)),
-        (Some(_), None) => Err(format!("{} is wedged", input.node)),
-        (None, _) => Ok(format!("{} works", input.node)),
+        (Some(_), Some(condition)) => Err(format!("{} is hung: {}", input.node, condition.words)),
+        (Some(_), None) => Err(format!("{} is hung", input.node)),
+        (None, _) => Ok(format!("{} is alive", input.node)),
     }
 }
 
@@ -32,13 +32,13 @@ pub fn is_ready(input: &StatusInput) -> Result<String, String> {
 pub fn leads(input: &StatusInput) -> Result<String, String> {
     match &input.own.term {
         Some(term) if matches!(term.state, TermState::Serving) => {
-            Ok(format!("{} leads (epoch {})", input.node, term.epoch))
+            Ok(format!("{} is the leader (epoch {})", input.node, term.epoch))
         }
         _ => Err(match &input.leader {
             Some(leader) if leader.node != input.node => {
-                format!("{} does not lead: {} does", input.node, leader.node)
+                format!("{} is not the leader; the leader is {}", input.node, leader.node)
             }
-            _ => format!("{} does not lead, and knows no other leader", input.node),
+            _ => format!("{} is not the leader, and no leader is known", input.node),
         }),
     }
 }

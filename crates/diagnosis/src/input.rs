@@ -176,11 +176,11 @@ impl Work {
     pub const fn doing(self) -> &'static str {
         match self {
             Self::StartKeeper => "starting the embedded keeper",
-            Self::BootRunner => "booting the runner",
+            Self::BootRunner => "starting the runner",
             Self::CleanVips => "removing leftover addresses",
             Self::Join => "joining the cluster",
             Self::Recover => "recovering the task database",
-            Self::EndDispatcher => "ending the dispatcher",
+            Self::EndDispatcher => "stopping the dispatcher",
             Self::DrainRunner => "draining the runner",
             Self::ReleaseVips => "releasing its virtual IPs",
             Self::LeaveQuorum => "leaving the quorum",

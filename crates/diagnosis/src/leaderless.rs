@@ -43,17 +43,20 @@ fn rolled_back(rollback: &Rollback) -> Finding {
     let Rollback { problem, command, resumes_in } = rollback;
     match *resumes_in {
         None => Finding::new(
-            format!("{problem}; no task starts until an operator acts"),
+            format!("{problem}; no tasks will start until an operator intervenes"),
             Remedy::typed(*command, |accept| {
-                format!("restore the newest data of the coordination service, or accept the loss: {accept}")
+                format!(
+                    "restore the latest data of the coordination service, or accept the data loss: {accept}"
+                )
             }),
         ),
         Some(left) => Finding::new(
             format!(
-                "{problem}; the loss is accepted, and earlier attempts have ended in {} at the latest",
+                "{problem}; the data loss was accepted, and earlier attempts will have terminated \
+                 within {}",
                 span(left)
             ),
-            "wait: the cluster then resumes automatically",
+            "wait for the cluster to resume automatically",
         ),
     }
 }
@@ -65,7 +68,7 @@ fn obstructed(obstacle: &str) -> Finding {
         Some(at) => (&obstacle[..at], &obstacle[at + 2..]),
         None => problem_and_remedy(obstacle),
     };
-    Finding::new(format!("{what}; nothing changes by itself"), remedy)
+    Finding::new(format!("{what}; operator action is required"), remedy)
 }
 
 /// Reports why the elected leader does not serve, in its own words.
@@ -74,14 +77,14 @@ fn holder_says(input: &StatusInput, leader: &NodeId) -> Finding {
     let told = input.member(leader).and_then(|member| member.condition.clone());
     let Some(condition) = own.or(told) else {
         return Finding::new(
-            format!("{leader} was the leader and has lost its lease; {}", successor(input, leader)),
-            "wait: a node takes over by itself",
+            format!("former leader {leader} has lost its lease; {}", successor(input, leader)),
+            "wait for automatic failover",
         );
     };
     let next = match condition.kind {
         ConditionKind::HandingOver => String::new(),
         ConditionKind::Recovering | ConditionKind::Suspended => {
-            format!("; {}", after(input, leader, "is next"))
+            format!("; {}", after(input, leader, "is the next candidate"))
         }
         _ => format!("; {}", successor(input, leader)),
     };
@@ -100,7 +103,7 @@ fn cut_off(input: &StatusInput) -> Finding {
     if input.own.barrier.is_some()
         && let Some(remedy) = &remedy
     {
-        let words = format!("{}; nothing changes by itself", about(input.node.as_str(), &what));
+        let words = format!("{}; operator action is required", about(input.node.as_str(), &what));
         return Finding::new(words, remedy.clone());
     }
     let others: Vec<_> = input.members.iter().filter(|member| member.node != input.node).collect();
@@ -113,33 +116,33 @@ fn cut_off(input: &StatusInput) -> Finding {
         .iter()
         .any(|(work, _)| matches!(work, Work::StartKeeper | Work::BootRunner | Work::CleanVips));
     let next = if unjoined && boots {
-        "; then it joins the cluster by itself".to_owned()
+        "; it will then join the cluster".to_owned()
     } else if !input.asked || unjoined {
-        "; it goes on trying by itself; the other nodes may have a leader".to_owned()
+        "; it will keep retrying; the other nodes may have a leader".to_owned()
     } else if others.is_empty() {
-        format!("; it leads again by itself once {service} is back")
+        format!("; it will become leader again when {service} is available")
     } else if silent.is_empty() {
         format!(
-            "; no other node leads either ({} answer{}); one takes over by itself once {service} is back",
+            "; {} {} reachable but not leading; a leader will be elected when {service} is available",
             names(&others.iter().collect::<Vec<_>>()),
-            if others.len() == 1 { "s" } else { "" }
+            if others.len() == 1 { "is" } else { "are" }
         )
     } else {
-        format!("; {} may have a leader: no answer from there", names(&silent))
+        format!("; no response from {}, which may have a leader", names(&silent))
     };
     let ask = others.first().filter(|_| !silent.is_empty()).map(|_| {
         let addresses: Vec<_> = silent.iter().map(|member| member.address.clone()).collect();
         Remedy::typed(format!("taskd cluster status --addr {}", addresses.join(",")), |ask| {
-            format!("ask another node: {ask}")
+            format!("query another node: {ask}")
         })
     });
     let ask = ask.or_else(|| {
         let alone = input.service.embedded || boots || !unjoined;
-        (!alone).then(|| "ask another node: taskd cluster status --addr HOST:PORT".into())
+        (!alone).then(|| "query another node: taskd cluster status --addr HOST:PORT".into())
     });
     let remedy = match (ask, remedy) {
         (Some(Remedy { words, command }), Some(remedy)) => {
-            Some(Remedy { words: format!("{words}; here, {remedy}"), command })
+            Some(Remedy { words: format!("{words}; on this node, {remedy}"), command })
         }
         (ask, remedy) => ask.or(remedy.map(Remedy::from)),
     };
@@ -156,11 +159,12 @@ fn held(input: &StatusInput, leader: &Holder) -> Finding {
     if !input.asked {
         return Finding::new(
             format!(
-                "{node} was elected (epoch {epoch}) {} ago and does not serve yet; it resigns if it gets no further for {}",
+                "{node} was elected (epoch {epoch}) {} ago and is not serving yet; it will resign if \
+                 it makes no progress for {}",
                 span(leader.known_for),
                 span(input.timing.serve)
             ),
-            "wait: it serves, or a node takes over by itself",
+            "wait for the leader to start serving, or for automatic failover",
         );
     }
     // A node that is not listed was not asked.
@@ -171,30 +175,32 @@ fn held(input: &StatusInput, leader: &Holder) -> Finding {
     match member.and_then(|member| member.condition.as_ref()) {
         Some(condition) if condition.kind == ConditionKind::Starting => Finding::new(
             format!(
-                "{node} led (epoch {epoch}) and was started again: {}; {} within {} of its end",
+                "former leader {node} (epoch {epoch}) was restarted: {}; {} within {} of the old \
+                 process exiting",
                 condition.words,
                 successor(input, node),
                 span(whole)
             ),
-            "wait: a node takes over by itself",
+            "wait for automatic failover",
         ),
         Some(_) => holder_says(input, node),
         None if leader.known_for < input.timing.serve && !leader.serving => Finding::new(
             format!(
-                "{node} was elected (epoch {epoch}) {} ago and does not serve yet; it resigns in {} at the latest; {}",
+                "{node} was elected (epoch {epoch}) {} ago and is not serving yet; it will resign \
+                 within {} unless it starts serving; {}",
                 span(leader.known_for),
                 span(input.timing.serve.saturating_sub(leader.known_for)),
-                after(input, node, "is next")
+                after(input, node, "is the next candidate")
             ),
-            "wait: it serves, or a node takes over by itself",
+            "wait for the leader to start serving, or for automatic failover",
         ),
         None => Finding::new(
             format!(
-                "{node} led (epoch {epoch}); it answers, but no longer leads; {} within {}",
+                "former leader {node} (epoch {epoch}) is reachable but no longer leading; {} within {}",
                 successor(input, node),
                 span(whole)
             ),
-            "wait: a node takes over by itself",
+            "wait for automatic failover",
         ),
     }
 }
@@ -205,22 +211,24 @@ fn silent(input: &StatusInput, leader: &Holder) -> Finding {
     if let Some(why) = input.refusals.get(address) {
         return Finding::new(
             format!(
-                "{} cannot ask {node} (epoch {epoch}): {why}; {node} hands over only if another node reaches more members",
+                "{} cannot query {node} (epoch {epoch}): {why}; {node} will transfer leadership only \
+                 if another node can reach more members",
                 input.node
             ),
-            format!("type taskd doctor on {node} and on {}: it says what is wrong there", input.node),
+            format!("run `taskd doctor` on {node} and {} to find the cause", input.node),
         );
     }
     let whole = input.timing.session + input.timing.tick + EXPIRY_SLACK;
     let silent_for = leader.silent_for.unwrap_or_default();
     let says_nothing = match leader.silent_for {
-        Some(since) => format!("{node} (epoch {epoch}) has not answered for {}", span(since)),
-        None => format!("{node} (epoch {epoch}) does not answer"),
+        Some(since) => format!("{node} (epoch {epoch}) has not responded for {}", span(since)),
+        None => format!("{node} (epoch {epoch}) is not responding"),
     };
     if leader.misses_members {
         return Finding::new(
             format!(
-                "{says_nothing}; it is running and reports unreachable members, and hands over if another node reaches more"
+                "{says_nothing}; it is running but reports unreachable members, and will transfer \
+                 leadership if another node can reach more of them"
             ),
             format!(
                 "check firewalls, routes and MTU between {} and {address}, in both directions",
@@ -232,13 +240,15 @@ fn silent(input: &StatusInput, leader: &Holder) -> Finding {
     if left.is_zero() {
         return Finding::new(
             format!(
-                "{says_nothing}, but its session is alive: it is cut off from {} but not from {}, or it hangs; it \
-                 hands over only if another node reaches more members",
+                "{says_nothing}, but its session is active: it is either hung, or partitioned from {} \
+                 but not from {}; it will transfer leadership only if another node can reach more \
+                 members",
                 input.node,
                 name(&input.service)
             ),
             format!(
-                "check the network between {} and {address}; if {node} hangs, end its process: another takes over within {}",
+                "check the network between {} and {address}; if {node} is hung, kill its process, and \
+                 another node will take over within {}",
                 input.node,
                 span(whole)
             ),
@@ -246,21 +256,24 @@ fn silent(input: &StatusInput, leader: &Holder) -> Finding {
     }
     if !input.line.iter().any(|place| place.node != *node) {
         return Finding::new(
-            format!("{says_nothing}; no other node is ready to lead, so no node takes over by itself"),
+            format!(
+                "{says_nothing}; automatic failover is not possible because no other node is ready to \
+                 become leader"
+            ),
             Remedy::start(node, input.unit.as_deref(), |start| {
-                format!("{start} (it is at {address}), or look at the logs of the other nodes")
+                format!("{start}, or check the logs of the other nodes; the address of {node} is {address}")
             }),
         );
     }
     Finding::new(
-        format!("{says_nothing}; in {} at the latest, {}", span(left), successor(input, node)),
-        format!("wait; then see what became of {node} at {address}"),
+        format!("{says_nothing}; within {}, {}", span(left), successor(input, node)),
+        format!("wait for failover, then investigate {node} at {address}"),
     )
 }
 
 /// Says who leads after `leader`, for example "n2 takes over".
 fn successor(input: &StatusInput, leader: &NodeId) -> String {
-    after(input, leader, "takes over")
+    after(input, leader, "will take over")
 }
 
 fn after(input: &StatusInput, leader: &NodeId, does: &str) -> String {
@@ -270,7 +283,7 @@ fn after(input: &StatusInput, leader: &NodeId, does: &str) -> String {
             Some(but) => format!("{} {does}, but {but}", place.node),
             None => format!("{} {does}", place.node),
         },
-        None => "no other node is ready to lead".to_owned(),
+        None => "no other node is ready to become leader".to_owned(),
     }
 }
 
@@ -281,7 +294,7 @@ fn reason_not_to_claim(input: &StatusInput, node: &NodeId) -> Option<String> {
     }
     let member = input.member(node)?;
     if member.phase == UNREACHABLE {
-        return Some("it does not answer".to_owned());
+        return Some("it is not responding".to_owned());
     }
     member.condition.as_ref().map(|condition| condition.words.clone())
 }
@@ -294,8 +307,10 @@ fn no_holder(input: &StatusInput) -> Finding {
         let but =
             reason_not_to_claim(input, &place.node).map(|but| format!(", but {but}")).unwrap_or_default();
         match place.claims_in {
-            Some(wait) if !wait.is_zero() => format!("; {} takes over in {}{but}", place.node, span(wait)),
-            _ => format!("; {} may claim by now, too{but}", place.node),
+            Some(wait) if !wait.is_zero() => {
+                format!("; {} will take over in {}{but}", place.node, span(wait))
+            }
+            _ => format!("; {} may also claim leadership now{but}", place.node),
         }
     };
     let next = input.line.get(1).map(takes_over).unwrap_or_default();
@@ -303,8 +318,11 @@ fn no_holder(input: &StatusInput) -> Finding {
         let why = first.failed.as_ref().map(|(count, reason)| failed_terms(*count, reason));
         let why = why.unwrap_or_else(|| "its last term failed".to_owned());
         return Finding::new(
-            format!("{node} is first in line, but {why}; it may claim in {}{next}", span(held)),
-            format!("look at the log of {node}: why its term failed; it tries again by itself"),
+            format!(
+                "{node} is the first candidate, but {why}; it may claim leadership in {}{next}",
+                span(held)
+            ),
+            format!("check the log of {node} for the cause of the failure; the node retries automatically"),
         );
     }
     if let Some(but) = reason_not_to_claim(input, node) {
@@ -312,13 +330,13 @@ fn no_holder(input: &StatusInput) -> Finding {
         let told = input.member(node).and_then(|member| member.condition.clone());
         let remedy = match (silent, told.and_then(|condition| condition.remedy)) {
             (false, Some(remedy)) => on(node, &remedy),
-            _ => format!("wait; then look at {node}: its process, its machine, its network"),
+            _ => format!("wait, then check the process, machine and network of {node}"),
         };
-        return Finding::new(format!("{node} is first in line but {but}{next}"), remedy);
+        return Finding::new(format!("{node} is the first candidate, but {but}{next}"), remedy);
     }
     Finding::new(
-        format!("{node} is first in line and is about to claim{next}"),
-        "wait: a node takes over by itself",
+        format!("{node} is the first candidate and is about to claim leadership{next}"),
+        "wait for automatic failover",
     )
 }
 
@@ -326,7 +344,7 @@ fn no_holder(input: &StatusInput) -> Finding {
 fn no_candidate(input: &StatusInput) -> Finding {
     if input.members.is_empty() {
         return Finding::new(
-            "no node is a member yet",
+            "the cluster has no members yet",
             "wait, or start more nodes: taskd serve --config FILE",
         );
     }
@@ -345,7 +363,7 @@ fn no_candidate(input: &StatusInput) -> Finding {
         let condition = own.or_else(|| member.condition.clone());
         match condition.map(|condition| (condition.kind, condition.remedy)) {
             _ if member.phase == UNREACHABLE => {
-                Some(format!("look at {node}, its machine and its network").into())
+                Some(format!("check the process, machine and network of {node}").into())
             }
             None | Some((ConditionKind::Starting | ConditionKind::Rejoining, _)) => None,
             Some((ConditionKind::Stopping, _)) => {
@@ -358,10 +376,10 @@ fn no_candidate(input: &StatusInput) -> Finding {
         helps.map(|Remedy { words, command }| (words, command)).unzip();
     let comes_up = helps.len() < input.members.len();
     let words = match (comes_up, helps.is_empty()) {
-        (true, true) => "wait: a node takes over by itself".to_owned(),
+        (true, true) => "wait for automatic failover".to_owned(),
         (true, false) => format!("wait, or {}", helps.join(", or ")),
         (false, _) => helps.join(", or "),
     };
     let remedy = Remedy { words, command: commands.into_iter().flatten().next() };
-    Finding::new(format!("no node is ready to lead: {}", reasons.join("; ")), remedy)
+    Finding::new(format!("no node is ready to become leader: {}", reasons.join("; ")), remedy)
 }

@@ -16,24 +16,25 @@ pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
     let percent = log.live_bytes.saturating_mul(100) / log.budget_bytes.max(1);
     let (service, root) = (name(&input.service), &input.service.root);
     let raise_quota = format!(
-        "raise {service}'s quota: in zkCli.sh, listquota {root} shows it, and setquota -B BYTES -N NODES {root} sets it"
+        "raise {service}'s quota in zkCli.sh: show it with `listquota {root}` and set it with \
+         `setquota -B BYTES -N NODES {root}`"
     );
     let stopped = |limit| {
         format!(
-            "{limit}; running tasks go on, but nothing new starts or is recorded until writes succeed again"
+            "{limit}; running tasks continue, but no task is started or recorded until writes succeed \
+             again"
         )
     };
     let (of, raise) = match log.limit {
         Some(limit @ LogLimit::RequestBytes) => {
-            let raise =
-                "raise jute.maxbuffer on every server of ZooKeeper, to its default of 1048575 or more";
+            let raise = "raise jute.maxbuffer on every ZooKeeper server to at least its default of 1048575";
             return Some(Finding::new(stopped(limit), raise));
         }
         Some(limit @ LogLimit::QuotaExceeded) => return Some(Finding::new(stopped(limit), raise_quota)),
         Some(limit @ LogLimit::QuotaNodes) => {
-            return Some(Finding::new(format!("{limit}; new tasks are refused"), raise_quota));
+            return Some(Finding::new(format!("{limit}; new tasks are rejected"), raise_quota));
         }
-        Some(LogLimit::Quota) => (format!("what {service}'s quota leaves it"), raise_quota),
+        Some(LogLimit::Quota) => (format!("the space available under {service}'s quota"), raise_quota),
         None => ("its budget".to_owned(), "raise tasks.log_bytes_budget".to_owned()),
     };
     if percent < BUDGET_ALARM {
@@ -44,17 +45,17 @@ pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
         // Outdated records count too, so submissions fail somewhat before the live records fill the budget.
         return Some(Finding::new(
             format!(
-                "the task log holds {percent} % of {of}, and the idempotency keys of finished tasks alone hold {keys} %; new \
-                 tasks that do not fit are rejected"
+                "the task log uses {percent}% of {of}, and idempotency keys of finished tasks alone \
+                 use {keys}%; new tasks that do not fit are rejected"
             ),
             format!("lower tasks.idempotency_count or tasks.idempotency_retention, or {raise}"),
         ));
     }
-    let next = if percent >= 100 { "new tasks are refused" } else { "at 100 % new tasks are refused" };
+    let next = if percent >= 100 { "new tasks are rejected" } else { "new tasks will be rejected at 100%" };
     Some(Finding::new(
-        format!("the task log holds {percent} % of {of}; {next}"),
+        format!("the task log uses {percent}% of {of}; {next}"),
         Remedy::typed("taskd task list --state queued", |list| {
-            format!("let tasks end or cancel some ({list}), or {raise}")
+            format!("wait for tasks to finish, cancel some ({list}), or {raise}")
         }),
     ))
 }

@@ -3,13 +3,16 @@
 use proto::status::{ClusterStatus, Condition, ConditionKind, Health, LeaderStatus, MemberStatus};
 
 use crate::input::StatusInput;
-use crate::phrases::{apart, clock_of};
+use crate::phrases::{about, apart, clock_of};
 
 /// Phase shown for a member that does not answer.
 pub(crate) const UNREACHABLE: &str = "unreachable";
 
 /// Note in the list of members for a node that runs no tasks because of a problem on its machine.
-pub(crate) const UNFIT: &str = "takes no tasks";
+pub(crate) const UNFIT: &str = "not accepting tasks";
+
+/// The same note from a leader of an earlier release.
+const UNFIT_BEFORE: &str = "takes no tasks";
 
 /// Name of the access rules of a node that lets everybody in.
 pub(crate) const OPEN: &str = "open";
@@ -127,13 +130,17 @@ pub(crate) fn finish(input: &mut StatusInput) {
             let elected = kind == Some(ConditionKind::Recovering);
             if elected { "elected" } else { "was leader" }.clone_into(&mut member.role);
         }
-        let was = (member.role == "was leader").then(|| "lease gone".to_owned());
-        let silent = (member.phase == UNREACHABLE).then(|| "does not answer on its address".to_owned());
-        let says = member.condition.as_ref().map(|condition: &Condition| condition.words.clone());
-        let says = says.or_else(|| excluded.map(|excluded| format!("it {}", excluded.problem)));
-        let clock = member.clock_off_ms.map(|off_ms| format!("its clock is {}", apart(off_ms, &service)));
+        let was = (member.role == "was leader").then(|| "lease expired".to_owned());
+        let silent = (member.phase == UNREACHABLE).then(|| "not responding at its address".to_owned());
+        let says = member
+            .condition
+            .as_ref()
+            .map(|condition: &Condition| about(member.node.as_str(), &condition.words));
+        let says = says.or_else(|| excluded.map(|excluded| format!("{} {}", member.node, excluded.problem)));
+        let clock = member.clock_off_ms.map(|off_ms| format!("clock is {}", apart(off_ms, &service)));
         // The leader's row of the member may say so already.
-        let is_noted = member.note.as_deref().is_some_and(|note| note.contains(UNFIT));
+        let is_noted =
+            member.note.as_deref().is_some_and(|note| note.contains(UNFIT) || note.contains(UNFIT_BEFORE));
         let unfit = member.fault.as_ref().filter(|_| !is_noted).map(|_| UNFIT.to_owned());
         let parts: Vec<_> =
             [member.note.take(), was, silent, says, clock, unfit].into_iter().flatten().collect();

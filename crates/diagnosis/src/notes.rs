@@ -34,8 +34,9 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
         let least = if granted > asked { granted / 2 } else { Duration::ZERO };
         let tick = input.timing.tick.max(least);
         notes.push(format!(
-            "{} grants a session timeout of {} instead of {}, so a lost leader is replaced within {}; change its \
-             minSessionTimeout or maxSessionTimeout, or set coordination.session_timeout to the granted value",
+            "{} granted a session timeout of {} instead of {}, so failover takes up to {}; change its \
+             minSessionTimeout or maxSessionTimeout, or set coordination.session_timeout to the \
+             granted value",
             name(&input.service),
             span(granted),
             span(asked),
@@ -45,11 +46,11 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
     let stopped: Vec<_> = input.absent.iter().filter(|absent| absent.stopped).collect();
     if !stopped.is_empty() {
         let was = if stopped.len() == 1 { "was" } else { "were" };
-        notes.push(format!("{} {was} stopped in order", names(stopped.iter().map(|absent| &absent.node))));
+        notes.push(format!("{} {was} stopped gracefully", names(stopped.iter().map(|absent| &absent.node))));
     }
     for flaps in &input.flapping {
         notes.push(format!(
-            "{} has joined again {} times within {}: it loses its session or restarts; look at its log",
+            "{} has rejoined {} times in {} after losing its session or restarting; check its log",
             flaps.node,
             flaps.again,
             span(flaps.span)
@@ -60,7 +61,7 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
             && input.serving_leader().is_some()
         {
             notes.push(format!(
-                "{} may not lead for {}: {}",
+                "{} cannot become leader for {}: {}",
                 place.node,
                 span(held),
                 failed_terms(*count, reason)
@@ -89,15 +90,18 @@ pub(crate) fn operator_settings(input: &StatusInput) -> Vec<Finding> {
     };
     let paused = input.paused.iter().map(|pause| {
         Finding::new(
-            format!("tasks are paused{}: no new task starts, running ones go on", said(pause)),
-            Remedy::typed("taskd cluster resume", |resume| format!("{resume} ends the pause")),
+            format!("the cluster is paused{}: running tasks continue, but no new tasks start", said(pause)),
+            Remedy::typed("taskd cluster resume", |resume| format!("to resume, run {resume}")),
         )
     });
     let drained = input.drained.iter().map(|(node, drain)| {
         Finding::new(
-            format!("{node} is drained{} and gets no new tasks", said(&drain.said)),
+            format!("{node} is drained{} and receives no new tasks", said(&drain.said)),
             Remedy::typed(format!("taskd node undrain {node}"), |undrain| {
-                format!("{undrain} ends the drain; taskd node list shows the tasks that still run there")
+                format!(
+                    "to undo the drain, run {undrain}; to see the tasks still running on the node, run \
+                     taskd node list"
+                )
             }),
         )
     });

@@ -45,7 +45,7 @@ pub(crate) fn failed_terms(count: u32, reason: &str) -> String {
 /// Returns the name of the coordination service as it appears in sentences.
 pub(crate) const fn name(service: &Service) -> &'static str {
     match (service.embedded, service.kind) {
-        (true, _) => "its own keeper",
+        (true, _) => "the embedded keeper",
         (false, Some(CoordinationKind::Keeper | CoordinationKind::EmbeddedKeeper)) => "the keeper",
         _ => "ZooKeeper",
     }
@@ -84,20 +84,20 @@ pub(crate) fn servers(service: &Service) -> String {
 /// Describes a state that several servers have in common.
 const fn many(state: ServerState) -> &'static str {
     match state {
-        ServerState::Serves => "answer",
-        ServerState::NoQuorum => "run but have no quorum",
+        ServerState::Serves => "respond",
+        ServerState::NoQuorum => "are running but have no quorum",
         ServerState::Refuses => "refuse connections",
-        ServerState::Closes => "close connections at once",
-        ServerState::Silent => "take connections and stay silent",
-        ServerState::NoAnswer => "do not answer",
-        ServerState::NoRoute => "cannot be reached: no route",
-        ServerState::UnknownName => "have names that cannot be resolved",
+        ServerState::Closes => "close connections immediately",
+        ServerState::Silent => "accept connections but do not respond",
+        ServerState::NoAnswer => "do not respond",
+        ServerState::NoRoute => "are unreachable (no route)",
+        ServerState::UnknownName => "cannot be resolved",
     }
 }
 
 /// Splits "PROBLEM: REMEDY" into both.
 pub(crate) fn problem_and_remedy(text: &str) -> (&str, &str) {
-    text.split_once(": ").unwrap_or((text, "look at this node's log"))
+    text.split_once(": ").unwrap_or((text, "check this node's log"))
 }
 
 pub(crate) fn in_brackets(text: &str) -> String {

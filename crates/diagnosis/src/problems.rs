@@ -13,7 +13,7 @@ use crate::condition::own_condition;
 use crate::finding::{Finding, of_member};
 use crate::input::StatusInput;
 use crate::members::{OPEN, TWINS, UNFIT, UNREACHABLE};
-use crate::phrases::{about, apart, clock_of, problem_and_remedy, span};
+use crate::phrases::{apart, clock_of, problem_and_remedy, span};
 use crate::remedy::Remedy;
 use crate::{encryption, exclusion, log_space};
 
@@ -34,31 +34,34 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         && let Some(condition) = own_condition(input)
         && condition.kind < ConditionKind::NotACandidate
     {
-        let words = format!("here, {}", about(input.node.as_str(), &condition.words));
-        findings.push(Finding { words, remedy: condition.remedy.map(Remedy::from) });
+        findings.push(of_member(&input.node, &condition));
     }
     for member in included().filter(|member| member.node != input.node) {
         if member.phase == UNREACHABLE {
             let heard = member
                 .heard_ms
-                .map(|ms| format!(" (the leader heard of it {} ago)", span(Duration::from_millis(ms))));
+                .map(|ms| format!(" (last heartbeat {} ago)", span(Duration::from_millis(ms))));
             let heard = heard.unwrap_or_default();
             let why = input.refusals.get(&member.address).map(|why| format!(": {why}")).unwrap_or_default();
             let held = still_named(input, &member.node);
             findings.push(Finding::new(
-                format!("{} does not answer at {}{heard}{held}{why}", member.node, member.address),
+                format!("{} is not responding at {}{heard}{held}{why}", member.node, member.address),
                 if why.is_empty() && member.heard_ms.is_some_and(|ms| ms <= HEARD_WITHIN_MS) {
                     let (here, there) = (&input.node, &member.node);
-                    format!("check firewalls, routes and MTU from {here} to {there}; if {there} has just stopped, its tasks move by themselves")
+                    format!(
+                        "check firewalls, routes and MTU from {here} to {there}; if {there} has just \
+                         stopped, its tasks will be rescheduled automatically"
+                    )
                 } else if why.is_empty() {
                     format!(
-                        "look at {}: its log, its machine, its network; if it is gone, its tasks move by themselves",
+                        "check the log, machine and network of {}; if the node is down, its tasks \
+                         will be rescheduled automatically",
                         member.node
                     )
                 } else {
                     format!(
-                        "type taskd doctor on {}: it says what is wrong with its certificate or its tls.peers; until then, its \
-                         tasks move to other nodes",
+                        "run `taskd doctor` on {} to check its certificate and tls.peers; until this \
+                         is fixed, its tasks are moved to other nodes",
                         member.node
                     )
                 },
@@ -83,16 +86,17 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         let (count, node, left) =
             (fence.attempts, &fence.node, span(Duration::from_millis(fence.over_in_ms)));
         let one = count == 1;
-        let they = if one { "it need" } else { "they need" };
-        let (tasks, wait) =
-            if one { ("task", "waits until it has") } else { ("tasks", "wait until they have") };
+        let they = if one { "the task" } else { "the tasks" };
+        let (tasks, wait) = if one { ("task", "is") } else { ("tasks", "are") };
         let then = match fence.run_again {
-            0 if one => "it is given up",
-            0 => "they are given up",
-            _ if one => "it runs again",
-            _ => "the first runs again",
+            0 if one => "it will be abandoned",
+            0 => "they will be abandoned",
+            _ if one => "it will be rescheduled",
+            _ => "the first will be rescheduled",
         };
-        let words = format!("{count} {tasks} of {node} {wait} surely ended there; {then} in {left}");
+        let words = format!(
+            "{count} {tasks} on {node} {wait} waiting for the node's fence to expire; {then} in {left}"
+        );
         // A node that is running cannot be released, and need not be started.
         let responds = |member: &MemberStatus| {
             exclusion::covers(input, member) || input.asked && member.phase != UNREACHABLE
@@ -100,15 +104,15 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         if input.member(node).is_some_and(responds) {
             findings.push(Finding::new(
                 words,
-                format!("wait; {node} is running, but its heartbeats do not reach the leader"),
+                format!("wait; {node} is running, but its heartbeats are not reaching the leader"),
             ));
             continue;
         }
         findings.push(Finding::new(
             words,
             Remedy::start(node, input.unit.as_deref(), |start| {
-                let release = format!("if {node} is powered off: taskd node release {node}");
-                format!("wait, or {start}: once it is back, {they} not wait; {release}")
+                let release = format!("if {node} is powered off, run taskd node release {node}");
+                format!("wait, or {start} to release {they} sooner; {release}")
             }),
         ));
     }
@@ -132,19 +136,21 @@ fn missing(input: &StatusInput) -> Option<Finding> {
     // Status shows only the first hint, and this finding precedes that of the waiting tasks.
     let has_fence = |node: &NodeId| input.fences.iter().any(|fence| fence.node == *node);
     let release = missing.iter().map(|absent| &absent.node).find(|node| has_fence(node));
-    let release = release
-        .map_or_else(String::new, |node| format!("; if {node} is powered off: taskd node release {node}"));
+    let release = release.map_or_else(String::new, |node| {
+        format!("; if {node} is powered off, run taskd node release {node}")
+    });
     Some(match missing.as_slice() {
         [absent] => Finding::new(
             format!("{names} has been missing for {since}"),
             Remedy::start(&absent.node, input.unit.as_deref(), |start| {
-                format!("{start}{release}; if it does not come back: taskd node forget {names}")
+                format!("{start}{release}; to remove the node permanently, run taskd node forget {names}")
             }),
         ),
         _ => Finding::new(
-            format!("{names} are missing, the first of them for {since}"),
+            format!("{names} have been missing for up to {since}"),
             format!(
-                "start taskd there again{release}; for each that does not come back: taskd node forget NODE"
+                "start taskd on these nodes{release}; to remove a node permanently, run taskd node \
+                 forget NODE"
             ),
         ),
     })
@@ -157,7 +163,7 @@ fn still_named(input: &StatusInput, node: &NodeId) -> String {
     if services.is_empty() {
         return String::new();
     }
-    format!(" and is named as the holder of {}, until its session ends and others take over", and(&services))
+    format!(" and remains the holder of {} until its session expires", and(&services))
 }
 
 /// Reports clocks that differ from the coordination service's clock. If all nodes differ by the same time, the service's clock is
@@ -173,19 +179,23 @@ fn clocks(input: &StatusInput) -> Vec<Finding> {
         && most.abs_diff(least) < CLOCKS_ALIKE_MS
     {
         return vec![Finding::new(
-            format!("{service}'s clock is {}", apart(-most, "those of all nodes")),
+            format!("{service}'s clock is {}", apart(-most, "the clocks of all nodes")),
             format!(
-                "on {service}'s machines: timedatectl shows whether the clock is synchronized, chronyc makestep \
-                 corrects it"
+                "on {service}'s machines: check clock synchronization with timedatectl, and correct \
+                 the clock with chronyc makestep"
             ),
         )];
     }
     let trouble = |(node, off_ms): &(&NodeId, i64)| {
-        let lead = if answering().count() > 1 { ", so that it leads only if no other node can" } else { "" };
+        let lead =
+            if answering().count() > 1 { ", so it becomes leader only if no other node can" } else { "" };
         Finding::new(
             format!("{node}'s clock is {}{lead}", apart(*off_ms, &format!("{service}'s"))),
             Remedy::typed_on(node, "chronyc makestep", |step| {
-                format!("on {node}: timedatectl shows whether the clock is synchronized, {step} corrects it")
+                format!(
+                    "on {node}: check clock synchronization with timedatectl, and correct the clock with \
+                     {step}"
+                )
             }),
         )
     };
@@ -196,18 +206,19 @@ fn clocks(input: &StatusInput) -> Vec<Finding> {
 fn schedules(ahead: &SchedulesAhead) -> Finding {
     let SchedulesAhead { first, count, until_ms } = ahead;
     let (who, others) = match count {
-        0 | 1 => (format!("schedule {first} waits"), ""),
-        2 => {
-            (format!("schedule {first} and another one wait"), ", and the other one: see taskd schedule list")
-        }
+        0 | 1 => (format!("schedule {first} is suspended"), ""),
+        2 => (
+            format!("schedule {first} and 1 other are suspended"),
+            "; repeat for the other schedule (see taskd schedule list)",
+        ),
         _ => (
-            format!("schedule {first} and {} others wait", count - 1),
-            ", and each of the others: see taskd schedule list",
+            format!("schedule {first} and {} others are suspended", count - 1),
+            "; repeat for the other schedules (see taskd schedule list)",
         ),
     };
     let until = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(*until_ms));
     Finding::new(
-        format!("{who} until {until}, because a former leader's clock was ahead"),
+        format!("{who} until {until} because a former leader's clock was ahead"),
         Remedy::typed(format!("taskd schedule resume {first}"), |resume| format!("{resume}{others}")),
     )
 }
@@ -220,8 +231,8 @@ fn unfit(input: &StatusInput, member: &MemberStatus) -> Option<Finding> {
     let since = span(Duration::from_millis(input.wall_ms.saturating_sub(fault.since_ms)));
     let node = &member.node;
     Some(Finding::new(
-        format!("{node} {UNFIT} (for {since}): it {}", fault.words),
-        format!("on {node}: {}; it takes tasks again by itself", fault.remedy),
+        format!("{node} is {UNFIT} (for {since}): it {}", fault.words),
+        format!("on {node}: {}; the node will then accept tasks again automatically", fault.remedy),
     ))
 }
 
@@ -230,9 +241,10 @@ fn unrecorded(member: &MemberStatus) -> Option<Finding> {
     let trouble = member.audit_trouble.as_ref().filter(|_| member.phase != UNREACHABLE)?;
     let node = &member.node;
     Some(Finding::new(
-        format!("{node} does not write its audit log: {trouble}"),
+        format!("{node} cannot write its audit log: {trouble}"),
         format!(
-            "on {node}: free space in its data directory, and check that taskd may write there; it goes on by itself"
+            "on {node}: free up space in the data directory and check that taskd can write to it; \
+             logging resumes automatically"
         ),
     ))
 }
@@ -256,21 +268,23 @@ fn access_differs(members: &[MemberStatus]) -> Option<Finding> {
     let words = match rules.remove(OPEN) {
         Some(open) => {
             let closed = names(rules.into_values().flatten());
-            let let_in = if open.len() == 1 { "lets" } else { "let" };
-            format!("{} {let_in} everybody in, which undoes the access rules of {closed}", names(open))
+            let let_in = if open.len() == 1 { "allows" } else { "allow" };
+            format!(
+                "{} {let_in} unrestricted access, which bypasses the access rules of {closed}",
+                names(open)
+            )
         }
         None => {
             let groups: Vec<_> = rules.into_values().map(names).collect();
-            format!("the access rules differ: those of {}", groups.join(" are not those of "))
+            format!("access rules differ between nodes: {}", groups.join(" versus "))
         }
     };
     Some(Finding::new(
         words,
         if old.is_empty() {
-            "copy one access file to every node, name it in access.file, and restart or reload taskd there"
-                .to_owned()
+            "copy the same access file to every node, set access.file, and restart or reload taskd".to_owned()
         } else {
-            format!("upgrade {}: the first release knows no access rules", names(old))
+            format!("upgrade {}: the first release does not support access rules", names(old))
         },
     ))
 }
@@ -284,16 +298,18 @@ fn twins(members: &[MemberStatus]) -> Option<Finding> {
     ids.dedup();
     ids.sort_unstable();
     ids.dedup();
-    let first = *ids.first()?;
+    if ids.is_empty() {
+        return None;
+    }
     let of = |id: &NodeId| {
         let where_: Vec<_> =
             members.iter().filter(|member| member.node == *id).map(|m| m.address.clone()).collect();
-        format!("the members at {} all call themselves {id}", and(&where_))
-            .replace("all call", if where_.len() == 2 { "both call" } else { "all call" })
+        format!("duplicate node ID {id} at {}", and(&where_))
     };
     let words: Vec<_> = ids.iter().map(|id| of(id)).collect();
     Some(Finding::new(
-        format!("{} ({first} shares its id with another member)", and(&words)),
-        "start one of them with its own --node-id and data directory; until then one of them gets no work",
+        words.join("; "),
+        "restart one of them with a unique --node-id and its own data directory; until then, one of \
+         them receives no tasks",
     ))
 }

@@ -34,10 +34,10 @@ impl Remedy {
 
     /// Returns the advice to start taskd on `node` again. `words` puts that into a sentence. `unit` is the daemon's unit.
     pub(crate) fn start(node: &NodeId, unit: Option<&str>, words: impl FnOnce(&str) -> String) -> Self {
-        let start = format!("start taskd on {node} again");
+        let start = format!("start taskd on {node}");
         match unit {
             Some(unit) => Self::typed_on(node, format!("systemctl start {unit}"), |line| {
-                words(&format!("{start} with {line}"))
+                words(&format!("{start} ({line})"))
             }),
             None => words(&start).into(),
         }

@@ -8,15 +8,15 @@ use crate::input::StatusInput;
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let Some(work) = &input.stalled_work else { return Vec::new() };
     let described = work.first_schedules.iter().map(|(name, cause)| Finding {
-        words: format!("the runs of schedule {name} do not start: {}", cause.problem),
+        words: format!("schedule {name} is stalled: {}", cause.problem),
         remedy: cause.remedy.clone().map(Into::into),
     });
     let mut findings: Vec<_> = described.collect();
     let others = work.schedules.saturating_sub(findings.len() as u64);
     if others > 0 {
-        let schedules = if others == 1 { "schedule" } else { "schedules" };
-        let words = format!("the runs of {others} more {schedules} do not start");
-        findings.push(Finding::new(words, "taskd schedule list shows the cause for each schedule"));
+        let schedules = if others == 1 { "schedule is" } else { "schedules are" };
+        let words = format!("{others} more {schedules} stalled");
+        findings.push(Finding::new(words, "run taskd schedule list to see the cause for each schedule"));
     }
     findings
 }

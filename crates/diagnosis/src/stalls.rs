@@ -12,7 +12,7 @@ use crate::members::UNREACHABLE;
 use crate::phrases::span;
 
 /// The automatic response to each of these failures.
-const HANDOVER: &str = "the leader hands over if another node does better";
+const HANDOVER: &str = "the leader will transfer leadership if another node is healthier";
 
 /// Returns a finding for each kind of failure that the leader reports.
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
@@ -23,14 +23,17 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(stalls.commit_ms.map(|ms| {
         Finding::new(
-            format!("the task log has not committed for {}, so no task is accepted or started", lasting(ms)),
+            format!(
+                "the task log has not committed for {}, so no tasks are being accepted or started",
+                lasting(ms)
+            ),
             format!("check {path}, and the disk and load of ZooKeeper; {HANDOVER}"),
         )
     }));
     found.extend(stalls.coordination.as_ref().map(|failure| {
         let (since, error) = (lasting(failure.for_ms), &failure.error);
         Finding::new(
-            format!("large requests from {leader} to ZooKeeper have failed for {since} ({error})"),
+            format!("large requests from {leader} to ZooKeeper have been failing for {since} ({error})"),
             format!("check {path}; {HANDOVER}"),
         )
     }));
@@ -45,7 +48,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         let nodes = names(missed().map(|(node, _)| node));
         let (since, error) = (lasting(failure.for_ms), &failure.error);
         found.push(Finding::new(
-            format!("{leader} has been unable to work with {nodes} for {since} ({first}: {error})"),
+            format!("{leader} has been unable to communicate with {nodes} for {since} ({first}: {error})"),
             format!(
                 "check firewalls, routes and MTU between {leader} and {nodes}, in both directions; {HANDOVER}"
             ),

@@ -46,7 +46,7 @@ pub fn why_no_leader(input: &StatusInput) -> String {
     match diagnosis.health {
         Health::NoLeader => diagnosis.summary,
         // The leader has started to serve at this moment.
-        Health::Healthy | Health::Degraded => "a leader has just appeared".to_owned(),
+        Health::Healthy | Health::Degraded => "a leader has just been elected".to_owned(),
     }
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
     let Some((leader, epoch)) = input.serving_leader() else {
         let Finding { words, remedy } = leaderless(input);
         let is_informed = input.is_connected() && crate::exclusion::cut_off(input).is_none();
-        let known_here = if is_informed || is_own(input) { "" } else { " known here" };
+        let known_here = if is_informed || is_own(input) { "" } else { " known to this node" };
         let span = match input.leaderless_for {
             Some(since) if input.leader.is_none() => format!(" for {}", span(since)),
             _ => String::new(),
@@ -74,7 +74,7 @@ pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
         return Diagnosis { health: Health::NoLeader, summary, remedy, notes: notes(input, settings) };
     };
     let count = input.members.len();
-    let base = format!("{leader} leads (epoch {epoch}), {count} member{}", plural(count));
+    let base = format!("{leader} is the leader (epoch {epoch}), {count} member{}", plural(count));
     let mut findings = findings(input).into_iter();
     let Some(first) = findings.next() else {
         // Otherwise whoever wonders why nothing starts reads only that all is well.
@@ -90,7 +90,7 @@ pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
         words = format!("{words}; {}", trouble.words);
         remedy = remedy.or(trouble.remedy);
     }
-    let summary = format!("DEGRADED: {base}; but {words}");
+    let summary = format!("DEGRADED: {base}; {words}");
     Diagnosis { health: Health::Degraded, summary, remedy, notes: notes(input, settings) }
 }
 

@@ -203,7 +203,7 @@ fn texts() {
         );
         table.push_str(&format!("# {situation}\n{}\n", diagnosis.summary));
         if let Some(Remedy { words, command }) = diagnosis.remedy {
-            table.push_str(&format!("what to do: {words}\n"));
+            table.push_str(&format!("hint: {words}\n"));
             if let Some(RemedyCommand { on, line }) = command {
                 assert!(words.contains(&line), "{situation}: {words} is not {line}");
                 let on = on.map(|node| format!(", on {node}")).unwrap_or_default();
@@ -685,8 +685,8 @@ fn rows() {
     assert_eq!(
         rows,
         [
-            ("was leader", "Running", "lease gone; it has suspended its work"),
-            ("candidate", "unreachable", "does not answer on its address"),
+            ("was leader", "Running", "lease expired; n1 has suspended its work"),
+            ("candidate", "unreachable", "not responding at its address"),
             ("candidate", "Running", "shares its id with another member"),
         ]
     );

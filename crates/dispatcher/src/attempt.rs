@@ -128,7 +128,7 @@ impl Budget {
         match (self, end) {
             (Self::Moved | Self::NodeFailed { .. }, AttemptEnd::Lost { reason }) => {
                 let never = if self == (Self::NodeFailed { began: false }) { NEVER_STARTED } else { "" };
-                let free = if counted { "" } else { "; it does not count" };
+                let free = if counted { "" } else { "; does not count toward the attempt limit" };
                 AttemptEnd::Lost { reason: format!("{never}{reason}{free}") }
             }
             (_, end) => end,
@@ -164,7 +164,7 @@ mod tests {
                 false,
                 true,
                 Budget::Moved,
-                "lost: the node was stopped; it does not count",
+                "lost: the node was stopped; does not count toward the attempt limit",
             ),
             (
                 lost("the node was stopped: signal 15"),
@@ -191,7 +191,11 @@ mod tests {
             assert_eq!(Budget::of(&outcome), budget, "{}", outcome.end);
             let told = budget.recorded_end(outcome.end, false).to_string();
             assert!(told.starts_with(says), "{told}");
-            assert_eq!(told.ends_with("it does not count"), budget != Budget::Counts, "{told}");
+            assert_eq!(
+                told.ends_with("does not count toward the attempt limit"),
+                budget != Budget::Counts,
+                "{told}"
+            );
         }
     }
 }

@@ -152,9 +152,7 @@ impl<R> Journal<R> {
             let shown: String = text.chars().take(40).collect();
             ApiError::new(
                 ApiErrorKind::Invalid,
-                format!(
-                    "{shown:?} is not the id of a change: take the one that the last answer gave as next"
-                ),
+                format!("invalid change ID {shown:?}: use the value of `next` from the previous response"),
             )
         })?;
         let known = epoch == self.epoch.0 && (oldest..=self.next).contains(&from);
@@ -282,7 +280,7 @@ mod tests {
         for other in ["6.2", "8.2", "7.5", "7.0x", "", "7"] {
             match journal.place(Some(other)) {
                 Ok(place) => assert_eq!(place, Place { from: 1, reset: true }, "{other}"),
-                Err(error) => assert!(error.message.contains("is not the id"), "{other}"),
+                Err(error) => assert!(error.message.contains("invalid change ID"), "{other}"),
             }
         }
         assert!(journal.place(Some("7.0x")).is_err() && journal.place(Some("7.0")).is_ok_and(|it| !it.reset));

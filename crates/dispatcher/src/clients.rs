@@ -83,9 +83,10 @@ impl Clients {
         if let Some(client) = known {
             return Ok(client);
         }
-        let client = tokio::time::timeout(CONNECT_DEADLINE, self.runners.connect(node, address))
-            .await
-            .map_err(|_| ConnectError(format!("{address} did not answer within {CONNECT_DEADLINE:?}")))??;
+        let client =
+            tokio::time::timeout(CONNECT_DEADLINE, self.runners.connect(node, address)).await.map_err(
+                |_| ConnectError(format!("timed out after {CONNECT_DEADLINE:?} connecting to {address}")),
+            )??;
         let mut up = self.up.lock().unwrap_or_else(PoisonError::into_inner);
         up.insert(node.clone(), (address.to_owned(), client.clone()));
         Ok(client)
@@ -133,7 +134,7 @@ impl Clients {
                         continue;
                     }
                     Err(error) => {
-                        return StartResult::NotSent(format!("its payload could not be read: {error}"));
+                        return StartResult::NotSent(format!("cannot read the task's payload: {error}"));
                     }
                 }
             }
@@ -145,7 +146,7 @@ impl Clients {
             Err(error) => return StartResult::Unreachable(error.to_string()),
         };
         if !lease.permits("start") {
-            return StartResult::NotSent("the leader's lease had lapsed".to_owned());
+            return StartResult::NotSent("the leader's lease had expired".to_owned());
         }
         let request = StartBatch { token, incarnation, grant, starts: ready };
         let call = client.start(deadline(START_DEADLINE), request);
@@ -163,7 +164,7 @@ impl Clients {
             }
             Err(_) => {
                 self.drop_client(&node);
-                StartResult::Uncertain(format!("no answer within {START_DEADLINE:?}"))
+                StartResult::Uncertain(format!("no response within {START_DEADLINE:?}"))
             }
         }
     }
@@ -192,7 +193,7 @@ impl Clients {
             }
             Err(_) => {
                 self.drop_client(node);
-                Err(format!("no answer within {ASK_DEADLINE:?}"))
+                Err(format!("no response within {ASK_DEADLINE:?}"))
             }
         }
     }
@@ -224,7 +225,7 @@ impl Clients {
         };
         tokio::time::timeout(ASK_DEADLINE, whole).await.unwrap_or_else(|_| {
             self.drop_client(&ask.node);
-            Err(AskFailure::Other(format!("no answer within {ASK_DEADLINE:?}")))
+            Err(AskFailure::Other(format!("no response within {ASK_DEADLINE:?}")))
         })
     }
 
@@ -261,7 +262,7 @@ impl Clients {
                 self.drop_client(node);
                 Err(error.to_string())
             }
-            Err(_) => Err(format!("no answer within {START_DEADLINE:?}")),
+            Err(_) => Err(format!("no response within {START_DEADLINE:?}")),
         }
     }
 }
@@ -287,7 +288,7 @@ fn pair(
     presences: Vec<Presence>,
 ) -> Result<(), AskFailure> {
     if attempts.len() != presences.len() {
-        return Err(AskFailure::Other("the runner answered another number of questions".to_owned()));
+        return Err(AskFailure::Other("the runner returned the wrong number of results".to_owned()));
     }
     into.extend(attempts.iter().copied().zip(presences));
     Ok(())

@@ -192,7 +192,7 @@ impl Driver {
     pub(crate) async fn run(mut self) {
         let log = Arc::clone(&self.parts.log);
         let referenced = std::mem::take(&mut self.referenced);
-        self.spawn("the collection of payloads", async move {
+        self.spawn("payload garbage collection", async move {
             Done::BodiesCollected(log.collect_bodies(referenced).await)
         });
         let mut tick = tokio::time::interval(TICK);
@@ -300,9 +300,9 @@ impl Driver {
         let effective = self.parts.lease.holds();
         let decides = effective && !self.parts.drain.is_cancelled();
         if self.parts.drain.is_cancelled() {
-            self.break_off_bulks("the leader is being stopped");
+            self.break_off_bulks("the leader is shutting down");
         } else if self.refusing.is_some() {
-            self.break_off_bulks("ZooKeeper takes no writes");
+            self.break_off_bulks("ZooKeeper is rejecting writes");
         }
         if decides && self.unwritten.is_empty() {
             self.run_schedules(now);
@@ -355,7 +355,9 @@ impl Driver {
     fn done(&mut self, now: Now, done: Result<Done, tokio::task::JoinError>) {
         let done = match done {
             Ok(done) => done,
-            Err(error) => return self.fail(format!("a call of the dispatcher ended unexpectedly: {error}")),
+            Err(error) => {
+                return self.fail(format!("a dispatcher operation terminated unexpectedly: {error}"));
+            }
         };
         match done {
             Done::Bodies(tasks, _room, result, reply) => {
@@ -373,11 +375,11 @@ impl Driver {
                     Err(BodyFailure::Full) => self.core.log_is_full(),
                     Err(BodyFailure::Refused(why)) => ApiError::new(
                         proto::api::ApiErrorKind::Full,
-                        format!("the payload was not written: {why}; nothing was queued"),
+                        format!("cannot store the payload: {why}; nothing was queued"),
                     ),
                     Err(error) => ApiError::new(
                         proto::api::ApiErrorKind::NoLeader,
-                        format!("the payload could not be written: {error}; nothing was queued"),
+                        format!("cannot store the payload: {error}; nothing was queued"),
                     ),
                     Ok(()) => not_leading(&self.parts.node),
                 };
@@ -385,21 +387,21 @@ impl Driver {
             }
             Done::Started(node, attempts, result) => {
                 if let Err(seen) = self.core.started(now, &node, attempts, result) {
-                    self.fail(format!("node {node} has seen a newer leader, of epoch {seen}"));
+                    self.fail(format!("node {node} reported a newer leader (epoch {seen})"));
                 }
             }
             Done::Asked(asked) => match *asked {
                 (ask, Err(AskFailure::Stale(seen))) => {
-                    self.fail(format!("node {} has seen a newer leader, of epoch {seen}", ask.node));
+                    self.fail(format!("node {} reported a newer leader (epoch {seen})", ask.node));
                 }
                 (ask, Err(AskFailure::Other(reason))) => self.core.asked(now, ask, Err(reason)),
                 (ask, Ok(answer)) => self.core.asked(now, ask, Ok(answer)),
             },
             Done::BodyDeleted(Err(error)) | Done::BodiesCollected(Err(error)) => {
-                tracing::warn!(%error, "payloads that nobody needs stay in the task log; the next term collects them");
+                tracing::warn!(%error, "cannot remove unreferenced payloads from the task log; the next leader will retry");
             }
             Done::BodyDeleted(Ok(())) => {}
-            Done::BodiesCollected(Ok(count)) => tracing::debug!(count, "payloads of earlier terms collected"),
+            Done::BodiesCollected(Ok(count)) => tracing::debug!(count, "removed payloads of earlier terms"),
         }
     }
 
@@ -411,7 +413,7 @@ impl Driver {
             let node = batch.node.clone();
             let probe = self.core.reuses_outcomes(&node);
             let attempts = batch.starts.iter().map(|(start, _)| start.attempt).collect();
-            self.spawn("the sending of starts", async move {
+            self.spawn("a start request", async move {
                 let result = clients.start(token, &*lease, &*log, batch, probe).await;
                 Done::Started(node, attempts, result)
             });
@@ -422,7 +424,7 @@ impl Driver {
     fn ask(&mut self, now: Now) {
         for ask in self.core.next_asks(now) {
             let (clients, token) = (Arc::clone(&self.parts.clients), self.parts.token);
-            self.spawn("a question to a runner", async move {
+            self.spawn("a runner query", async move {
                 let answer = clients.ask(token, &ask).await;
                 Done::Asked(Box::new((ask, answer)))
             });
@@ -433,7 +435,7 @@ impl Driver {
     /// answered.
     async fn finish(mut self) {
         self.dismiss_followers();
-        self.break_off_bulks("the leader is being stopped");
+        self.break_off_bulks("the leader is shutting down");
         for line in [&mut self.parts.reports, &mut self.parts.events] {
             line.close();
             while let Ok(event) = line.try_recv() {

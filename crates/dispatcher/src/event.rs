@@ -64,13 +64,13 @@ pub(crate) enum Event {
 
 /// Returns the error for a request to a node that is not the leader.
 pub(crate) fn not_leading(node: &NodeId) -> ApiError {
-    ApiError::new(ApiErrorKind::NoLeader, format!("node {node} does not dispatch at the moment"))
+    ApiError::new(ApiErrorKind::NoLeader, format!("node {node} is not currently dispatching tasks"))
 }
 
 /// Returns the error for a requested change while ZooKeeper takes no writes.
 pub(crate) fn refused(limit: LogLimit) -> ApiError {
     ApiError::new(
         ApiErrorKind::Full,
-        format!("{limit}: nothing was done; taskd cluster status says what to change there, then try again"),
+        format!("{limit}; nothing was changed. Follow the hint in taskd cluster status, then try again"),
     )
 }

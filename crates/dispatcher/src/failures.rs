@@ -100,7 +100,7 @@ impl FailureLog {
             reason = reason.as_str(),
             attempts,
             hook = hook.as_deref(),
-            "a task has failed"
+            "task failed"
         );
     }
 
@@ -118,7 +118,8 @@ impl FailureLog {
             tracing::warn!(
                 tasks = unnamed,
                 without_hook,
-                "more tasks have failed within a minute: taskd task list --state failed,lost,timed_out --ended-since 2m"
+                "more tasks failed in the last minute; to list them, run taskd task list --state \
+                 failed,lost,timed_out --ended-since 2m"
             );
         }
     }

@@ -81,7 +81,7 @@ impl FencedLog {
                 self.session = session.take();
                 return (link, Some((ahead, database)));
             }
-            tracing::info!("the standby has lost its session: reading the task log anew");
+            tracing::info!("standby lost its session; rereading the task log");
         }
         loop {
             match Session::connect(&self.coord, Arc::clone(&self.runtime), Arc::clone(&self.clock)).await {
@@ -91,7 +91,7 @@ impl FencedLog {
                     return (link, None);
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "no data session yet; trying again");
+                    tracing::warn!(%error, "cannot open the data session; retrying");
                     tokio::time::sleep(RECONNECT).await;
                 }
             }
@@ -112,7 +112,7 @@ impl FencedLog {
                 (Vec::new(), Some(StandbyDatabase { database, since }))
             }
             (Replayed::Since(_), None) => {
-                return Err("the log was replayed from a standby that there is not".to_owned());
+                return Err("the task log was replayed from a standby that does not exist".to_owned());
             }
         };
         let handle = log.handle();
@@ -128,7 +128,7 @@ impl FencedLog {
             // The channel stays open until the last receiver is gone.
             tell.closed().await;
         };
-        self.relay.spawn(self.coord.stalls.watch("the relay of its log's failure", relay));
+        self.relay.spawn(self.coord.stalls.watch("the task log monitor", relay));
         Ok(Opened { log: Arc::new(Fenced { handle, failure }), live, standby, session_timeout })
     }
 }
@@ -156,7 +156,7 @@ impl Storage for FencedLog {
                 problems.push(error.to_string());
             }
             let unused = self.standby.take().and_then(|standby| standby.session.take());
-            tracing::debug!("the task log is closed");
+            tracing::debug!("task log closed");
             if let Some(session) = self.session.take().or(unused) {
                 // The session owns no ephemeral node and no fence depends on it, so it may be closed in any case.
                 let left = until.saturating_duration_since(tokio::time::Instant::now());

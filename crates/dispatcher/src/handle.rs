@@ -89,7 +89,8 @@ impl Handle {
                 CallFailure::NotTaken => not_leading(&self.node),
                 CallFailure::Unanswered => ApiError::new(
                     ApiErrorKind::Unknown,
-                    "the leader did not answer in time: it is not known whether it was done; ask again with the same id",
+                    "timed out waiting for the leader; the request may have been executed. Retry with \
+                     the same ID",
                 ),
             })
         })
@@ -110,7 +111,7 @@ impl Handle {
             }
             _ => Err(ApiError::new(
                 ApiErrorKind::Full,
-                "more is being submitted than the task log can take: nothing was queued, submit it again later",
+                "the task log is overloaded; nothing was queued. Try again later",
             )),
         }
     }
@@ -248,7 +249,7 @@ impl Handle {
             }
             _ => Err(ApiError::new(
                 ApiErrorKind::Full,
-                "more is being submitted than the task log can take: nothing was changed, try again later",
+                "the task log is overloaded; nothing was changed. Try again later",
             )),
         }
     }
@@ -342,19 +343,24 @@ impl Handle {
             Ok(Err(removed @ Refusal::OutputRemoved { .. })) => Err(ApiError::new(
                 ApiErrorKind::NotFound,
                 format!(
-                    "node {node} had the output of attempt {}: {removed} (see tasks.output_retention_age)",
+                    "node {node} no longer has the output of attempt {}: {removed} (see \
+                     tasks.output_retention_age)",
                     attempt.number
                 ),
             )),
             Ok(Err(Refusal::NoSuchAttempt)) => Err(ApiError::new(
                 ApiErrorKind::NotFound,
-                format!("node {node} has no output of attempt {} (any more)", attempt.number),
+                format!(
+                    "output of attempt {} not found on node {node}; it may have been removed",
+                    attempt.number
+                ),
             )),
             Ok(Err(refusal)) => Err(ApiError::new(ApiErrorKind::Internal, format!("node {node}: {refusal}"))),
             Err(reason) => Err(ApiError::new(
                 ApiErrorKind::NotFound,
                 format!(
-                    "node {node}, which has the output of attempt {}, does not answer: {reason}; ask again when it is back",
+                    "cannot fetch the output of attempt {} from node {node}: {reason}; try again when \
+                     the node is reachable",
                     attempt.number
                 ),
             )),

@@ -35,16 +35,16 @@ const UNWIND: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverFailure {
     /// The caller cancelled the start.
-    #[error("the recovery was cancelled")]
+    #[error("recovery was cancelled")]
     Cancelled,
     /// The task log could not be opened.
-    #[error("the task log could not be opened: {0}")]
+    #[error("cannot open the task log: {0}")]
     Log(String),
     /// The log holds a damaged record.
-    #[error("the task log could not be read: {0}")]
+    #[error("cannot read the task log: {0}")]
     Unreadable(String),
     /// The log holds a record that was written by a later release.
-    #[error("the task log could not be read: {0}")]
+    #[error("cannot read the task log: {0}")]
     Newer(String),
 }
 
@@ -142,7 +142,11 @@ async fn begin(
         match tokio::time::timeout(FIRST_COMMIT, commit).await {
             Ok(Ok(())) => {}
             Ok(Err(failure)) => return Err(RecoverFailure::Log(failure.to_string())),
-            Err(_) => return Err(RecoverFailure::Log(format!("nothing committed within {FIRST_COMMIT:?}"))),
+            Err(_) => {
+                return Err(RecoverFailure::Log(format!(
+                    "timed out after {FIRST_COMMIT:?} waiting for the first commit"
+                )));
+            }
         }
     }
     let granted = db.meta().usual();
@@ -162,10 +166,10 @@ async fn begin(
     let now = Now { at: config.clock.now(), wall_ms: config.clock.wall().0 };
     let rng = StdRng::seed_from_u64(config.rng_seed ^ token.epoch.0);
     let fresh = config.heartbeat * FRESH_HEARTBEATS;
-    tracing::debug!("the database is there");
+    tracing::debug!("task database loaded");
     let core = run_blocking(move || Core::recover(settings, db, fence, fresh, rng, now, &progress)).await?;
     let ((open, queued), level) = (core.load(), config.levels.borrow().cluster);
-    tracing::info!(epoch = %token.epoch, warm, open, queued, level, "the task log is replayed");
+    tracing::info!(epoch = %token.epoch, warm, open, queued, level, "task log replayed");
 
     let clients = Arc::new(Clients::new(runners));
     let (events_in, events) = mpsc::channel(EVENTS_MAX);
@@ -214,7 +218,7 @@ async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, RecoverFailure> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| RecoverFailure::Unreadable(format!("its replay crashed: {error}")))
+    done.map_err(|error| RecoverFailure::Unreadable(format!("replay crashed: {error}")))
 }
 
 /// Ends the loop and closes the storage. Both together take at most `within`.
@@ -222,22 +226,22 @@ pub(crate) async fn stop(mut work: Loop, storage: Box<dyn Storage>, within: Dura
     let until = tokio::time::Instant::now() + within;
     let mut problems = Vec::new();
     work.config.failpoints.hold("dispatcher.stop").await;
-    tracing::debug!("the dispatcher is stopping");
+    tracing::debug!("stopping the dispatcher");
     work.stop.cancel();
     // The loop gets half of the time, the storage the rest.
     match work.owner.end(until - within / 2).await {
         Ended::Reported(()) => {}
         Ended::Crashed(error) => {
-            problems.push(format!("the dispatcher's loop ended unexpectedly: {error}"));
+            problems.push(format!("the dispatcher loop exited unexpectedly: {error}"));
         }
         Ended::Overdue => {
             problems
-                .push(format!("the dispatcher's loop did not end within {:?} and was aborted", within / 2));
+                .push(format!("the dispatcher loop did not stop within {:?} and was aborted", within / 2));
             // A term is over only when nothing acts for it any more.
             work.owner.gone().await;
         }
     }
-    tracing::debug!("the dispatcher's loop has ended");
+    tracing::debug!("dispatcher loop stopped");
     let left = until.saturating_duration_since(tokio::time::Instant::now());
     if let Err(problem) = storage.close(left).await {
         problems.push(problem);
@@ -250,6 +254,6 @@ pub(crate) async fn stop(mut work: Loop, storage: Box<dyn Storage>, within: Dura
 /// Closes the storage after the dispatcher could not start.
 pub(crate) async fn unwind(storage: Box<dyn Storage>) {
     if let Err(problem) = storage.close(UNWIND).await {
-        tracing::warn!(problem, "after a failed recovery");
+        tracing::warn!(problem, "cannot close the task log after a failed recovery");
     }
 }

@@ -125,13 +125,18 @@ impl Metrics {
 
     /// Exports the counters.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("tasks_accepted", "Tasks that were accepted", self.accepted.clone());
-        registry.register("tasks_refused", "Submitted tasks that were refused", self.refused.clone());
-        registry.register("tasks_ended", "Tasks that ended", self.ended.clone());
-        let help = "Time that tasks waited only for a slot before their first attempt was started";
+        registry.register("tasks_accepted", "Number of tasks accepted", self.accepted.clone());
+        registry.register("tasks_refused", "Number of submitted tasks rejected", self.refused.clone());
+        registry.register("tasks_ended", "Number of tasks finished", self.ended.clone());
+        let help = "Time that tasks spent waiting for a slot before their first attempt started";
         registry.register("start_delay_seconds", help, self.start_delay.clone());
-        registry.register("log_commit_seconds", "Time of a commit to the task log", self.log_commit.clone());
-        let help = "Ticks of schedules: their task succeeded or failed, or they were skipped";
+        registry.register(
+            "log_commit_seconds",
+            "Duration of commits to the task log",
+            self.log_commit.clone(),
+        );
+        let help = "Number of schedule ticks by outcome: the task succeeded, the task failed, or the tick was \
+             skipped";
         registry.register("schedule_ticks", help, self.ticks.clone());
     }
 

@@ -13,20 +13,22 @@ pub(crate) fn why_ended(task: &Task) -> (String, Option<String>) {
     }
     match task.state {
         TaskState::Succeeded => (format!("attempt {} succeeded", task.attempt_count), None),
-        TaskState::Cancelled => ("it was cancelled, and nothing of it runs".to_owned(), retry),
+        TaskState::Cancelled => ("the task was cancelled and is not running".to_owned(), retry),
         TaskState::Dead => (
             format!(
-                "it is out of attempts: {} failed and {} were lost; the last one ended with {end}",
+                "the task exhausted its attempts ({} failed, {} lost); last result: {end}",
                 task.failed, task.lost
             ),
             retry,
         ),
-        TaskState::Lost => (format!("its node was lost and its policy is to give up: {end}"), retry),
-        TaskState::TimedOut => ("its last attempt ran longer than its run timeout".to_owned(), retry),
-        _ if task.spec.retries.max > 0 => {
-            (format!("its attempt ended with {end}, which no retry helps"), retry)
+        TaskState::Lost => {
+            (format!("the task's node was lost, and its on-lost policy is fail ({end})"), retry)
         }
-        _ => (format!("its attempt ended with {end}, and it asked for no retry"), retry),
+        TaskState::TimedOut => ("the last attempt exceeded the run timeout".to_owned(), retry),
+        _ if task.spec.retries.max > 0 => {
+            (format!("the attempt failed with a non-retryable error ({end})"), retry)
+        }
+        _ => (format!("the attempt failed ({end}), and no retries are configured"), retry),
     }
 }
 
@@ -34,12 +36,12 @@ pub(crate) fn why_ended(task: &Task) -> (String, Option<String>) {
 pub(crate) fn leftovers_clause(task: &Task) -> String {
     let leftovers = task.attempts.last().and_then(|attempt| attempt.leftovers.as_ref());
     leftovers
-        .map(|leftovers| format!("; taskd {leftovers} after the main process had exited"))
+        .map(|leftovers| format!("; taskd {leftovers} after the main process exited"))
         .unwrap_or_default()
 }
 
 /// Describes the result of the newest attempt of the task that has ended.
 pub(crate) fn last_end(task: &Task) -> String {
     let ends = task.attempts.iter().rev().filter_map(|attempt| attempt.end.as_ref());
-    ends.map(ToString::to_string).next().unwrap_or_else(|| "nothing".to_owned())
+    ends.map(ToString::to_string).next().unwrap_or_else(|| "unknown".to_owned())
 }

@@ -49,7 +49,7 @@ pub enum StandbyError {
     #[error(transparent)]
     Log(#[from] coord::log::FollowError),
     /// The log holds a record that this release cannot read.
-    #[error("the task log could not be read: {0}")]
+    #[error("cannot read the task log: {0}")]
     Unreadable(String),
 }
 
@@ -133,7 +133,7 @@ impl Unfenced {
         if let Some(session) = self.take()
             && let Err(error) = session.close(within).await
         {
-            tracing::debug!(%error, "the data session of a standby was left to expire");
+            tracing::debug!(%error, "cannot close the standby's data session; leaving it to expire");
         }
     }
 }

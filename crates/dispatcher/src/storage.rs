@@ -18,13 +18,13 @@ pub use crate::standby::StandbyDatabase;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// The log has reached its size limit.
-    #[error("the task log's budget is used up")]
+    #[error("the task log budget is exhausted")]
     Full,
     /// Too many changes wait to be written; try again later.
-    #[error("too much waits to be written to the task log")]
+    #[error("too many pending writes to the task log")]
     Busy,
     /// A single change is too large for a segment of the log.
-    #[error("a record is larger than a segment of the task log")]
+    #[error("record exceeds the task log segment size")]
     TooLarge,
     /// The log has stopped or failed.
     #[error("the task log has stopped")]
@@ -46,10 +46,10 @@ pub enum Failure {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BodyFailure {
     /// The log has reached its size limit.
-    #[error("the task log's budget is used up")]
+    #[error("the task log budget is exhausted")]
     Full,
     /// The payload does not exist or is damaged, so trying again does not help.
-    #[error("the payload is not in the task log any more")]
+    #[error("the payload is no longer in the task log")]
     Missing,
     /// ZooKeeper does not accept the payload, for this reason.
     #[error("{0}")]

@@ -111,7 +111,7 @@ impl ApiServer {
             Some(leader) => Err(ApiError::new(
                 ApiErrorKind::Conflict,
                 format!(
-                    "{} leads with release {}, which cannot {cannot}: upgrade it first",
+                    "leader {} runs release {}, which cannot {cannot}; upgrade it first",
                     leader.node, leader.version
                 ),
             )),
@@ -121,7 +121,7 @@ impl ApiServer {
 }
 
 /// What a leader of a release before 0.3.0 cannot do, for messages.
-const IGNORE_DEPENDENCIES: &str = "take --ignore-dependencies (its retries do not check them)";
+const IGNORE_DEPENDENCIES: &str = "accept --ignore-dependencies (its retries do not check dependencies)";
 
 impl Api for ApiServer {
     async fn submit(
@@ -253,13 +253,13 @@ impl Api for ApiServer {
         if !(-100..=100).contains(&priority) {
             return Err(ApiError::new(
                 ApiErrorKind::Invalid,
-                format!("priority {priority} is out of range: use -100 to 100"),
+                format!("priority {priority} is out of range: expected -100 to 100"),
             ));
         }
         let Some(quorum) = self.node_state.quorum() else {
             return Err(ApiError::new(
                 ApiErrorKind::NoLeader,
-                "this node has not joined the cluster yet: taskd cluster status says why",
+                "this node has not joined the cluster yet; see taskd cluster status",
             ));
         };
         quorum.set_priority(node, priority).await.map_err(|error| priority_failed(&error))
@@ -379,7 +379,7 @@ impl Api for ApiServer {
     }
 
     async fn bulk(self, context: Context, via: Via, order: BulkOrder) -> Result<BulkDone, ApiError> {
-        self.leader_knows("change tasks by a filter")?;
+        self.leader_knows("change tasks by filter")?;
         at_leader!(self, context, via, Write, bulk(order))
     }
 

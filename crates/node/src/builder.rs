@@ -35,17 +35,17 @@ const LOCK_WITHIN: Duration = Duration::from_millis(500);
 /// Pause between two attempts to lock the data directory.
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
-/// A [`HangPolicy`] that only logs: the embedding process decides what to do about a node that hangs.
+/// A [`HangPolicy`] that only logs the hang and leaves the response to the embedding process.
 #[derive(Clone, Copy, Debug)]
 pub struct LogOnly;
 
 impl HangPolicy for LogOnly {
     fn abandon(&self, wedge: &Wedge) {
-        tracing::error!(%wedge, "the node cannot be ended from inside; end this process");
+        tracing::error!(%wedge, "node is hung and cannot stop itself; terminate this process");
     }
 }
 
-/// Configures and starts a node. [`Node::builder`] creates it.
+/// Configures and starts a node. Created by [`Node::builder`].
 #[derive(Debug)]
 pub struct Builder {
     config: Config,
@@ -59,12 +59,12 @@ pub struct Builder {
     failpoints: Failpoints,
 }
 
-/// Starting point for running a node: see [`Node::builder`].
+/// Entry point for running a node. See [`Node::builder`].
 #[derive(Debug)]
 pub struct Node(());
 
 impl Node {
-    /// Returns a builder with the built-in task services, this machine's clock and network.
+    /// Returns a builder that uses the built-in task services, the system clock and the system network.
     pub fn builder(config: Config) -> Builder {
         let exec = if config.exec.allow { runner::ExecPolicy::Any } else { runner::ExecPolicy::Off };
         let mut services = runner::Services::built_in(exec.clone());
@@ -88,7 +88,7 @@ impl Node {
 }
 
 impl Builder {
-    /// Adds a kind of task, or replaces the kind of that name. Submit such tasks with
+    /// Registers a task kind, replacing any existing kind with the same name. Submit tasks of this kind with
     /// [`client::Task::new`](client::Task::new).
     #[must_use]
     pub fn service(self, kind: impl Into<String>, service: impl Service) -> Self {
@@ -97,7 +97,7 @@ impl Builder {
         self.task_service(kind, service)
     }
 
-    /// Adds a kind of task like [`service`](Self::service), for a service that needs the payload as bytes or runs processes.
+    /// Like [`service`](Self::service), for a service that needs the raw payload bytes or runs processes.
     #[doc(hidden)]
     #[must_use]
     pub fn task_service(
@@ -116,37 +116,37 @@ impl Builder {
         self
     }
 
-    /// Sets the program that removes this node's virtual IPs when the node's process dies. That program has to call
-    /// [`guard::main`](vip::guard::main). Without it, the kernel removes the addresses some seconds later, when their
-    /// lifetime ends.
+    /// Sets the program that removes this node's virtual IPs if the node's process dies. The program must call
+    /// [`guard::main`](vip::guard::main). Without a guard, the kernel removes the addresses a few seconds later, when their
+    /// lifetime expires.
     #[must_use]
     pub fn vip_guard(mut self, guard: vip::GuardProgram) -> Self {
         self.vip_guard = Some(guard);
         self
     }
 
-    /// Sets the policy that ends the process when the node hangs. Default: [`LogOnly`].
+    /// Sets the policy that terminates the process if the node hangs. Default: [`LogOnly`].
     #[must_use]
     pub fn on_hang(mut self, on_hang: Arc<dyn HangPolicy>) -> Self {
         self.on_hang = on_hang;
         self
     }
 
-    /// Sets the program's log, so that the node's metrics say how many of its lines were dropped.
+    /// Sets the process's log queue, so that the node's metrics include the number of dropped log lines.
     #[must_use]
     pub fn log(mut self, log: &telemetry::Queue) -> Self {
         self.log_lines_dropped = log.dropped();
         self
     }
 
-    /// Alias of [`on_hang`](Self::on_hang), from the first release.
+    /// Alias of [`on_hang`](Self::on_hang), kept for compatibility with the first release.
     #[doc(hidden)]
     #[must_use]
     pub fn last_rung(self, policy: Arc<dyn HangPolicy>) -> Self {
         self.on_hang(policy)
     }
 
-    /// Replaces the machine's clock, for example by a simulated clock in tests.
+    /// Replaces the system clock, for example with a simulated clock in tests.
     #[doc(hidden)]
     #[must_use]
     pub fn clock(mut self, clock: SharedClock) -> Self {
@@ -154,7 +154,7 @@ impl Builder {
         self
     }
 
-    /// Replaces the machine's TCP, for example by a simulated network in tests.
+    /// Replaces the TCP network, for example with a simulated network in tests.
     #[doc(hidden)]
     #[must_use]
     pub fn network(mut self, network: SharedNetwork) -> Self {
@@ -162,7 +162,7 @@ impl Builder {
         self
     }
 
-    /// Sets faults to be injected, for tests. Has no effect in a normal build.
+    /// Sets the faults to inject in tests. Has no effect in a normal build.
     #[doc(hidden)]
     #[must_use]
     pub fn failpoints(mut self, failpoints: Failpoints) -> Self {
@@ -170,15 +170,15 @@ impl Builder {
         self
     }
 
-    /// Alias of [`failpoints`](Self::failpoints), from the first release.
+    /// Alias of [`failpoints`](Self::failpoints), kept for compatibility with the first release.
     #[doc(hidden)]
     #[must_use]
     pub fn drill(self, failpoints: Failpoints) -> Self {
         self.failpoints(failpoints)
     }
 
-    /// Locks the data directory, listens, and starts the node in the background. With port 0 in `node.listen`, the system picks a
-    /// port, which [`NodeHandle::address`] returns.
+    /// Locks the data directory, binds the listeners, and starts the node in the background. If the port in `node.listen` is 0,
+    /// the operating system assigns one; [`NodeHandle::address`] returns it.
     ///
     /// # Errors
     /// See [`StartError`]. An unreachable ZooKeeper is not an error: the node keeps trying to connect.
@@ -201,7 +201,8 @@ impl Builder {
         {
             let id = &config.node.id;
             tracing::warn!(
-                "node.labels says {NODE_LABEL}={other}; this label is the node's id, so {NODE_LABEL}={id} holds"
+                "ignoring {NODE_LABEL}={other} in node.labels: this label is always the node ID \
+                 ({NODE_LABEL}={id})"
             );
         }
         let auth = config.coordination.auth().map_err(|problem| StartError::Config(vec![problem]))?;
@@ -209,7 +210,7 @@ impl Builder {
             .map_err(|problem| StartError::Config(vec![problem]))?;
         let data_dir = open_data_dir(&config.node.data_dir).await.map_err(StartError::DataDir)?;
         Owner::check(data_dir.path(), &encryption.network()).await.map_err(|copied| StartError::System {
-            action: "take the data directory over",
+            action: "claim the data directory",
             source: std::io::Error::other(copied),
         })?;
         // Before the first write that needs space. The embedded keeper starts concurrently with the runner.
@@ -222,7 +223,7 @@ impl Builder {
             Some(shim) => shim,
             None => runner::ShimProgram {
                 program: std::env::current_exe().map_err(|source| StartError::System {
-                    action: "find this program's own file",
+                    action: "locate the current executable",
                     source,
                 })?,
                 args: vec!["shim".to_owned()],
@@ -232,7 +233,7 @@ impl Builder {
             .await
             .map_err(|problem| StartError::Config(vec![problem]))?;
         let runtime = coord::ClientRuntime::start()
-            .map_err(|source| StartError::System { action: "start the ZooKeeper client's thread", source })?;
+            .map_err(|source| StartError::System { action: "start the ZooKeeper client thread", source })?;
         let net_identity = Identity::node(config.node.id.clone());
         encryption.deny(&rules);
         let listeners = Listeners::open(&network, &mut config, &net_identity, encryption.door()).await?;
@@ -241,7 +242,7 @@ impl Builder {
             runner::ExitPolicy::new(move |what| overrun.abandon(&Wedge::Overrun { what: what.to_owned() }));
         let stalls = StallDetectors::new(&failpoints);
         let watchdog = Watchdog::start(Arc::clone(&clock), Limits::default(), stalls.clone(), on_hang)
-            .map_err(|source| StartError::System { action: "start the watchdog's thread", source })?;
+            .map_err(|source| StartError::System { action: "start the watchdog thread", source })?;
 
         let tunnel = tunnel::open(&config, encryption.tls()).await;
         let tunnel = tunnel.map_err(|problem| StartError::Config(vec![problem]))?;
@@ -253,8 +254,8 @@ impl Builder {
             directory: data_dir.path().to_owned(),
         };
         if let Err(error) = owner.write(data_dir.path()) {
-            tracing::warn!(%error, "this node could not be recorded in its data directory, so a running copy of it \
-                would not be detected");
+            tracing::warn!(%error, "cannot record this node as the owner of its data directory; a running copy will not be \
+                 detected");
         }
         let audit = audit::Writer::start(
             config.node.id.clone(),
@@ -262,7 +263,7 @@ impl Builder {
             Arc::clone(&clock),
             audit::Limits::default(),
         )
-        .map_err(|source| StartError::System { action: "start the audit log's thread", source })?;
+        .map_err(|source| StartError::System { action: "start the audit log thread", source })?;
         let gate = Gate::new(rules, &config).await;
         gate.certify(encryption.is_required());
         let access = gate.status().words;

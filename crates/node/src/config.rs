@@ -1,9 +1,9 @@
-//! A node's configuration: plain data, parsed and checked once.
+//! Node configuration: plain data, parsed and validated once.
 //!
-//! Sources, from lowest to highest priority: built-in defaults, the TOML file, the environment (`TASKD_<SECTION>__<KEY>`,
-//! for example `TASKD_COORDINATION__HOSTS`), flags of `taskd serve`. Required are `coordination.hosts` or
-//! `coordination.embedded`, and `node.id` if the machine's host name is not a valid node id. Every error names the key and
-//! the source of its value.
+//! The sources are, from lowest to highest priority: built-in defaults, the TOML file, the environment
+//! (`TASKD_<SECTION>__<KEY>`, for example `TASKD_COORDINATION__HOSTS`), and the flags of `taskd serve`. Either
+//! `coordination.hosts` or `coordination.embedded` is required, and `node.id` is required if the host name is not a valid node
+//! ID. Every error includes the key and the source of its value.
 
 // Every name in this list is permanent API, as `taskd::config::NAME`.
 pub use client::net::parse_address;

@@ -40,12 +40,13 @@ use crate::config::Access;
 /// File that exists if the node was private.
 const ACCESS: &str = "access";
 
-/// Reasons why a data directory cannot be used.
+/// An error opening the data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
     /// Another daemon has locked the directory.
     #[error(
-        "{path} is in use by another taskd (its process id is in that file): stop that one, or use another --data-dir"
+        "{path} is locked by another taskd process (the file contains its PID); stop that process, or \
+         use a different --data-dir"
     )]
     InUse {
         /// The lock file.
@@ -53,20 +54,21 @@ pub enum DataDirError {
     },
     /// The directory was copied from another machine.
     #[error(
-        "{path} belongs to another machine: this looks like a copied disk. Start with an empty --data-dir, and never run two nodes with one id"
+        "{path} belongs to another machine, so the disk appears to be a copy. Start with an empty \
+         --data-dir, and never run two nodes with the same ID"
     )]
     OtherMachine {
-        /// The file with the other machine's id.
+        /// The file that contains the other machine's ID.
         path: PathBuf,
     },
     /// The file system returned an error.
-    #[error("failed to {action} {path}: check that it exists and that taskd may write there")]
+    #[error("failed to {action} {path}: check that it exists and is writable by taskd")]
     Io {
         /// The action that failed.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The operating system's error.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -102,11 +104,11 @@ impl DataDir {
         let note = format!("{}\n", std::process::id());
         // Overwritten in place, which needs no free space on most file systems. The lock works without the note.
         if let Err(error) = lock.write_all(note.as_bytes()).and_then(|()| lock.set_len(note.len() as u64)) {
-            tracing::warn!(%error, path = %lock_path.display(), "cannot write the process id to the lock file");
+            tracing::warn!(%error, path = %lock_path.display(), "cannot write the PID to the lock file");
         }
         if let Err(error) = restrict(&path) {
             // Not every file system has such rights. Tasks can use relative paths then.
-            tracing::debug!(%error, "the rights to the data directory stay as they are");
+            tracing::debug!(%error, "cannot change the permissions of the data directory");
         }
         let machine_id = claim_machine(&path)?;
         Ok(Self { path, machine_id, _lock: lock })

@@ -75,7 +75,7 @@ impl ToRunners {
         let runner = self
             .node_state
             .runner()
-            .ok_or_else(|| dispatcher::ConnectError("this node's own runner does not run".to_owned()))?;
+            .ok_or_else(|| dispatcher::ConnectError("the local runner is not running".to_owned()))?;
         let (near, far) = tarpc::transport::channel::bounded(LOCAL_BUFFER);
         let tarpc::client::NewClient { client, dispatch } =
             RunnerRpcClient::new(tarpc::client::Config::default(), near);

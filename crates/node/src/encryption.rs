@@ -28,9 +28,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 const TRY_EVERY: Duration = Duration::from_secs(10);
 
 /// Answer to a process on another machine that connects without encryption.
-const ENCRYPTED_ONLY: &str = "it accepts only encrypted connections from other machines: a node needs a certificate there \
-    (taskd cert node, then tls.cert), a command line one of its own (taskd cert client, then TASKD_CERT), or has to run on one \
-    of the nodes";
+const ENCRYPTED_ONLY: &str = "the node requires TLS for remote connections: configure a node certificate (taskd cert node, then \
+     set tls.cert) or a client certificate (taskd cert client, then set TASKD_CERT), or run the command \
+     on one of the nodes";
 
 /// Time before the end of a certificate from which on it is reported.
 pub(crate) const ENDS_SOON: Duration = Duration::from_secs(14 * 24 * 60 * 60);
@@ -118,7 +118,7 @@ impl Encryption {
         };
         self.settings.send_if_modified(|present| {
             if self.tls.set(credentials) && present.node.is_some() {
-                tracing::info!("took up another certificate, or other CAs");
+                tracing::info!("loaded a new certificate or CA list");
             }
             self.set_site(site);
             let is_other = *present != settings;
@@ -211,11 +211,11 @@ impl Encryption {
         };
         match visitor.node {
             Some(node) if !self.is_node(certificate) => Err(format!(
-                "the certificate of {} is that of a client, and {node} says that it is a node",
+                "the certificate of {} is a client certificate, but {node} connected as a node",
                 self.caller(certificate)
             )),
             Some(node) if !certificate.is_of(node.as_str()) => Err(format!(
-                "the certificate is that of {}, and not of {node}: make one with taskd cert node {node}",
+                "the certificate was issued to {}, not {node}; create one with taskd cert node {node}",
                 self.caller(certificate)
             )),
             _ => Ok(()),
@@ -255,7 +255,7 @@ impl Encryption {
         let both = [("tls.cert", self.expires_ms()), ("http.cert", self.http_expires_ms())];
         let soon = now_ms.saturating_add(u64::try_from(ENDS_SOON.as_millis()).unwrap_or(u64::MAX));
         let ending = both.into_iter().filter_map(|(key, at)| Some((key, at.filter(|at| *at < soon)?)));
-        ending.map(|(key, at)| format!("{key} ends on {}", certificates::day(at))).collect()
+        ending.map(|(key, at)| format!("{key} expires on {}", certificates::day(at))).collect()
     }
 
     /// Takes up renewed files, and warns of certificates that end, until the node ends.
@@ -270,20 +270,15 @@ impl Encryption {
             let Some(Ok(read)) = ending.run_until_cancelled(reading).await else { continue };
             let (is_new, problems) = self.take_up(&settings, read);
             if is_new {
-                tracing::info!("took up a renewed certificate");
+                tracing::info!("loaded a renewed certificate");
             }
             for problem in problems.iter().filter(|problem| !known.contains(*problem)) {
-                tracing::error!(
-                    "the certificate in use stays, because the new one cannot be used: {problem}"
-                );
+                tracing::error!("cannot use the new certificate; keeping the current one: {problem}");
             }
             known = problems;
             let ends = self.ending(clock.wall().0);
             if !ends.is_empty() && log_limiter.due(Instant::now()).is_some() {
-                tracing::warn!(
-                    "{}: nobody accepts a certificate after its end; make new ones",
-                    text::and(&ends)
-                );
+                tracing::warn!("{}; expired certificates are rejected, so renew them", text::and(&ends));
             }
         }
     }
@@ -407,7 +402,7 @@ mod tests {
         let day = certificates::day(before.unwrap());
         assert_eq!(
             encryption.ending(now_ms),
-            [format!("tls.cert ends on {day}"), format!("http.cert ends on {day}")]
+            [format!("tls.cert expires on {day}"), format!("http.cert expires on {day}")]
         );
 
         write("node.pem", 20);

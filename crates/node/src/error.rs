@@ -3,30 +3,33 @@
 use crate::config::Problem;
 use crate::data_dir::DataDirError;
 
-/// Reasons why a node could not be started. Nothing is left running.
+/// An error starting a node. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The configuration is invalid.
-    #[error("the configuration is wrong: {}", list(.0))]
+    #[error("invalid configuration: {}", list(.0))]
     Config(Vec<Problem>),
     /// The data directory cannot be used.
-    #[error("the data directory cannot be used")]
+    #[error("cannot use the data directory")]
     DataDir(#[source] DataDirError),
     /// The node cannot listen on its address.
-    #[error("failed to listen on {address}: choose another --listen, or stop what uses it")]
+    #[error(
+        "failed to listen on {address}: use a different --listen, or stop the process that is using the \
+         address"
+    )]
     Listen {
         /// The address.
         address: std::net::SocketAddr,
-        /// The operating system's error.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// The operating system did not start a thread, or did not tell the path of this program.
+    /// A system operation failed, such as starting a thread or locating the current executable.
     #[error("failed to {action}")]
     System {
-        /// The action that failed, to be read after "failed to".
+        /// The action that failed, phrased to follow "failed to".
         action: &'static str,
-        /// The operating system's error.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },

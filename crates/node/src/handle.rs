@@ -16,8 +16,10 @@ use crate::supervisor::{StopCause, StopReport, StopRequester};
 /// Time by which a stop may exceed its deadline, so that the watchdog can call the [`HangPolicy`](crate::HangPolicy) first.
 const WATCHDOG_ENDS_IT: Duration = Duration::from_millis(500);
 
-/// A running node. End it with [`stop`](Self::stop). Dropping the handle aborts the node but leaves its ZooKeeper session open
-/// until the process ends, so that no other node takes over tasks or addresses that may still be in use here.
+/// A handle to a running node. Stop the node with [`stop`](Self::stop).
+///
+/// Dropping the handle aborts the node but leaves its ZooKeeper session open until the process exits, so that no other node
+/// takes over tasks or addresses that may still be in use.
 #[derive(Debug)]
 pub struct NodeHandle {
     pub(crate) tasks: JoinSet<StopReport>,
@@ -31,10 +33,10 @@ pub struct NodeHandle {
 }
 
 impl NodeHandle {
-    /// Waits until the node has joined the cluster and the cluster has a leader that serves.
+    /// Waits until the node has joined the cluster and a leader is serving.
     ///
     /// # Cancel safety
-    /// Cancel safe. Waits forever if there is never a leader: use a timeout.
+    /// Cancel safe. Waits indefinitely if no leader is elected, so use a timeout.
     pub async fn ready(&mut self) {
         loop {
             let serves = self
@@ -48,36 +50,35 @@ impl NodeHandle {
         }
     }
 
-    /// Returns the leader that this node knows, without asking other nodes. That node may have lost the leadership in the
-    /// meantime.
+    /// Returns the last leader known to this node, without querying other nodes. The result may be stale.
     pub fn leader(&self) -> Option<LeaderStatus> {
         self.node_state.view().and_then(|view| status::leader(&view))
     }
 
-    /// Waits until this node's state changes, for example the result of [`leader`](Self::leader).
+    /// Waits until this node's state changes, for example when [`leader`](Self::leader) changes.
     ///
     /// # Cancel safety
-    /// Cancel safe. Never returns once the node has ended.
+    /// Cancel safe. Never returns after the node has stopped.
     pub async fn changed(&mut self) {
         self.node_state.changed().await;
     }
 
-    /// `HOST:PORT` at which other nodes reach this one.
+    /// Returns the `HOST:PORT` at which other nodes reach this node.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Returns a handle that can request the node's stop.
+    /// Returns a handle for requesting that the node stop.
     pub fn stop_requester(&self) -> StopRequester {
         self.stop.clone()
     }
 
-    /// Returns a handle that applies a changed configuration file while the node runs.
+    /// Returns a handle for reloading the configuration of the running node.
     pub fn reloader(&self) -> Reloader {
         self.reloader.clone()
     }
 
-    /// Returns the node's metrics in the text format of Prometheus, for a program that has an HTTP server of its own.
+    /// Returns the node's metrics in the Prometheus text format, for applications that run their own HTTP server.
     ///
     /// # Cancel safety
     /// Cancel safe. Returns within about a second.
@@ -85,14 +86,16 @@ impl NodeHandle {
         self.metrics.text().await
     }
 
-    /// Returns a follower of the first sentence of `taskd cluster status`, for a program that shows it to a service manager.
+    /// Returns a stream of the summary line of `taskd cluster status`, for example to report to a service manager.
     pub fn summaries(&self) -> Summaries {
         Summaries::new(self.reporter.clone(), self.node_state.clone())
     }
 
-    /// Stops the node within `stop.deadline`. Running tasks are treated as `tasks.on_stop` says, but `drain` counts as `kill`, so
-    /// that the stop never waits for tasks to finish. A node that hangs beyond the deadline is aborted and reported as abandoned,
-    /// after a call to its [`HangPolicy`](crate::HangPolicy).
+    /// Stops the node within `stop.deadline`.
+    ///
+    /// Running tasks are handled according to `tasks.on_stop`, except that `drain` is treated as `kill`, so this method never
+    /// waits for tasks to finish. If the node misses the deadline, its [`HangPolicy`](crate::HangPolicy) is called, and the node
+    /// is aborted and reported as abandoned.
     pub async fn stop(self) -> StopReport {
         let drains = *self.stop.on_stop.borrow() == OnStop::Drain;
         self.stop.request_as(if drains { OnStop::Kill } else { *self.stop.on_stop.borrow() });
@@ -104,12 +107,12 @@ impl NodeHandle {
         })
     }
 
-    /// Waits until the node has ended, by request or because a component failed.
+    /// Waits until the node has stopped, either on request or because a component failed.
     pub async fn join(mut self) -> StopReport {
         match self.tasks.join_next().await {
             Some(Ok(report)) => report,
             Some(Err(error)) => StopReport::crashed(error.to_string()),
-            None => StopReport::crashed("the node had no task".to_owned()),
+            None => StopReport::crashed("the node's main task is missing".to_owned()),
         }
     }
 }

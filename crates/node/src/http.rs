@@ -63,15 +63,13 @@ impl HttpPort {
             Ok(acceptor) => {
                 let at = acceptor.local_addr().unwrap_or(address);
                 let scheme = if http.cert.is_some() { "https" } else { "http" };
-                tracing::info!(
-                    "{scheme}://{at}/ shows the cluster; health checks, metrics and the API are there too"
-                );
+                tracing::info!("serving the web UI, API, health checks and metrics at {scheme}://{at}/");
                 let [places, for_checks] =
                     [CONNECTIONS_MAX, CHECKS_MAX].map(|max| Arc::new(Semaphore::new(max)));
                 Ok(Some(Self { acceptor, places, for_checks, log_limiter: LogLimiter::new(LOG_PERIOD) }))
             }
             Err(error) if http.optional => {
-                tracing::info!(%address, %error, "this node serves no HTTP, because it cannot listen there; http.listen names another address");
+                tracing::info!(%address, %error, "HTTP disabled: cannot listen on the address; set http.listen to use a different one");
                 Ok(None)
             }
             Err(source) => Err(StartError::Listen { address, source }),
@@ -97,7 +95,7 @@ impl HttpPort {
                 }
                 Err(error) => {
                     if let Some(suppressed) = self.log_limiter.due(Instant::now()) {
-                        tracing::warn!(%error, suppressed, "failed to accept an HTTP connection; going on");
+                        tracing::warn!(%error, suppressed, "failed to accept an HTTP connection; continuing");
                     }
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }

@@ -123,8 +123,9 @@ impl runner::LeaderLink for ToLeader {
                 }
             }?;
             let recorded = record_grant(&self.marks, &self.clock, &reply).await;
-            recorded
-                .map_err(|error| LinkError::Unreachable(format!("its epoch cannot be recorded: {error}")))?;
+            recorded.map_err(|error| {
+                LinkError::Unreachable(format!("cannot record the leader's epoch: {error}"))
+            })?;
             Ok(reply)
         })
     }
@@ -168,7 +169,7 @@ impl runner::LeaderLink for ToLeader {
 
 /// Log message when the next leader has not read the task log in time.
 pub(crate) const NO_STANDBY: &str =
-    "the next leader has not read the task log ahead: its start will take longer";
+    "the next leader has not preloaded the task log and will take longer to start";
 
 /// Returns the node that takes over the leadership next, and its address: `to` if given, otherwise the first candidate after this
 /// node. `None` if there is no such candidate.
@@ -243,7 +244,7 @@ impl LeaderRpc for LeaderServer {
 
     async fn prepare(self, _: Context) -> Result<(), String> {
         if self.node_state.snapshot().ending.is_some() {
-            return Err("this node is stopping as well".to_owned());
+            return Err("this node is also shutting down".to_owned());
         }
         self.standby.prepare().await
     }

@@ -107,18 +107,20 @@ impl Wish {
         };
         match Listener::bind_unix(&path, identity.clone(), limits).await {
             Ok(listener) => {
-                tracing::info!(path = %path.display(), "users of this machine reach this node through its Unix socket");
+                tracing::info!(path = %path.display(), "listening on Unix socket");
                 Ok(Some(listener))
             }
             Err(error) if required => {
-                let why =
-                    format!("{}: {error}: choose another node.socket, or \"\" for none", path.display());
+                let why = format!(
+                    "{}: {error}; set node.socket to a different path, or to \"\" to disable the socket",
+                    path.display()
+                );
                 let source = io::Error::new(error.kind(), why);
                 Err(StartError::System { action: "listen on the Unix socket", source })
             }
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "this node has no Unix socket; clients reach it through its \
-                    port. node.socket = \"\" says that this is meant");
+                tracing::warn!(path = %path.display(), %error, "cannot listen on the Unix socket; clients must use the TCP port. Set node.socket = \
+                     \"\" to disable the socket and this warning");
                 Ok(None)
             }
         }

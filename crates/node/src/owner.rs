@@ -37,8 +37,8 @@ pub(crate) struct Owner {
 /// Error for a copied data directory whose original is in use by a running node.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{} is a copy, and the node that it was copied from still runs: {} at {}, with {}. \
-     Start with an empty --data-dir and a --node-id of its own; or stop that node first, to go on in its place",
+    "{} is a copy of the data directory of a running node ({} at {}, using {}). Start with an empty \
+     --data-dir and a unique --node-id, or stop that node first to replace it",
     copy.display(), owner.node, owner.address, owner.directory.display()
 )]
 pub(crate) struct Copied {

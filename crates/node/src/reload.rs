@@ -28,12 +28,12 @@ pub struct Reloader {
 impl UnwindSafe for Reloader {}
 impl RefUnwindSafe for Reloader {}
 
-/// Result of a reload: the changed values, one per line, such as `vip.interfaces.storage "eth1" → "eth2"`.
+/// The result of a reload. Each entry describes one changed value, such as `vip.interfaces.storage "eth1" → "eth2"`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reloaded {
-    /// Changes that are in effect now.
+    /// Changes that have taken effect.
     pub now: Vec<String>,
-    /// Changes that take effect at the node's next start.
+    /// Changes that take effect when the node restarts.
     pub at_next_start: Vec<String>,
 }
 
@@ -48,10 +48,10 @@ impl Reloader {
         Self { running: Arc::new(Mutex::new(config)), facts, gate, encryption, peers }
     }
 
-    /// Applies those changes in `new` that need no restart: labels, interfaces, hooks and the permission to run scripts, all for
-    /// virtual IPs. The access rules and the certificates are read again. Returns every change, also those that wait for a restart.
+    /// Applies the changes in `new` that do not require a restart: the labels, interfaces, hooks and script permission used for
+    /// virtual IPs. Also rereads the access rules and certificates. Returns all changes, including those that require a restart.
     ///
-    /// Get `new` from [`load`](crate::config::load), which refuses an invalid file.
+    /// Obtain `new` from [`load`](crate::config::load), which validates the file.
     pub fn reload(&self, new: &Config) -> Reloaded {
         // Plain data, consistent even after a panic.
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
@@ -69,7 +69,7 @@ impl Reloader {
             None => {}
         }
         if new.coordination.embedded && was_open != (*self.gate.mode() == Mode::Open) {
-            reloaded.at_next_start.push("access to the port of the embedded keeper".to_owned());
+            reloaded.at_next_start.push("access to the embedded keeper's port".to_owned());
         }
         running.access.clone_from(&new.access);
         // The node's id and its addresses stay until the next start, so that the new encryption has to suit the present ones.
@@ -86,7 +86,7 @@ impl Reloader {
                 true
             }
             Err(problem) => {
-                tracing::error!("the encryption stays as it is: {problem}");
+                tracing::error!("cannot reload the TLS settings; keeping the current ones: {problem}");
                 false
             }
         };
@@ -107,7 +107,7 @@ impl Reloader {
                 reloaded.at_next_start.push(line);
             } else {
                 if key.starts_with("node.labels") {
-                    reloaded.at_next_start.push(format!("{line}, for the placing of tasks"));
+                    reloaded.at_next_start.push(format!("{line} (for task placement)"));
                 }
                 reloaded.now.push(line);
             }
@@ -136,7 +136,10 @@ impl Reloader {
         let mode = match Mode::of(access) {
             Ok(mode) => mode,
             Err(error) => {
-                tracing::error!("the access rules stay as they are: {}", text::with_causes(&error));
+                tracing::error!(
+                    "cannot reload the access rules; keeping the current ones: {}",
+                    text::with_causes(&error)
+                );
                 return None;
             }
         };
@@ -147,7 +150,9 @@ impl Reloader {
         // Where everybody could do everything, submitters gain nothing.
         if as_root && !is_open && matches!(&mode, Mode::File(_, rules) if rules.has_submitters()) {
             return Some(Err(
-                "access: the rules name submitters, whose commands run as root until then".to_owned()
+                "access: the new rules define submitters, whose commands would run as root before a \
+                 restart"
+                    .to_owned(),
             ));
         }
         self.encryption.deny(&mode);
@@ -229,7 +234,7 @@ mod tests {
         new.vip.scripts = true;
         new.node.labels.insert("zone".to_owned(), "a".to_owned());
         let at_next_start = vec![
-            "node.labels.zone none → \"a\", for the placing of tasks".to_owned(),
+            "node.labels.zone none → \"a\" (for task placement)".to_owned(),
             "vip.backend \"dry-run\" → \"netlink\"".to_owned(),
         ];
         let reloaded = reloader.reload(&new);
@@ -269,9 +274,9 @@ mod tests {
         std::fs::write(&rules, "operator = 'user:root'\nsubmitter = 'cert:ada'").unwrap();
         let reloaded = reloader.reload(&new);
         assert!(reloaded.now.is_empty() && *reloader.gate.mode() == Mode::Private, "{reloaded:?}");
-        assert!(reloaded.at_next_start.iter().any(|line| line.contains("run as root until then")));
+        assert!(reloaded.at_next_start.iter().any(|line| line.contains("run as root before a restart")));
         std::fs::write(&rules, "operator = 'user:root'").unwrap();
-        assert!(reloader.reload(&new).now[0].starts_with("access: by "));
+        assert!(reloader.reload(&new).now[0].starts_with("access: rules from "));
     }
 
     #[tokio::test]

@@ -80,9 +80,9 @@ impl NodeTask {
         let http = servers.http.clone();
         let mut reading = JoinSet::new();
         let ending = CancellationToken::new();
-        reading.spawn(stalls.dispatcher.watch("its standby", reader.run(ending.clone())));
-        reading.spawn(stalls.dispatcher.watch("its configuration", settler.run(ending.clone())));
-        reading.spawn(stalls.quorum.watch("its probes", prober.run(ending.clone())));
+        reading.spawn(stalls.dispatcher.watch("the standby reader", reader.run(ending.clone())));
+        reading.spawn(stalls.dispatcher.watch("the configuration reconciler", settler.run(ending.clone())));
+        reading.spawn(stalls.quorum.watch("the prober", prober.run(ending.clone())));
         reading.spawn(servers.encryption.clone().keep(Arc::clone(&clock), ending.clone()));
         supervisor::record(&failpoints, &clock, "open", "listener");
         stalls.listener.phase("Listening", clock.now());
@@ -168,7 +168,8 @@ impl Servers {
     fn opener(&self, origin: Origin) -> Opener {
         guard::opener(origin).unwrap_or_else(|error| {
             if let Some(suppressed) = self.gate.warning_due() {
-                tracing::warn!(%error, suppressed, "the kernel does not tell who opened a connection, which gives it no rights");
+                tracing::warn!(%error, suppressed, "cannot determine the user of a connection from the kernel; the connection has no \
+                     permissions");
             }
             Opener::Unknown
         })
@@ -181,7 +182,7 @@ impl Servers {
         let visitor = Visitor { origin, certificate: certificate.as_ref(), node: node.as_ref() };
         tokio::select! {
             biased;
-            why = encryption.refusal(visitor) => tracing::info!(?origin, "closed a connection: {why}"),
+            why = encryption.refusal(visitor) => tracing::info!(?origin, "closed connection: {why}"),
             () = self.answer(incoming) => {}
         }
     }
@@ -234,7 +235,7 @@ impl Servers {
             biased;
             () = gate.closed() => {
                 if let Some(suppressed) = gate.warning_due() {
-                    tracing::warn!(from, suppressed, "closed a connection for nodes, which comes from no node of this cluster");
+                    tracing::warn!(from, suppressed, "closed a peer connection that did not come from a node of this cluster");
                 }
             }
             () = served => {}

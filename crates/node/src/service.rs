@@ -15,23 +15,24 @@ use serde::de::DeserializeOwned;
 pub use context::{Context, SaveError, Token};
 pub use error::TaskError;
 
-/// Executes tasks of one kind in this process. The documentation of `taskd::service` has an example and the guarantees.
+/// Executes tasks of one kind in this process. See the `taskd::service` module for an example and the guarantees.
 pub trait Service: Send + Sync + 'static {
-    /// A task's payload, parsed from JSON. An empty payload counts as `null`, which `()` and `Option` accept.
+    /// The task's payload, deserialized from JSON. An empty payload is treated as `null`, which `()` and `Option` accept.
     type Payload: DeserializeOwned + Send + 'static;
-    /// The task's output, written as JSON. Use `()` if there is none.
+    /// The task's output, serialized as JSON. Use `()` if there is none.
     type Output: Serialize + Send + 'static;
 
     /// Executes one attempt.
     ///
-    /// The future must not block its thread: long computations and file access belong in [`Context::blocking`].
+    /// The future must not block its thread. Use [`Context::blocking`] for long computations and file access.
     ///
     /// # Errors
-    /// The attempt has failed. The task is retried if it has retries left, unless the error is [permanent](TaskError::permanent).
+    /// An error fails the attempt. The task is retried if it has retries left, unless the error is
+    /// [permanent](TaskError::permanent).
     ///
     /// # Cancel safety
-    /// When the attempt has to end, the future gets some time to return, as configured in `tasks.kill_grace`. After that, it may
-    /// be dropped at any await point.
+    /// When the attempt is cancelled, the future has `tasks.kill_grace` to return. After that, it may be dropped at any await
+    /// point.
     fn run(
         &self,
         context: Context,
@@ -63,7 +64,7 @@ impl<S: Service> runner::TaskService for Typed<S> {
             Ok(payload) => payload,
             // Not "unfit", which would try another node: no node can read this payload.
             Err(what) => {
-                let message = format!("the payload does not fit kind {:?}: {what}", self.kind);
+                let message = format!("invalid payload for kind {:?}: {what}", self.kind);
                 return Ok(Work::InProcess(Box::pin(std::future::ready(Err(WorkError {
                     message,
                     permanent: true,
@@ -73,8 +74,9 @@ impl<S: Service> runner::TaskService for Typed<S> {
         let service = Arc::clone(&self.service);
         Ok(Work::InProcess(Box::pin(async move {
             let output = service.run(Context::begin(task), payload).await?;
-            let output = serde_json::to_vec(&output)
-                .map_err(|error| TaskError::permanent(format!("its output is no JSON: {error}")))?;
+            let output = serde_json::to_vec(&output).map_err(|error| {
+                TaskError::permanent(format!("cannot serialize the task output as JSON: {error}"))
+            })?;
             Ok(if output == b"null" { Vec::new() } else { output })
         })))
     }

@@ -98,10 +98,10 @@ impl SettlerHandle {
         let (reply, answer) = oneshot::channel();
         self.0
             .try_send(Wanted { again, reply })
-            .map_err(|_| not_done("too many applies wait for the leader"))?;
+            .map_err(|_| not_done("too many configuration changes are pending on the leader"))?;
         match tokio::time::timeout(ANSWER_WITHIN, answer).await {
             Ok(Ok(answer)) => answer,
-            _ => Err(not_done("the leader is not done yet")),
+            _ => Err(not_done("the leader has not finished applying the configuration")),
         }
     }
 }
@@ -134,7 +134,7 @@ impl Settler {
                     () = self.node_state.changed() => {}
                     Some(wanted) = self.wanted.recv() => {
                         // The requester may have given up.
-                        let _ = wanted.reply.send(Err(not_done("this node does not lead any more")));
+                        let _ = wanted.reply.send(Err(not_done("this node is no longer the leader")));
                     }
                 }
                 continue;
@@ -204,7 +204,7 @@ impl Settler {
             for what in &trouble {
                 tracing::warn!(
                     what,
-                    "schedules and quotas are not yet as the cluster's configuration says; trying again"
+                    "schedules and quotas do not match the cluster configuration yet; retrying"
                 );
             }
             self.trouble = trouble;
@@ -227,7 +227,8 @@ impl Settler {
             let lines: BTreeSet<_> = errors.0.iter().map(|problem| problem.line).collect();
             let lines = lines.iter().take(LINES_MAX).map(usize::to_string).collect::<Vec<_>>().join(", ");
             let what = format!(
-                "revision {number} cannot be read by this release (line {lines}): taskd config history --show {number}"
+                "this release cannot parse revision {number} (line {lines}); see taskd config history \
+                 --show {number}"
             );
             ApiError::new(ApiErrorKind::Conflict, what)
         })?;

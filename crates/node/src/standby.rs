@@ -63,12 +63,12 @@ impl StandbyHandle {
     /// Dropping the future does not cancel the request.
     pub(crate) async fn prepare(&self) -> Result<(), String> {
         let (reply, answer) = oneshot::channel();
-        let busy = |_| "this node has too many of these requests".to_owned();
+        let busy = |_| "too many pending standby requests on this node".to_owned();
         self.0.try_send(Wanted::Prepare(reply)).map_err(busy)?;
         let answer = tokio::time::timeout(READ_WITHIN, answer).await;
         answer.map_or_else(
             |_| Err(late()),
-            |answer| answer.unwrap_or_else(|_| Err("this node is stopping".to_owned())),
+            |answer| answer.unwrap_or_else(|_| Err("this node is shutting down".to_owned())),
         )
     }
 
@@ -132,7 +132,7 @@ impl Reader {
 }
 
 fn late() -> String {
-    format!("the task log was not read within {READ_WITHIN:?}")
+    format!("timed out after {READ_WITHIN:?} reading the task log")
 }
 
 async fn prepare(dispatchers: &Dispatchers, known: Option<Standby>) -> Result<Standby, String> {
@@ -157,8 +157,7 @@ async fn follow(known: Option<(Standby, Instant)>, now: Instant) -> Option<(Stan
         Ok(_) if !over => Some((standby, since)),
         result => {
             if let Err(error) = result {
-                tracing::info!(error = %text::with_causes(&error), "the standby cannot follow the task log any more, and is \
-                    discarded");
+                tracing::info!(error = %text::with_causes(&error), "standby can no longer follow the task log; discarding it");
             }
             standby.close(CLOSE_WITHIN).await;
             None

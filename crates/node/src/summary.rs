@@ -18,7 +18,7 @@ const TROUBLED_EVERY: Duration = Duration::from_secs(10);
 /// Pause after each report, however often the node's state changes.
 const PAUSE: Duration = Duration::from_secs(3);
 
-/// Follows the first sentence of `taskd cluster status`, as this node would answer. See
+/// A stream of the summary line of `taskd cluster status`, as reported by this node. See
 /// [`NodeHandle::summaries`](crate::NodeHandle::summaries).
 #[derive(Debug)]
 pub struct Summaries {
@@ -33,8 +33,8 @@ impl Summaries {
         Self { reporter, node_state, last: None }
     }
 
-    /// Returns the sentence at once when called for the first time, and then each time that it differs from the last one. A
-    /// change in the cluster is seen within a minute, and within seconds if this node notices it.
+    /// Returns the next summary. The first call returns immediately; later calls wait until the summary changes. A change in the
+    /// cluster is reported within a minute, or within seconds if this node observes it directly.
     ///
     /// # Cancel safety
     /// Cancel safe.

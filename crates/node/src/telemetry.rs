@@ -22,7 +22,7 @@ const LINES_MAX: usize = 4096;
 /// Timeout of writing the queued lines at the end of a process.
 const LAST_WORDS: Duration = Duration::from_millis(200);
 
-/// Queue of log lines. Cheap to clone.
+/// A queue of log lines. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Queue {
     entries: SyncSender<Entry>,
@@ -56,7 +56,7 @@ impl Queue {
         self.push(format!("{text}\n").into_bytes());
     }
 
-    /// Waits until the queued lines are written, for 200 ms at most.
+    /// Waits up to 200 ms for the queued lines to be written.
     pub fn flush(&self) {
         let (written, answer) = mpsc::sync_channel(1);
         // If the queue is full, its reader does not read, and waiting is useless.
@@ -115,20 +115,22 @@ fn write_out(queued: &Receiver<Entry>, dropped: &AtomicU64, mut sink: impl Write
         };
         let missing = dropped.swap(0, Ordering::Relaxed);
         if missing > 0 {
-            let _ = writeln!(sink, "taskd: {missing} lines of the log were dropped: nobody read it in time");
+            let _ = writeln!(
+                sink,
+                "taskd: {missing} log lines were dropped because the output was not read fast enough"
+            );
         }
     }
 }
 
-/// Installs the process's log subscriber, and a panic hook that writes the last lines. Call it only from a program's `main`,
-/// never from a library.
+/// Installs the global log subscriber and a panic hook that flushes the log. Call this only from `main`, never from a library.
 ///
 /// # Errors
-/// The level is invalid, or a subscriber is installed already.
+/// Fails if the log level is invalid or a subscriber is already installed.
 pub fn install(log: &Log) -> Result<Queue, String> {
     let filter = directives(&log.level)?;
     let colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
-    let cannot = |error: &dyn std::fmt::Display| format!("the log cannot be set up: {error}");
+    let cannot = |error: &dyn std::fmt::Display| format!("cannot initialize logging: {error}");
     let queue = Queue::start(io::stderr()).map_err(|error| cannot(&error))?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(queue.clone());
     let installed = match log.format {

@@ -89,7 +89,8 @@ pub(crate) struct Key {
 pub enum Unreadable {
     /// A later release wrote the record in a newer format.
     #[error(
-        "record {key:032x} was written in format {format}, this release reads up to {FORMAT}: upgrade this node"
+        "record {key:032x} has format {format}, but this release supports formats up to {FORMAT}: \
+         upgrade this node"
     )]
     Newer {
         /// Key of the record.
@@ -98,7 +99,7 @@ pub enum Unreadable {
         format: u32,
     },
     /// A later release wrote a new kind of record.
-    #[error("record {key:032x} is of the kind {kind:?}, which this release does not know: upgrade this node")]
+    #[error("record {key:032x} has kind {kind:?}, which this release does not support: upgrade this node")]
     Unknown {
         /// Key of the record.
         key: u128,
@@ -106,7 +107,7 @@ pub enum Unreadable {
         kind: String,
     },
     /// The record does not decode.
-    #[error("record {key:032x} is damaged")]
+    #[error("record {key:032x} is corrupt")]
     Damaged {
         /// Key of the record.
         key: u128,

@@ -1,9 +1,9 @@
-//! The JSON form of answers.
+//! JSON representation of responses.
 
 use serde::Serialize;
 use serde_json::Value;
 
-/// Converts `value` to JSON. A payload or checkpoint that is text becomes a string instead of an array of numbers.
+/// Converts `value` to JSON. A payload or checkpoint that is valid UTF-8 becomes a string instead of an array of bytes.
 pub fn json<T: Serialize>(value: &T) -> Value {
     let mut value = serde_json::to_value(value).unwrap_or(Value::Null);
     payload_as_text(&mut value);

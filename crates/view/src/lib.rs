@@ -1,5 +1,4 @@
-//! What people and programs see of a cluster's data, whether they use the command line or HTTP: the stable JSON form of every
-//! answer, and the timeline of a task.
+//! Views of cluster data shared by the CLI and the HTTP API: the stable JSON representation of responses, and task timelines.
 
 mod json;
 mod timeline;

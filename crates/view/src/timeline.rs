@@ -1,77 +1,77 @@
-//! A task's events in order, from recorded data only.
+//! The events of a task in chronological order, derived only from recorded data.
 
 use proto::audit::{AuditAnswer, AuditEntry, AuditFilter, ENTRIES_MAX};
 use proto::task::{Attempt, TaskState, TaskView};
 use proto::{NodeId, TaskId};
 use serde::Serialize;
 
-/// Largest difference between an event's time by the leader's clock and the time in the audit log of the node that was called.
+/// Maximum difference between the time of an event on the leader's clock and the time of its audit log entry.
 const CLOCKS_APART_MS: u64 = 60_000;
 
-/// Events in a task's life in their order, as `task show --timeline` prints them.
+/// The events of a task in chronological order, as printed by `task show --timeline`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Timeline {
-    /// Id of the task.
+    /// Task ID.
     pub id: TaskId,
-    /// The task's present state.
+    /// Current state of the task.
     pub state: TaskState,
-    /// The events.
+    /// Events, oldest first.
     pub timeline: Vec<Event>,
-    /// Sentences on events that are missing in the timeline, because the cluster keeps only a part of a task's history.
+    /// Descriptions of events that are missing from the timeline because the cluster retains only part of a task's history.
     pub gaps: Vec<String>,
 }
 
-/// An event in a task's life.
+/// An event in a task's timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Event {
-    /// Time of the event: Unix time in milliseconds.
+    /// Time of the event, in Unix milliseconds.
     pub at_ms: u64,
-    /// Clock that measured the time: `leader`, or `node` for events that only the attempt's node saw.
+    /// Clock that recorded the time: `leader`, or `node` for events observed only by the node that ran the attempt.
     pub clock: &'static str,
-    /// The event.
+    /// Event type.
     pub what: What,
-    /// Number of the attempt, if the event concerns one.
+    /// Attempt number, if the event belongs to an attempt.
     pub attempt: Option<u32>,
-    /// The attempt's node.
+    /// Node to which the attempt was assigned.
     pub node: Option<NodeId>,
-    /// Planned end of the wait that begins with this event, such as the pause before a retry. Unix time in milliseconds.
+    /// Planned end of the wait that starts with this event, such as a retry backoff, in Unix milliseconds.
     pub until_ms: Option<u64>,
-    /// Further words, such as how the attempt ended.
+    /// Additional details, such as the result of the attempt.
     pub detail: Option<String>,
-    /// The user who caused the event, according to the audit log.
+    /// User who caused the event, according to the audit log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// The node that the user called.
+    /// Node that received the user's request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub through: Option<NodeId>,
 }
 
-/// Kind of an [`Event`].
+/// Type of a timeline event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum What {
     /// The task was accepted.
     Submitted,
-    /// The task began to wait for its start time.
+    /// The task started waiting for its start time.
     Scheduled,
-    /// The task began to wait for other tasks.
+    /// The task started waiting for its dependencies.
     Blocked,
-    /// The task began to wait for a free slot.
+    /// The task started waiting for a free slot.
     Queued,
-    /// The leader gave an attempt to a node.
+    /// The leader assigned an attempt to a node.
     Assigned,
     /// The attempt's process started.
     Started,
-    /// An attempt ended.
+    /// An attempt finished.
     AttemptEnded,
-    /// The task began to pause before its next attempt.
+    /// The task started the backoff before its next attempt.
     BackingOff,
-    /// Somebody cancelled the task while it ran.
+    /// Cancellation was requested while the task was running.
     CancelAsked,
-    /// The task ended.
+    /// The task finished.
     Ended,
 }
 
@@ -79,7 +79,7 @@ pub enum What {
 type Place = (u64, u64);
 
 impl Timeline {
-    /// Returns the events that a task's record shows.
+    /// Builds the timeline from a task's record.
     pub fn of(task: &TaskView) -> Self {
         let mut events = Vec::new();
         let mut add = |place: Place, event: Event| events.push((place, event));
@@ -111,7 +111,7 @@ impl Timeline {
                 What::CancelAsked => assigned(step.at_ms) * 10 + 5,
                 _ => ended(step.at_ms) * 10 + 7,
             };
-            let detail = (what == What::Ended).then(|| format!("{}; it went on after that", step.state));
+            let detail = (what == What::Ended).then(|| format!("{}; requeued later", step.state));
             add((step.at_ms, phase), Event { until_ms: step.until_ms, detail, ..event(step.at_ms, what) });
         }
         for attempt in &task.attempts {
@@ -149,7 +149,7 @@ impl Timeline {
         Self { id: task.id, state: task.state, timeline, gaps: gaps(task) }
     }
 
-    /// Returns the filter for the audit log's entries about a task, for [`add_callers`](Self::add_callers).
+    /// Returns the filter that selects a task's audit log entries, for [`add_callers`](Self::add_callers).
     pub fn callers_of(task: &TaskView) -> AuditFilter {
         AuditFilter {
             since_ms: Some(task.submitted_ms.saturating_sub(CLOCKS_APART_MS)),
@@ -159,7 +159,7 @@ impl Timeline {
         }
     }
 
-    /// Adds who submitted, cancelled and retried the task, from the audit log's entries about it.
+    /// Adds the users who submitted, cancelled and retried the task, from its audit log entries.
     pub fn add_callers(&mut self, entries: &[AuditEntry]) {
         // A call whose answer was lost may have been executed.
         let had_effect =
@@ -185,7 +185,7 @@ impl Timeline {
         }
     }
 
-    /// Returns the index of the event that is nearest to an entry of the audit log, among those for which `fits` returns true.
+    /// Returns the index of the event closest in time to an audit log entry, among those for which `fits` returns true.
     fn nearest(&self, entry: &AuditEntry, fits: impl Fn(&Event) -> bool) -> Option<usize> {
         let distance = |event: &Event| event.at_ms.abs_diff(entry.at_ms);
         let events = self.timeline.iter().enumerate();
@@ -231,13 +231,13 @@ fn gaps(task: &TaskView) -> Vec<String> {
     let attempts = task.attempt_count.saturating_sub(known);
     if attempts > 0 {
         gaps.push(format!(
-            "{attempts} of its {} attempts: the oldest that ended, or what no node had begun",
+            "{attempts} of {} attempts (the oldest finished attempts, or attempts that never started)",
             task.attempt_count
         ));
     }
     if task.steps.forgotten > 0 {
         gaps.push(format!(
-            "{} changes of its state between the first and the newest ones",
+            "{} state changes between the earliest and the most recent ones",
             task.steps.forgotten
         ));
     }
@@ -314,7 +314,7 @@ mod tests {
         task.attempts.remove(0);
         task.steps.forgotten = 3;
         let gaps = Timeline::of(&task).gaps;
-        assert!(gaps[0].starts_with("1 of its 2 attempts") && gaps[1].starts_with("3 changes"), "{gaps:?}");
+        assert!(gaps[0].starts_with("1 of 2 attempts") && gaps[1].starts_with("3 state changes"), "{gaps:?}");
         let mut later = task.spec.clone();
         later.rules =
             Some(Box::new(proto::task::Rules { delay_ms: Some(5), ..proto::task::Rules::default() }));

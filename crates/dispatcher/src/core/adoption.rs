@@ -41,7 +41,7 @@ impl Core {
             count += 1;
         }
         if count > 0 {
-            tracing::info!(target: "dispatcher::adoption", %node, attempts = count, "the restarted node goes on with what it ran");
+            tracing::info!(target: "dispatcher::adoption", %node, attempts = count, "restarted node adopted its running attempts");
         }
     }
 
@@ -57,7 +57,7 @@ impl Core {
         self.db.extend(node, right);
         // The right counts from the sending of the heartbeat, which lies in the past already.
         self.attempts.extend(node, now.at, right);
-        tracing::info!(target: "dispatcher::adoption", %node, ?right, "the node is to be restarted: what runs there may go on for so long");
+        tracing::info!(target: "dispatcher::adoption", %node, ?right, "node is restarting; extended the fence of its running attempts");
         right
     }
 

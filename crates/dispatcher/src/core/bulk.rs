@@ -70,7 +70,9 @@ impl Bulk {
         let (done, all) = (count(self.done.done), count(self.done.matched));
         match self.stage {
             Stage::Search(_) => "nothing was changed".to_owned(),
-            Stage::Act => format!("{done} of {all} tasks may have been changed; repeating the order is safe"),
+            Stage::Act => {
+                format!("{done} of {all} tasks may have been changed; it is safe to repeat the request")
+            }
         }
     }
 
@@ -135,7 +137,7 @@ impl Core {
             let (matched, expect) = (count(matched), count(expect));
             return Some(Err(ApiError::new(
                 ApiErrorKind::Conflict,
-                format!("{matched} tasks match, and at most {expect} were expected: nothing was changed"),
+                format!("{matched} tasks match, but at most {expect} were expected; nothing was changed"),
             )));
         }
         bulk.stage = Stage::Act;
@@ -165,27 +167,25 @@ impl Core {
 fn states(action: BulkAction, filter: &ListFilter) -> Result<BTreeSet<TaskState>, ApiError> {
     let invalid = |message| Err(ApiError::new(ApiErrorKind::Invalid, message));
     if filter.after.is_some() || filter.limit.is_some() {
-        return invalid(format!(
-            "{action} by a filter is for all tasks that match: leave limit and cursor out"
-        ));
+        return invalid(format!("{action} by filter applies to all matching tasks; omit limit and cursor"));
     }
     let (fits, those): (fn(TaskState) -> bool, _) = match action {
         BulkAction::Cancel => {
-            (|state| !state.is_final() && state != TaskState::Cancelling, "tasks that have not ended")
+            (|state| !state.is_final() && state != TaskState::Cancelling, "unfinished tasks")
         }
         BulkAction::Retry => {
-            (|state| state.is_final() && state != TaskState::Succeeded, "tasks that ended without success")
+            (|state| state.is_final() && state != TaskState::Succeeded, "tasks that finished unsuccessfully")
         }
     };
     let asked: BTreeSet<_> = filter.state.iter().chain(&filter.states).copied().collect();
     if let Some(never) = asked.iter().find(|state| !fits(**state)) {
         return invalid(match never {
-            TaskState::Cancelling => "tasks in the state cancelling are being cancelled already".to_owned(),
-            _ => format!("{action} is for {those}, so none is {never}: leave that state out"),
+            TaskState::Cancelling => "tasks in state cancelling are already being cancelled".to_owned(),
+            _ => format!("{action} applies only to {those}; remove state {never} from the filter"),
         });
     }
     if action == BulkAction::Cancel && (filter.ended_since_ms.is_some() || filter.ended_until_ms.is_some()) {
-        return invalid(format!("{action} is for {those}: leave out when they ended"));
+        return invalid(format!("{action} applies only to {those}; remove the end time from the filter"));
     }
     Ok(if asked.is_empty() {
         TaskState::ALL.into_iter().filter(|state| fits(*state)).collect()

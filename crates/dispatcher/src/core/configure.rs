@@ -84,7 +84,10 @@ impl Core {
                 }
             }
             if before.is_some_and(|before| before.paused && paused.is_none()) {
-                let note = format!("schedule.{name}: is paused, and stays so: taskd schedule resume {name}");
+                let note = format!(
+                    "schedule.{name}: the schedule remains paused; to resume it, run taskd schedule \
+                     resume {name}"
+                );
                 examined.notes.push(note);
             }
         }
@@ -94,8 +97,10 @@ impl Core {
         examined.refusals.extend(self.too_many(workload));
         for kind in workload.quotas.keys() {
             if let Some(kinds) = self.fleet.kinds_without(kind) {
-                let kinds = if kinds.is_empty() { "nothing".to_owned() } else { kinds.join(", ") };
-                examined.notes.push(format!("quota.{kind}: no node runs tasks of this kind, but {kinds}"));
+                let kinds = if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") };
+                examined.notes.push(format!(
+                    "quota.{kind}: no node runs tasks of this kind (available kinds: {kinds})"
+                ));
             }
         }
         let wanted = |name: &ScheduleName| workload.schedules.contains_key(name);
@@ -122,7 +127,8 @@ impl Core {
         if by_hand + workload.schedules.len() > SCHEDULES_MAX {
             let (planned, max) = (workload.schedules.len(), SCHEDULES_MAX);
             refusals.push(format!(
-                "the file has {planned} schedules, and {by_hand} others were added by hand, but at most {max} are allowed"
+                "too many schedules: {planned} in the file and {by_hand} added manually; the limit is \
+                 {max}"
             ));
         }
         let settings = self.db.settings();
@@ -133,7 +139,7 @@ impl Core {
         if by_hand + workload.quotas.len() > SETTINGS_MAX {
             let (planned, max) = (workload.quotas.len(), SETTINGS_MAX);
             refusals.push(format!(
-                "the file has {planned} quotas, and {by_hand} others were set by hand, but at most {max} are allowed"
+                "too many quotas: {planned} in the file and {by_hand} set manually; the limit is {max}"
             ));
         }
         refusals
@@ -203,7 +209,7 @@ impl Core {
         for (kind, quota) in planned.iter().filter(|(kind, quota)| !has(kind, **quota)) {
             if settings.quota(kind).is_none() {
                 if room == 0 {
-                    full.push(format!("quota {kind}: {SETTINGS_MAX} kinds have a quota already"));
+                    full.push(format!("quota {kind}: the limit of {SETTINGS_MAX} quotas has been reached"));
                     continue;
                 }
                 room -= 1;

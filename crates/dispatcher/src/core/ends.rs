@@ -166,10 +166,10 @@ impl Core {
             }
         }
         for (node, incarnation, attempts) in over {
-            tracing::warn!(target: "dispatcher::ends", %node, attempts = attempts.len(), "the node is lost: its right to run has ended");
+            tracing::warn!(target: "dispatcher::ends", %node, attempts = attempts.len(), "node lost: its fence has expired");
             self.fleet.revoke(&node, incarnation, now.at);
             for attempt in attempts {
-                let reason = format!("{node} fell silent, and has surely ended it by now");
+                let reason = format!("node {node} stopped sending heartbeats and its fence expired");
                 self.give_up(now, attempt, reason);
             }
         }
@@ -196,7 +196,7 @@ impl Core {
                     // Locks are free only once nothing of the attempt can run any more.
                     && task.spec.rules().limits.is_empty()
             }) {
-                self.give_up(now, attempt, "its node is no member any more".to_owned());
+                self.give_up(now, attempt, "the node is no longer a cluster member".to_owned());
             }
         }
     }
@@ -218,7 +218,7 @@ impl Core {
 
 /// Returns the recorded end of an attempt that was stopped because its node was drained.
 fn ended_for_a_drain(node: &NodeId) -> AttemptEnd {
-    AttemptEnd::Lost { reason: format!("ended, since node {node} was drained") }
+    AttemptEnd::Lost { reason: format!("terminated because node {node} was drained") }
 }
 
 /// Explains that a task was given up because several nodes in a row could not run it.
@@ -227,7 +227,7 @@ fn unfit_nodes(task: &Task) -> String {
     let end = last.and_then(|attempt| Some(format!("on node {}, {}", attempt.node, attempt.end.as_ref()?)));
     let mut last = end.unwrap_or_default();
     last.truncate(last.floor_char_boundary(REASON_BYTES_MAX));
-    format!("{FAULTS_MAX} attempts in a row were lost to faults of their nodes; the last one: {last}")
+    format!("{FAULTS_MAX} consecutive attempts were lost to node faults; last attempt: {last}")
 }
 
 /// Decides whether a task is finished, queued again or paused after its newest attempt has ended, and updates its counters.

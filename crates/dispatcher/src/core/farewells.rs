@@ -32,7 +32,7 @@ impl Core {
         let mut never = self.attempts.on(node, incarnation);
         never.retain(|attempt| !had.contains(attempt));
         if !never.is_empty() {
-            tracing::info!(target: "dispatcher::farewells", %node, attempts = never.len(), "the node stops, and had not started these: they run elsewhere");
+            tracing::info!(target: "dispatcher::farewells", %node, attempts = never.len(), "node is stopping; rescheduling the attempts that it had not started");
         }
         for attempt in never {
             self.unknown(now, attempt, incarnation, &[]);

@@ -34,7 +34,7 @@ impl Core {
             beat;
         let farewell = beat.farewell;
         let Some(grant) = grant else {
-            tracing::warn!(target: "dispatcher::heartbeats", %node, %incarnation, "another incarnation of this node is a member and alive: the heartbeat is not answered");
+            tracing::warn!(target: "dispatcher::heartbeats", %node, %incarnation, "ignoring heartbeat: another incarnation of this node is an active member");
             return None;
         };
         let mut offered = capacity.users.clone().unwrap_or_default();
@@ -136,11 +136,11 @@ impl Core {
         let attempt = outcome.attempt;
         let theirs = self.db.get(attempt.task).and_then(|task| task.attempt(attempt.number));
         if theirs.is_some_and(|kept| kept.node != *node) {
-            tracing::warn!(target: "dispatcher::heartbeats", %attempt, %node, "a node reports the end of another node's attempt; it is ignored");
+            tracing::warn!(target: "dispatcher::heartbeats", %attempt, %node, "ignoring a result for an attempt assigned to another node");
             return;
         }
         if self.is_unsent(&outcome) {
-            tracing::debug!(target: "dispatcher::heartbeats", %attempt, %node, "a node reports the end of an attempt that this task never started; it is ignored");
+            tracing::debug!(target: "dispatcher::heartbeats", %attempt, %node, "ignoring a result for an attempt that this task never started");
             return;
         }
         self.close_checkpoint(attempt, outcome.checkpoint.clone());
@@ -186,13 +186,13 @@ impl Core {
             if answer.inventory.node == node {
                 Ok(answer)
             } else {
-                Err(format!("{} answers at its address", answer.inventory.node))
+                Err(format!("a different node ({}) responded at the node's address", answer.inventory.node))
             }
         });
         let Answer { presences, inventory } = match answer {
             Ok(answer) => answer,
             Err(reason) => {
-                tracing::debug!(target: "dispatcher::heartbeats", %node, reason, "a runner did not answer; it is asked again");
+                tracing::debug!(target: "dispatcher::heartbeats", %node, reason, "runner did not respond; retrying");
                 for (attempts, cancel) in [(ask.cancel, true), (ask.confirm, false)] {
                     for attempt in attempts {
                         self.ask(now, attempt, cancel);
@@ -216,7 +216,7 @@ impl Core {
                 // While the node has outcomes to report, this one may be among them. Otherwise it is asked again later.
                 Presence::Ended(outcome) if self.predates_its_task(&outcome) => {
                     if all_reported {
-                        self.never_started(now, attempt, "its id was in use");
+                        self.never_started(now, attempt, "the attempt ID was in use");
                     }
                 }
                 Presence::Ended(outcome) => self.outcome(now, &node, outcome),
@@ -247,13 +247,14 @@ impl Core {
         let Some(open) = self.attempts.get(attempt) else { return };
         if open.incarnation == incarnation {
             if open.sent == Sent::Accepted {
-                let reason = format!("node {} had accepted it and knows nothing of it any more", open.node);
+                let reason =
+                    format!("node {} accepted the attempt but no longer has a record of it", open.node);
                 self.settle(now, attempt, proto::task::AttemptEnd::Lost { reason }, Budget::Counts);
             } else {
-                self.never_started(now, attempt, "the start had not reached its runner");
+                self.never_started(now, attempt, "the start request did not reach the runner");
             }
         } else if ended.contains(&open.incarnation) {
-            let reason = format!("node {} was restarted and has ended what it ran", open.node);
+            let reason = format!("node {} was restarted and terminated its running attempts", open.node);
             self.settle(now, attempt, proto::task::AttemptEnd::Lost { reason }, Budget::Counts);
         }
         // Otherwise another incarnation answers, which knows nothing of the attempt's own: only the fence decides.

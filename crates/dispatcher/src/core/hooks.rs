@@ -53,7 +53,7 @@ impl Core {
             return Ok(());
         }
         self.check_kind(KIND).map_err(|why| {
-            let message = format!("what is to run after a failure is a command: {why}");
+            let message = format!("cannot use the on-failure command: {why}");
             ApiError::new(ApiErrorKind::Invalid, message)
         })
     }
@@ -140,7 +140,7 @@ impl Core {
             self.check_room(KIND, spec.payload.len() as u64).map_err(|error| error.message)?;
         }
         let bytes = record_bytes(&spec) + spec.payload.len() as u64;
-        *room = room.checked_sub(bytes).ok_or("the task log's budget is used up")?;
+        *room = room.checked_sub(bytes).ok_or("the task log budget is exhausted")?;
         self.create(now, hook, spec, None);
         self.db.write_first(hook);
         Ok(Some(hook))
@@ -150,11 +150,11 @@ impl Core {
     /// of a sentence. It is empty if neither applies.
     pub(super) fn hook_words(&self, task: &Task) -> String {
         if let Some(failed) = hook_of(task) {
-            return format!("; it runs because task {failed} failed");
+            return format!("; this task is the on-failure hook of task {failed}");
         }
         let hook = task.state.is_failure().then(|| hook_task(&hook_key(task)));
         hook.and_then(|hook| self.db.get(hook)).map_or_else(String::new, |hook| {
-            format!("; what runs after its failure is task {}, which is {}", hook.id(), hook.state)
+            format!("; on-failure hook: task {} ({})", hook.id(), hook.state)
         })
     }
 }

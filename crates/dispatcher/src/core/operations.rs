@@ -38,7 +38,7 @@ impl Core {
                 let said = stamp(now, said)?;
                 let changed = self.db.settings().paused().is_none();
                 if changed {
-                    self.news.push(News::Cluster(format!("the cluster is paused{}", by(&said))));
+                    self.news.push(News::Cluster(format!("the cluster was paused{}", by(&said))));
                 }
                 self.db.change_settings(|settings| settings.set_pause(Some(said)));
                 changed
@@ -46,7 +46,7 @@ impl Core {
             OperateOrder::Resume => {
                 let changed = self.db.settings().paused().is_some();
                 if changed {
-                    self.news.push(News::Cluster("the cluster works again after its pause".to_owned()));
+                    self.news.push(News::Cluster("the cluster was resumed".to_owned()));
                     self.db.change_settings(|settings| settings.set_pause(None));
                     self.dispatch_due = true;
                 }
@@ -74,7 +74,9 @@ impl Core {
     ) -> Result<bool, ApiError> {
         let said = stamp(now, said)?;
         if deadline_in_ms.is_some_and(|ms| ms > DEADLINE_MS_MAX) {
-            return Err(invalid("the deadline is more than a year away: leave it out to have none"));
+            return Err(invalid(
+                "the deadline is more than a year away; omit it to drain without a deadline",
+            ));
         }
         if self.fleet.get(node).is_none_or(|runner| runner.member.is_none())
             && self.db.settings().drain(node).is_none()
@@ -85,7 +87,8 @@ impl Core {
             return Err(ApiError::new(
                 ApiErrorKind::NotFound,
                 format!(
-                    "{node} is not a member of this cluster; members are {}. To drain it before it comes, add --absent",
+                    "{node} is not a member of this cluster (members: {}); to drain it before it \
+                     joins, add --absent",
                     members.join(", ")
                 ),
             ));
@@ -93,7 +96,7 @@ impl Core {
         if self.db.settings().drains().len() >= SETTINGS_MAX && self.db.settings().drain(node).is_none() {
             return Err(ApiError::new(
                 ApiErrorKind::Full,
-                format!("{SETTINGS_MAX} nodes are drained already"),
+                format!("the limit of {SETTINGS_MAX} drained nodes has been reached"),
             ));
         }
         let deadline_ms = deadline_in_ms.map(|ms| now.wall_ms.saturating_add(ms));
@@ -142,7 +145,7 @@ impl Core {
         let Some(node) = self.db.settings().node_at(key).cloned() else { return };
         let attempts: Vec<AttemptId> = self.attempts.on_node(&node).collect();
         if !attempts.is_empty() {
-            tracing::info!(target: "dispatcher::operations", %node, attempts = attempts.len(), "the node's drain has come to its deadline: what runs there is ended");
+            tracing::info!(target: "dispatcher::operations", %node, attempts = attempts.len(), "drain deadline reached; terminating the attempts on the node");
         }
         for attempt in attempts {
             self.attempts.set_evicted(attempt);
@@ -167,13 +170,16 @@ impl Core {
     fn set_quota(&mut self, kind: &str, quota: Quota) -> Result<bool, ApiError> {
         check_kind(kind).map_err(invalid)?;
         if quota.running == Some(0) || quota.per_node == Some(0) {
-            return Err(invalid("a quota lets at least 1 run; to let nothing start: taskd cluster pause"));
+            return Err(invalid(
+                "a quota must allow at least 1 running task; to stop all tasks from starting, run taskd \
+                 cluster pause",
+            ));
         }
         let before = self.db.settings().quota(kind);
         if before.is_none() && self.db.settings().quotas().len() >= SETTINGS_MAX {
             return Err(ApiError::new(
                 ApiErrorKind::Full,
-                format!("{SETTINGS_MAX} kinds have a quota already"),
+                format!("the limit of {SETTINGS_MAX} quotas has been reached"),
             ));
         }
         let quota = before.unwrap_or_default().with(quota);
@@ -215,21 +221,22 @@ impl Core {
         let used = self.db.used(kind);
         let full = |what: String, more: &str| {
             let message = format!(
-                "{what}: nothing was queued, submit it again later. See taskd quota list; for more: taskd quota set {kind} \
-                 {more}"
+                "{what}; nothing was queued. Try again later, or raise the quota (see taskd quota \
+                 list): taskd quota set {kind} {more}"
             );
             Err(ApiError::new(ApiErrorKind::Full, message))
         };
         if let Some(max) = queued.filter(|max| used.queued >= *max) {
             return full(
-                format!("{} tasks of kind {kind:?} wait, and its quota is {max}", used.queued),
+                format!("quota exceeded: {} tasks of kind {kind:?} are waiting (limit {max})", used.queued),
                 "--queued N",
             );
         }
         if let Some(max) = bytes.filter(|max| used.bytes.saturating_add(payload_bytes) > *max) {
             return full(
                 format!(
-                    "the payloads of kind {kind:?} have {} bytes, this one has {payload_bytes}, and its quota is {max} bytes",
+                    "quota exceeded: payloads of kind {kind:?} use {} of {max} bytes, and this \
+                     payload needs {payload_bytes}",
                     used.bytes
                 ),
                 "--bytes N",
@@ -328,15 +335,15 @@ impl Core {
         let node = &open.node;
         let then = match drain.deadline_ms {
             _ if open.evicted && open.sent != Sent::Unsent => {
-                "it is being ended there and runs elsewhere".to_owned()
+                "the attempt is being terminated and will be rescheduled".to_owned()
             }
-            None => "it may go on to its end".to_owned(),
+            None => "the attempt may run to completion".to_owned(),
             Some(ms) => {
                 let left = Duration::from_millis(ms.saturating_sub(now.wall_ms)).as_secs_f64();
-                format!("in {left:.1} s it is ended there and runs elsewhere")
+                format!("the attempt will be terminated and rescheduled in {left:.1} s")
             }
         };
-        let words = format!("; {node} is drained {}: {then}", words(now, &drain.said));
+        let words = format!("; {node} was drained {}: {then}", words(now, &drain.said));
         Some((words, format!("taskd node undrain {node}")))
     }
 }
@@ -363,7 +370,7 @@ pub(super) fn kind_key(kind: &str) -> String {
 fn stamp(now: Now, said: Said) -> Result<Said, ApiError> {
     for (what, text) in [("reason", &said.reason), ("name", &said.by)] {
         if text.as_ref().is_some_and(|text| text.len() > REASON_BYTES_MAX) {
-            return Err(invalid(format!("the {what} has more than {REASON_BYTES_MAX} bytes")));
+            return Err(invalid(format!("the {what} exceeds {REASON_BYTES_MAX} bytes")));
         }
     }
     Ok(Said { at_ms: now.wall_ms, ..said })

@@ -23,7 +23,7 @@ impl Core {
         let mut released = NodeReleased::default();
         released.attempts = attempts.len() as u64;
         if !attempts.is_empty() {
-            tracing::warn!(target: "dispatcher::release", %node, attempts = attempts.len(), "an operator has released the node's attempts");
+            tracing::warn!(target: "dispatcher::release", %node, attempts = attempts.len(), "operator released the node's attempts");
         }
         if let Some(incarnation) = self.fleet.get(node).and_then(|runner| runner.incarnation) {
             self.fleet.revoke(node, incarnation, now.at);
@@ -38,8 +38,9 @@ impl Core {
         let fence = self.attempts.fence();
         let rejected = |evidence: String| {
             let message = format!(
-                "{evidence}, so its tasks may still run. If it was just powered off, retry in a few seconds; to move the \
-                 tasks of a running node: taskd node drain {node} --tasks requeue"
+                "{evidence}, so its tasks may still be running. If it was just powered off, retry in \
+                 a few seconds. To move tasks off a running node, run taskd node drain {node} --tasks \
+                 requeue"
             );
             Err(ApiError::new(ApiErrorKind::Conflict, message))
         };
@@ -51,8 +52,9 @@ impl Core {
         }
         if fence.serving_for(now.at) <= self.fleet.fresh {
             // The node that forwards the request retries it for some seconds.
-            let message =
-                format!("the leader has not served for long enough to know whether {node} sends heartbeats");
+            let message = format!(
+                "the leader was elected too recently to determine whether {node} is sending heartbeats"
+            );
             return Err(ApiError::new(ApiErrorKind::NoLeader, message));
         }
         Ok(())

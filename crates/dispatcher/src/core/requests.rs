@@ -27,8 +27,8 @@ pub(crate) struct Located {
 pub(super) fn full() -> ApiError {
     ApiError::new(
         ApiErrorKind::Full,
-        "the task log's budget is used up: nothing was queued; let tasks finish, cancel some or raise \
-         tasks.log_bytes_budget, then submit it again",
+        "the task log budget is exhausted; nothing was queued. Wait for tasks to finish, cancel some, \
+         or raise tasks.log_bytes_budget, then try again",
     )
 }
 
@@ -58,13 +58,13 @@ impl Core {
         }
         let imitates_hook = proto::hook::key(spec).is_some_and(|key| hook_task(key) == submission.id);
         if imitates_hook || self.db.is_reserved(submission.id) {
-            return refuse(
-                ApiErrorKind::Invalid,
-                "the task id is taken by something else: draw it at random".to_owned(),
-            );
+            return refuse(ApiErrorKind::Invalid, "the task ID is reserved; use a random ID".to_owned());
         }
         if spec.origin.is_some() {
-            return refuse(ApiErrorKind::Invalid, "only a schedule's tasks have an origin".to_owned());
+            return refuse(
+                ApiErrorKind::Invalid,
+                "origin can be set only on tasks created by a schedule".to_owned(),
+            );
         }
         if let Err(message) = self.check_kind(&spec.kind) {
             return refuse(ApiErrorKind::Invalid, message);
@@ -83,13 +83,13 @@ impl Core {
     /// The kind is malformed, or no node runs it.
     pub(super) fn check_kind(&self, kind: &str) -> Result<(), String> {
         if !kind.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b)) {
-            return Err(format!("{kind:?} is not a kind: use letters, digits, '.', '_' and '-'"));
+            return Err(format!("invalid kind {kind:?}: use only letters, digits, '.', '_' and '-'"));
         }
         let Some(kinds) = self.fleet.kinds_without(kind) else { return Ok(()) };
-        let kinds = if kinds.is_empty() { "nothing".to_owned() } else { kinds.join(", ") };
+        let kinds = if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") };
         Err(format!(
-            "no node runs tasks of kind {kind:?}; what they run is: {kinds}. Use one of these, or enable it in a node's \
-             configuration and restart that node"
+            "no node runs tasks of kind {kind:?} (available kinds: {kinds}). Use an available kind, \
+             or enable this kind in a node configuration file and restart that node"
         ))
     }
 
@@ -111,8 +111,10 @@ impl Core {
         if self.db.open_len() < max {
             return Ok(());
         }
-        let message =
-            format!("{max} tasks wait or run, the limit is {max}: nothing was queued, submit it again later");
+        let message = format!(
+            "the queue is full (limit: {max} waiting or running tasks); nothing was queued. Try again \
+                 later"
+        );
         Err(ApiError::new(ApiErrorKind::Full, message))
     }
 
@@ -150,8 +152,9 @@ impl Core {
             .and_then(|(log, _)| Some((proto::status::dominant_key_bytes(&log)?, log.budget_bytes)));
         let Some((key_bytes, budget_bytes)) = keys else { return full() };
         let message = format!(
-            "the task log's budget is used up by the idempotency keys of finished tasks ({} of {} bytes): nothing was queued; \
-             raise tasks.log_bytes_budget, or lower tasks.idempotency_count or tasks.idempotency_retention",
+            "the task log budget is exhausted by idempotency keys of finished tasks ({} of {} bytes); \
+             nothing was queued. Raise tasks.log_bytes_budget, or lower tasks.idempotency_count or \
+             tasks.idempotency_retention",
             text::count(key_bytes),
             text::count(budget_bytes)
         );
@@ -181,8 +184,7 @@ impl Core {
             let spec = &submission.spec;
             if let Some(unknown) = self.unknown_dependency(&spec.rules().after) {
                 let message = format!(
-                    "it is to wait for task {unknown}, which is not known here: submit that one before it, or in the same \
-                     call in front of it"
+                    "dependency {unknown} not found; submit it first, or earlier in the same request"
                 );
                 return Some(Submitted::Refused(ApiError::new(ApiErrorKind::Invalid, message)));
             }
@@ -257,14 +259,18 @@ impl Core {
                     .get(attempt)
                     .is_some_and(|open| open.left.is_some() && self.is_over(now.at, open))
                 {
-                    self.give_up(now, attempt, "an operator said that nothing of it runs".to_owned());
+                    self.give_up(
+                        now,
+                        attempt,
+                        "an operator confirmed that the attempt is not running".to_owned(),
+                    );
                 }
             }
             TaskState::Cancelled => {}
             _ => {
                 return Err(ApiError::new(
                     ApiErrorKind::Conflict,
-                    format!("task {id} has ended already: it is {state}"),
+                    format!("task {id} has already finished (state: {state})"),
                 ));
             }
         }
@@ -276,7 +282,7 @@ impl Core {
     }
 
     pub(super) fn task(&self, id: TaskId) -> Result<&Task, ApiError> {
-        let missing = || ApiError::new(ApiErrorKind::NotFound, format!("there is no task {id}"));
+        let missing = || ApiError::new(ApiErrorKind::NotFound, format!("task {id} not found"));
         self.db.get(id).ok_or_else(missing)
     }
 
@@ -298,14 +304,14 @@ impl Core {
         let missing = |message| Err(ApiError::new(ApiErrorKind::NotFound, message));
         if task.attempt_count == 0 {
             return missing(format!(
-                "task {} has no attempt yet: see taskd task why {}",
+                "task {} has no attempts yet; see taskd task why {}",
                 task.id(),
                 task.id()
             ));
         }
         let Some(attempt) = task.attempt(number) else {
             return missing(format!(
-                "task {} has no attempt {number} that is still remembered; the newest is {}",
+                "task {} has no record of attempt {number}; the latest attempt is {}",
                 task.id(),
                 task.attempt_count
             ));
@@ -322,7 +328,7 @@ impl Core {
                 attempt: attempt_id(task.id(), number),
             }),
             None => missing(format!(
-                "node {}, which has the output of attempt {number}, is no member of the cluster at the moment",
+                "the output of attempt {number} is on node {}, which is not currently a cluster member",
                 attempt.node
             )),
         }

@@ -61,7 +61,10 @@ impl Core {
         if !task.can_be_retried() {
             return Err(ApiError::new(
                 ApiErrorKind::Conflict,
-                format!("task {id} is {state}: only a task that ended without success can be retried"),
+                format!(
+                    "cannot retry task {id} in state {state}: only tasks that finished unsuccessfully can \
+                     be retried"
+                ),
             ));
         }
         if let Some(dependency) = self.unmet_dependency(task).filter(|_| unmet == Unmet::Reject) {
@@ -71,7 +74,7 @@ impl Core {
         if self.db.open_len() >= max {
             return Err(ApiError::new(
                 ApiErrorKind::Full,
-                format!("{max} tasks wait or run, the limit is {max}: retry it later"),
+                format!("the queue is full (limit: {max} waiting or running tasks); try again later"),
             ));
         }
         let payload_bytes = task.body.as_ref().map_or(task.spec.payload.len() as u64, BodyRef::bytes);
@@ -105,28 +108,33 @@ impl Core {
             self.deliver_completions(now);
         }
         if self.has_pending_completions() {
-            return full("dependent tasks are still being updated: try again in a second".to_owned());
+            return full("dependent tasks are still being updated; try again in a second".to_owned());
         }
         let task = self.task(root)?;
         let Dependents { restorable, any, incomplete } = self.dependents(task);
         let (count, max) = (restorable.len(), self.settings.queue_tasks_max);
         if incomplete {
             return full(format!(
-                "more than {VISITS_MAX} later tasks are cancelled: select the dependents with taskd task retry --state cancelled"
+                "too many cancelled tasks to search (more than {VISITS_MAX} after this one); select \
+                 the dependents with taskd task retry --state cancelled"
             ));
         }
         if count > DEPENDENTS_MAX {
             return full(format!(
-                "{count} tasks were cancelled because of {root}, and one retry restores at most {DEPENDENTS_MAX}"
+                "{count} tasks were cancelled because of {root}, but one retry can requeue at most \
+                 {DEPENDENTS_MAX}"
             ));
         }
         if self.db.open_len() + count >= max {
-            return full(format!("{} tasks would be requeued, and at most {max} may wait or run", count + 1));
+            return full(format!(
+                "cannot requeue {} tasks: the queue is limited to {max} waiting or running tasks",
+                count + 1
+            ));
         }
         if task.can_be_retried() {
             self.retry_task(now, root, unmet)?;
         } else if !any {
-            let message = format!("task {root} is {}, and no task was cancelled because of it", task.state);
+            let message = format!("task {root} is in state {} and has no cancelled dependents", task.state);
             return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
         for id in &restorable {

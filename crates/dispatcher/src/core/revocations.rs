@@ -101,7 +101,7 @@ impl Core {
         if lists_finished || open.sent == Sent::Accepted || open.incarnation != beat.incarnation {
             self.unknown(now, attempt, beat.incarnation, &beat.ended_incarnations);
         } else {
-            let reason = format!("node {} confirmed neither its start nor its end", beat.node);
+            let reason = format!("node {} did not confirm that the attempt started or finished", beat.node);
             self.settle(now, attempt, AttemptEnd::Lost { reason }, Budget::Moved);
         }
     }

@@ -110,16 +110,12 @@ impl Core {
         if unavailable.peek().is_some() {
             let nodes = names(unavailable.map(|(node, _)| node));
             return (
-                bounded(format!("the leader cannot give work to the nodes that could run it ({nodes})")),
-                "check these nodes and their network; taskd cluster status shows their state".to_owned(),
+                bounded(format!("the leader cannot dispatch to the eligible nodes ({nodes})")),
+                "check these nodes and their network; see taskd cluster status".to_owned(),
             );
         }
         let (reason, remedy) = self.why_unassigned(now, spec, None);
-        let remedy = match remedy.map(bounded) {
-            Some(remedy) if suiting().next().is_some() => remedy,
-            Some(remedy) => format!("start a node that can run it, or {remedy}"),
-            None => "start a node that can run it".to_owned(),
-        };
+        let remedy = remedy.map_or_else(|| "start a node that can run the task".to_owned(), bounded);
         (bounded(reason), remedy)
     }
 }

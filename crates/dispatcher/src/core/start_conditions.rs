@@ -231,7 +231,7 @@ impl Core {
     pub(super) fn end_queue_wait(&mut self, now: Now, id: TaskId) {
         let Some(task) = self.db.get(id).filter(|task| task.state == TaskState::Queued) else { return };
         let timeout = Duration::from_millis(task.spec.rules().queue_timeout_ms.unwrap_or(0));
-        let note = format!("it waited for a slot for {timeout:?}, its queue timeout");
+        let note = format!("queue timeout exceeded: no slot became available within {timeout:?}");
         self.stop_waiting(id);
         self.db.change(id, |task| {
             task.finish(TaskState::TimedOut, now.wall_ms);
@@ -250,8 +250,15 @@ fn is_met(dependency: Dependency, end: Option<TaskState>) -> bool {
 
 fn unmet(dependency: Dependency, end: Option<TaskState>) -> String {
     let Dependency { task, on } = dependency;
-    match end {
-        Some(end) => format!("it was to start once task {task} {on}, and that is {end}"),
-        None => format!("it was to start once task {task} {on}, and that is no longer remembered"),
+    let result = match end {
+        Some(TaskState::Succeeded) => "succeeded".to_owned(),
+        Some(TaskState::Failed) => "failed".to_owned(),
+        Some(end) => format!("finished in state {end}"),
+        None => "was purged and its result is unknown".to_owned(),
+    };
+    if on == Condition::Success {
+        format!("dependency {task} {result}")
+    } else {
+        format!("dependency {task} {result}; this task runs only if the dependency {on}")
     }
 }

@@ -73,10 +73,10 @@ impl Core {
                 }
                 Some(_) => {
                     let drained = self.fleet.get(node).is_some_and(Runner::drained);
-                    let why = if drained { "its node was drained" } else { "its runner went away" };
+                    let why = if drained { "the node was drained" } else { "the runner became unavailable" };
                     self.never_started(now, attempt, why);
                 }
-                None => self.never_started(now, attempt, "it was not wanted any more"),
+                None => self.never_started(now, attempt, "the attempt was no longer needed"),
             }
         }
         if starts.is_empty() {
@@ -109,7 +109,11 @@ impl Core {
                         }
                         Some(StartReply::Busy) => {
                             end.hold = Some(HOLD);
-                            self.never_started(now, attempt, "no slot was free, or its id was in use");
+                            self.never_started(
+                                now,
+                                attempt,
+                                "no slot was free, or the attempt ID was in use",
+                            );
                         }
                         // The node has given up an earlier task's attempt with this id.
                         Some(StartReply::Refused { reason }) if reason == GIVEN_UP => {
@@ -143,7 +147,7 @@ impl Core {
             StartResult::Unreachable(error) => {
                 self.quarantine(now, node, &error);
                 for attempt in attempts {
-                    self.never_started(now, attempt, &format!("node {node} could not be reached: {error}"));
+                    self.never_started(now, attempt, &format!("cannot reach node {node}: {error}"));
                 }
             }
             StartResult::Uncertain(reason) => {
@@ -152,7 +156,7 @@ impl Core {
                 let open: Vec<_> =
                     attempts.into_iter().filter(|attempt| self.attempts.get(*attempt).is_some()).collect();
                 if !open.is_empty() {
-                    tracing::warn!(target: "dispatcher::starts", %node, attempts = open.len(), reason, "starts went unanswered; the runner is asked");
+                    tracing::warn!(target: "dispatcher::starts", %node, attempts = open.len(), reason, "no response to start requests; querying the runner");
                 }
                 for attempt in open {
                     self.unsure(now, attempt);

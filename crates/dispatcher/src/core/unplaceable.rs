@@ -79,8 +79,8 @@ impl Core {
         });
         if let Some(user) = user {
             return Some(format!(
-                "no node of the cluster runs commands as user {user:?}: on each of {}, exec.users does not name it, the \
-                 machine does not know it, or taskd is not root",
+                "no node can run commands as user {user:?} (checked {}): the user is not listed in \
+                 exec.users, the user does not exist, or taskd is not running as root",
                 level::names(members().map(|(node, _)| node))
             ));
         }
@@ -99,5 +99,5 @@ pub(super) fn why_unable<'a>(ability: &str, nodes: impl Iterator<Item = (&'a Nod
     }
     let reasons =
         reasons.iter().map(|(why, nodes)| format!("{}: {why}", level::names(nodes.iter().copied())));
-    format!("no node of the cluster can do {ability} ({})", reasons.collect::<Vec<_>>().join("; "))
+    format!("no node supports {ability} ({})", reasons.collect::<Vec<_>>().join("; "))
 }

@@ -38,7 +38,8 @@ impl Core {
             TaskState::Queued | TaskState::Retrying => match self.waiting.delayed_until(task.id()) {
                 Some(until) => self.why_delayed(now, task, until),
                 None if suspended => (
-                    "the leader has lost touch with the coordination service and starts nothing until it is back"
+                    "the leader has lost contact with the coordination service and will not start \
+                     tasks until it reconnects"
                         .to_owned(),
                     Some("taskd cluster status".to_owned()),
                 ),
@@ -54,7 +55,7 @@ impl Core {
         let dependents = self.cancelled_dependents(task) as u64;
         if dependents > 0 && cause.is_none() {
             let tasks = if dependents == 1 { "task was" } else { "tasks were" };
-            reason.push_str(&format!("; {dependents} dependent {tasks} cancelled because of it"));
+            reason.push_str(&format!("; {dependents} dependent {tasks} cancelled as a result"));
             if task.state.is_final() || remedy.is_none() {
                 remedy = Some(format!("taskd task retry --with-dependents {}", task.id()));
             }
@@ -72,9 +73,7 @@ impl Core {
         let after = if task.failed > 0 { format!(" ({} failed so far)", task.failed) } else { String::new() };
         let left = seconds(until.since(now.at));
         (
-            format!(
-                "its last attempt ended with {end}{after}; the next one starts not before {left} from now"
-            ),
+            format!("waiting at least {left} before the next attempt; last result: {end}{after}"),
             Some(format!("taskd task cancel {} && taskd task retry {}", task.id(), task.id())),
         )
     }
@@ -82,22 +81,22 @@ impl Core {
     fn why_scheduled(&self, now: Now, task: &Task) -> Reason {
         let left = self.waiting.delayed_until(task.id()).map_or(Duration::ZERO, |until| until.since(now.at));
         (
-            format!("it is to start not before {} from now", seconds(left)),
+            format!("scheduled to start in {} at the earliest", seconds(left)),
             Some(format!("taskd task cancel {0} && taskd task retry {0}", task.id())),
         )
     }
 
     fn why_blocked(&self, task: &Task) -> Reason {
         let Some(first) = task.waits_for.first() else {
-            return ("what it waited for has just ended".to_owned(), None);
+            return ("the task's dependencies have just finished".to_owned(), None);
         };
-        let state = self.db.get(first.task).map_or("forgotten", |task| task.state.as_str());
+        let state = self.db.get(first.task).map_or("purged", |task| task.state.as_str());
         let more = match task.waits_for.len() - 1 {
             0 => String::new(),
-            more => format!(", and for {more} more"),
+            more => format!(" and {more} more"),
         };
         (
-            format!("it starts once task {} {}, which is {state}{more}", first.task, first.on),
+            format!("waiting until task {} {} (currently {state}){more}", first.task, first.on),
             Some(format!("taskd task why {}", first.task)),
         )
     }
@@ -106,14 +105,14 @@ impl Core {
         let mut holders = self.waiting.holders(key);
         let count = holders.len();
         let holder = holders.next().and_then(|attempt| Some((attempt, self.attempts.get(attempt)?)));
-        let Some((attempt, open)) = holder else { return ("it is about to be assigned".to_owned(), None) };
+        let Some((attempt, open)) = holder else {
+            return ("the task is about to be assigned".to_owned(), None);
+        };
         let by = format!("task {} on node {}", attempt.task, open.node);
         let reason = if max == 1 {
-            format!("{key:?} is locked by {by}")
+            format!("lock {key:?} is held by {by}")
         } else {
-            format!(
-                "{count} tasks run under {key:?}, which it may only while fewer than {max} do; one is {by}"
-            )
+            format!("limit {key:?} has been reached: {count} tasks are running (limit {max}), including {by}")
         };
         (reason, Some(format!("taskd task why {}", attempt.task)))
     }
@@ -123,35 +122,42 @@ impl Core {
         let need = Need::of(spec);
         if let Some(said) = self.db.settings().paused() {
             return (
-                format!("the cluster is paused {}, and nothing new starts", words(now, said)),
+                format!("the cluster was paused {}; no new tasks start", words(now, said)),
                 Some("taskd cluster resume".to_owned()),
             );
         }
         let present: Vec<_> = self.fleet.iter().filter(|(_, runner)| runner.member.is_some()).collect();
         if present.is_empty() {
             return (
-                "no node is a member of the cluster".to_owned(),
+                "the cluster has no members".to_owned(),
                 Some("taskd serve --config FILE (on a node)".to_owned()),
             );
         }
         let heard: Vec<_> = present.iter().filter(|(_, runner)| runner.answered.is_some()).collect();
         if heard.is_empty() {
             return (
-                format!("none of the {} nodes has been heard of by this leader yet", present.len()),
+                format!(
+                    "the leader has not yet received a heartbeat from any of the {} nodes",
+                    present.len()
+                ),
                 Some("taskd cluster status".to_owned()),
             );
         }
         if !heard.iter().any(|(_, runner)| runner.capacity.kinds.contains(&need.kind)) {
             return (
                 format!("no node runs tasks of kind {:?}", need.kind),
-                Some(format!("enable {:?} in a node's configuration and restart it", need.kind)),
+                Some(format!(
+                    "start a node that runs this kind, or enable {:?} in a node configuration file and \
+                     restart that node",
+                    need.kind
+                )),
             );
         }
         let able = |ability: &String| heard.iter().any(|(_, runner)| runner.lacks(ability).is_none());
         if let Some(ability) = need.abilities.iter().find(|ability| !able(ability)) {
             return (
                 why_unable(ability, heard.iter().map(|(node, runner)| (*node, *runner))),
-                Some(format!("bring the node back that could, or submit it without {ability}")),
+                Some(format!("start a node that supports {ability}, or submit the task without it")),
             );
         }
         if !heard.iter().any(|(_, runner)| runner.suits(&need)) {
@@ -169,13 +175,13 @@ impl Core {
             return match (unfit, drained.first()) {
                 (Some((node, fault)), _) => why_unfit(node, fault, suiting.len()),
                 (None, Some(node)) => self.why_drained(now, node, drained.len()),
-                (None, None) => ("every node that could run it is being stopped".to_owned(), None),
+                (None, None) => ("all eligible nodes are shutting down".to_owned(), None),
             };
         }
         if slots == 0 {
-            return ("the nodes that could run it have no slots".to_owned(), None);
+            return ("the eligible nodes have no slots".to_owned(), None);
         }
-        let Some(task) = task else { return ("no node that could run it accepts work".to_owned(), None) };
+        let Some(task) = task else { return ("no eligible node is accepting tasks".to_owned(), None) };
         if let Some(reason) = self.why_quota(&need) {
             return reason;
         }
@@ -184,7 +190,7 @@ impl Core {
         }
         if let Some(other) = self.overlap_lock(task).and_then(|lock| self.waiting.holders(&lock.key).next()) {
             return (
-                format!("its schedule forbids overlapping runs, and task {} is running", other.task),
+                format!("the task's schedule forbids overlapping runs, and task {} is running", other.task),
                 Some(format!("taskd task why {}", other.task)),
             );
         }
@@ -192,23 +198,23 @@ impl Core {
         let many = if ahead >= AHEAD_MAX { "more than " } else { "" };
         let taking = || suiting.iter().filter(|(_, runner)| takes(runner)).map(|(_, runner)| runner.free());
         let slots = if taking().all(|free| free == 0) {
-            format!("all {slots} slots that could run it are busy")
+            format!("all {slots} slots on eligible nodes are busy")
         } else if taking().all(|free| free < need.slots) {
             let most = taking().max().unwrap_or(0);
             format!(
-                "it takes {} slots of one node, and no node that could run it has more than {most} free",
+                "the task needs {} slots on one node, but no eligible node has more than {most} free",
                 need.slots
             )
         } else {
-            "it is about to be assigned".to_owned()
+            "the task is about to be assigned".to_owned()
         };
         let drained = match drained.as_slice() {
             [] => String::new(),
-            nodes => format!("; drained (taskd node list): {}", names(nodes.iter().copied())),
+            nodes => format!("; drained nodes (see taskd node list): {}", names(nodes.iter().copied())),
         };
         (
-            format!("{slots}; {many}{ahead} tasks are ahead of it{drained}"),
-            Some("submit it with a higher --priority, or add nodes or slots".to_owned()),
+            format!("{slots}; tasks ahead in the queue: {many}{ahead}{drained}"),
+            Some("submit the task with a higher --priority, or add nodes or slots".to_owned()),
         )
     }
 
@@ -217,11 +223,11 @@ impl Core {
         let drain = self.db.settings().drain(node).map(|drain| words(now, &drain.said)).unwrap_or_default();
         let others = match count {
             0 | 1 => String::new(),
-            2 => ", and so is the other one that could run it".to_owned(),
-            _ => format!(", and so are the {} others that could run it", count - 1),
+            2 => "; the other eligible node is also drained".to_owned(),
+            _ => format!("; the {} other eligible nodes are also drained", count - 1),
         };
-        let only = if count > 1 { "" } else { ", the only node that could run it," };
-        (format!("{node}{only} is drained {drain}{others}"), Some(format!("taskd node undrain {node}")))
+        let only = if count > 1 { "" } else { ", the only eligible node," };
+        (format!("{node}{only} was drained {drain}{others}"), Some(format!("taskd node undrain {node}")))
     }
 
     /// Explains that the quota for tasks of this kind is used up. Returns none if it is not.
@@ -230,15 +236,13 @@ impl Core {
         let (running, quota) = self.fleet.of_kind(kind)?;
         if let Some(max) = quota.running.filter(|max| running >= *max) {
             return Some((
-                format!("{running} tasks of kind {kind:?} run, and its quota is {max}"),
+                format!("quota reached: {running} tasks of kind {kind:?} are running (limit {max})"),
                 Some(format!("taskd quota set {kind} --running N")),
             ));
         }
         let max = quota.per_node.filter(|_| self.fleet.kind_is_full_on_all(need))?;
         Some((
-            format!(
-                "{max} tasks of kind {kind:?} run on each node that could run it, and that is its quota for a node"
-            ),
+            format!("per-node quota reached: every eligible node is running {max} tasks of kind {kind:?}"),
             Some(format!("taskd quota set {kind} --per-node N")),
         ))
     }
@@ -249,7 +253,7 @@ impl Core {
         let Some(cause) = self.failed_first(task) else { return why_ended(task) };
         let (mut reason, _) = why_ended(task);
         if !reason.contains(&cause.id().to_string()) {
-            reason.push_str(&format!("; what failed first is task {}", cause.id()));
+            reason.push_str(&format!("; the root cause is task {}", cause.id()));
         }
         if let Some(name) = &cause.spec.name {
             reason.push_str(&format!(" ({name})"));
@@ -280,7 +284,7 @@ impl Core {
     fn why_open(&self, now: Now, task: &Task) -> Reason {
         let attempt = attempt_id(task.id(), task.attempt_count);
         let Some(open) = self.attempts.get(attempt) else {
-            return ("its attempt has just ended".to_owned(), None);
+            return ("the attempt has just finished".to_owned(), None);
         };
         let number = attempt.number;
         let node = &open.node;
@@ -301,20 +305,21 @@ impl Core {
             let since = seconds(Duration::from_millis(since));
             return (
                 format!(
-                    "it is cancelled, and waits for node {node} to say that attempt {number}, assigned {since} ago, is gone"
+                    "cancellation requested; waiting for node {node} to confirm that attempt {number} \
+                     (assigned {since} ago) has terminated"
                 ),
                 None,
             );
         }
         let stop = Some(format!("taskd task cancel {}", task.id()));
         match open.sent {
-            Sent::Unsent | Sent::InFlight => (format!("attempt {number} is on its way to node {node}"), stop),
-            Sent::Unsure => (format!("node {node} is asked whether attempt {number} has reached it"), stop),
+            Sent::Unsent | Sent::InFlight => (format!("attempt {number} is being sent to node {node}"), stop),
+            Sent::Unsure => (format!("checking whether node {node} received attempt {number}"), stop),
             Sent::Accepted => match self.drain_of(now, open) {
                 Some((words, remedy)) => {
-                    (format!("attempt {number} runs on node {node}{words}"), Some(remedy))
+                    (format!("attempt {number} is running on node {node}{words}"), Some(remedy))
                 }
-                None => (format!("attempt {number} runs on node {node}"), stop),
+                None => (format!("attempt {number} is running on node {node}"), stop),
             },
         }
     }
@@ -357,43 +362,48 @@ impl Core {
     fn why_left(&self, now: Now, task: &Task, open: &Open, left: &str, there: bool) -> Reason {
         let (node, number) = (&open.node, task.attempt_count);
         let why = format!(
-            "attempt {number} is to end, and taskd on node {node} may not end all of it: {left}. It counts as running \
-             until they are gone"
+            "taskd on node {node} is not permitted to terminate all processes of attempt {number}: \
+             {left}. The attempt counts as running until they exit"
         );
-        let remedy = format!("end them on {node} as root, with kill -9");
+        let remedy = format!("kill the processes on {node} as root with kill -9");
         if there || !self.is_over(now.at, open) {
             return (why, Some(remedy));
         }
         let again = format!(
-            "{remedy}, and start taskd there; if that node is powered off: taskd node release {node}; to give up only \
-             this task: taskd task cancel {}",
+            "{remedy}, then start taskd on that node; if the node is powered off, run taskd node \
+             release {node}; to abandon only this task, run taskd task cancel {}",
             task.id()
         );
-        let twice = if task.state == TaskState::Cancelling { "" } else { ", twice" };
-        (format!("{why}; that node does not answer any more"), Some(again + twice))
+        let twice = if task.state == TaskState::Cancelling { "" } else { " twice" };
+        (format!("{why}; the node is no longer responding"), Some(again + twice))
     }
 
     fn why_lost(&self, now: Now, task: &Task, open: &Open) -> Reason {
         let left = seconds(self.attempts.over_at(&open.node, open.incarnation).since(now.at));
         let node = &open.node;
         let then = match (task.state, task.spec.on_lost) {
-            (TaskState::Cancelling, _) => "it counts as cancelled",
-            (_, LostPolicy::Fail) => "it ends as lost",
-            _ => "it runs elsewhere",
+            (TaskState::Cancelling, _) => "the task will be marked cancelled",
+            (_, LostPolicy::Fail) => "the task will be marked lost",
+            _ => "the task will be rescheduled",
         };
-        let release = format!("if it is powered off: taskd node release {node}");
+        let release = format!("if the node is powered off, run taskd node release {node}");
         (
             format!(
-                "node {node}, which runs attempt {}, does not answer; unless it says that the attempt is gone, its right \
-                 to run ends in {left}, and then {then}",
+                "node {node}, which was running attempt {}, is not responding; {then} when the node's \
+                 fence expires in {left}, or earlier if the node confirms that the attempt has \
+                 terminated",
                 task.attempt_count
             ),
             Some(if task.spec.rules().limits.is_empty() {
                 format!(
-                    "bring node {node} back, or submit with --on-lost requeue-now what may run twice; {release}"
+                    "restore node {node}, or use --on-lost requeue-now for tasks that can safely run \
+                     twice; {release}"
                 )
             } else {
-                format!("bring node {node} back: its locks are free only when nothing of it runs; {release}")
+                format!(
+                    "restore node {node}; the task's locks are released only after the attempt has \
+                     terminated; {release}"
+                )
             }),
         )
     }
@@ -402,13 +412,13 @@ impl Core {
 /// Explains that all `count` nodes that could run the task have faults, and describes that of `node`.
 fn why_unfit(node: &NodeId, fault: &NodeFault, count: usize) -> Reason {
     let others = if count > 1 {
-        format!(", and none of the {count} that could run it takes tasks")
+        format!("; none of the {count} eligible nodes is accepting tasks")
     } else {
         String::new()
     };
     (
-        format!("it waits for a node that can run it: {node} {}{others}", fault.words),
-        Some(format!("on {node}: {}; it takes tasks again by itself", fault.remedy)),
+        format!("waiting for a healthy node: {node} {}{others}", fault.words),
+        Some(format!("on {node}: {}; the node will then accept tasks again automatically", fault.remedy)),
     )
 }
 
@@ -420,9 +430,10 @@ fn why_unsuited<'a>(need: &Need, runners: impl Iterator<Item = &'a Runner>) -> R
     let user = need.user.as_deref();
     if let Some(user) = user.filter(|user| !of_kind.iter().any(|runner| runner.allows_user(Some(user)))) {
         return (
-            format!("no node that is there runs commands as user {user:?}"),
+            format!("no available node can run commands as user {user:?}"),
             Some(format!(
-                "name {user:?} in exec.users of a node on which taskd runs as root, or bring the node back that did"
+                "add {user:?} to exec.users on a node where taskd runs as root, or start a node that \
+                 already allows this user"
             )),
         );
     }
@@ -430,21 +441,29 @@ fn why_unsuited<'a>(need: &Need, runners: impl Iterator<Item = &'a Runner>) -> R
     if most < need.slots {
         return (
             format!(
-                "it takes {} slots of one node, and no node that runs tasks of kind {:?} has more than {most}",
+                "the task needs {} slots on one node, but no node that runs tasks of kind {:?} has \
+                 more than {most}",
                 need.slots, need.kind
             ),
-            Some("give a node more slots (node.slots), or submit it with fewer --slots".to_owned()),
+            Some(
+                "start a node with enough slots, raise node.slots on a node, or submit the task with \
+                 fewer --slots"
+                    .to_owned(),
+            ),
         );
     }
     let slots = if need.slots > 1 { format!(" and has {} slots", need.slots) } else { String::new() };
     let terms = terms.join(", ");
     (
-        format!("no node that runs tasks of kind {:?} carries {terms}{slots}", need.kind),
+        format!("no node that runs tasks of kind {:?} matches {terms}{slots}", need.kind),
         Some(match need.labels.iter().find(|(key, _)| key.as_str() == proto::placing::NODE_LABEL) {
             Some((_, node)) => format!(
-                "start taskd on {node} and check its labels; if it was renamed, use the new name from taskd node list"
+                "start taskd on {node} and check its labels; if the node was renamed, use the new \
+                 name from taskd node list"
             ),
-            None => format!("give a node the labels {terms}; taskd node list shows those that there are"),
+            None => format!(
+                "start or label a node that matches {terms}; see taskd node list for the current labels"
+            ),
         }),
     )
 }

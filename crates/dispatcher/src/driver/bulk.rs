@@ -50,7 +50,7 @@ impl Driver {
         } else {
             Err(ApiError::new(
                 ApiErrorKind::Full,
-                "too many orders for many tasks wait: nothing was done, try again later",
+                "too many pending bulk requests; nothing was changed. Try again later",
             ))
         };
         match bulk {

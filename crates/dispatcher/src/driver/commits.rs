@@ -75,7 +75,7 @@ impl Driver {
                 }
                 Err(Refused::Busy) => return,
                 Err(error @ Refused::Full) => {
-                    tracing::error!(%error, "outcomes and assignments wait until the cleaner has made room");
+                    tracing::error!(%error, "results and assignments are delayed until the task log cleaner frees space");
                     return;
                 }
                 Err(error) => return self.fail(error.to_string()),
@@ -146,9 +146,7 @@ impl Driver {
             Release::Effect(Effect::DeleteOutputs(outputs)) => self.core.delete_outputs(outputs),
             Release::Effect(Effect::DeleteBody(body)) => {
                 let log = Arc::clone(&self.parts.log);
-                self.spawn("the removal of a payload", async move {
-                    Done::BodyDeleted(log.delete_body(body).await)
-                });
+                self.spawn("payload removal", async move { Done::BodyDeleted(log.delete_body(body).await) });
             }
         }
     }
@@ -157,7 +155,7 @@ impl Driver {
     /// that the result is unknown.
     pub(super) fn fail(&mut self, why: String) {
         if !std::mem::replace(&mut self.broken, true) {
-            tracing::error!(why, "the dispatcher can do nothing more in this term");
+            tracing::error!(why, "dispatcher failed and cannot continue in this term");
             self.parts.failed.send_replace(Some(why));
         }
         self.groups.clear();

@@ -56,7 +56,10 @@ impl Driver {
         let unrecorded = view.finished_ms.is_some_and(|at| at > self.committed_ms);
         if self.refusing.is_some() && unrecorded {
             (view.state, view.finished_ms) = (TaskState::Running, None);
-            view.note = Some("it has ended, and that counts once ZooKeeper takes writes again".to_owned());
+            view.note = Some(
+                "the task has finished; the result will be recorded when ZooKeeper accepts writes again"
+                    .to_owned(),
+            );
         }
         view
     }
@@ -226,7 +229,7 @@ impl Driver {
             self.parts.metrics.refused(Refusal::Busy, tasks.len());
             let _ = reply.send(Err(ApiError::new(
                 proto::api::ApiErrorKind::Full,
-                "too many large payloads are being written: nothing was queued, submit it again later",
+                "too many large payloads are being written; nothing was queued. Try again later",
             )));
             return;
         }
@@ -241,7 +244,7 @@ impl Driver {
             }
         }
         let log = Arc::clone(&self.parts.log);
-        self.spawn("the writing of payloads", async move {
+        self.spawn("a payload write", async move {
             let mut result = Ok(());
             for (index, key, data) in wanted {
                 match log.put_body(key, data).await {
@@ -308,8 +311,8 @@ impl Driver {
             } else {
                 Err(ApiError::new(
                     proto::api::ApiErrorKind::Unknown,
-                    "the leader's lease ended before its answer: it is not known whether it was done; ask again with \
-                     the same id",
+                    "the leader's lease expired before it responded; the request may have been \
+                     executed. Retry with the same ID",
                 ))
             };
             let _ = reply.send(answer); // The caller may have given up.
@@ -329,15 +332,18 @@ impl Driver {
         }
         let answer = if tasks.len() > crate::watch::WATCHED_MAX {
             let max = crate::watch::WATCHED_MAX;
-            Err(ApiError::new(Invalid, format!("{} tasks, the limit of one call is {max}", tasks.len())))
+            Err(ApiError::new(
+                Invalid,
+                format!("too many tasks in one request: {} (limit {max})", tasks.len()),
+            ))
         } else if let Some((id, _)) = tasks.iter().find(|(id, _)| self.core.db().state_of(*id).is_none()) {
-            Err(ApiError::new(NotFound, format!("there is no task {id}")))
+            Err(ApiError::new(NotFound, format!("task {id} not found")))
         } else if patience.is_zero()
             || tasks.iter().any(|(id, known)| self.core.db().has_changed(*id, *known))
         {
             Ok(self.views(&tasks))
         } else if self.watchers.is_full(tasks.len()) {
-            Err(ApiError::new(Full, "too many calls wait for tasks: ask again later"))
+            Err(ApiError::new(Full, "too many requests are waiting for tasks; try again later"))
         } else {
             return self.watchers.insert(tasks, now.at + patience, reply);
         };

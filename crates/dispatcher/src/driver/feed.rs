@@ -59,8 +59,10 @@ impl Driver {
             Ok(_) => match self.journal.follow(now.at + patience, reply, Reply::is_closed) {
                 Ok(()) => return,
                 Err(reply) => {
-                    let error =
-                        ApiError::new(ApiErrorKind::Full, "too many calls wait for changes: ask again later");
+                    let error = ApiError::new(
+                        ApiErrorKind::Full,
+                        "too many requests are waiting for changes; try again later",
+                    );
                     let _ = reply.send(Err(error));
                     return;
                 }

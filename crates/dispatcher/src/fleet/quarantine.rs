@@ -115,16 +115,16 @@ impl Fleet {
         let begun = self.change(node, now.at, |runner| {
             let (address, error) = (&runner.address, &error[..error.floor_char_boundary(ERROR_BYTES_MAX)]);
             let fault = NodeFault {
-                words: format!("is quarantined because calls from the leader to {address} fail: {error}"),
-                remedy: format!(
-                    "check the firewall, the routes and the MTU between the leader and {address}"
+                words: format!(
+                    "is quarantined because requests from the leader to {address} are failing: {error}"
                 ),
+                remedy: format!("check firewalls, routes and MTU between the leader and {address}"),
                 since_ms: now.wall_ms,
             };
             runner.quarantine.begin(now.at, fault)
         });
         if begun == Some(true) {
-            tracing::warn!(%node, error, "the node is quarantined: it gets no tasks until a probe reaches it");
+            tracing::warn!(%node, error, "node quarantined; it receives no tasks until a probe succeeds");
             self.ask_due.insert(node.clone());
         }
     }
@@ -144,7 +144,7 @@ impl Fleet {
     /// Records a successful query to a node. If it included a probe, the node's quarantine ends.
     pub(crate) fn reached(&mut self, node: &NodeId, probed: bool, now: Instant) {
         if self.change(node, now, |runner| runner.quarantine.reached(now, probed)) == Some(true) {
-            tracing::info!(%node, "a probe has reached the node: its quarantine ends");
+            tracing::info!(%node, "probe succeeded; node released from quarantine");
         }
     }
 }

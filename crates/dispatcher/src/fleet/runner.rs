@@ -161,7 +161,7 @@ impl Runner {
         let of_secrets = || offered.get(secret::FLAG).filter(|_| ability.starts_with(secret::FLAG));
         match offered.get(ability).or_else(of_secrets) {
             Some(why) => Some(why.as_str()).filter(|why| !why.is_empty()),
-            None => Some("its release does not know that"),
+            None => Some("not supported by the node's release"),
         }
     }
 

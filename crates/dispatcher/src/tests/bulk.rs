@@ -43,7 +43,7 @@ async fn an_order_is_for_those_that_match_and_for_no_more_than_expected() {
     let stale = BulkOrder { expect: Some(19), ..cancel.clone() };
     let error = handle.bulk(stale).await.expect_err("one more than expected");
     assert_eq!(error.kind, ApiErrorKind::Conflict);
-    assert!(error.message.starts_with("20 tasks match, and at most 19"), "{error}");
+    assert!(error.message.starts_with("20 tasks match, but at most 19"), "{error}");
     let counts = handle.stats().await.expect("it leads").1;
     assert_eq!(counts, [(TaskState::Queued, 19), (TaskState::Running, 2)], "nothing was changed");
 
@@ -107,8 +107,11 @@ async fn a_retry_that_is_repeated_retries_nothing_twice() {
     assert_eq!((again.matched, again.done), (0, 0));
 
     for (change, wanted) in [
-        (vec![TaskState::Succeeded], "retry is for tasks that ended without success, so none is succeeded"),
-        (vec![TaskState::Failed, TaskState::Queued], "so none is queued"),
+        (
+            vec![TaskState::Succeeded],
+            "retry applies only to tasks that finished unsuccessfully; remove state succeeded",
+        ),
+        (vec![TaskState::Failed, TaskState::Queued], "remove state queued"),
     ] {
         retry.filter.states = change;
         let error = term.handle.bulk(retry.clone()).await.expect_err("it can match nothing");
@@ -117,7 +120,7 @@ async fn a_retry_that_is_repeated_retries_nothing_twice() {
     let mut cancel = order(BulkAction::Cancel, "scrub");
     cancel.filter.state = Some(TaskState::Dead);
     let error = term.handle.bulk(cancel.clone()).await.expect_err("it can match nothing");
-    assert!(error.message.contains("tasks that have not ended, so none is dead"), "{error}");
+    assert!(error.message.contains("unfinished tasks; remove state dead"), "{error}");
     cancel.filter = ListFilter { limit: Some(5), ..ListFilter::default() };
-    assert!(term.handle.bulk(cancel).await.is_err_and(|error| error.message.contains("leave limit")));
+    assert!(term.handle.bulk(cancel).await.is_err_and(|error| error.message.contains("omit limit")));
 }

@@ -46,7 +46,7 @@ async fn followers_are_woken_by_what_has_committed_and_see_no_arguments() {
     let handle = &term.handle;
     assert!(runners[0].beat(handle).await);
     let first = handle.changes(None, SOON).await.expect("it leads");
-    assert_eq!((words(&first), first.next.as_str()), (vec!["leader leads (epoch 7)"], "7.1"));
+    assert_eq!((words(&first), first.next.as_str()), (vec!["leader is the leader (epoch 7)"], "7.1"));
     let began = tokio::time::Instant::now();
     let none = handle.changes(Some(first.next.clone()), Duration::from_secs(2)).await.expect("it leads");
     assert_eq!((none.changes.len(), none.next.as_str(), none.reset), (0, "7.1", false));
@@ -80,7 +80,7 @@ async fn followers_are_woken_by_what_has_committed_and_see_no_arguments() {
     let (_, after) = follow(handle, after, "scrub-v: 30 tasks were submitted").await;
     let said = Said { by: Some("ada".into()), reason: Some("new disks".into()), at_ms: 0 };
     handle.operate(OperateOrder::Pause { said }).await.expect("paused");
-    follow(handle, after, "the cluster is paused by ada (new disks)").await;
+    follow(handle, after, "the cluster was paused by ada (new disks)").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -116,7 +116,7 @@ async fn a_new_leader_begins_with_what_ended_last_and_says_that_it_is_another() 
     assert!(changes.reset);
     let told = words(&changes);
     assert!(told[0].starts_with("nightly failed on n") && told[0].ends_with(": exit 3"), "{told:?}");
-    assert_eq!(told[1], "leader leads (epoch 2)");
+    assert_eq!(told[1], "leader is the leader (epoch 2)");
     assert_eq!((changes.changes[1].what, changes.next.as_str()), (Subject::Leader, "2.2"));
 
     // A node falls silent, comes back, and another one leaves.
@@ -129,12 +129,12 @@ async fn a_new_leader_begins_with_what_ended_last_and_says_that_it_is_another() 
         runners[0].beat(&term.handle).await;
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let (said, after) = follow(&term.handle, changes.next, "n2 is not heard of").await;
-    assert_eq!(said, ["n2 is not heard of"], "those that were there are no news");
+    let (said, after) = follow(&term.handle, changes.next, "n2 is not sending heartbeats").await;
+    assert_eq!(said, ["n2 is not sending heartbeats"], "those that were there are no news");
     runners[1].beat(&term.handle).await;
-    let (_, after) = follow(&term.handle, after, "n2 is heard of again").await;
+    let (_, after) = follow(&term.handle, after, "n2 is sending heartbeats again").await;
     term.members.send_replace(members_of(&runners[..1]));
-    follow(&term.handle, after, "n2 has left the cluster").await;
+    follow(&term.handle, after, "n2 left the cluster").await;
 
     // Followers of a leader that stops are sent on.
     let end = term.handle.changes(None, SOON).await.expect("it leads").next;

@@ -175,7 +175,7 @@ async fn a_workload_is_refused_before_it_is_committed() {
     assert!(notes[0].starts_with("quota.unheard-of: no node runs"), "{notes:?}");
     log.state().room = 10;
     let full = term.handle.examine(workload(&[("a", "@daily")], &[])).await.expect("examined").refusals;
-    assert!(full.concat().contains("budget is used up"), "{full:?}");
+    assert!(full.concat().contains("budget is exhausted"), "{full:?}");
     // What cannot be done is said, and tried again.
     let left = term
         .handle
@@ -190,7 +190,7 @@ async fn a_workload_is_refused_before_it_is_committed() {
     let kinds: Vec<_> = (0..2_001).map(|n| format!("kind-{n}")).collect();
     let kinds: Vec<_> = kinds.iter().map(|kind| (&**kind, 1)).collect();
     let many = term.handle.examine(workload(&[], &kinds)).await.expect("examined").refusals;
-    assert!(many.len() == 1 && many[0].contains("at most 2000 are allowed"), "{many:?}");
+    assert!(many.len() == 1 && many[0].contains("the limit is 2000"), "{many:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -42,9 +42,9 @@ async fn a_hook_knows_what_failed_and_has_none_itself() {
         }
         assert!(payload.env["FAILED_TASK_REASON"].contains("exit 3"), "{payload:?}");
         let why = handle.why(attempt.task.to_string()).await.expect("it exists").reason;
-        assert!(why.contains(&format!("because task {id} failed")), "{why}");
+        assert!(why.contains(&format!("on-failure hook of task {id}")), "{why}");
         let why = handle.why(id.to_string()).await.expect("it exists").reason;
-        assert!(why.contains(&format!("is task {}, which is running", attempt.task)), "{why}");
+        assert!(why.contains(&format!("on-failure hook: task {} (running)", attempt.task)), "{why}");
         hooks.insert(attempt.task);
         // It is retried, and then that is all.
         for _ in 0..=2 {

@@ -35,7 +35,10 @@ async fn a_node_with_a_full_disk_costs_no_task_anything() {
         let view = until(&term.handle, &runners, id, |view| view.state.is_final()).await;
         assert_eq!(view.state, TaskState::Succeeded, "{view:#?}");
         for end in ends(&view).iter().rev().skip(1) {
-            assert!(end.contains("No space left") && end.ends_with("it does not count"), "{end}");
+            assert!(
+                end.contains("No space left") && end.ends_with("does not count toward the attempt limit"),
+                "{end}"
+            );
         }
     }
 }
@@ -65,7 +68,7 @@ async fn a_task_waits_while_no_node_is_fit_and_ends_after_ten_that_were_not() {
     let view = until(&term.handle, &runners, id, |view| view.state.is_final()).await;
     assert_eq!((view.state, runners[0].state().started.len()), (TaskState::Dead, 10));
     let note = view.note.expect("it says why");
-    assert!(note.starts_with("10 attempts in a row") && note.contains("No space left"), "{note}");
+    assert!(note.starts_with("10 consecutive attempts") && note.contains("No space left"), "{note}");
     assert!(began.elapsed() > Duration::from_secs(60), "what costs nothing backs off");
     // Asked for again, it has all its chances again.
     runners[0].state().full = false;
@@ -113,7 +116,10 @@ async fn planned_stops_cost_nothing_until_there_are_too_many_in_a_row() {
         runners[0].end(attempt, AttemptEnd::Lost { reason: NODE_STOPPED.to_owned() });
         stops += 1;
         if stops == 12 {
-            assert!(ends(&view).iter().all(|end| end.ends_with("it does not count")), "{view:#?}");
+            assert!(
+                ends(&view).iter().all(|end| end.ends_with("does not count toward the attempt limit")),
+                "{view:#?}"
+            );
         }
     };
     assert_eq!((view.state, stops), (TaskState::Dead, 20));
@@ -152,7 +158,7 @@ async fn a_task_with_a_user_runs_where_that_is_allowed_and_fails_where_it_is_now
     let view = until(&term.handle, &runners, id, |view| view.state.is_final()).await;
     assert_eq!((view.state, view.attempt_count), (TaskState::Failed, 0));
     let note = view.note.expect("it says why");
-    assert!(note.contains("\"root\"") && note.contains("each of n1, n2 and n3"), "{note}");
+    assert!(note.contains("\"root\"") && note.contains("checked n1, n2 and n3"), "{note}");
     assert!(began.elapsed() < Duration::from_secs(10));
 
     // The only node that could is away, and its task waits for it, also under the next leader.
@@ -200,9 +206,9 @@ async fn processes_that_a_node_may_not_end_are_named_and_outlive_its_fence() {
     let state = async |id: TaskId| term.handle.show(id.to_string()).await.expect("it exists").state;
     assert_eq!((state(ids[0]).await, state(ids[1]).await), (TaskState::Running, TaskState::Queued));
     let said = term.handle.why(ids[0].to_string()).await.expect("it exists");
-    assert!(said.reason.contains(&left) && said.reason.contains("does not answer"), "{said:?}");
+    assert!(said.reason.contains(&left) && said.reason.contains("no longer responding"), "{said:?}");
     assert!(
-        said.remedy.is_some_and(|remedy| remedy.ends_with(&format!("taskd task cancel {}, twice", ids[0])))
+        said.remedy.is_some_and(|remedy| remedy.ends_with(&format!("taskd task cancel {} twice", ids[0])))
     );
     for expected in [TaskState::Cancelling, TaskState::Cancelled] {
         let view = term.handle.cancel(ids[0].to_string()).await.expect("it exists");
@@ -236,7 +242,7 @@ async fn a_command_runs_where_its_node_can_do_what_it_asks_for() {
     }
     let view = until(&term.handle, &runners, id, |view| view.state.is_final()).await;
     let note = view.note.expect("it says why");
-    assert!(note.contains("--task-processes-max (n1 and n2: its release does not know that)"), "{note}");
+    assert!(note.contains("--task-processes-max (n1 and n2: not supported by the node's release)"), "{note}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -261,7 +261,7 @@ async fn a_lost_node_is_fenced_before_its_task_runs_elsewhere() {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let why = term.handle.why(id.to_string()).await.expect("it exists");
-    assert!(why.reason.contains("n1") && why.reason.contains("its right to run ends in"), "{why:?}");
+    assert!(why.reason.contains("n1") && why.reason.contains("the node's fence expires in"), "{why:?}");
     let view = until(&term.handle, alive, id, |view| view.attempt_count == 2).await;
     assert!(last_answered.elapsed() >= FENCE, "{:?}", last_answered.elapsed());
     assert!(last_answered.elapsed() < FENCE + Duration::from_secs(2), "{:?}", last_answered.elapsed());
@@ -295,7 +295,7 @@ async fn without_the_lease_nothing_is_granted_and_with_it_again_work_goes_on() {
     let refused = term.handle.submit(vec![task(3, "noop")]).await.map_err(|error| error.kind);
     assert_eq!(refused, Err(ApiErrorKind::NoLeader));
     let why = term.handle.why(second.to_string()).await.expect("it exists");
-    assert!(why.reason.contains("lost touch"), "{why:?}");
+    assert!(why.reason.contains("lost contact"), "{why:?}");
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(runners[0].state().started.len(), 1);
 
@@ -335,7 +335,10 @@ async fn cancelled_means_gone() {
     until(&term.handle, &runners, running, |_| runners[0].state().started.len() == 1).await;
     let queued = submit(&term.handle, task(2, "wait")).await;
     let why = term.handle.why(queued.to_string()).await.expect("it exists");
-    assert!(why.reason.contains("all 1 slots") && why.reason.contains("0 tasks are ahead"), "{why:?}");
+    assert!(
+        why.reason.contains("all 1 slots") && why.reason.contains("tasks ahead in the queue: 0"),
+        "{why:?}"
+    );
 
     let state =
         |view: Result<TaskView, proto::api::ApiError>| view.map(|view| view.state).map_err(|e| e.kind);

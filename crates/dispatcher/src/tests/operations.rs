@@ -79,7 +79,7 @@ async fn a_drained_node_gets_nothing_and_what_runs_there_moves_at_the_deadline_a
     }
     beat(&term.handle, &runners).await;
     let unknown = term.handle.operate(drain("n7", None)).await.expect_err("it is no member");
-    assert!(unknown.message.contains("members are n1, n2"), "{unknown}");
+    assert!(unknown.message.contains("members: n1, n2"), "{unknown}");
 
     let now = operate(&term.handle, drain("n1", Some(60_000))).await;
     assert_eq!((state_of(&now, "n1"), state_of(&now, "n2")), (NodeState::Draining, NodeState::Ready));
@@ -87,7 +87,7 @@ async fn a_drained_node_gets_nothing_and_what_runs_there_moves_at_the_deadline_a
     let view = until(&term.handle, &runners, later, is(TaskState::Running)).await;
     assert_eq!(node_of(&view), "n2", "n1 has more free slots and is drained");
     let (reason, remedy) = why(&term.handle, ids[1]).await;
-    assert!(reason.contains("runs on node n1; n1 is drained by ops 0 s ago (new disks): in "), "{reason}");
+    assert!(reason.contains("is running on node n1; n1 was drained by ops 0 s ago (new disks): the attempt will be terminated and rescheduled in "), "{reason}");
     assert_eq!(remedy.as_deref(), Some("taskd node undrain n1"));
     // One ends by itself before the deadline, and succeeds.
     let first = runners[0].state().started[0];
@@ -114,7 +114,11 @@ async fn a_drained_node_gets_nothing_and_what_runs_there_moves_at_the_deadline_a
     let waits = submit(&term.handle, task(5, "noop")).await;
     beat(&term.handle, &runners).await;
     let (reason, remedy) = why(&term.handle, waits).await;
-    assert!(reason.starts_with("n1 is drained by ops") && reason.contains("so is the other one"), "{reason}");
+    assert!(
+        reason.starts_with("n1 was drained by ops")
+            && reason.contains("the other eligible node is also drained"),
+        "{reason}"
+    );
     assert_eq!(remedy.as_deref(), Some("taskd node undrain n1"));
     let done = term.handle.operate(undrain("n1")).await.expect("it is carried out");
     assert!(done.changed);
@@ -183,7 +187,7 @@ async fn nothing_starts_while_the_cluster_is_paused_and_what_is_submitted_is_not
         }
         let (reason, remedy) = why(handle, waits).await;
         assert!(
-            reason.starts_with("the cluster is paused by ops") && reason.contains("(new disks)"),
+            reason.starts_with("the cluster was paused by ops") && reason.contains("(new disks)"),
             "{reason}"
         );
         assert_eq!(remedy.as_deref(), Some("taskd cluster resume"));
@@ -226,13 +230,13 @@ async fn quotas_limit_what_runs_and_refuse_what_may_not_wait_and_say_so() {
     };
     let error = refused(6).await;
     assert_eq!(error.kind, ApiErrorKind::Full);
-    let words = ["3 tasks of kind \"wait\" wait, and its quota is 3", "taskd quota set wait --queued N"];
+    let words = ["3 tasks of kind \"wait\" are waiting (limit 3)", "taskd quota set wait --queued N"];
     assert!(words.iter().all(|word| error.message.contains(word)), "{error}");
     // Others are not concerned, and are not held up.
     let other = submit(&term.handle, task(7, "noop")).await;
     until(&term.handle, &runners, other, is(TaskState::Succeeded)).await;
     let (reason, remedy) = why(&term.handle, ids[2]).await;
-    assert_eq!(reason, "2 tasks of kind \"wait\" run, and its quota is 2");
+    assert_eq!(reason, "quota reached: 2 tasks of kind \"wait\" are running (limit 2)");
     assert_eq!(remedy.as_deref(), Some("taskd quota set wait --running N"));
     let view = term.handle.operations().await.expect("it leads").quotas.remove(0);
     assert_eq!((view.running, view.queued), (2, 3));
@@ -264,7 +268,7 @@ async fn quotas_limit_what_runs_and_refuse_what_may_not_wait_and_say_so() {
     }
     assert_eq!(runners.iter().map(running).collect::<Vec<_>>(), [2, 2]);
     let (reason, remedy) = why(&term.handle, ids[7]).await;
-    assert!(reason.contains("2 tasks of kind \"wait\" run on each node that could run it"), "{reason}");
+    assert!(reason.contains("every eligible node is running 2 tasks of kind \"wait\""), "{reason}");
     assert_eq!(remedy.as_deref(), Some("taskd quota set wait --per-node N"));
 
     // Bytes.
@@ -275,7 +279,7 @@ async fn quotas_limit_what_runs_and_refuse_what_may_not_wait_and_say_so() {
     large.id = TaskId::from_u128(22 << 96);
     match term.handle.submit(vec![large]).await.expect("answered").pop() {
         Some(Submitted::Refused(error)) => {
-            assert!(error.message.contains("have 30 bytes, this one has 30, and its quota is 40"), "{error}");
+            assert!(error.message.contains("use 30 of 40 bytes, and this payload needs 30"), "{error}");
         }
         other => panic!("{other:?}"),
     }
@@ -315,7 +319,7 @@ async fn tasks_run_where_they_have_to_and_where_they_would_rather() {
     assert!(reason.contains("carries disk=ssd, zone=a") && remedy.is_some(), "{reason}");
     let huge = submit(handle, placed(12, "noop", Placing { slots: 10, ..Placing::default() })).await;
     let (reason, _) = why(handle, huge).await;
-    assert!(reason.contains("takes 10 slots of one node") && reason.contains("more than 9"), "{reason}");
+    assert!(reason.contains("needs 10 slots on one node") && reason.contains("more than 9"), "{reason}");
 
     let spread = Placing { spread: Some("copies".into()), ..Placing::default() };
     let mut nodes = Vec::new();
@@ -359,7 +363,7 @@ async fn a_task_that_takes_many_slots_is_not_starved() {
             let (reason, _) = why(handle, heavy).await;
             assert!(
                 reason.contains(&format!(
-                    "takes 3 slots of one node, and no node that could run it has more than {ended} free"
+                    "needs 3 slots on one node, but no eligible node has more than {ended} free"
                 )),
                 "{reason}"
             );

@@ -109,7 +109,10 @@ async fn every_tick_is_one_task_under_every_leader() {
     let task = &ticks[&last];
     assert_eq!(task.spec.name.as_deref(), Some(format!("nightly@1970-01-01T00:00:{last}Z").as_str()));
     let why = term.handle.why(task.id.to_string()).await.expect("it exists").reason;
-    assert!(why.contains(&format!("the tick of 1970-01-01T00:00:{last}Z of schedule nightly")), "{why}");
+    assert!(
+        why.contains(&format!("created by schedule nightly for the tick at 1970-01-01T00:00:{last}Z")),
+        "{why}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -189,7 +192,7 @@ async fn the_wall_clock_jumps_and_no_tick_comes_twice() {
     at(&clock, &term.handle, &runners, 330).await;
     assert_eq!(seconds(&term.handle).await.len(), 5);
     let trouble = shown(&term.handle).await.trouble.expect("something is the matter");
-    assert!(trouble.contains("waits until 1970-01-01T00:13:00Z"), "{trouble}");
+    assert!(trouble.contains("suspended until 1970-01-01T00:13:00Z"), "{trouble}");
     let ahead = async |term: &Term| term.handle.operations().await.expect("answered").schedules_ahead;
     let expected = SchedulesAhead { first: name(), count: 1, until_ms: 780_000 };
     assert_eq!(ahead(&term).await, Some(expected));
@@ -265,7 +268,7 @@ async fn ticks_overlap_or_are_skipped_or_take_over() {
                 );
                 assert_eq!(view.counts.overlapped, 2);
                 let why = handle.why(first.to_string()).await.expect("it exists").reason;
-                assert!(why.contains("the 2 ticks after it were skipped"), "{why}");
+                assert!(why.contains("the next 2 ticks were skipped"), "{why}");
                 let attempt = *runners[0].state().running.keys().next().expect("it runs");
                 runners[0].end(attempt, good.clone());
                 at(&clock, handle, &runners, 242).await;
@@ -386,7 +389,7 @@ async fn what_cannot_be_is_refused_and_what_has_no_room_comes_later() {
         (with(&|spec| spec.zone = "Mars".to_owned()), "\"Mars\" is no time zone"),
         (
             with(&|spec| spec.task.payload = vec![0; 65]),
-            "the payload has 65 bytes, and a schedule keeps at most 64",
+            "the payload is 65 bytes, but a schedule allows at most 64",
         ),
         (with(&|spec| spec.task.kind = "none".to_owned()), "no node runs tasks of kind \"none\""),
         (
@@ -414,7 +417,7 @@ async fn what_cannot_be_is_refused_and_what_has_no_room_comes_later() {
     at(&clock, &term.handle, &runners, 70).await;
     assert_eq!(seconds(&term.handle).await, [0_u64; 0]);
     let trouble = shown(&term.handle).await.trouble.expect("something is the matter");
-    assert!(trouble.contains("no room"), "{trouble}");
+    assert!(trouble.contains("cannot create the task"), "{trouble}");
     log.state().room = 1 << 20;
     at(&clock, &term.handle, &runners, 73).await;
     assert_eq!(seconds(&term.handle).await, [60]);

@@ -45,7 +45,7 @@ async fn a_task_starts_at_its_time_also_under_the_next_leader() {
     tokio::time::sleep(Duration::from_secs(20)).await;
     assert_eq!(term.handle.show(id.to_string()).await.map(|view| view.state), Ok(TaskState::Scheduled));
     let said = why(&term.handle, id).await;
-    assert!(said.contains("not before 40.0 s from now"), "{said}");
+    assert!(said.contains("start in 40.0 s at the earliest"), "{said}");
     drop(term);
     let term = lead(&log, clock, 2, &runners).await;
     until(&term.handle, &runners, id, is(TaskState::Succeeded)).await;
@@ -71,7 +71,7 @@ async fn a_graph_runs_in_order_and_what_cannot_be_is_cancelled_and_says_why() {
     assert!(answers.iter().all(|answer| matches!(answer, Submitted::Accepted { .. })), "{answers:?}");
     until(&term.handle, &runners, id(1), is(TaskState::Running)).await;
     let said = why(&term.handle, id(2)).await;
-    assert!(said.contains(&format!("once task {} succeeds, which is running", id(1))), "{said}");
+    assert!(said.contains(&format!("until task {} succeeds (currently running)", id(1))), "{said}");
     assert_eq!(runners[0].state().started.len(), 1, "the others wait");
 
     // A leader that comes to power meanwhile knows what is left to wait for.
@@ -85,9 +85,9 @@ async fn a_graph_runs_in_order_and_what_cannot_be_is_cancelled_and_says_why() {
     for (cancelled, because) in [(4, 2), (5, 4)] {
         let view = term.handle.show(id(cancelled).to_string()).await.expect("it exists");
         assert_eq!((view.state, view.attempt_count), (TaskState::Cancelled, 0));
-        let state = if because == 2 { "failed" } else { "cancelled" };
+        let state = if because == 2 { "failed" } else { "finished in state cancelled" };
         let said = why(&term.handle, id(cancelled)).await;
-        assert!(said.contains(&format!("task {} succeeds, and that is {state}", id(because))), "{said}");
+        assert!(said.contains(&format!("dependency {} {state}", id(because))), "{said}");
     }
     // What has ended before counts at once, either way.
     submit(&term.handle, with(7, "noop", after(id(2), Condition::Failure))).await;
@@ -98,7 +98,7 @@ async fn a_graph_runs_in_order_and_what_cannot_be_is_cancelled_and_says_why() {
     match term.handle.submit(vec![unknown]).await.expect("answered").pop() {
         Some(Submitted::Refused(error)) => {
             assert_eq!(error.kind, ApiErrorKind::Invalid);
-            assert!(error.message.contains("not known here"), "{error}");
+            assert!(error.message.contains("not found"), "{error}");
         }
         other => panic!("{other:?}"),
     }
@@ -117,7 +117,7 @@ async fn locks_and_limits_hold_until_nothing_runs_any_more_and_do_not_hold_up_ot
     let other = submit(&term.handle, with(3, "noop", under("tape", 1))).await;
     until(&term.handle, &runners, other, is(TaskState::Succeeded)).await;
     let said = why(&term.handle, second).await;
-    assert!(said.contains(&format!("\"disk\" is locked by task {first}")), "{said}");
+    assert!(said.contains(&format!("lock \"disk\" is held by task {first}")), "{said}");
 
     // Its node is gone: the lock is not, whatever its policy, before its right to run has ended.
     let at = usize::from(runners[1].state().running.keys().any(|attempt| attempt.task == first));
@@ -163,7 +163,7 @@ async fn whoever_waits_for_longer_than_it_may_ends_and_what_no_retry_helps_is_no
     let hurry = Rules { queue_timeout_ms: Some(5_000), ..Rules::default() };
     let hurried = submit(&term.handle, with(2, "noop", hurry.clone())).await;
     let view = until(&term.handle, &runners, hurried, is(TaskState::TimedOut)).await;
-    assert_eq!(view.note.as_deref(), Some("it waited for a slot for 5s, its queue timeout"));
+    assert_eq!(view.note.as_deref(), Some("queue timeout exceeded: no slot became available within 5s"));
     let waited = view.finished_ms.unwrap_or(0) - view.submitted_ms;
     assert!((5_000..6_000).contains(&waited), "{waited}");
 

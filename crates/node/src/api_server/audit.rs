@@ -39,7 +39,7 @@ impl ApiServer {
             tokio::join!(tokio::time::timeout(MEMBER_WITHIN, own), self.ask_members(&filter, &mut pages));
         match own {
             Ok(page) => pages.add(page),
-            Err(_) => pages.miss(self.options.node.clone(), "could not read its audit log in time"),
+            Err(_) => pages.miss(self.options.node.clone(), "timed out reading its audit log"),
         }
         pages.finish()
     }
@@ -50,7 +50,7 @@ impl ApiServer {
         let Some(view) = self.node_state.view() else { return };
         for absent in &view.absent {
             if filter.since_ms.is_none_or(|since| since <= absent.since_ms) {
-                pages.miss(absent.node.clone(), "does not run");
+                pages.miss(absent.node.clone(), "is not running");
             }
         }
     }
@@ -65,7 +65,7 @@ impl ApiServer {
         let answers = stream::iter(silent.clone())
             .map(|(address, node)| async move {
                 let answer = tokio::time::timeout(MEMBER_WITHIN, self.ask_audit(&address, filter)).await;
-                (address, node, answer.unwrap_or_else(|_| Err("did not answer in time".to_owned())))
+                (address, node, answer.unwrap_or_else(|_| Err("did not respond in time".to_owned())))
             })
             .buffer_unordered(MEMBERS_AT_ONCE)
             .take_until(tokio::time::sleep(MEMBERS_WITHIN));
@@ -78,7 +78,7 @@ impl ApiServer {
             }
         }
         for node in silent.into_values() {
-            pages.miss(node, "did not answer in time");
+            pages.miss(node, "did not respond in time");
         }
     }
 
@@ -89,13 +89,13 @@ impl ApiServer {
             .peers
             .api_and_release(address)
             .await
-            .map_err(|error| format!("cannot be reached: {error}"))?;
+            .map_err(|error| format!("is unreachable: {error}"))?;
         if is_older(&release, SINCE) {
-            return Err(format!("runs taskd {release}, which keeps no audit log: upgrade it to {VERSION}"));
+            return Err(format!("runs taskd {release}, which has no audit log; upgrade it to {VERSION}"));
         }
         let mut context = tarpc::context::current();
         context.deadline = std::time::Instant::now() + MEMBER_WITHIN;
         let answer = client.audit(context, Via::Peer, filter.clone()).await;
-        answer.map_err(|error| format!("did not answer: {error}"))?.map_err(|error| error.message)
+        answer.map_err(|error| format!("did not respond: {error}"))?.map_err(|error| error.message)
     }
 }

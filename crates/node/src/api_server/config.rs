@@ -21,8 +21,9 @@ use super::vips::{read_failed, store_failed};
 use crate::settler::aside;
 
 /// Said of schedules and quotas if no leader could bring them in line with a revision. The revision holds all the same.
-const PENDING: &str = "its schedules and quotas follow as soon as a node leads, without another apply. Until then the old ones \
-                       hold: taskd cluster status says why none leads, taskd config diff FILE what is left to do";
+const PENDING: &str = "schedules and quotas will be applied automatically when a leader is elected. Until then, the \
+     previous ones remain in effect. Run taskd cluster status to see why there is no leader, and taskd \
+     config diff FILE to see the pending changes";
 
 /// Upper bound on the changes that an answer lists. More than 100 bytes can come with each, beside texts of the file.
 const CHANGES_MAX: usize = 10_000;
@@ -39,7 +40,9 @@ impl ApiServer {
         store.config_at(revision).await.map_err(|error| read_failed(&error))?.ok_or_else(|| {
             ApiError::new(
                 ApiErrorKind::NotFound,
-                format!("there is no revision {revision} (any more): taskd config history lists those that are kept"),
+                format!(
+                    "revision {revision} not found; run taskd config history to list the retained revisions"
+                ),
             )
         })
     }
@@ -175,7 +178,10 @@ impl ApiServer {
             warnings.extend(apart.err().map(|error| error.message));
             let pending = (has_workload && leader.is_none()).then(|| {
                 let revision = before.revision;
-                format!("no node leads, so schedules and quotas were only compared with the text of revision {revision}")
+                format!(
+                    "the cluster has no leader, so schedules and quotas were compared only with the text \
+                     of revision {revision}"
+                )
             });
             let changes = differences(&old, &new, drift);
             return Ok(Applied { revision: before.revision, changes, warnings, pending });
@@ -188,18 +194,18 @@ impl ApiServer {
         if applied.now.revision != applied.before.revision {
             // Not the changes themselves, which have arguments of commands.
             let (revision, changes) = (applied.now.revision, changes.len());
-            tracing::info!(revision, changes, owner, "a configuration of the cluster was applied");
+            tracing::info!(revision, changes, owner, "cluster configuration applied");
         }
         let pending = match leader {
             Some(_) => match self.options.settler.settle(again).await {
                 Ok(problems) if problems.is_empty() => None,
                 Ok(problems) => Some(format!(
-                    "not all of it could be done, and the leader tries again every few seconds:\n{}",
+                    "some changes could not be applied; the leader retries every few seconds:\n{}",
                     shortened(problems, NOTES_MAX).join("\n")
                 )),
                 Err(error) => Some(format!("{}; {PENDING}", error.message)),
             },
-            None => has_workload.then(|| format!("no node leads: {PENDING}")),
+            None => has_workload.then(|| format!("the cluster has no leader; {PENDING}")),
         };
         Ok(Applied { revision: applied.now.revision, changes, warnings, pending })
     }
@@ -255,9 +261,10 @@ impl ApiServer {
                 return Err(ApiError::new(
                     ApiErrorKind::Conflict,
                     format!(
-                        "nothing was changed: {address} cannot move from service {from} to {to} in one step, since a \
-                         node that has not seen the change may still have the address. Apply the file without \
-                         {address} in either service, wait {left} s, then apply it with {address} in {to}"
+                        "cannot move {address} from service {from} to {to} in one step, because a \
+                         node that has not received the change may still hold the address; nothing \
+                         was changed. Apply the file without {address} in either service, wait {left} \
+                         s, then apply it with {address} in {to}"
                     ),
                 ));
             }
@@ -280,7 +287,7 @@ impl ApiServer {
 }
 
 fn invalid(what: &str) -> ApiError {
-    ApiError::new(ApiErrorKind::Invalid, format!("the configuration cannot be applied:\n{what}"))
+    ApiError::new(ApiErrorKind::Invalid, format!("cannot apply the configuration:\n{what}"))
 }
 
 /// Returns what an apply changes in schedules and quotas, a line each.
@@ -322,7 +329,7 @@ fn config_failed(error: &ReadError) -> ApiError {
     if matches!(error, ReadError::Garbage(_)) {
         failed
             .message
-            .push_str("; one that can be read takes its place with: taskd config apply FILE --expect any");
+            .push_str("; to replace it with a valid configuration, run taskd config apply FILE --expect any");
     }
     failed
 }

@@ -67,24 +67,25 @@ impl CallKind {
     /// Returns the advice at the end of an error message, for a call whose answer was lost after the leader may have executed it.
     const fn after_a_loss(self) -> &'static str {
         match self {
-            Self::Read | Self::Watch => "ask again",
+            Self::Read | Self::Watch => "try again",
             Self::Write => {
-                "the request may have been executed. Check before you repeat it: taskd task list. Submitting again \
-                 with the same id is safe"
+                "the request may have been executed. Check with taskd task list before retrying; \
+                 resubmitting with the same ID is safe"
             }
             Self::Schedule => {
-                "the request may have been executed. Check before you repeat it: taskd schedule list. Adding it again \
-                 is safe"
+                "the request may have been executed. Check with taskd schedule list before retrying; \
+                 adding the same schedule again is safe"
             }
             Self::Operate => {
-                "the request may have been executed. Check before you repeat it: taskd node list. Repeating it is safe"
+                "the request may have been executed. Check with taskd node list; repeating the \
+                 request is safe"
             }
             Self::Config => {
-                "the request may have been executed. Check before you repeat it: taskd config history. Applying the same \
-                 file again is safe"
+                "the request may have been executed. Check with taskd config history; applying the \
+                 same file again is safe"
             }
             Self::Lead => {
-                "the request may have been executed. Check before you repeat it: taskd cluster status"
+                "the request may have been executed. Check with taskd cluster status before retrying"
             }
             // Where the result shows depends on the order, which only the caller knows.
             Self::Vip => "the request may have been executed",
@@ -117,7 +118,7 @@ impl ApiServer {
             }
             match (via, node_state.leader_address()) {
                 (Via::Peer, _) => {
-                    let deposed = format!("node {} does not lead (any more)", self.options.node);
+                    let deposed = format!("node {} is not the leader", self.options.node);
                     if node_state.quorum().is_none_or(|quorum| !leads(&quorum)) {
                         return Err(ApiError::new(ApiErrorKind::NoLeader, deposed));
                     }
@@ -127,7 +128,7 @@ impl ApiServer {
                     match self.options.peers.api(&address).await {
                         Ok(client) => return Ok(Leader::There(client, *context, address)),
                         Err(error) => {
-                            trouble = Some(format!("the leader at {address} does not answer: {error}"));
+                            trouble = Some(format!("the leader at {address} is not responding: {error}"));
                         }
                     }
                 }
@@ -183,16 +184,16 @@ impl ApiServer {
 /// Returns the error for a call that found no leader and therefore changed nothing.
 pub(super) fn nothing_done(kind: CallKind, trouble: &str) -> ApiError {
     let end = match kind {
-        CallKind::Write => "nothing was queued or changed. Try again, or look at: taskd cluster status",
+        CallKind::Write => "nothing was queued or changed. Try again, or run taskd cluster status",
         CallKind::Lead | CallKind::Vip | CallKind::Schedule | CallKind::Operate | CallKind::Config => {
-            "nothing was changed. Try again, or look at: taskd cluster status"
+            "nothing was changed. Try again, or run taskd cluster status"
         }
         CallKind::Read | CallKind::Watch if trouble.contains(quorum::Rollback::PROBLEM) => {
-            "tasks cannot be shown until a leader serves. See: taskd cluster status"
+            "tasks cannot be shown until a leader is available. See taskd cluster status"
         }
         CallKind::Read | CallKind::Watch => {
-            "only the leader knows the tasks, so they cannot be shown until one serves. They are safe, and running \
-             ones go on. See: taskd cluster status"
+            "tasks cannot be shown until a leader is available. No tasks are lost, and running tasks \
+             continue. See taskd cluster status"
         }
     };
     ApiError::new(ApiErrorKind::NoLeader, format!("{trouble}; {end}"))
@@ -219,8 +220,8 @@ fn leads(quorum: &quorum::Handle) -> bool {
 pub(super) fn relay<T>(answer: Result<Result<T, ApiError>, RpcError>, kind: CallKind) -> Result<T, ApiError> {
     let lost = match answer {
         Ok(answer) => return answer,
-        Err(RpcError::DeadlineExceeded) => "the leader did not answer in time".to_owned(),
-        Err(error) => format!("the connection to the leader broke ({error})"),
+        Err(RpcError::DeadlineExceeded) => "timed out waiting for the leader".to_owned(),
+        Err(error) => format!("lost the connection to the leader ({error})"),
     };
     Err(ApiError::new(ApiErrorKind::Unknown, format!("{lost}; {}", kind.after_a_loss())))
 }

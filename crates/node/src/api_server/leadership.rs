@@ -29,8 +29,9 @@ impl ApiServer {
         let is_absent =
             self.node_state.view().is_none_or(|view| view.absent.iter().any(|absent| absent.node == *node));
         if released.attempts == 0 && !is_absent {
-            let message =
-                format!("no node {node} is missing or has unfinished attempts: see taskd cluster status");
+            let message = format!(
+                "node {node} is not missing and has no unfinished attempts; see taskd cluster status"
+            );
             return Err(ApiError::new(ApiErrorKind::NotFound, message));
         }
         Ok(released)
@@ -49,7 +50,7 @@ impl ApiServer {
                 let members: Vec<_> = members.iter().map(NodeId::as_str).collect();
                 return Err(ApiError::new(
                     ApiErrorKind::NotFound,
-                    format!("{to} is not a member of this cluster; members are {}", members.join(", ")),
+                    format!("{to} is not a member of this cluster (members: {})", members.join(", ")),
                 ));
             }
         }

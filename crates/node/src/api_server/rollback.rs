@@ -11,7 +11,7 @@ impl ApiServer {
         let Some(quorum) = self.node_state.quorum() else {
             return Err(ApiError::new(
                 ApiErrorKind::NoLeader,
-                "this node has not joined the cluster yet: taskd cluster status says why",
+                "this node has not joined the cluster yet; see taskd cluster status",
             ));
         };
         quorum.accept_rollback().await.map_err(|error| {

@@ -27,7 +27,7 @@ impl ApiServer {
         let Some(quorum) = self.node_state.quorum() else {
             return Err(ApiError::new(
                 ApiErrorKind::NoLeader,
-                "this node has not joined the cluster yet: taskd cluster status says why",
+                "this node has not joined the cluster yet; see taskd cluster status",
             ));
         };
         let mut finished =
@@ -73,7 +73,8 @@ impl ApiServer {
         let (are, them) = if away.len() == 1 { ("is", "it") } else { ("are", "them") };
         (!away.is_empty()).then(|| {
             format!(
-                "{} {are} away: start {them} with this release, an older one cannot join any more",
+                "{} {are} offline; start {them} with this release, because older releases can no \
+                 longer join",
                 names(away)
             )
         })

@@ -29,11 +29,13 @@ impl ApiServer {
         let node = &self.options.node;
         let message = if self.options.holds_vips {
             format!(
-                "the virtual IPs of {node} are starting or stopping: ask again, or another node with --addr"
+                "virtual IP management on {node} is starting or stopping; try again, or query another \
+                 node with --addr"
             )
         } else {
             format!(
-                "{node} takes no part in virtual IPs (vip.backend = \"off\"): ask another node with --addr"
+                "virtual IPs are disabled on {node} (vip.backend = \"off\"); query another node with \
+                 --addr"
             )
         };
         ApiError::new(ApiErrorKind::Conflict, message)
@@ -91,22 +93,21 @@ impl ApiServer {
         let left = context.deadline.saturating_duration_since(Instant::now()).saturating_sub(RETURN_TRIP);
         match tokio::time::timeout(left, handle.order(order)).await {
             Ok(done) => done.map_err(|error| order_failed(&error)),
-            Err(_) => Err(ApiError::new(
-                ApiErrorKind::Unknown,
-                "it was not finished in time, and may still be executed",
-            )),
+            Err(_) => {
+                Err(ApiError::new(ApiErrorKind::Unknown, "the request timed out and may still be executed"))
+            }
         }
     }
 
     async fn drain(&self, node: NodeId, why: String) -> Result<String, ApiError> {
         let drained = Drained { since_ms: self.options.clock.wall().0, why };
         let new = self.store()?.drain(&node, drained).await.map_err(|error| store_failed(&error))?;
-        Ok(if new { format!("{node} is drained") } else { format!("{node} was drained already") })
+        Ok(if new { format!("{node} is drained") } else { format!("{node} is already drained") })
     }
 
     async fn undrain(&self, node: NodeId) -> Result<String, ApiError> {
         let was = self.store()?.undrain(&node).await.map_err(|error| store_failed(&error))?;
-        Ok(if was { format!("{node} may hold services again") } else { format!("{node} was not drained") })
+        Ok(if was { format!("{node} can hold services again") } else { format!("{node} was not drained") })
     }
 
     /// Returns access to the documents about virtual IPs in ZooKeeper, such as their configuration.
@@ -115,8 +116,8 @@ impl ApiServer {
             ApiError::new(
                 ApiErrorKind::NoLeader,
                 format!(
-                    "{} has no session with the coordination service, so nothing was read or changed: taskd cluster status \
-                     says why",
+                    "{} has no session with the coordination service, so nothing was read or changed; \
+                     see taskd cluster status",
                     self.options.node
                 ),
             )
@@ -132,8 +133,8 @@ fn known(view: &vip::View) -> Result<&vip::View, ApiError> {
     let node = &view.node;
     let unknown = || {
         let what = format!(
-            "{node} does not know yet which virtual IPs there are: it has not read the configuration since its start. Ask \
-             another node with --addr; what it waits for: taskd cluster status"
+            "{node} has not loaded the virtual IP configuration since it started. Query another node \
+             with --addr, or run taskd cluster status to see the cause"
         );
         ApiError::new(ApiErrorKind::NoLeader, what)
     };
@@ -143,11 +144,11 @@ fn known(view: &vip::View) -> Result<&vip::View, ApiError> {
 fn no_such_service(service: &ServiceName, config: &Config) -> ApiError {
     let known: Vec<_> = config.services.keys().map(ServiceName::as_str).collect();
     let known = if known.is_empty() {
-        "none is configured".to_owned()
+        "no services are configured".to_owned()
     } else {
-        format!("there are {}", known.join(", "))
+        format!("configured services: {}", known.join(", "))
     };
-    ApiError::new(ApiErrorKind::NotFound, format!("there is no service {service}; {known}"))
+    ApiError::new(ApiErrorKind::NotFound, format!("service {service} not found; {known}"))
 }
 
 fn order_failed(error: &OrderError) -> ApiError {

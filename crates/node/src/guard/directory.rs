@@ -60,10 +60,7 @@ impl Directory {
         if let Ok(Some(user)) = tokio::time::timeout(within, answer).await {
             return user;
         }
-        tracing::debug!(
-            user = id,
-            "this machine does not tell the name of a user in time: see getent passwd"
-        );
+        tracing::debug!(user = id, "timed out looking up the user name; check getent passwd");
         let unnamed = User::unnamed(id);
         self.remember(unnamed.clone());
         unnamed

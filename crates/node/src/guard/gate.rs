@@ -201,40 +201,40 @@ impl Gate {
     pub(crate) fn status(&self) -> AccessStatus {
         let certified = self.is_certified();
         let Facts { listen, runs_as, .. } = &self.facts;
-        let runs = runs_as.as_ref().map(|user| format!(", and run commands as {user}")).unwrap_or_default();
+        let runs =
+            runs_as.as_ref().map(|user| format!("; commands run as {user} by default")).unwrap_or_default();
         let operators = self.operators().replace(" or ", " and ");
         let beyond = if certified || listen.ip().is_loopback() {
             ""
         } else {
-            "; programs on other machines can pose as nodes (node.insecure)"
+            "; processes on other machines can impersonate nodes (node.insecure)"
         };
         let (rules, words) = match &*self.mode() {
             Mode::Open if listen.ip().is_loopback() => (
                 "open".to_owned(),
-                format!(
-                    "OPEN: every user of this machine may do everything{runs}; to change that, set access.file"
-                ),
+                format!("OPEN: all local users have full access{runs}; to restrict access, set access.file"),
             ),
             Mode::Open if certified => (
                 "open".to_owned(),
                 format!(
-                    "OPEN: every user of this machine, and everybody with a certificate, may do everything{runs}; to change \
-                     that, set access.file"
+                    "OPEN: all local users and all clients with a certificate have full access{runs}; \
+                     to restrict access, set access.file"
                 ),
             ),
             Mode::Open => (
                 "open".to_owned(),
                 format!(
-                    "OPEN: everybody who reaches {listen} may do everything{runs}; to change that, set access.file"
+                    "OPEN: any client that can reach {listen} has full access{runs}; to restrict \
+                     access, set access.file"
                 ),
             ),
             Mode::Private => (
                 "private".to_owned(),
-                format!("{operators} may do everything{runs}; other users may look{beyond}"),
+                format!("full access for {operators}, read-only access for other users{runs}{beyond}"),
             ),
             Mode::File(path, rules) => {
                 let submitters = if rules.has_submitters() { runs } else { String::new() };
-                (rules.fingerprint(), format!("by {}{submitters}{beyond}", path.display()))
+                (rules.fingerprint(), format!("rules from {}{submitters}{beyond}", path.display()))
             }
         };
         AccessStatus { rules, words }

@@ -59,7 +59,7 @@ pub(crate) struct Call(ByValue<CallResult>);
 
 impl Requests {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        registry.register("api_requests", "Calls of clients that this node has answered", self.0.clone());
+        registry.register("api_requests", "Number of client requests handled by this node", self.0.clone());
     }
 
     /// Begins to count a call, which counts once its answer is known.

@@ -6,7 +6,7 @@ use proto::schedule::ScheduleView;
 use proto::task::{AttemptEnd, ExecPayload, TaskSpec, TaskView};
 
 /// Text instead of an error message that may quote the task's content.
-const HIDDEN: &str = "(its owner and operators see why)";
+const HIDDEN: &str = "(details visible only to the owner and operators)";
 
 /// Removes the content of all tasks and schedules that `caller` does not own; none owns nothing.
 pub(super) fn redact(response: &mut ApiResponse, caller: Option<&str>) {

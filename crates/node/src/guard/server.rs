@@ -209,13 +209,13 @@ where
         if spec.kind == "exec" && spec.payload.len() <= proto::PAYLOAD_BYTES_MAX {
             let payload = serde_json::from_slice::<ExecPayload>(&spec.payload).map_err(|error| {
                 let error = text::excerpt(&error.to_string(), QUOTED_BYTES_MAX);
-                ApiError::new(ApiErrorKind::Invalid, format!("the payload of exec cannot be read: {error}"))
+                ApiError::new(ApiErrorKind::Invalid, format!("invalid exec payload: {error}"))
             })?;
             named.extend(payload.user);
         }
         match named.into_iter().find(|user| !self.gate.runs_as(user)) {
             Some(user) => Err(ApiError::forbidden(format!(
-                "{} may not run commands as {}, which only operators may: leave --user out",
+                "permission denied: {} cannot run commands as {}; only operators can, so omit --user",
                 self.who(),
                 text::excerpt(&user, QUOTED_BYTES_MAX)
             ))),
@@ -264,54 +264,61 @@ where
         let mode = self.gate.mode();
         let remedy = match (&self.connection.caller, &*mode) {
             (Caller::User(_), _) if self.is_behind_root() => {
-                "over HTTP root only looks, because proxies run as root; send a bearer token (taskd token new), or use the \
-                 Unix socket"
+                "root has read-only access over HTTP because proxies run as root; send a bearer token \
+                 (taskd token new), or use the Unix socket"
                     .to_owned()
             }
             (Caller::Elsewhere(_), Mode::Open) => {
-                "run the command on one of the nodes, for example by ssh, or give the node access rules, access.file, which know \
-                 bearer tokens"
+                "run the command on one of the nodes, for example over SSH, or set access.file on the \
+                 node to enable bearer tokens"
                     .to_owned()
             }
             (Caller::Elsewhere(_), _) => {
-                "run the command on one of the nodes, for example by ssh, or send a bearer token over HTTP".to_owned()
+                "run the command on one of the nodes, for example over SSH, or send a bearer token \
+                 over HTTP"
+                    .to_owned()
             }
-            (Caller::Unknown, _) => "connect again, and keep the connection open until the answer".to_owned(),
-            (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Mode::File(path, rules)) if rules.denies(&self.connection.caller) => {
-                format!("{} denies it", path.display())
+            (Caller::Unknown, _) => {
+                "reconnect, and keep the connection open until the response arrives".to_owned()
+            }
+            (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Mode::File(path, rules))
+                if rules.denies(&self.connection.caller) =>
+            {
+                format!("the caller is on the deny list in {}", path.display())
             }
             (Caller::User(user), Mode::File(..)) if user.id == OVERFLOW_USER && least > Role::Reader => {
                 "run the command as another user".to_owned()
             }
             (Caller::User(user), Mode::File(..)) if !user.complete => {
-                "this machine does not tell the user's groups at the moment (getent passwd); root can do it"
+                "the user's groups cannot currently be resolved (check getent passwd); run the \
+                 command as root"
                     .to_owned()
             }
             (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Mode::File(path, _)) => format!(
-                "ask an operator, or have \"{who}\" added to {least} in {} on every node",
+                "ask an operator to run the command, or to add \"{who}\" to {least} in {} on every node",
                 path.display()
             ),
             (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), _) => format!(
-                "run the command as {} (sudo), or give rights to others with a file: access.file",
+                "run the command as {} (sudo), or grant access to other users with access.file",
                 self.gate.operators()
             ),
         };
         let may = match (&self.connection.caller, role) {
             (Caller::Elsewhere(address), _) => {
-                format!("this node cannot tell who calls from another machine ({address})")
+                format!("cannot identify the remote caller ({address})")
             }
-            (Caller::Unknown, _) => "this node cannot tell who calls".to_owned(),
+            (Caller::Unknown, _) => "cannot identify the caller".to_owned(),
             (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Role::Denied) => {
-                format!("{who} may not use this node")
+                format!("{who} has no access to this node")
             }
             (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Role::Reader) => {
-                format!("{who} may only look")
+                format!("{who} has read-only access")
             }
             (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), _) => {
-                format!("{who} may only submit tasks, and change its own")
+                format!("{who} can only submit tasks and modify their own tasks")
             }
         };
-        ApiError::forbidden(format!("{may}, so nothing was done: {remedy}"))
+        ApiError::forbidden(format!("permission denied: {may}; {remedy}"))
     }
 
     fn not_yours(&self, role: Role, what: &str, spec: &TaskSpec) -> ApiError {
@@ -319,7 +326,7 @@ where
         let of = of.unwrap_or_else(|| " has no known owner".to_owned());
         let may = if role == Role::Reader { "a reader" } else { "a submitter" };
         ApiError::forbidden(format!(
-            "{what}{of}, and {} is {may}, so nothing was done: ask its owner or an operator",
+            "permission denied: {what}{of}, and {} is {may}; ask the owner or an operator",
             self.who()
         ))
     }
@@ -359,7 +366,10 @@ pub(crate) fn owner(caller: &Caller) -> Option<Box<str>> {
 }
 
 fn mixed_up() -> ApiError {
-    ApiError::new(ApiErrorKind::Internal, "the answer belongs to another call: a bug in taskd")
+    ApiError::new(
+        ApiErrorKind::Internal,
+        "internal error: the response does not match the request; this is a bug in taskd",
+    )
 }
 
 impl<S> Permits for Guard<S>
@@ -408,7 +418,7 @@ where
                 return self.inner.serve(context, request).await;
             }
             ApiError::forbidden(format!(
-                "{} is no node of this cluster, and only nodes forward calls",
+                "{} is not a node of this cluster; only nodes can forward requests",
                 self.who()
             ))
         } else {

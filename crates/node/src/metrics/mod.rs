@@ -88,7 +88,7 @@ impl Metrics {
         counters.runner.register(&mut node);
         counters.vip.register(&mut node);
         sources.gate.requests().register(&mut node);
-        let help = "Lines of the log that were dropped, because nobody read it in time";
+        let help = "Number of log lines dropped because the output was not read fast enough";
         node.register("log_lines_dropped", help, counters.log_lines_dropped.clone());
         counters.dispatcher.register(&mut leader);
         Self(Arc::new(Inner { sources, node, leader }))

@@ -117,42 +117,54 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
         services.map(|(service, local)| (service.as_str().to_owned(), yes(local.phase == LocalPhase::Held)))
     });
     vec![
-        by("build_info", "Release of taskd that runs", "version", [(client::net::VERSION, 1.0)]),
-        one("leader", "1 if this node leads, inside its lease", Some(yes(view.is_some_and(leads)))),
-        one("epoch", "Number of the newest leadership that this node has heard of", epoch),
+        by("build_info", "Version of the running taskd binary", "version", [(client::net::VERSION, 1.0)]),
+        one(
+            "leader",
+            "1 if this node is the leader and its lease is valid",
+            Some(yes(view.is_some_and(leads))),
+        ),
+        one("epoch", "Latest epoch known to this node", epoch),
         one(
             "coordination_connected",
-            "1 if this node has a session with the coordination service and a connection",
+            "1 if this node is connected to the coordination service and has a session",
             Some(yes(view.is_some_and(connected))),
         ),
         one(
             "rollback_pending",
-            "1 from the detection of a rollback of the cluster's state until the cluster resumes",
+            "1 from the detection of a cluster state rollback until the cluster resumes",
             Some(yes(view.is_some_and(|view| view.rollback.is_some()))),
         ),
-        one("right_to_run_seconds", "Time until this node ends its attempts if no leader answers", right),
-        one("slots", "Attempts that may run at a time on this node", status.map(|it| f64::from(it.slots))),
-        one("slots_used", "Attempts that run on this node", status.map(|it| f64::from(it.running))),
+        one(
+            "right_to_run_seconds",
+            "Time until this node terminates its attempts if no leader responds",
+            right,
+        ),
+        one(
+            "slots",
+            "Maximum number of concurrent attempts on this node",
+            status.map(|it| f64::from(it.slots)),
+        ),
+        one("slots_used", "Number of attempts running on this node", status.map(|it| f64::from(it.running))),
         one(
             "outcomes_spooled",
-            "Ends of attempts that no leader has acknowledged",
+            "Number of attempt results not yet acknowledged by a leader",
             status.map(|it| number(it.unacknowledged as u64)),
         ),
         one(
             "output_bytes",
-            "Output of ended attempts on this node's disk",
+            "Size of the output of finished attempts stored on this node",
             status.map(|it| number(it.output_bytes)),
         ),
-        by("connections", "Open connections", "listener", listeners),
+        by("connections", "Number of open connections", "listener", listeners),
         by(
             "stall_seconds_max",
-            "Longest time for which a component blocked a thread since the last scrape",
+            "Longest time that a component blocked a thread since the last scrape",
             "component",
             stalls,
         ),
         by(
             "certificate_expiry_timestamp_seconds",
-            "Time at which a certificate ends",
+            "Expiration time of the certificate",
             "use",
             [("node", sources.encryption.expires_ms()), ("http", sources.encryption.http_expires_ms())]
                 .into_iter()
@@ -160,10 +172,10 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
         ),
         one(
             "access_open",
-            "1 if everybody who reaches this node may do everything",
+            "1 if any client that can reach this node has full access",
             Some(yes(*sources.gate.mode() == Mode::Open)),
         ),
-        by("vip_held", "1 if the addresses of the service are on this node", "service", held),
+        by("vip_held", "1 if this node holds the addresses of the service", "service", held),
     ]
 }
 
@@ -179,37 +191,34 @@ fn of_leader(led: &Gauges, absent: &[AbsentNode]) -> Vec<Gauge> {
     vec![
         by(
             "tasks",
-            "Tasks that the cluster knows",
+            "Number of tasks in the cluster",
             "state",
             led.tasks.iter().map(|(state, count)| (state, number(*count))),
         ),
         one(
             "queue_oldest_seconds",
-            "Time for which the oldest of the tasks has waited that lack a slot or a suitable node",
+            "Wait time of the oldest task that is waiting for a slot or an eligible node",
             Some(led.queue_oldest.as_secs_f64()),
         ),
         one(
             "tasks_without_node",
-            "Queued tasks that no available node can run",
+            "Number of queued tasks that no available node can run",
             Some(number(led.tasks_without_node)),
         ),
-        one(
-            "log_live_bytes",
-            "Size of the records in the task log that are needed",
-            Some(number(led.log.live_bytes)),
-        ),
-        one("log_budget_bytes", "Size that the task log may have", Some(number(led.log.budget_bytes))),
-        by("nodes", "Nodes of the cluster", "state", nodes),
+        one("log_live_bytes", "Size of the live records in the task log", Some(number(led.log.live_bytes))),
+        one("log_budget_bytes", "Maximum size of the task log", Some(number(led.log.budget_bytes))),
+        by("nodes", "Number of nodes in the cluster", "state", nodes),
         by(
             "node_unfit",
-            "1 if the node sends heartbeats but gets no tasks, because it has a fault or is quarantined",
+            "1 if the node sends heartbeats but receives no tasks because it has a fault or is \
+             quarantined",
             "node",
             led.nodes.iter().map(|node| (&node.node, yes(node.unfit))),
         ),
-        one("paused", "1 while an operator has paused the cluster", Some(yes(led.paused))),
+        one("paused", "1 if an operator has paused the cluster", Some(yes(led.paused))),
         by(
             "schedule_ticks_since_success",
-            "Ticks that failed, were skipped or are stalled since the last one whose task succeeded",
+            "Number of failed, skipped or stalled ticks since the last successful run",
             "schedule",
             since_success,
         ),
@@ -222,12 +231,13 @@ pub(super) fn of_stalls(stalls: &Stalls) -> Vec<Gauge> {
     vec![
         one(
             "log_stalled_seconds",
-            "Time for which the task log has not committed, or large requests to the coordination service have failed",
+            "Time for which the task log has not committed, or large requests to the coordination \
+             service have been failing",
             Some(number(stalls.commit_ms.max(coordination_ms).unwrap_or(0)) / 1_000.0),
         ),
         one(
             "members_unreachable",
-            "Members that the leader cannot reach, or that cannot reach the leader",
+            "Number of members that the leader cannot reach, or that cannot reach the leader",
             Some(number(stalls.members.len() as u64)),
         ),
     ]
@@ -267,7 +277,7 @@ impl Collector for Snapshot {
             }
         }
         if let Some(stalled) = &self.stalled_schedules {
-            let help = "1 for each schedule whose runs do not start";
+            let help = "1 if the schedule is stalled";
             let mut metric = encoder.encode_descriptor("schedule_stalled", help, None, MetricType::Gauge)?;
             for (name, cause) in stalled {
                 metric

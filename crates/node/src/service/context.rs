@@ -13,20 +13,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::TaskError;
 
-/// Handle to one attempt at a task, for the [`Service`](super::Service) that executes it. Gives access to cancellation, progress
-/// reports and checkpoints. Cheap to clone.
+/// A handle to one attempt of a task, passed to the [`Service`](super::Service) that executes it. Provides cancellation,
+/// progress reporting and checkpoints. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Context {
     task: Arc<runner::Task>,
     deadline: Option<Instant>,
 }
 
-/// Fencing token of an attempt. Storage that several nodes share can refuse a write whose token is lower than the highest token
-/// it has seen.
+/// The fencing token of an attempt. Shared storage can reject a write whose token is lower than the highest token it has seen.
 ///
-/// Tokens grow with every new leader, and with every retry of a task. Tokens of different tasks under the same leader have no
-/// order. Storage that such tasks share under a lock has to remember which attempt holds the lock instead. Never compare tokens
-/// of different clusters.
+/// Tokens increase with every new leader and with every retry of a task. Tokens of different tasks under the same leader are
+/// unordered, so storage that such tasks share under a lock must track which attempt holds the lock instead. Never compare
+/// tokens from different clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Token {
     /// Identifies the leader that started the attempt: cluster and epoch.
@@ -36,7 +35,7 @@ pub struct Token {
 }
 
 impl Token {
-    /// Returns the epoch of the leader that started the attempt. It grows with every new leader.
+    /// Returns the epoch of the leader that started the attempt. The epoch increases with every new leader.
     pub const fn epoch(&self) -> Epoch {
         self.leader.epoch
     }
@@ -48,11 +47,11 @@ impl fmt::Display for Token {
     }
 }
 
-/// Reasons why a checkpoint was not saved. The previous checkpoint stays valid.
+/// An error saving a checkpoint. The previous checkpoint remains valid.
 #[derive(Debug, thiserror::Error)]
 pub enum SaveError {
-    /// The value cannot be written as JSON.
-    #[error("the checkpoint cannot be written as JSON")]
+    /// The value cannot be serialized as JSON.
+    #[error("cannot serialize the checkpoint as JSON")]
     Json(#[source] serde_json::Error),
     /// The checkpoint is too large.
     #[error(transparent)]
@@ -66,17 +65,17 @@ impl Context {
         Self { task: Arc::new(task), deadline }
     }
 
-    /// Returns the task's id.
+    /// Returns the task ID.
     pub fn task(&self) -> TaskId {
         self.task.attempt.task
     }
 
-    /// Returns the attempt's number, counted from 1.
+    /// Returns the attempt number, starting at 1.
     pub fn attempt(&self) -> u32 {
         self.task.attempt.number
     }
 
-    /// Returns the id of the node on which the attempt runs.
+    /// Returns the ID of the node that runs the attempt.
     pub fn node(&self) -> &NodeId {
         &self.task.node
     }
@@ -86,7 +85,7 @@ impl Context {
         Token { leader: self.task.token, attempt: self.task.attempt }
     }
 
-    /// Waits until the attempt has to end, for example because the task was cancelled.
+    /// Waits until the attempt must stop, for example because the task was cancelled.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -94,72 +93,74 @@ impl Context {
         self.task.cancelled.cancelled().await;
     }
 
-    /// True if the attempt has to end. Check this in loops, also in blocking code.
+    /// Returns `true` if the attempt must stop. Check this in loops, including in blocking code.
     pub fn is_cancelled(&self) -> bool {
         self.task.cancelled.is_cancelled()
     }
 
-    /// Returns an error if the attempt has to end, for use with `?`.
+    /// Returns an error if the attempt must stop, for use with `?`.
     ///
     /// # Errors
-    /// The attempt has to end, and the handler's result no longer counts.
+    /// Fails if the attempt must stop. The handler's result is then ignored.
     pub fn check(&self) -> Result<(), TaskError> {
         if self.is_cancelled() { Err(TaskError::retryable("interrupted")) } else { Ok(()) }
     }
 
-    /// Returns a token that is cancelled when the attempt has to end, for libraries that accept such a token. Cancelling it
-    /// yourself does not cancel the task.
+    /// Returns a token that is cancelled when the attempt must stop, for libraries that accept one. Cancelling the token does
+    /// not cancel the task.
     pub fn cancellation(&self) -> CancellationToken {
         self.task.cancelled.clone()
     }
 
-    /// Returns the instant at which the attempt is ended because of its timeout. `None` without a timeout.
+    /// Returns the instant at which the attempt times out, or `None` if it has no timeout.
     pub fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
 
-    /// Returns the time for which this node may still run the attempt without contact to a leader. Start no write to shared
-    /// storage that may take longer, because the task may run on another node after that. The time is extended about every
-    /// second, up to the configured `tasks.fence_after`.
+    /// Returns how long this node may continue to run the attempt without contact with a leader.
+    ///
+    /// Do not start a write to shared storage that could take longer, because the task may then be running on another node. The
+    /// time is renewed about once a second, up to `tasks.fence_after`.
     pub fn right_left(&self) -> Duration {
         self.task.right.left()
     }
 
-    /// Reports progress: a percentage (at most 100) and a line of text (cut at 256 bytes). Can be called often, because only the
-    /// newest report is sent, about once a second.
+    /// Reports progress as a percentage (at most 100) and a line of text (truncated to 256 bytes). Safe to call frequently: only
+    /// the latest report is sent, about once a second.
     pub fn progress(&self, percent: impl Into<Option<u8>>, message: impl AsRef<str>) {
         self.task.reports.progress(Progress::new(percent.into(), Some(message.as_ref())));
     }
 
-    /// Saves a checkpoint, from which the next attempt can continue, as JSON of at most 4 KiB. Returns at once: only the newest
-    /// checkpoint is sent, about once a second and at the attempt's end. A checkpoint can be lost if the node fails right
-    /// afterwards.
+    /// Saves a checkpoint from which the next attempt can resume. The checkpoint is serialized as JSON and limited to 4 KiB.
+    ///
+    /// Returns immediately. Only the latest checkpoint is sent, about once a second and when the attempt finishes, so a
+    /// checkpoint can be lost if the node fails right after this call.
     ///
     /// # Errors
-    /// The checkpoint is too large, or cannot be written as JSON.
+    /// Fails if the checkpoint is too large or cannot be serialized as JSON.
     pub fn checkpoint<T: Serialize + ?Sized>(&self, checkpoint: &T) -> Result<(), SaveError> {
         let bytes = serde_json::to_vec(checkpoint).map_err(SaveError::Json)?;
         self.task.reports.checkpoint(Checkpoint::new(bytes)?);
         Ok(())
     }
 
-    /// Returns the last checkpoint that an earlier attempt at this task has saved. `None` if there is none.
+    /// Returns the last checkpoint saved by an earlier attempt of this task, or `None` if there is none.
     ///
     /// # Errors
-    /// The checkpoint cannot be read as a `T`, for example because another release of the service wrote it. The error is
-    /// permanent. To start from the beginning instead, ignore it.
+    /// Fails if the checkpoint cannot be deserialized as `T`, for example because a different version of the service wrote it.
+    /// The error is permanent; ignore it to start from the beginning instead.
     pub fn last_checkpoint<T: DeserializeOwned>(&self) -> Result<Option<T>, TaskError> {
         let Some(checkpoint) = &self.task.checkpoint else { return Ok(None) };
         serde_json::from_slice(checkpoint.as_bytes()).map(Some).map_err(|error| {
-            TaskError::permanent(format!("the checkpoint of an earlier attempt cannot be read: {error}"))
+            TaskError::permanent(format!("cannot read the checkpoint of an earlier attempt: {error}"))
         })
     }
 
-    /// Runs `work` on a thread that may block. The attempt counts as running until `work` returns, even if the caller stops
-    /// waiting, so `work` should check [`is_cancelled`](Self::is_cancelled) regularly.
+    /// Runs `work` on a thread where blocking is allowed. The attempt counts as running until `work` returns, even if the caller
+    /// stops waiting, so `work` should check [`is_cancelled`](Self::is_cancelled) regularly.
     ///
     /// # Errors
-    /// Errors of `work`, and its panics.
+    /// Fails if `work` returns an error or panics.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop `work`.

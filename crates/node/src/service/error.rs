@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-/// Error of a failed attempt: a message for people, and whether a retry can help.
+/// The error of a failed attempt: a human-readable message, and whether the task can be retried.
 ///
-/// Every [`std::error::Error`] converts into a `TaskError` that allows a retry, so that `?` works. (This is possible only because
-/// `TaskError` does not implement that trait itself.)
+/// Any [`std::error::Error`] converts into a retryable `TaskError`, so `?` works. To make this conversion possible, `TaskError`
+/// does not implement that trait itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskError {
     message: String,
@@ -13,17 +13,17 @@ pub struct TaskError {
 }
 
 impl TaskError {
-    /// Creates an error that a retry may avoid, for example because a host does not answer.
+    /// Creates a retryable error, for a transient failure such as an unreachable host.
     pub fn retryable(what: impl fmt::Display) -> Self {
         Self { message: what.to_string(), permanent: false }
     }
 
-    /// Creates an error that every retry would meet again. The task fails at once, even if it has retries left.
+    /// Creates a permanent error. The task fails immediately, even if it has retries left.
     pub fn permanent(what: impl fmt::Display) -> Self {
         Self { message: what.to_string(), permanent: true }
     }
 
-    /// True if a retry cannot help.
+    /// Returns `true` if the error is permanent.
     pub const fn is_permanent(&self) -> bool {
         self.permanent
     }

@@ -173,7 +173,7 @@ fn link(view: &View, now: Instant) -> Link {
     };
     match &view.link {
         LinkState::Ended(why) => over(why.to_string()),
-        _ if view.sessionless.is_some() => over("the session was given up".to_owned()),
+        _ if view.sessionless.is_some() => over("the session was abandoned".to_owned()),
         LinkState::Connected { .. } => Link::Connected,
         LinkState::Disconnected { since } => Link::Lost(now.since(*since)),
     }

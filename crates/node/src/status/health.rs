@@ -21,12 +21,12 @@ impl Reporter {
     fn holds(&self, service: &str) -> Result<String, String> {
         let node = &self.identity.node;
         let name: ServiceName = service.parse().map_err(|error| format!("{error}"))?;
-        let vips = self.node_state.vips().ok_or_else(|| format!("{node} manages no virtual IPs"))?;
+        let vips = self.node_state.vips().ok_or_else(|| format!("{node} does not manage virtual IPs"))?;
         let view = vips.view().borrow().clone();
         match view.own.services.get(&name).map(|local| local.phase) {
-            Some(LocalPhase::Held) => Ok(format!("{node} has the addresses of {name}")),
-            Some(_) => Err(format!("{node} does not have the addresses of {name}")),
-            None => Err(format!("there is no service {name}, as far as {node} knows: see taskd vip list")),
+            Some(LocalPhase::Held) => Ok(format!("{node} holds the addresses of {name}")),
+            Some(_) => Err(format!("{node} does not hold the addresses of {name}")),
+            None => Err(format!("service {name} not found on {node}; see taskd vip list")),
         }
     }
 }

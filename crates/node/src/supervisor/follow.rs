@@ -38,7 +38,7 @@ impl MembershipFeed {
         if let Some(cluster) = view.cluster
             && let Err(conflict) = self.identity.set_cluster(cluster)
         {
-            tracing::error!(%conflict, "the cluster has changed under a running node");
+            tracing::error!(%conflict, "cluster ID changed while the node was running");
         }
         send_if_new(&self.levels, view.levels());
         let members = view.members.iter().map(|member| dispatcher::MemberInfo {
@@ -86,7 +86,7 @@ impl Supervisor {
         if let (Some(epoch), Slot::Running(dispatching)) = (self.term, &self.dispatcher)
             && let Some(failure) = failure_of(&dispatching.handle())
         {
-            tracing::warn!(%epoch, %failure, "the dispatcher cannot go on; giving up this term");
+            tracing::warn!(%epoch, %failure, "dispatcher cannot continue; resigning as leader");
             self.resign(epoch, &failure);
             self.stop_dispatcher();
         }
@@ -138,7 +138,7 @@ impl Supervisor {
         let Some((node, address)) = successor.and_then(|to| links::next_leader(view, Some(to))) else {
             return;
         };
-        tracing::info!(%node, "handing over soon to a better candidate, which reads the task log ahead");
+        tracing::info!(%node, "preparing to transfer leadership to a preferred candidate, which is preloading the task log");
         let (peers, within) = (self.options.peers.clone(), self.share(EXTENDED_BY));
         self.begin(Part::Background, "the preferred leader's standby", async move {
             let preparing = links::prepare(&peers, &address, within);
@@ -159,17 +159,18 @@ impl Supervisor {
             && quorum.handle().has_ended()
         {
             // Its session may stay alive without an owner, which blocks the cluster. The process has to end.
-            self.begin_stop(StopCause::Failed("the quorum ended by itself".to_owned()));
+            self.begin_stop(StopCause::Failed("the quorum component exited unexpectedly".to_owned()));
         } else if let Slot::Running(runner) = &self.runner
             && runner.handle().has_ended()
         {
-            self.begin_stop(StopCause::Failed("the runner ended by itself".to_owned()));
+            self.begin_stop(StopCause::Failed("the runner exited unexpectedly".to_owned()));
         } else if let Slot::Running(vips) = &self.vips
             && vips.handle().has_ended()
         {
-            self.begin_stop(StopCause::Failed("the VIP driver ended by itself".to_owned()));
+            self.begin_stop(StopCause::Failed("the VIP driver exited unexpectedly".to_owned()));
         } else if decide::is_overdue(self.ending, self.clock.now(), self.stop_within) {
-            let why = format!("the dispatcher did not end within {:?} of losing its term", self.stop_within);
+            let why =
+                format!("the dispatcher did not stop within {:?} of losing leadership", self.stop_within);
             self.begin_stop(StopCause::Failed(why));
         }
     }

@@ -429,7 +429,9 @@ fn failure_of(dispatcher: &dispatcher::Handle) -> Option<String> {
     let failed = dispatcher.failed();
     let said = failed.borrow().clone();
     // The sender is gone: the loop itself has ended.
-    said.or_else(|| failed.has_changed().is_err().then(|| "the dispatcher's loop ended by itself".to_owned()))
+    said.or_else(|| {
+        failed.has_changed().is_err().then(|| "the dispatcher loop exited unexpectedly".to_owned())
+    })
 }
 
 /// Waits until the embedded coordination service fails. Waits forever if it does not run.

@@ -20,7 +20,7 @@ impl Supervisor {
                 let within = self.options.settings.drain_within;
                 tracing::info!(
                     ?within,
-                    "draining: this node takes no new tasks, and stops when its running ones have ended"
+                    "draining: this node accepts no new tasks and will stop when its running tasks finish"
                 );
                 runner.handle().close();
                 self.draining = Some(self.clock.now() + within);
@@ -38,7 +38,7 @@ impl Supervisor {
         let Some((node, address)) = view.and_then(|view| links::next_leader(&view, None)) else {
             return self.stop_as(StopCause::Requested, leave);
         };
-        tracing::info!(%node, "stopping, as soon as the next leader has read the task log");
+        tracing::info!(%node, "waiting for the next leader to read the task log before stopping");
         self.watchdog.stopping(self.stop_within);
         self.close_runner(leave);
         let (peers, within, done) =
@@ -46,7 +46,7 @@ impl Supervisor {
         let read = done.clone().drop_guard();
         self.begin(Part::Background, "the next leader's standby", async move {
             let prepared = tokio::time::timeout(within, links::prepare(&peers, &address, within)).await;
-            let late = |_| Err("it takes longer than this stop can wait".to_owned());
+            let late = |_| Err("timed out because of the shutdown deadline".to_owned());
             if let Err(why) = prepared.unwrap_or_else(late) {
                 tracing::info!(%node, why, "{}", links::NO_STANDBY);
             }
@@ -104,7 +104,7 @@ impl Supervisor {
         };
         if runs == 0 || on_stop != OnStop::Drain || self.clock.now() >= until {
             if runs > 0 {
-                tracing::warn!(tasks = runs, "the node stops although tasks still run");
+                tracing::warn!(tasks = runs, "stopping with tasks still running");
             }
             self.hand_over(on_stop == OnStop::Leave);
         }
@@ -128,7 +128,7 @@ impl Supervisor {
             StopCause::Requested => tracing::info!("stopping"),
             StopCause::Failed(why) => tracing::error!(%why, "stopping because of a failure"),
             StopCause::Refused(why) => {
-                tracing::error!(%why, "stopping: this node cannot be part of the cluster")
+                tracing::error!(%why, "stopping: this node cannot join the cluster")
             }
         }
         self.options.failpoints.record(self.clock.now(), || "stop".to_owned());
@@ -204,7 +204,7 @@ impl Supervisor {
     fn wake_when_parted(&mut self) {
         let Slot::Running(runner) = &self.runner else { return };
         let (mut status, within) = (runner.handle().status(), self.remaining(EXTENDED_BY));
-        self.begin(Part::Background, "the runner's farewell", async move {
+        self.begin(Part::Background, "the runner's shutdown notification", async move {
             drop(tokio::time::timeout(within, status.wait_for(|status| status.parted)).await);
             Returned::BackgroundDone
         });
@@ -234,7 +234,7 @@ impl Supervisor {
             Part::Background => return,
         };
         if !at_rest && !stopping.abandoned.contains(&part.name()) {
-            tracing::error!(part = part.name(), "missed its deadline while stopping; aborting it");
+            tracing::error!(part = part.name(), "component missed its shutdown deadline; aborting it");
             abort();
             self.abandon(part);
         }
@@ -247,7 +247,7 @@ impl Supervisor {
             stopping.abandoned.push(part.name());
         }
         if let Slot::Running(quorum) = &self.quorum {
-            quorum.handle().keep_session(format!("the {} did not end cleanly", part.name()));
+            quorum.handle().keep_session(format!("the {} did not stop cleanly", part.name()));
         }
     }
 

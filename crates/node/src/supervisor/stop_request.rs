@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::OnStop;
 
-/// Requests the stop of a node. To wait until the node has ended, use its [`NodeHandle`](crate::NodeHandle).
+/// A handle for requesting that a node stop. To wait until the node has stopped, use its [`NodeHandle`](crate::NodeHandle).
 #[derive(Clone, Debug)]
 pub struct StopRequester {
     pub(crate) stop: CancellationToken,
@@ -15,28 +15,28 @@ pub struct StopRequester {
 }
 
 impl StopRequester {
-    /// Requests the stop and returns at once.
+    /// Requests that the node stop, and returns immediately.
     pub fn request(&self) {
         self.stop.cancel();
     }
 
-    /// Requests the stop, with `on_stop` in place of the configured `tasks.on_stop`. While a stop waits for running tasks,
-    /// another call can shorten the wait.
+    /// Requests that the node stop, using `on_stop` instead of the configured `tasks.on_stop`. If the node is already waiting
+    /// for running tasks, a further call can shorten the wait.
     pub fn request_as(&self, on_stop: OnStop) {
         self.on_stop.send_replace(on_stop);
         self.stop.cancel();
     }
 }
 
-/// Result of a node's stop.
+/// The result of stopping a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StopReport {
-    /// Reason of the stop: a request, or a failure.
+    /// Why the node stopped.
     pub cause: StopCause,
-    /// Duration of the stop.
+    /// How long the node took to stop.
     pub took: Duration,
-    /// Components that died, or were aborted because they missed their deadline. Parts of them may still run, so the node's
-    /// ZooKeeper session was left to expire instead of being closed.
+    /// Components that crashed, or were aborted because they missed their deadline. They may still be partly running, so the
+    /// node's ZooKeeper session was left to expire instead of being closed.
     pub abandoned: Vec<&'static str>,
 }
 
@@ -45,19 +45,19 @@ impl StopReport {
         Self { cause: StopCause::Failed(why), took: Duration::ZERO, abandoned: vec!["node"] }
     }
 
-    /// True if the stop was requested and every component ended in time.
+    /// Returns `true` if the stop was requested and every component stopped in time.
     pub fn is_clean(&self) -> bool {
         self.cause == StopCause::Requested && self.abandoned.is_empty()
     }
 }
 
-/// Reasons why a node stopped.
+/// The reason why a node stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopCause {
-    /// The program requested the stop.
+    /// The application requested the stop.
     Requested,
-    /// A component could not start, or died.
+    /// A component failed to start or crashed.
     Failed(String),
-    /// The node cannot be part of this cluster. Restarting does not help until a person changes something.
+    /// The node cannot join this cluster. Restarting does not help until an operator fixes the cause.
     Refused(String),
 }

@@ -130,7 +130,7 @@ impl Supervisor {
         };
         let clock = Arc::clone(&self.clock);
         self.options.stalls.keeper.phase("Starting", self.clock.now());
-        let abort = self.begin(Part::Keeper, "its start", async move {
+        let abort = self.begin(Part::Keeper, "startup", async move {
             Returned::KeeperStarted(keeper::server::Server::start(options, clock, seed).await.map(Box::new))
         });
         // Dropping the start ends everything that it began, so it needs no token.
@@ -140,7 +140,7 @@ impl Supervisor {
     pub(super) fn boot_runner(&mut self, booting: runner::Runner<runner::Booting>) {
         let cancel = CancellationToken::new();
         let token = cancel.clone();
-        let abort = self.begin(Part::Runner, "its boot", async move {
+        let abort = self.begin(Part::Runner, "startup", async move {
             Returned::RunnerBooted(booting.boot(token).await.map(Box::new))
         });
         self.runner = Slot::Booting { cancel, abort };
@@ -163,7 +163,7 @@ impl Supervisor {
         let cancel = CancellationToken::new();
         let (mut options, token) = (self.options.quorum.clone(), cancel.clone());
         options.coord.hosts.clone_from(&self.published.borrow().hosts);
-        let abort = self.begin(Part::Quorum, "its boot", async move {
+        let abort = self.begin(Part::Quorum, "startup", async move {
             // A stop cuts the pause short; the start itself checks the token.
             drop(tokio::time::timeout(pause, token.cancelled()).await);
             Returned::QuorumBooted(boot_quorum(options, token).await.map(Box::new))
@@ -175,9 +175,9 @@ impl Supervisor {
     pub(super) fn set_priority(&mut self, quorum: &quorum::Handle) {
         let Some(priority) = self.options.settings.priority.take() else { return };
         let (quorum, node) = (quorum.clone(), self.options.quorum.node.clone());
-        self.begin(Part::Background, "the setting of a priority", async move {
+        self.begin(Part::Background, "a priority update", async move {
             if let Err(error) = quorum.set_priority(node, priority).await {
-                tracing::warn!(%error, priority, "the configured priority was not set");
+                tracing::warn!(%error, priority, "cannot set the configured priority");
             }
             Returned::BackgroundDone
         });
@@ -193,7 +193,7 @@ impl Supervisor {
             Slot::Running(quorum) => Some(quorum.handle()),
             _ => None,
         };
-        let abort = self.begin(Part::Dispatcher, "its recovery", async move {
+        let abort = self.begin(Part::Dispatcher, "recovery", async move {
             let recovering = dispatchers.build(term, standby.take().await);
             let progress = recovering.progress();
             tokio::select! {
@@ -216,10 +216,10 @@ impl Supervisor {
         }
         if let Some(dispatching) = self.dispatcher.take_running() {
             let within = self.stop_timeout(DISPATCHER_BY);
-            let abort = self.begin(Part::Dispatcher, "its stop", async move {
+            let abort = self.begin(Part::Dispatcher, "shutdown", async move {
                 let stopped = dispatching.drain().stop(within).await;
                 for problem in &stopped.report().problems {
-                    tracing::warn!(%problem, "the dispatcher did not end cleanly");
+                    tracing::warn!(%problem, "dispatcher did not stop cleanly");
                 }
                 Returned::DispatcherStopped
             });
@@ -236,7 +236,7 @@ impl Supervisor {
         if let Some(running) = self.runner.take_running() {
             let within = self.stop_timeout(RUNNER_BY);
             let leave = self.stopping.as_ref().is_some_and(|stopping| stopping.leave);
-            let abort = self.begin(Part::Runner, "its stop", async move {
+            let abort = self.begin(Part::Runner, "shutdown", async move {
                 let draining = running.drain();
                 let stopped = if leave { draining.leave(within).await } else { draining.stop(within).await };
                 let report = stopped.report();
@@ -255,14 +255,14 @@ impl Supervisor {
         }
         if let Some(running) = self.quorum.take_running() {
             let within = self.stop_timeout(QUORUM_BY);
-            let abort = self.begin(Part::Quorum, "its stop", async move {
+            let abort = self.begin(Part::Quorum, "shutdown", async move {
                 let stopped = running.stop(within).await;
                 let clean = match stopped.report() {
                     quorum::Report::Closed | quorum::Report::NoSession => true,
                     // All effects have ended and nothing renews the session, so ZooKeeper's silence is no failure of this
                     // stop.
                     quorum::Report::Unconfirmed { why } => {
-                        tracing::warn!(%why, "ZooKeeper did not confirm the end of the session, which expires by itself");
+                        tracing::warn!(%why, "ZooKeeper did not confirm that the session was closed; leaving it to expire");
                         true
                     }
                     quorum::Report::Abandoned { .. } => false,
@@ -282,12 +282,12 @@ impl Supervisor {
         if let Some(running) = self.keeper.take_running() {
             let within = self.stop_timeout(KEEPER_BY);
             self.options.stalls.keeper.phase("Stopping", self.clock.now());
-            let abort = self.begin(Part::Keeper, "its stop", async move {
+            let abort = self.begin(Part::Keeper, "shutdown", async move {
                 let clean = match tokio::time::timeout(within, running.stop()).await {
                     // A keeper that had failed before is the cause of this stop.
                     Ok(Ok(()) | Err(keeper::server::StopError::Ended(_))) => true,
                     Ok(Err(error)) => {
-                        tracing::warn!(error = %text::with_causes(&error), "the embedded keeper did not end cleanly");
+                        tracing::warn!(error = %text::with_causes(&error), "embedded keeper did not stop cleanly");
                         false
                     }
                     Err(_) => false,
@@ -306,7 +306,7 @@ impl Supervisor {
             return;
         }
         let (network, hosts) = (Arc::clone(&self.options.network), self.published.borrow().hosts.clone());
-        let abort = self.begin(Part::Background, "a question to the coordination service", async move {
+        let abort = self.begin(Part::Background, "a coordination service query", async move {
             Returned::CoordinationAsked(coordination::ask(&network, &hosts).await)
         });
         if let Some((_, former)) = self.asked.replace((connected, abort)) {
@@ -354,9 +354,10 @@ impl Supervisor {
                 if self.stopping.is_none() {
                     let why = match &failure {
                         keeper::server::StartError::Listen { address: listen, source } => format!(
-                            "the embedded keeper cannot listen on {listen}: {source}: if a ZooKeeper runs there, use \
-                             it with --coordination {listen} instead of --embedded; or set \
-                             coordination.embedded_listen to another IP:PORT"
+                            "the embedded keeper cannot listen on {listen}: {source}; if ZooKeeper is \
+                             running at that address, use --coordination {listen} instead of \
+                             --embedded; otherwise set coordination.embedded_listen to a different \
+                             IP:PORT"
                         ),
                         _ => format!("the embedded keeper failed: {}", text::with_causes(&failure)),
                     };
@@ -420,7 +421,7 @@ impl Supervisor {
                 // Nothing is claimed yet, so there is nothing to give up: report the error and try again.
                 let trouble = text::with_causes(&failure);
                 if self.published.borrow().trouble.as_deref() != Some(&*trouble) {
-                    tracing::warn!(error = %trouble, "cannot join the cluster yet; trying again");
+                    tracing::warn!(error = %trouble, "cannot join the cluster yet; retrying");
                 }
                 self.published.send_modify(|published| {
                     published.trouble = Some(trouble);
@@ -452,11 +453,8 @@ impl Supervisor {
             }
             Returned::DispatcherBooted(epoch, Err(failure)) => {
                 self.dispatcher_gone();
-                tracing::warn!(%epoch, error = %text::with_causes(&failure), "the dispatcher could not recover");
-                self.resign(
-                    epoch,
-                    &format!("the dispatcher could not recover: {}", text::with_causes(&failure)),
-                );
+                tracing::warn!(%epoch, error = %text::with_causes(&failure), "dispatcher recovery failed");
+                self.resign(epoch, &format!("dispatcher recovery failed: {}", text::with_causes(&failure)));
                 if let dispatcher::RecoverFailure::Newer(why) = failure {
                     self.stand_aside(&why);
                 }
@@ -464,7 +462,7 @@ impl Supervisor {
             Returned::DispatcherStopped => self.dispatcher_gone(),
             Returned::CoordinationAsked(Some(service)) => self.publish_service(service),
             Returned::CoordinationAsked(None) => {
-                tracing::debug!("the coordination service does not say what it is");
+                tracing::debug!("cannot determine the type of the coordination service");
             }
             Returned::BackgroundDone => {}
         }
@@ -509,7 +507,7 @@ impl Supervisor {
     /// Excludes this node from the election until it is restarted, because a later release has written entries to the task log
     /// that this release cannot read. Normally the cluster's feature level prevents such entries.
     fn stand_aside(&mut self, why: &str) {
-        let why = format!("it cannot read the task log, since {why}");
+        let why = format!("it cannot read the task log because {why}");
         if let Slot::Running(quorum) = &self.quorum {
             quorum.handle().set_ready(quorum::Readiness::NotReady { why: why.clone() });
         }

@@ -44,14 +44,14 @@ impl VipMoves {
             }
             let before = self.on.insert(name.clone(), holder.node.clone());
             let addresses: Vec<_> = service.vips.iter().map(|vip| vip.address.addr().to_string()).collect();
-            let was = before.map(|node| format!(", which was on {node}")).unwrap_or_default();
+            let was = before.map(|node| format!(", previously on {node}")).unwrap_or_default();
             if self.untold.len() == UNTOLD_MAX {
                 self.untold.pop_front();
             }
             self.untold.push_back(VipMove {
                 at_ms: view.as_of_ms,
                 node: holder.node.clone(),
-                words: format!("{} has {name}, {}{was}", holder.node, text::and(&addresses)),
+                words: format!("{} holds {name} ({}){was}", holder.node, text::and(&addresses)),
             });
         }
         self.on.retain(|name, _| view.config.services.contains_key(name));
@@ -131,9 +131,9 @@ mod tests {
             moves.untold.drain(..).map(|told| told.words).collect::<Vec<_>>()
         };
         use LocalPhase::{Held, Idle, Probing, Waiting};
-        assert_eq!(told(Idle, Held), ["n1 has iscsi, 172.0.20.241"]);
+        assert_eq!(told(Idle, Held), ["n1 holds iscsi (172.0.20.241)"]);
         assert!(told(Idle, Held).is_empty());
         assert!(told(Waiting, Idle).is_empty() && told(Probing, Idle).is_empty());
-        assert_eq!(told(Held, Idle), ["n2 has iscsi, 172.0.20.241, which was on n1"]);
+        assert_eq!(told(Held, Idle), ["n2 holds iscsi (172.0.20.241), previously on n1"]);
     }
 }

@@ -29,7 +29,7 @@ impl Supervisor {
         };
         let cancel = CancellationToken::new();
         let token = cancel.clone();
-        let abort = self.begin(Part::Vips, "its cleaning", async move {
+        let abort = self.begin(Part::Vips, "address cleanup", async move {
             Returned::VipsCleaned(cleaning.clean(token).await.map(Box::new))
         });
         self.vips = Slot::Booting { cancel, abort };
@@ -111,12 +111,12 @@ impl Supervisor {
         if let Some(serving) = self.vips.take_running() {
             let within = self.stop_timeout(VIPS_BY);
             let failpoints = self.options.failpoints.clone();
-            let abort = self.begin(Part::Vips, "its stop", async move {
+            let abort = self.begin(Part::Vips, "shutdown", async move {
                 failpoints.hold("vip.stop").await;
                 let stopped = serving.release(within).finish().await;
                 let report = stopped.report();
                 for address in &report.abandoned {
-                    tracing::warn!(%address, "a virtual IP could not be removed: the kernel removes it at its lifetime's end");
+                    tracing::warn!(%address, "cannot remove a virtual IP; the kernel will remove it when its lifetime expires");
                 }
                 Returned::VipsStopped { clean: report.is_clean() }
             });

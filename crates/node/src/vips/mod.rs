@@ -22,8 +22,8 @@ const ALONE_RETRY: Duration = Duration::from_millis(20);
 
 /// Error message if another process has the lock on virtual IPs. Does not say that this process is a taskd, because any program
 /// can take the lock's name.
-const TAKEN: &str = "another process of this machine has the name @taskd-vip, as a taskd that changes addresses does; \
-                     find it (`ss -xlp | grep @taskd-vip`) and stop one of the two";
+const TAKEN: &str = "another local process, probably another taskd that manages virtual IPs, holds the lock @taskd-vip; \
+     find it with `ss -xlp | grep @taskd-vip` and stop one of the two processes";
 
 /// Everything that a node needs to change this machine's addresses.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ pub(crate) async fn machine(
         VipBackend::Off => return Ok(None),
         VipBackend::DryRun => {
             tracing::warn!(
-                "virtual IPs: this node makes a dry run, as vip.backend says, and puts no address anywhere"
+                "virtual IPs: dry run enabled by vip.backend; this node will not assign any addresses"
             );
             return dry(clock, None).map(Some);
         }
@@ -79,18 +79,20 @@ pub(crate) async fn machine(
         Ok(machine) => {
             if machine.guard.is_none() {
                 tracing::warn!(
-                    "virtual IPs have no guard: if this process dies, its addresses stay until the kernel's own timer \
-                     removes them"
+                    "virtual IPs: no guard process; if this process dies, its addresses remain until \
+                     their kernel lifetime expires"
                 );
             }
-            tracing::info!("virtual IPs: this node holds them in the kernel");
+            tracing::info!("virtual IPs: using the netlink backend");
             Ok(Some(machine))
         }
         Err(why) if wanted == VipBackend::Netlink => {
-            Err(Problem::at("vip.backend", format!("\"netlink\" is not possible: {why}")))
+            Err(Problem::at("vip.backend", format!("cannot use \"netlink\": {why}")))
         }
         Err(why) => {
-            tracing::warn!("virtual IPs: THIS NODE ONLY MAKES A DRY RUN and puts no address anywhere: {why}");
+            tracing::warn!(
+                "virtual IPs: FALLING BACK TO A DRY RUN; this node will not assign any addresses: {why}"
+            );
             dry(clock, Some(why)).map(Some)
         }
     }
@@ -101,7 +103,7 @@ fn dry(clock: &SharedClock, why_dry: Option<String>) -> Result<AddressAccess, Pr
     let seen = Netlink::open().map_err(|error| {
         Problem::at(
             "vip.backend",
-            format!("this machine's interfaces cannot be seen: {error}: set it to \"off\""),
+            format!("cannot list this machine's network interfaces: {error}; set this key to \"off\""),
         )
     })?;
     Ok(AddressAccess {
@@ -137,7 +139,9 @@ async fn alone() -> Result<NamespaceLock, String> {
                 }
                 tokio::time::sleep(ALONE_RETRY).await;
             }
-            Err(error) => return Err(format!("failed to check that no other taskd does: {error}")),
+            Err(error) => {
+                return Err(format!("failed to check whether another taskd manages virtual IPs: {error}"));
+            }
             Ok(alone) => return Ok(alone),
         }
     }
@@ -158,7 +162,9 @@ fn timing(config: &Config) -> Result<(), Problem> {
             Err(Problem::at("coordination.session_timeout", refusal.to_string()))
         }
         Err(refusal) => {
-            tracing::warn!("virtual IPs: this node can only hold services with a longer grace: {refusal}");
+            tracing::warn!(
+                "virtual IPs: this node can only hold services with a longer takeover_grace: {refusal}"
+            );
             Ok(())
         }
     }

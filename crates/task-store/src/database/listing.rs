@@ -194,7 +194,7 @@ fn cursor(text: &str, by_end: bool) -> Result<Cursor, ApiError> {
         let shown: String = text.chars().take(80).collect();
         ApiError::new(
             ApiErrorKind::Invalid,
-            format!("{shown:?} is no cursor of such a list: take the one that the page before gave, with the same filters"),
+            format!("invalid cursor {shown:?}: use the cursor from the previous page, with the same filters"),
         )
     })
 }

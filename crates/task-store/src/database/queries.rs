@@ -29,7 +29,7 @@ impl Database {
             let shown: String = prefix.chars().take(80).collect();
             return Err(ApiError::new(
                 ApiErrorKind::Invalid,
-                format!("{shown:?} is not a task id: use 4 to 32 hexadecimal digits"),
+                format!("invalid task ID {shown:?}: expected 4 to 32 hexadecimal digits"),
             ));
         }
         let bits = u128::from_str_radix(&digits, 16).unwrap_or(0);
@@ -42,12 +42,11 @@ impl Database {
                 let purged = self.state_of(TaskId::from_u128(first)).filter(|_| free == 0);
                 let message = match purged {
                     Some(state) => format!(
-                        "there is no task {digits} any more: its final state was {state}, and its details were purged by \
-                         tasks.retention_*"
+                        "task {digits} was purged (see tasks.retention_*); its final state was {state}"
                     ),
                     None => format!(
-                        "there is no task {digits}, or none any more: finished ones are forgotten by tasks.retention_*; \
-                         see taskd task list"
+                        "task {digits} not found; it may have finished and been purged (see \
+                         tasks.retention_* and taskd task list)"
                     ),
                 };
                 Err(ApiError::new(ApiErrorKind::NotFound, message))
@@ -56,7 +55,8 @@ impl Database {
             (Some((_, first)), Some((_, second))) => Err(ApiError::new(
                 ApiErrorKind::Ambiguous,
                 format!(
-                    "{digits} fits several tasks, {} and {} among them: give more digits",
+                    "task ID prefix {digits} is ambiguous (matches include {} and {}); specify more \
+                     digits",
                     first.id, second.id
                 ),
             )),

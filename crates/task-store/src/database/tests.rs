@@ -114,7 +114,7 @@ fn a_forgotten_id_that_comes_back_is_newer_than_its_tombstone() {
 fn damage_and_newer_formats_are_named() {
     let live = |body: Vec<u8>| vec![Live { key: 1, revision: 1, body: body.into() }];
     let error = Database::replay(live(vec![0xc1])).expect_err("damaged");
-    assert!(error.to_string().contains("damaged") && !error.is_newer(), "{error}");
+    assert!(error.to_string().contains("corrupt") && !error.is_newer(), "{error}");
     let newer = rmp_serde::to_vec_named(&std::collections::BTreeMap::from([("v", 3)])).expect("encodes");
     let error = Database::replay(live(newer)).expect_err("newer");
     assert!(error.to_string().contains("upgrade this node") && error.is_newer(), "{error}");

@@ -58,7 +58,7 @@ impl Core {
         let left =
             before.iter().filter(|(node, state)| **state != NodeState::Gone && !states.contains_key(*node));
         news.extend(left.map(|(node, _)| {
-            News::Node(node.clone(), NodeState::Gone.as_str(), "has left the cluster".to_owned())
+            News::Node(node.clone(), NodeState::Gone.as_str(), "left the cluster".to_owned())
         }));
         self.nodes_seen.states = states;
         news
@@ -79,23 +79,23 @@ impl Core {
             {
                 return None;
             }
-            (Some(NodeState::Draining), NodeState::Drained) => "is drained: nothing runs there any more",
+            (Some(NodeState::Draining), NodeState::Drained) => "is drained and has no running tasks",
             (_, NodeState::Draining | NodeState::Drained) => {
                 let said = self.db.settings().drain(node).map(|drain| &drain.said);
                 return Some(format!("is drained{}", said.map(by).unwrap_or_default()));
             }
-            (None | Some(NodeState::Gone), NodeState::Ready) => "has joined",
-            (Some(NodeState::Silent), NodeState::Ready) => "is heard of again",
-            (Some(_), NodeState::Ready) => "takes tasks again",
+            (None | Some(NodeState::Gone), NodeState::Ready) => "joined the cluster",
+            (Some(NodeState::Silent), NodeState::Ready) => "is sending heartbeats again",
+            (Some(_), NodeState::Ready) => "is accepting tasks again",
             (_, NodeState::Stopping) => {
                 let runner = self.fleet.get(node);
                 match runner.and_then(|runner| runner.fault()) {
-                    Some(_) => "can run no tasks: taskd cluster status says why",
-                    None => "is being stopped",
+                    Some(_) => "cannot run tasks; see taskd cluster status",
+                    None => "is shutting down",
                 }
             }
-            (_, NodeState::Silent) => "is not heard of",
-            (_, NodeState::Gone) => "has left the cluster",
+            (_, NodeState::Silent) => "is not sending heartbeats",
+            (_, NodeState::Gone) => "left the cluster",
         };
         Some(words.to_owned())
     }

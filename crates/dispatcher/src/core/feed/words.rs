@@ -30,7 +30,10 @@ impl Core {
         match &entry.news {
             News::Leads => Change {
                 node: Some(leader.clone()),
-                ..new(Subject::Leader, format!("{leader} leads (epoch {})", self.settings.token.epoch))
+                ..new(
+                    Subject::Leader,
+                    format!("{leader} is the leader (epoch {})", self.settings.token.epoch),
+                )
             },
             News::Moved(moved) if moved.count > 1 => {
                 Change { state: Some(moved.to.to_string()), ..new(Subject::Task, self.many(moved)) }
@@ -88,21 +91,21 @@ impl Core {
         };
         let tasks = format!("{} tasks", count(u64::from(moved.count)));
         let what = match (moved.from, moved.to) {
-            (None, TaskState::Cancelled) => "were submitted and cancelled at once",
+            (None, TaskState::Cancelled) => "were submitted and immediately cancelled",
             (None, _) => "were submitted",
-            (_, TaskState::Scheduled) => "wait for their time",
-            (_, TaskState::Blocked) => "wait for others",
+            (_, TaskState::Scheduled) => "are waiting for their start time",
+            (_, TaskState::Blocked) => "are waiting for dependencies",
             (Some(from), TaskState::Queued) if from.is_final() => "are queued again",
             (_, TaskState::Queued) => "are queued",
             (_, TaskState::Running) => "were started",
-            (_, TaskState::Retrying) => "failed and are tried again",
+            (_, TaskState::Retrying) => "failed and will be retried",
             (_, TaskState::Cancelling) => "are being cancelled",
             (_, TaskState::Succeeded) => "succeeded",
             (_, TaskState::Cancelled) => "were cancelled",
             (_, TaskState::Failed) => "failed",
             (_, TaskState::TimedOut) => "timed out",
-            (_, TaskState::Lost) => "are lost with their nodes",
-            (_, TaskState::Dead) => "are out of tries",
+            (_, TaskState::Lost) => "were lost with their nodes",
+            (_, TaskState::Dead) => "exhausted their attempts",
         };
         if common.is_empty() { format!("{tasks} {what}") } else { format!("{common}: {tasks} {what}") }
     }
@@ -142,26 +145,28 @@ fn one(moved: &Moved, task: Option<&Task>, node: Option<&NodeId>, end: Option<&A
     let tried = moved.attempt > 0;
     let how = end.filter(|_| tried).map(|end| format!(": {}", reason(end))).unwrap_or_default();
     match (moved.from, moved.to) {
-        (None, TaskState::Scheduled) => format!("{name} was submitted and waits for its time"),
-        (None, TaskState::Blocked) => format!("{name} was submitted and waits for other tasks"),
-        (None, TaskState::Cancelled) => format!("{name} was submitted and cancelled at once"),
+        (None, TaskState::Scheduled) => format!("{name} was submitted and is waiting for its start time"),
+        (None, TaskState::Blocked) => format!("{name} was submitted and is waiting for dependencies"),
+        (None, TaskState::Cancelled) => format!("{name} was submitted and immediately cancelled"),
         (None, _) => format!("{name} was submitted"),
-        (_, TaskState::Scheduled) => format!("{name} waits for its time"),
-        (_, TaskState::Blocked) => format!("{name} waits for other tasks"),
+        (_, TaskState::Scheduled) => format!("{name} is waiting for its start time"),
+        (_, TaskState::Blocked) => format!("{name} is waiting for dependencies"),
         (Some(TaskState::Running), TaskState::Queued) => format!("{name} is queued again{how}"),
         (Some(from), TaskState::Queued) if from.is_final() => format!("{name} is queued again"),
         (_, TaskState::Queued) => format!("{name} is queued"),
-        (_, TaskState::Running) if moved.attempt > 1 => format!("{name} runs{on}, try {}", moved.attempt),
-        (_, TaskState::Running) => format!("{name} runs{on}"),
-        (_, TaskState::Retrying) => format!("{name} failed{on} and is tried again{how}"),
+        (_, TaskState::Running) if moved.attempt > 1 => {
+            format!("{name} is running{on} (attempt {})", moved.attempt)
+        }
+        (_, TaskState::Running) => format!("{name} is running{on}"),
+        (_, TaskState::Retrying) => format!("{name} failed{on} and will be retried{how}"),
         (_, TaskState::Cancelling) => format!("{name} is being cancelled"),
         (_, TaskState::Succeeded) => format!("{name} succeeded{on}"),
         (_, TaskState::Cancelled) => format!("{name} was cancelled"),
         (_, TaskState::Failed) => format!("{name} failed{on}{how}"),
         (_, TaskState::TimedOut) => format!("{name} timed out{on}"),
-        (_, TaskState::Lost) => format!("{name} is lost{how}"),
-        (_, TaskState::Dead) if moved.attempt == 1 => format!("{name} is dead after 1 try{how}"),
-        (_, TaskState::Dead) => format!("{name} is dead after {} tries{how}", moved.attempt),
+        (_, TaskState::Lost) => format!("{name} was lost{how}"),
+        (_, TaskState::Dead) if moved.attempt == 1 => format!("{name} is dead after 1 attempt{how}"),
+        (_, TaskState::Dead) => format!("{name} is dead after {} attempts{how}", moved.attempt),
     }
 }
 
@@ -169,10 +174,10 @@ fn one(moved: &Moved, task: Option<&Task>, node: Option<&NodeId>, end: Option<&A
 fn reason(end: &AttemptEnd) -> Cow<'static, str> {
     match end {
         AttemptEnd::Exited { .. } | AttemptEnd::Signaled { .. } => end.to_string().into(),
-        AttemptEnd::TimedOut => "it timed out".into(),
-        AttemptEnd::NoProgress { .. } => "it said nothing of its progress".into(),
-        AttemptEnd::Cancelled => "it was ended".into(),
+        AttemptEnd::TimedOut => "timed out".into(),
+        AttemptEnd::NoProgress { .. } => "no progress reported".into(),
+        AttemptEnd::Cancelled => "terminated".into(),
         AttemptEnd::Lost { reason } => reason.clone().into(),
-        AttemptEnd::Failed { .. } | AttemptEnd::Refused { .. } => "taskd task why has its error".into(),
+        AttemptEnd::Failed { .. } | AttemptEnd::Refused { .. } => "see taskd task why for the error".into(),
     }
 }

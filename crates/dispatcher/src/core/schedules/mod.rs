@@ -55,7 +55,7 @@ pub(super) fn invalid(error: impl ToString) -> ApiError {
 }
 
 fn missing(name: &ScheduleName) -> ApiError {
-    ApiError::new(ApiErrorKind::NotFound, format!("there is no schedule {name}: see taskd schedule list"))
+    ApiError::new(ApiErrorKind::NotFound, format!("schedule {name} not found; see taskd schedule list"))
 }
 
 impl Core {
@@ -125,8 +125,8 @@ impl Core {
                 return Err(ApiError::new(
                     ApiErrorKind::Conflict,
                     format!(
-                        "there is a schedule {name} already, which is another: see taskd schedule show {name}; to have \
-                         this one instead, add --replace"
+                        "schedule {name} already exists with a different definition (see taskd \
+                         schedule show {name}); to replace it, add --replace"
                     ),
                 ));
             }
@@ -150,13 +150,13 @@ impl Core {
         self.check_hook(&spec.task)?;
         self.check_abilities(&spec.task)?;
         if spec.task.origin.is_some() {
-            return Err(invalid("only a schedule's tasks have an origin"));
+            return Err(invalid("origin can be set only on tasks created by a schedule"));
         }
         let (bytes, max) = (spec.task.payload.len(), self.settings.payload_inline_max);
         if bytes > max {
             return Err(invalid(format!(
-                "the payload has {bytes} bytes, and a schedule keeps at most {max}: put the data on shared storage and \
-                 pass its path"
+                "the payload is {bytes} bytes, but a schedule allows at most {max}; put the data on \
+                 shared storage and pass its path"
             )));
         }
         Ok(())
@@ -180,11 +180,11 @@ impl Core {
         if !before && self.db.schedules_len() >= SCHEDULES_MAX {
             return Err(ApiError::new(
                 ApiErrorKind::Full,
-                format!("there are {SCHEDULES_MAX} schedules, which is the limit: remove some first"),
+                format!("the limit of {SCHEDULES_MAX} schedules has been reached; remove a schedule first"),
             ));
         }
         if self.db.get(TaskId::from_u128(key)).is_some() {
-            return Err(invalid("a task has this schedule's place: use another name"));
+            return Err(invalid("the schedule's key collides with a task ID; use another name"));
         }
         *room = room.checked_sub(schedule_bytes(&spec)).ok_or_else(full)?;
         if before {
@@ -268,14 +268,14 @@ impl Core {
             if ours {
                 return self.done(now, name, false, Some(id));
             }
-            return Err(invalid("the task id is taken: draw it at random"));
+            return Err(invalid("the task ID is already in use; use a random ID"));
         }
         if self.db.state_of(id).is_some() {
             // A repeated request whose task has been purged since.
             return self.done(now, name, false, Some(id));
         }
         if self.db.is_reserved(id) {
-            return Err(invalid("the task id is taken by something else: draw it at random"));
+            return Err(invalid("the task ID is reserved; use a random ID"));
         }
         let spec = tick_spec(schedule, now.wall_ms, true);
         self.check_room(&spec.kind, spec.payload.len() as u64)?;
@@ -341,8 +341,9 @@ impl Core {
         let loaded = self.schedules.loaded.get(&key);
         let ahead = self.is_ahead(now, schedule).then(|| {
             format!(
-                "it waits until {}: a node led whose clock was ahead, and decided the ticks until then. `taskd schedule \
-                 resume {name}` ends that; what has run too early does not run again",
+                "suspended until {}: a former leader's clock was ahead, so ticks up to that time were \
+                 already processed. To resume now, run `taskd schedule resume {name}`; ticks that ran \
+                 early are not repeated",
                 cron::rfc3339(progress.until_ms)
             )
         });
@@ -384,9 +385,12 @@ impl Core {
         let skipped = self.db.schedule(name).map(|schedule| schedule.progress);
         let skipped = skipped.filter(|it| it.last_task == Some(task.id()) && it.skipped_for_it > 0);
         let skipped = skipped.map_or_else(String::new, |progress| {
-            format!("; the {} ticks after it were skipped, since it was not final", progress.skipped_for_it)
+            format!(
+                "; the next {} ticks were skipped because this run had not finished",
+                progress.skipped_for_it
+            )
         });
-        format!("; it is the tick of {tick} of schedule {name}{skipped}")
+        format!("; created by schedule {name} for the tick at {tick}{skipped}")
     }
 }
 

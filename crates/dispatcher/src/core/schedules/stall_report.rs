@@ -35,13 +35,13 @@ impl Core {
                         "{skipped} ticks were skipped because task {id} has been running for {minutes} min"
                     ),
                     format!(
-                        "if it hangs, run taskd task cancel {id}; give the schedule a --run-timeout above its longest run"
+                        "if the task is hung, run taskd task cancel {id}; set a --run-timeout on the \
+                         schedule that exceeds its longest run"
                     ),
                 )
             }
             (StallCause::Expired, _) => (
-                "its runs reach their queue timeout or are replaced before they get a slot or a lock"
-                    .to_owned(),
+                "runs reach their queue timeout or are replaced before they get a slot or a lock".to_owned(),
                 format!(
                     "free or add slots (taskd task list --state running), or raise the schedule's --priority or \
                      --queue-timeout; then run taskd schedule trigger {name}"
@@ -51,9 +51,13 @@ impl Core {
                 let minutes =
                     Duration::from_millis(now.wall_ms.saturating_sub(run.waits_since_ms())).as_secs() / 60;
                 (
-                    format!("task {} has waited for a slot, a lock or a quota for {minutes} min", run.id()),
                     format!(
-                        "taskd task why {} shows which; cancel hung tasks, add slots, or raise the schedule's --priority",
+                        "task {} has been waiting for a slot, a lock or a quota for {minutes} min",
+                        run.id()
+                    ),
+                    format!(
+                        "run taskd task why {} for details; cancel hung tasks, add slots, or raise \
+                         the schedule's --priority",
                         run.id()
                     ),
                 )
@@ -73,6 +77,6 @@ impl Core {
     /// Returns the description of a stalled schedule as one sentence.
     pub(super) fn stall_sentence(&self, now: Now, schedule: &Schedule) -> Option<String> {
         let Finding { problem, remedy, .. } = self.describe_stall(now, schedule)?;
-        Some(format!("its runs do not start: {problem}. What to do: {}", remedy.unwrap_or_default()))
+        Some(format!("stalled: {problem}; hint: {}", remedy.unwrap_or_default()))
     }
 }

@@ -86,7 +86,7 @@ impl Core {
                 self.arm(now, key);
             }
             Err(error) => {
-                tracing::error!(target: "dispatcher::schedules::ticks", schedule = %schedule.name(), %error, "the schedule has no ticks");
+                tracing::error!(target: "dispatcher::schedules::ticks", schedule = %schedule.name(), %error, "cannot compute the ticks of the schedule");
                 self.schedules.trouble.insert(key, error.to_string());
             }
         }
@@ -208,8 +208,8 @@ impl Core {
             Turn::Done => self.arm(now, key),
             Turn::More => {}
             Turn::Stuck => {
-                let why = "there is no room for its task: too many wait or run, its kind's quota is used up (taskd quota \
-                           list), or the task log's budget is";
+                let why = "cannot create the task: the queue is full, the quota for its kind is exhausted (see \
+                     taskd quota list), or the task log budget is exhausted";
                 self.schedules.trouble.insert(key, why.to_owned());
                 self.set_tick(key, Some(now.at + TRY_AGAIN));
             }
@@ -313,7 +313,7 @@ impl Core {
         if let Some(running) = running
             && let Err(error) = self.cancel(now, &running.to_string())
         {
-            tracing::warn!(target: "dispatcher::schedules::ticks", task = %running, %error, "the task of the tick before cannot be cancelled");
+            tracing::warn!(target: "dispatcher::schedules::ticks", task = %running, %error, "cannot cancel the previous run of the schedule");
         }
         progress.last_task = Some(id);
         progress.skipped_for_it = 0;

@@ -90,7 +90,7 @@ fn a_full_log_is_not_filled_with_hooks() {
     core.run_hooks(NOW, &mut 100);
     let told = told(&mut core);
     let hook = told.first().and_then(|failure| failure.hook.clone());
-    assert!(matches!(&hook, Some(Err(why)) if why.contains("budget is used up")), "{told:?}");
+    assert!(matches!(&hook, Some(Err(why)) if why.contains("budget is exhausted")), "{told:?}");
     assert_eq!(core.db.iter().count(), 1);
     assert!(!core.has_pending_hooks(), "and nobody waits for room");
 }

@@ -343,7 +343,7 @@ fn finished_tasks_yield_to_the_budget_and_keys_do_not() {
     assert_eq!(cluster.submit(5_000, &[], key(1)), Submitted::Existing { id: id(1), state: Succeeded });
     let message = cluster.core.log_is_full().message;
     assert!(
-        message.contains("by the idempotency keys") && message.contains("tasks.idempotency_count"),
+        message.contains("by idempotency keys") && message.contains("tasks.idempotency_count"),
         "{message}"
     );
     let keys = cluster.records("key");

@@ -83,9 +83,9 @@ fn unmet_requirements_are_reported_within_20_s_under_every_overlap_policy() {
     let mut expiring = requiring("old");
     expiring.rules.get_or_insert_default().queue_timeout_ms = Some(100);
     let rows = [
-        (requiring("old"), "carries role=old"),
-        (expiring, "carries role=old"),
-        (task(Rules { placing: wide, ..Rules::default() }), "takes 2 slots"),
+        (requiring("old"), "matches role=old"),
+        (expiring, "matches role=old"),
+        (task(Rules { placing: wide, ..Rules::default() }), "needs 2 slots"),
         (TaskSpec::new("exec", br#"{"argv": ["id"], "user": "eve"}"#.to_vec()), "user \"eve\""),
     ];
     for (spec, text) in rows {
@@ -107,7 +107,7 @@ fn an_unavailable_node_is_reported_unless_it_returns_soon() {
     type Fault = fn(&mut Cluster, bool);
     let rows: [(Fault, &str); 5] = [
         (|cluster, on| (cluster.nodes[0].member = !on, cluster.members()).1, "start a node"),
-        (|cluster, on| cluster.nodes[0].silent = on, "cannot give work to the nodes that could run it (n0)"),
+        (|cluster, on| cluster.nodes[0].silent = on, "cannot dispatch to the eligible nodes (n0)"),
         (
             |cluster, on| cluster.nodes[0].capacity.kinds = vec![if on { "c" } else { "a" }.to_owned()],
             "kind \"a\"",
@@ -258,7 +258,7 @@ fn ticks_without_room_in_the_queue_are_reported() {
     cluster.pass(50_000);
     assert_eq!(stall(&cluster), None);
     cluster.pass(15_000);
-    assert_stalled(&cluster, StallCause::NoTask, "no room");
+    assert_stalled(&cluster, StallCause::NoTask, "the queue is full");
 }
 
 #[test]
@@ -272,6 +272,6 @@ fn tasks_without_a_node_are_counted_in_the_background_and_stall_no_schedule() {
     cluster.pass(6_000);
     let work = cluster.core.operations(cluster.now()).stalled_work.expect("reported");
     assert_eq!((work.schedules, work.tasks, gauges(&cluster).tasks_without_node), (0, 600, 600));
-    assert!(work.first_task.is_some_and(|cause| cause.problem.ends_with("carries role=0")));
+    assert!(work.first_task.is_some_and(|cause| cause.problem.ends_with("matches role=0")));
     assert_eq!(gauges(&cluster).queue_oldest.as_secs(), 16);
 }

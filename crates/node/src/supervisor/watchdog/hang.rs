@@ -124,13 +124,13 @@ mod tests {
         let runner = |what: &str, tenths: u64| {
             let seconds = tenths as f64 / 10.0;
             format!(
-                "{what}: the runner is wedged: its loop has blocked a thread for {seconds:.1} s in phase Draining \
+                "{what}: the runner is hung: its loop has blocked a thread for {seconds:.1} s in phase Draining \
                  (entered 12.3 s ago)"
             )
         };
         let node = |what: &str, tenths: u64| {
             let seconds = tenths as f64 / 10.0;
-            format!("{what}: the node is wedged in \"running\": nothing has moved for {seconds:.1} s")
+            format!("{what}: the node is hung in \"running\": no progress for {seconds:.1} s")
         };
         let well = || "well".to_owned();
         let rows = [
@@ -152,14 +152,14 @@ mod tests {
             (0, Some((40, false)), None, well()),
             (0, Some((20, false)), Some((15, 15)), runner("give up", 15)),
             (0, Some((45, false)), Some((40, 40)), runner("end", 40)),
-            (0, Some((49, true)), None, "end: stopping is wedged in \"running\" after 4.9 s".to_owned()),
+            (0, Some((49, true)), None, "end: shutdown is hung in \"running\" after 4.9 s".to_owned()),
             (0, Some((49, true)), Some((15, 15)), runner("end", 15)),
             (20, Some((49, true)), None, node("end", 20)),
             (
                 0,
                 Some((49, true)),
                 Some((3, 3)),
-                "end: stopping is wedged in \"running\" after 4.9 s".to_owned(),
+                "end: shutdown is hung in \"running\" after 4.9 s".to_owned(),
             ),
         ];
         for (silent, stop, blocked, expected) in rows {

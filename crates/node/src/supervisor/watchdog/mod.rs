@@ -246,13 +246,13 @@ fn give_up(state: &mut State, hang: Hang, limits: &Limits) {
         quorum.give_up(hang.to_string());
     }
     let ends_after = limits.end;
-    tracing::error!(?ends_after, "{hang}: this node does not lead before that is over");
+    tracing::error!(?ends_after, "{hang}; this node cannot be leader until it recovers");
     state.hang = Some(hang);
 }
 
 fn well_again(state: &mut State) {
     if let Some(hang) = state.hang.take() {
-        tracing::warn!("{hang}: that is over, and the node is ready again");
+        tracing::warn!("node recovered and is ready again after: {hang}");
         if let Some(quorum) = &state.quorum {
             quorum.take_back();
         }
@@ -340,7 +340,7 @@ mod tests {
         handle.guard(Some(later.clone()));
         assert!(told.try_recv().is_err() && !later.holds());
         let hang = handle.hang().unwrap().to_string();
-        assert!(hang.starts_with("the runner is wedged: its loop has blocked a thread for 0."), "{hang}");
+        assert!(hang.starts_with("the runner is hung: its loop has blocked a thread for 0."), "{hang}");
         let wedge = loop {
             handle.turned("running");
             if let Ok(wedge) = told.recv_timeout(Duration::from_millis(5)) {

@@ -3,39 +3,39 @@
 use std::fmt::{self, Debug};
 use std::time::Duration;
 
-/// Reasons why a node hangs and its process has to end.
+/// The reason why a node is considered hung and its process must be terminated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wedge {
-    /// A component of the node blocks a thread.
+    /// A component of the node is blocking a thread.
     Component {
         /// The component's name.
         component: &'static str,
-        /// Phase of the component's life, such as `Running`.
+        /// The component's lifecycle phase, such as `Running`.
         phase: &'static str,
         /// Time since the component entered its phase.
         phase_for: Duration,
-        /// The part of the component that blocks the thread, for example "its loop".
+        /// The part of the component that is blocking the thread, for example "its loop".
         what: &'static str,
-        /// Time for which the thread has been blocked.
+        /// How long the thread has been blocked.
         blocked_for: Duration,
     },
-    /// The node's main loop stands still.
+    /// The node's main loop is not making progress.
     Loop {
-        /// Name of the step that the loop was in.
+        /// The step that the loop was executing.
         at: String,
-        /// Time for which the loop has stood still.
+        /// How long the loop has been stalled.
         silent: Duration,
     },
-    /// The node's stop has exceeded its deadline.
+    /// The node's shutdown has exceeded its deadline.
     Stop {
-        /// Last activity of the stop.
+        /// The last shutdown step.
         at: String,
-        /// Time since the stop began.
+        /// Time since the shutdown began.
         took: Duration,
     },
-    /// Tasks inside of this process keep running although the node has lost the right to run them.
+    /// In-process tasks are still running after the node's fence expired.
     Overrun {
-        /// Description of these tasks.
+        /// A description of the tasks.
         what: String,
     },
 }
@@ -45,33 +45,33 @@ impl fmt::Display for Wedge {
         match self {
             Self::Component { component, phase, phase_for, what, blocked_for } => write!(
                 f,
-                "the {component} is wedged: {what} has blocked a thread for {:.1} s in phase {phase} (entered {:.1} s \
-                 ago)",
+                "the {component} is hung: {what} has blocked a thread for {:.1} s in phase {phase} \
+                 (entered {:.1} s ago)",
                 blocked_for.as_secs_f64(),
                 phase_for.as_secs_f64()
             ),
-            Self::Loop { at, silent } => write!(
-                f,
-                "the node is wedged in \"{at}\": nothing has moved for {:.1} s",
-                silent.as_secs_f64()
-            ),
-            Self::Stop { at, took } => {
-                write!(f, "stopping is wedged in \"{at}\" after {:.1} s", took.as_secs_f64())
+            Self::Loop { at, silent } => {
+                write!(f, "the node is hung in \"{at}\": no progress for {:.1} s", silent.as_secs_f64())
             }
-            Self::Overrun { what } => write!(f, "work inside this process outlives its right to run: {what}"),
+            Self::Stop { at, took } => {
+                write!(f, "shutdown is hung in \"{at}\" after {:.1} s", took.as_secs_f64())
+            }
+            Self::Overrun { what } => {
+                write!(f, "in-process tasks are still running after their fence expired: {what}")
+            }
         }
     }
 }
 
-/// Decides what happens to the process when a node in it hangs. The embedding program supplies it, because a library must not end
-/// the process by itself.
+/// Determines what happens to the process when a node hangs. The embedding application supplies the policy, because a library
+/// must not terminate the process on its own.
 pub trait HangPolicy: Debug + Send + Sync {
-    /// Ends the process at once, or at least everything that the node runs, because other nodes take over its tasks and
-    /// addresses. Called from a thread outside of the async runtime.
+    /// Must immediately terminate the process, or at least everything that the node runs, because other nodes will take over its
+    /// tasks and addresses. Called from a thread outside the async runtime.
     fn abandon(&self, wedge: &Wedge);
 
-    /// Called about once a second while the node does not hang, for a program that has a watchdog of its own, such as that of a
-    /// service manager. Must not block: the node is not watched meanwhile.
+    /// Called about once a second while the node is not hung, for example to notify a service manager's watchdog. Must not
+    /// block: the node is not monitored during the call.
     fn alive(&self) {}
 }
 
@@ -91,19 +91,19 @@ mod tests {
                     what: "its loop",
                     blocked_for: ms(4_210),
                 },
-                "the runner is wedged: its loop has blocked a thread for 4.2 s in phase Running (entered 12.3 s ago)",
+                "the runner is hung: its loop has blocked a thread for 4.2 s in phase Running (entered 12.3 s ago)",
             ),
             (
                 Wedge::Loop { at: "joining the cluster".to_owned(), silent: ms(4_049) },
-                "the node is wedged in \"joining the cluster\": nothing has moved for 4.0 s",
+                "the node is hung in \"joining the cluster\": no progress for 4.0 s",
             ),
             (
                 Wedge::Stop { at: "stopping: draining the runner".to_owned(), took: ms(4_951) },
-                "stopping is wedged in \"stopping: draining the runner\" after 5.0 s",
+                "shutdown is hung in \"stopping: draining the runner\" after 5.0 s",
             ),
             (
                 Wedge::Overrun { what: "2 attempts".to_owned() },
-                "work inside this process outlives its right to run: 2 attempts",
+                "in-process tasks are still running after their fence expired: 2 attempts",
             ),
         ];
         for (wedge, expected) in rows {
