@@ -49,16 +49,16 @@ pub struct Cleaned {
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The kernel did not list the machine's addresses.
-    #[error("cannot see which addresses this node has left")]
+    #[error("cannot list stale addresses on this node")]
     List(#[source] NetError),
     /// The kernel did not answer within this time.
-    #[error("the kernel did not list its addresses within {} ms", .0.as_millis())]
+    #[error("timed out after {} ms listing the kernel's addresses", .0.as_millis())]
     TooLate(Duration),
     /// Addresses that could not be removed, each with the reason.
-    #[error("addresses that this node has left could not be removed: {}", .0.join("; "))]
+    #[error("cannot remove stale addresses: {}", .0.join("; "))]
     Remains(Vec<String>),
     /// The addresses are gone, but the database could not be updated.
-    #[error("the addresses that this node had left are gone, but it cannot forget them")]
+    #[error("removed the stale addresses, but cannot update the address database")]
     Forget(#[source] WriteError),
 }
 
@@ -111,14 +111,15 @@ fn say(cleaned: &Cleaned, nothing_tells: bool) {
     }
     for Leftover { address, interface, .. } in &cleaned.foreign {
         tracing::warn!(
-            "{address} on {interface} is in the database of this node's VIPs, but does not carry its tag: somebody else has \
-             added it, so it stays. Remove it by hand if it should not be there"
+            "not removing {address} from {interface}: the address is in this node's address database \
+             but lacks the taskd tag, so another process added it; remove it manually if it is not \
+             needed"
         );
     }
     if nothing_tells {
         tracing::warn!(
-            "the database of this node's VIPs is lost, and this kernel (older than 5.18) does not keep the tag that names \
-             them: compare `ip address` with `taskd vip list`, and remove by hand what a predecessor left"
+            "the address database is lost, and this kernel (older than 5.18) does not support address \
+             tags: compare `ip address` with `taskd vip list`, and remove stale addresses manually"
         );
     }
 }
@@ -291,7 +292,7 @@ mod tests {
         let (_dir, db) = database(&all).await;
         let kernel = Kernel { refuses: all[1], ..Kernel::with(&all) };
         let failure = clean(&kernel, &db, WITHIN).await.unwrap_err();
-        assert!(failure.to_string().contains("10.0.0.2/24 on eth1: not permitted"), "{failure}");
+        assert!(failure.to_string().contains("10.0.0.2/24 on eth1: permission denied"), "{failure}");
         assert_eq!(kernel.addresses.lock().unwrap().len(), 1);
         assert!(db.entries().iter().eq(&[entry("eth1", all[1])]));
         let kernel = Kernel { refuses: "", ..kernel };

@@ -180,9 +180,9 @@ fn open(path: PathBuf) -> Result<LocalDb, OpenError> {
             Err(why) => {
                 let aside = path.with_file_name(UNREADABLE);
                 let renamed = fs::rename(&path, &aside).and_then(|()| atomic_file::sync_parent(&path));
-                renamed.map_err(failed("cannot put aside the unreadable"))?;
+                renamed.map_err(failed("cannot rename the unreadable file"))?;
                 let lost = format!(
-                    "{} {why}: it is now {}, and the tag on the addresses decides alone what is cleaned",
+                    "{} {why}: renamed it to {}; cleanup will rely on address tags only",
                     path.display(),
                     aside.display()
                 );
@@ -234,16 +234,18 @@ fn decode(bytes: &[u8]) -> Result<BTreeSet<Entry>, String> {
         || lines.next() != Some(b"")
         || lines.next().is_some()
     {
-        return Err("is torn or garbled".to_owned());
+        return Err("is truncated or corrupt".to_owned());
     }
     match serde_json::from_slice::<Versioned>(content) {
         Ok(Versioned { version: VERSION }) => {}
-        Ok(Versioned { version }) => return Err(format!("is of version {version}, of another taskd")),
-        Err(error) => return Err(format!("is no database of addresses ({error})")),
+        Ok(Versioned { version }) => {
+            return Err(format!("has unsupported version {version}, written by another taskd release"));
+        }
+        Err(error) => return Err(format!("is not a valid address database ({error})")),
     }
     match serde_json::from_slice::<Content>(content) {
         Ok(content) => Ok(content.addresses),
-        Err(error) => Err(format!("is no database of addresses ({error})")),
+        Err(error) => Err(format!("is not a valid address database ({error})")),
     }
 }
 
@@ -342,12 +344,12 @@ mod tests {
             let content = br#"{"version":2,"addresses":{}}"#;
             [&content[..], format!("\ncrc32 {:08x}\n", crc32fast::hash(content)).as_bytes()].concat()
         };
-        for (bytes, said) in [(&b""[..], "torn"), (b"\xff\x00{}", "torn"), (&newer, "version 2")] {
+        for (bytes, said) in [(&b""[..], "corrupt"), (b"\xff\x00{}", "corrupt"), (&newer, "version 2")] {
             let dir = tempfile::tempdir().unwrap();
             fs::write(dir.path().join(FILE), bytes).unwrap();
             let db = LocalDb::open(dir.path()).await.unwrap();
             let lost = db.lost().unwrap();
-            assert!(lost.contains(said) && lost.contains("the tag on the addresses decides"), "{lost}");
+            assert!(lost.contains(said) && lost.contains("rely on address tags only"), "{lost}");
             assert_eq!(fs::read(dir.path().join(UNREADABLE)).unwrap(), bytes);
             db.add(two()).await.unwrap();
             assert_eq!(LocalDb::open(dir.path()).await.unwrap().entries().len(), 2);

@@ -58,9 +58,9 @@ impl Account {
             Err(_) => User::from_name(user),
         };
         match found? {
-            None => Err(io::Error::new(io::ErrorKind::NotFound, "this machine has none of that name")),
+            None => Err(io::Error::new(io::ErrorKind::NotFound, "no such user")),
             Some(found) if geteuid().is_root() || found.uid == geteuid() => Ok(Self(found)),
-            Some(_) => Err(io::Error::new(io::ErrorKind::PermissionDenied, "taskd does not run as root")),
+            Some(_) => Err(io::Error::new(io::ErrorKind::PermissionDenied, "taskd is not running as root")),
         }
     }
 
@@ -94,7 +94,7 @@ pub async fn run_as(
 ) -> Ran {
     let (mut group, mut output) = match start(account, argv, env) {
         Ok(started) => started,
-        Err(error) => return Ran { result: Err(format!("cannot be started: {error}")), stuck: None },
+        Err(error) => return Ran { result: Err(format!("failed to start: {error}")), stuck: None },
     };
     let mut tail = Tail::default();
     let ended = time::timeout(within, read_until_end(&mut group, &mut output, &mut tail)).await;
@@ -103,7 +103,7 @@ pub async fn run_as(
     }
     group.kill();
     let said = tail.last_line().map(|line| format!(": {line}")).unwrap_or_default();
-    let result = Err(format!("took longer than {} ms and was killed{said}", within.as_millis()));
+    let result = Err(format!("timed out after {} ms and was killed{said}", within.as_millis()));
     Ran { result, stuck: Some(group) }
 }
 
@@ -143,7 +143,7 @@ fn spawn(command: &mut Command) -> io::Result<Child> {
     };
     thread::scope(|scope| {
         let started = thread::Builder::new().name("vip-program".to_owned()).spawn_scoped(scope, start)?;
-        started.join().unwrap_or_else(|_| Err(io::Error::other("it crashed")))
+        started.join().unwrap_or_else(|_| Err(io::Error::other("the spawning thread panicked")))
     })
 }
 
@@ -204,10 +204,10 @@ fn outcome(status: io::Result<ExitStatus>, tail: &Tail) -> Result<(), String> {
     match status {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => match status.code() {
-            Some(code) => Err(format!("exited with {code}{}", said())),
-            None => Err(format!("ended with {status}{}", said())),
+            Some(code) => Err(format!("exited with code {code}{}", said())),
+            None => Err(format!("terminated with {status}{}", said())),
         },
-        Err(error) => Err(format!("cannot be collected: {error}")),
+        Err(error) => Err(format!("has an unknown exit status: {error}")),
     }
 }
 
@@ -284,14 +284,14 @@ mod tests {
             ("exit 0", Ok(())),
             (
                 "echo not this; echo portal $TASKD_VIP_SERVICE is down >&2; exit 3",
-                Err("exited with 3: portal iscsi is down"),
+                Err("exited with code 3: portal iscsi is down"),
             ),
-            ("printf 'a\\033[31mb'; exit 1", Err("exited with 1: a [31mb")),
+            ("printf 'a\\033[31mb'; exit 1", Err("exited with code 1: a [31mb")),
             // Far more than a pipe holds.
-            ("head -c 1000000 /dev/zero; echo; echo end; exit 2", Err("exited with 2: end")),
-            ("kill -9 $$", Err("ended with signal: 9 (SIGKILL)")),
+            ("head -c 1000000 /dev/zero; echo; echo end; exit 2", Err("exited with code 2: end")),
+            ("kill -9 $$", Err("terminated with signal: 9 (SIGKILL)")),
             // A child that keeps the pipe open.
-            ("sleep 5 & echo bye; exit 4", Err("exited with 4: bye")),
+            ("sleep 5 & echo bye; exit 4", Err("exited with code 4: bye")),
         ];
         for (script, expected) in rows {
             let ran = shell(script, long).await;
@@ -302,7 +302,7 @@ mod tests {
             );
         }
         let ran = run(&["/nonexistent".to_owned()], &[], long).await;
-        assert!(ran.result.unwrap_err().starts_with("cannot be started"));
+        assert!(ran.result.unwrap_err().starts_with("failed to start"));
     }
 
     #[tokio::test]
@@ -314,10 +314,10 @@ mod tests {
         let script = "echo $(id -un) $(id -G | wc -w) $USER $LOGNAME $HOME; exit 1";
         let argv = ["sh", "-c", script].map(str::to_owned);
         let ran = run_as(Some(&account), &argv, &[], Duration::from_secs(30)).await;
-        let expected = format!("exited with 1: nobody 1 nobody nobody {}", account.0.dir.display());
+        let expected = format!("exited with code 1: nobody 1 nobody nobody {}", account.0.dir.display());
         assert_eq!(ran.result, Err(expected));
         let error = Account::find("no-such-user").unwrap_err();
-        assert_eq!(error.to_string(), "this machine has none of that name");
+        assert_eq!(error.to_string(), "no such user");
     }
 
     #[tokio::test]
@@ -327,7 +327,7 @@ mod tests {
         let script =
             format!("sleep 1000 & echo $! > {0}.tmp; mv {0}.tmp {0}; echo waiting; wait", file.display());
         let mut ran = shell(&script, Duration::from_millis(1500)).await;
-        assert_eq!(ran.result.unwrap_err(), "took longer than 1500 ms and was killed: waiting");
+        assert_eq!(ran.result.unwrap_err(), "timed out after 1500 ms and was killed: waiting");
         ran.stuck.take().unwrap().gone().await;
         let child = std::fs::read_to_string(file).unwrap();
         let stat = format!("/proc/{}/stat", child.trim());

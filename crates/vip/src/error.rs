@@ -5,7 +5,7 @@
 #[derive(Debug, thiserror::Error)]
 pub enum CleanFailure {
     /// The caller cancelled the removal of old addresses.
-    #[error("the cleaning of virtual IPs was cancelled")]
+    #[error("virtual IP cleanup was canceled")]
     Cancelled,
     /// The local database, which lists the addresses that this node may have added, cannot be opened.
     #[error(transparent)]
@@ -14,6 +14,6 @@ pub enum CleanFailure {
     #[error(transparent)]
     Left(#[from] crate::clean::Failure),
     /// The kernel did not list its interfaces and addresses.
-    #[error("this machine's interfaces cannot be seen")]
+    #[error("cannot list the network interfaces")]
     Kernel(#[from] crate::net::NetError),
 }

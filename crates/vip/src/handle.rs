@@ -24,7 +24,7 @@ pub(crate) struct Request {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrderError {
     /// This node is not the cluster's leader, and only the leader can carry out this order.
-    #[error("this node does not lead")]
+    #[error("this node is not the leader")]
     NotLeader,
     /// The order is invalid, for example because it names an unknown service. Nothing was changed.
     #[error("{0}")]
@@ -37,7 +37,7 @@ pub enum OrderError {
     #[error("{0}")]
     Unknown(String),
     /// This node is stopping, and accepts no more orders. Nothing was changed.
-    #[error("this node's virtual IPs are being stopped")]
+    #[error("the virtual IP manager on this node is stopping")]
     Ended,
 }
 
@@ -45,10 +45,10 @@ impl From<&StoreError> for OrderError {
     fn from(error: &StoreError) -> Self {
         match error {
             StoreError::Read(ReadError::Call(_)) => {
-                Self::NotDone(format!("nothing was changed: {error}. Look: taskd cluster status"))
+                Self::NotDone(format!("nothing was changed: {error}; check taskd cluster status"))
             }
             StoreError::Write { source: WriteError::Unknown | WriteError::Ended(_), .. } => {
-                Self::Unknown(format!("{error}. Look: taskd vip list"))
+                Self::Unknown(format!("{error}; check taskd vip list"))
             }
             StoreError::Read(ReadError::Garbage(_))
             | StoreError::Write { .. }
@@ -102,7 +102,8 @@ impl Handle {
         let (reply, answer) = oneshot::channel();
         self.requests.send(Request { order, reply }).await.map_err(|_| OrderError::Ended)?;
         answer.await.unwrap_or_else(|_| {
-            let what = "this node's virtual IPs were stopped meanwhile; whether it was done is not known. Look: taskd vip list";
+            let what = "the virtual IP manager on this node stopped before the command finished; the outcome is \
+                 unknown, check taskd vip list";
             Err(OrderError::Unknown(what.to_owned()))
         })
     }

@@ -79,12 +79,12 @@ impl HookRunner {
         let (tasks, failures, stalls) = (&mut self.tasks, &self.failures, &self.stalls);
         let queue = self.queues.entry(service.clone()).or_insert_with(|| {
             let (queue, waiting) = mpsc::channel(QUEUE_MAX);
-            tasks.spawn(stalls.watch("a service's hooks", work(service.clone(), waiting, failures.clone())));
+            tasks.spawn(stalls.watch("service hooks", work(service.clone(), waiting, failures.clone())));
             queue
         });
         if let Err(error) = queue.try_send(argv) {
             let what = format!(
-                "{} is not run: {QUEUE_MAX} hooks of this service wait already",
+                "{} skipped: {QUEUE_MAX} hooks are already queued for this service",
                 shown(&error.into_inner())
             );
             tell(&self.failures, Failure { service: service.clone(), what });
@@ -144,7 +144,7 @@ async fn work(
 }
 
 fn shown(argv: &[String]) -> String {
-    format!("the hook `{}`", argv.join(" "))
+    format!("hook `{}`", argv.join(" "))
 }
 
 fn tell(failures: &mpsc::Sender<Failure>, failure: Failure) {
@@ -194,7 +194,7 @@ mod tests {
         );
         let what = failures.recv().await.unwrap().what;
         let expected = format!(
-            "the hook `{} release iscsi 172.0.20.241 fd00::241` exited with 7: no target",
+            "hook `{} release iscsi 172.0.20.241 fd00::241` exited with code 7: no target",
             on_release.display()
         );
         assert_eq!((what, failures.recv().await), (expected, None));
@@ -212,7 +212,7 @@ mod tests {
         runner.run(&service("other"), Moment::Take, &[]);
         runner.run(&service("other"), Moment::Release, &[]);
         harness::until("the other one", SOON, async || dir.path().join("done").exists().then_some(())).await;
-        assert!(failures.recv().await.unwrap().what.contains("is not run"));
+        assert!(failures.recv().await.unwrap().what.contains("skipped"));
         assert!(!runner.finish(Duration::from_millis(10)).await, "and it does not keep the daemon");
     }
 }

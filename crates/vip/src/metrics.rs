@@ -21,7 +21,7 @@ impl Default for Metrics {
 impl Metrics {
     /// Exports the counters.
     pub fn register(&self, registry: &mut Registry) {
-        let help = "Times that another machine answered for an address which this node held or was to take";
+        let help = "Address conflicts detected for virtual IPs that this node held or was acquiring";
         registry.register("vip_conflicts", help, self.conflicts.clone());
     }
 

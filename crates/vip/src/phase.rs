@@ -61,7 +61,7 @@ async fn start(options: Options, cancel: CancellationToken) -> Result<Core, Clea
 }
 
 async fn finish(mut core: Core, deadline: time::Instant) -> Report {
-    let report = core.owner.end(deadline).await.reported("virtual IPs");
+    let report = core.owner.end(deadline).await.reported("virtual IP manager");
     core.owner.enter(PhaseId::Stopped.as_str());
     report.unwrap_or_else(|| Report { aborted: true, ..Report::default() })
 }

@@ -284,7 +284,7 @@ impl Drop for Subscription {
         state.subscribers.remove(&self.id);
         if let Err(error) = self.hub.set_filters(&state) {
             // The old filter passes more frames, which are not distributed.
-            tracing::debug!(%error, "a packet filter stays as it was");
+            tracing::debug!(%error, "cannot update the packet filter");
         }
     }
 }

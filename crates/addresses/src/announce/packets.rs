@@ -122,7 +122,7 @@ impl Announcer for Packets {
         match trouble {
             Some(error) if sent == 0 => Err(error),
             Some(error) => {
-                tracing::debug!(interface = port.interface, %error, "a part of a round was not sent");
+                tracing::debug!(interface = port.interface, %error, "cannot send some announcements");
                 Ok(())
             }
             None => Ok(()),
@@ -153,7 +153,7 @@ async fn report(mut others: Subscription, tell: mpsc::Sender<Foreign>, clock: Sh
             }
             Ok(_) => {}
             Err(error) => {
-                tracing::debug!(%error, "nothing is heard any more");
+                tracing::debug!(%error, "stopped listening for address conflicts");
                 return;
             }
         }
@@ -215,7 +215,7 @@ impl Groups {
             Ok(member)
         });
         if let Err(error) = &joined {
-            tracing::debug!(interface = port.interface, %error, "not in the groups of the asked addresses");
+            tracing::debug!(interface = port.interface, %error, "cannot join the multicast groups of the probed addresses");
         }
         Self { _member: joined.ok() }
     }

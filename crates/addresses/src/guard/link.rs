@@ -38,7 +38,7 @@ pub(super) async fn keep(program: GuardProgram, dry_run: bool, shared: Arc<Share
         // A new guard does not know what its predecessor knew.
         shared.acked.send_replace(0);
         let Some(why) = ended else { return };
-        tracing::warn!("the guard of the VIPs is gone, another one is started: {why}");
+        tracing::warn!("the address guard is down; restarting it: {why}");
         shared.status.send_replace(Status::Down(why));
         pause = if began.elapsed() >= STABLE_AFTER {
             RESTART_PAUSE_MIN
@@ -153,7 +153,7 @@ impl<'a> Link<'a> {
         let _ = time::timeout(END_WITHIN / 4, farewell).await;
         drop((self.orders, self.answers));
         if time::timeout(END_WITHIN / 2, self.child.wait()).await.is_err() {
-            tracing::warn!("the guard of the VIPs does not end: killing it");
+            tracing::warn!("the address guard did not exit; killing it");
             let _ = self.child.start_kill();
             let _ = self.child.wait().await;
         }
@@ -162,8 +162,8 @@ impl<'a> Link<'a> {
 
 fn ended(status: Option<io::Result<ExitStatus>>) -> String {
     match status {
-        Some(Ok(status)) => format!("it ended with {status}"),
-        Some(Err(error)) => format!("it cannot be collected: {error}"),
-        None => "it closed its socket and cannot be killed".to_owned(),
+        Some(Ok(status)) => format!("the process terminated with {status}"),
+        Some(Err(error)) => format!("cannot wait for the process: {error}"),
+        None => "the process closed its socket and cannot be killed".to_owned(),
     }
 }

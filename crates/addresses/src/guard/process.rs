@@ -75,7 +75,7 @@ impl Process {
                 Received::More => {}
                 Received::Clean => return Ok(()),
                 Received::Gone => {
-                    self.table.lapse_all("taskd is gone");
+                    self.table.lapse_all("taskd exited");
                     self.remove_all();
                     return Ok(());
                 }
@@ -128,7 +128,7 @@ impl Process {
                     newest = Some(seq);
                 }
                 Ok(Order::Clean) => return true,
-                Err(error) => report(&format!("vip-guard: an order that is not understood: {error}")),
+                Err(error) => report(&format!("vip-guard: invalid command: {error}")),
             }
         }
         if let Some(seq) = newest {
@@ -178,7 +178,7 @@ impl Process {
             }
             Err(error) => {
                 if lapsed.tries == 0 {
-                    report(&format!("vip-guard: cannot remove {of}, trying again: {error}"));
+                    report(&format!("vip-guard: cannot remove {of}, retrying: {error}"));
                 }
                 lapsed.tries += 1;
                 lapsed.at = BootClock.now() + AGAIN;
@@ -242,7 +242,7 @@ impl Table {
     }
 
     fn lapse(&mut self, now: Instant) {
-        self.lapse_if("taskd has not renewed its lease", now, |until| until <= now);
+        self.lapse_if("taskd did not renew the lease", now, |until| until <= now);
     }
 
     fn lapse_all(&mut self, why: &'static str) {

@@ -32,7 +32,7 @@ impl DryRun {
 
     fn name(&self, link: u32) -> String {
         let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
-        names.get(&link).cloned().unwrap_or_else(|| format!("number {link}"))
+        names.get(&link).cloned().unwrap_or_else(|| format!("index {link}"))
     }
 }
 
@@ -89,7 +89,7 @@ impl Backend for DryRun {
         if was {
             info!("dry run: would remove {address} from {interface}");
         } else {
-            info!("dry run: would remove {address} from {interface}, where this run has not put it");
+            info!("dry run: would remove {address} from {interface} (not added by this process)");
         }
         Ok(was)
     }

@@ -247,7 +247,7 @@ impl Backend for Memory {
             hook();
         }
         self.refused(Operation::Put)?;
-        let interface = self.name(link).ok_or_else(|| NetError::NoInterface(format!("number {link}")))?;
+        let interface = self.name(link).ok_or_else(|| NetError::NoInterface(format!("index {link}")))?;
         if self.0.table.find(link, address).is_some_and(|there| !there.ours) {
             return Err(NetError::Foreign { address, interface });
         }

@@ -90,15 +90,16 @@ pub enum BackendKind {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum NetError {
     /// The process lacks CAP_NET_ADMIN or CAP_NET_RAW.
-    #[error("not permitted: give taskd CAP_NET_ADMIN and CAP_NET_RAW, or set vip.backend = \"dry-run\"")]
+    #[error("permission denied: grant taskd CAP_NET_ADMIN and CAP_NET_RAW, or set vip.backend = \"dry-run\"")]
     NotPermitted,
     /// The interface does not exist.
-    #[error("there is no interface {0}")]
+    #[error("interface {0} not found")]
     NoInterface(String),
     /// The address exists already and belongs to another program. It was left as it is, because a lifetime would take it away
     /// from that program.
     #[error(
-        "{address} is on {interface} already, and taskd has not put it there: remove it, or take it out of the service"
+        "{address} already exists on {interface} and was not added by taskd: remove it from the \
+         interface or from the service"
     )]
     Foreign {
         /// The address that belongs to another program.

@@ -165,7 +165,7 @@ fn a_daemon_that_is_killed_leaves_no_address() {
     let said = daemon.said();
     for address in ADDRESSES {
         let line =
-            format!("vip-guard: removed {address} of service iscsi on interface {}: taskd is gone", link());
+            format!("vip-guard: removed {address} of service iscsi on interface {}: taskd exited", link());
         assert_eq!(said.lines().filter(|said| *said == line).count(), 1, "{said}");
     }
 }
@@ -186,7 +186,7 @@ fn a_daemon_that_is_paused_loses_its_addresses_when_its_lease_ends() {
     let guard = daemon.guard;
     wait("the guard has ended", || gone(guard));
     let said = daemon.said();
-    assert_eq!(said.matches("taskd has not renewed its lease").count(), 2, "{said}");
+    assert_eq!(said.matches("taskd did not renew the lease").count(), 2, "{said}");
 }
 
 fn with_runtime(test: impl Future<Output = ()>) {
@@ -241,7 +241,10 @@ fn a_guard_that_is_killed_is_noticed_and_its_successor_knows_everything() {
         kill(Pid::from_raw(first.cast_signed()), Signal::SIGKILL).unwrap();
         let why =
             tokio::time::timeout(SOON, status.wait_for(|status| matches!(status, Status::Down(_)))).await;
-        assert_eq!(*why.unwrap().unwrap(), Status::Down("it ended with signal: 9 (SIGKILL)".to_owned()));
+        assert_eq!(
+            *why.unwrap().unwrap(),
+            Status::Down("the process terminated with signal: 9 (SIGKILL)".to_owned())
+        );
         let second = up(&guard).await;
         assert_ne!(first, second);
         // Another service's order is acknowledged with what was held before.
@@ -250,7 +253,7 @@ fn a_guard_that_is_killed_is_noticed_and_its_successor_knows_everything() {
         kill(Pid::from_raw(second.cast_signed()), Signal::SIGSTOP).unwrap();
         let refused =
             handle.hold(&"other".parse().unwrap(), vec![], BootClock.now() + SOON).await.unwrap_err();
-        assert!(refused.to_string().contains("has not answered within 50 ms"), "{refused}");
+        assert!(refused.to_string().contains("did not respond within 50 ms"), "{refused}");
         kill(Pid::from_raw(second.cast_signed()), Signal::SIGCONT).unwrap();
         assert_eq!((there(&ADDRESSES), there(&FOREIGN)), (2, 2));
         drop(guard);
@@ -283,7 +286,8 @@ fn a_dry_run_says_what_it_would_do_and_removes_nothing() {
     let mut said = String::new();
     guard.stderr.take().unwrap().read_to_string(&mut said).unwrap();
     let expected = format!(
-        "vip-guard: dry run: would remove {} of service iscsi on interface {link}: taskd has not renewed its lease\n",
+        "vip-guard: dry run: would remove {} of service iscsi on interface {link}: taskd did not \
+         renew the lease\n",
         FOREIGN[0]
     );
     assert_eq!((said, there(&FOREIGN)), (expected, 2));

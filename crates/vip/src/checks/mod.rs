@@ -44,7 +44,7 @@ pub type Fitnesses = BTreeMap<ServiceName, Fitness>;
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// Reason for the failure of a health check that is a script, on a node that does not allow scripts.
-const NO_SCRIPTS: &str = "scripts are not allowed here (vip.scripts)";
+const NO_SCRIPTS: &str = "script checks are disabled on this node (vip.scripts)";
 
 /// Whether this node may hold a service, by its health checks and interfaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl Checks {
     pub fn start(links: watch::Receiver<Arc<Links>>, stalls: StallDetector) -> Self {
         let results = Arc::new(CheckResults::new(Arc::clone(&links.borrow())));
         let mut tasks = JoinSet::new();
-        tasks.spawn(stalls.watch("the carriers", follow(links.clone(), Arc::clone(&results))));
+        tasks.spawn(stalls.watch("link monitor", follow(links.clone(), Arc::clone(&results))));
         Self { results, links, running: BTreeMap::new(), next: 0, tasks, stalls, script_user: None }
     }
 
@@ -159,7 +159,7 @@ impl Checks {
                     run_repeatedly(results, links, name, id, looked_at, runner).await;
                 }
             };
-            let task = self.tasks.spawn(self.stalls.watch("a check", task));
+            let task = self.tasks.spawn(self.stalls.watch("health check", task));
             self.running.entry(service).or_default().push(Running { id, check, refused, task });
         }
     }
@@ -277,11 +277,11 @@ mod tests {
         configure(&mut checks, &all);
         becomes(&checks, "iscsi", fit).await;
         let hanging = checks.fitness().borrow()[&"hangs".parse().unwrap()].clone();
-        assert_eq!(hanging, Fitness::Unknown("check \"it\" has not answered yet".to_owned()));
+        assert_eq!(hanging, Fitness::Unknown("check \"it\" has no result yet".to_owned()));
         fs::write(&bad, "").unwrap();
         becomes(&checks, "iscsi", unfit).await;
         let why = checks.fitness().borrow()[&"iscsi".parse().unwrap()].clone();
-        assert_eq!(why, Fitness::Unfit("check \"it\": exited with 1: broken".to_owned()));
+        assert_eq!(why, Fitness::Unfit("check \"it\": exited with code 1: broken".to_owned()));
         fs::remove_file(&bad).unwrap();
         becomes(&checks, "iscsi", fit).await;
         // The same configuration again leaves the run alone; none ends it.
@@ -313,7 +313,9 @@ mod tests {
             let why = checks.fitness().borrow()[&"iscsi".parse().unwrap()].clone();
             assert_eq!(
                 why,
-                Fitness::Unfit("check \"it\": scripts are not allowed here (vip.scripts)".to_owned())
+                Fitness::Unfit(
+                    "check \"it\": script checks are disabled on this node (vip.scripts)".to_owned()
+                )
             );
             assert!(!ran.exists());
             // The node's file permits them from now on, and then not any more.

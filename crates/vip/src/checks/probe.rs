@@ -65,7 +65,7 @@ impl CheckRunner {
     ) -> Result<(), String> {
         if let Some(busy) = &mut self.busy {
             if time::timeout(self.timeout, busy.gone()).await.is_err() {
-                return Err("hangs, and cannot be killed".to_owned());
+                return Err("the previous run is hung and cannot be killed".to_owned());
             }
             self.busy = None;
         }
@@ -81,10 +81,10 @@ impl CheckRunner {
                 let name = name.clone();
                 let mut scan = tokio::task::spawn_blocking(move || process(Path::new("/proc"), &name));
                 match time::timeout(self.timeout, &mut scan).await {
-                    Ok(found) => found.unwrap_or_else(|error| Err(format!("cannot look: {error}"))),
+                    Ok(found) => found.unwrap_or_else(|error| Err(format!("cannot list processes: {error}"))),
                     Err(_) => {
                         self.busy = Some(Busy::Scan(scan));
-                        Err(format!("/proc was not read within {} ms", self.timeout.as_millis()))
+                        Err(format!("timed out after {} ms reading /proc", self.timeout.as_millis()))
                     }
                 }
             }
@@ -92,8 +92,10 @@ impl CheckRunner {
             Probe::Tcp(target) => {
                 match time::timeout(self.timeout, TcpStream::connect(target.as_str())).await {
                     Ok(Ok(_)) => Ok(()),
-                    Ok(Err(error)) => Err(format!("{target} does not accept: {error}")),
-                    Err(_) => Err(format!("{target} does not accept within {} ms", self.timeout.as_millis())),
+                    Ok(Err(error)) => Err(format!("cannot connect to {target}: {error}")),
+                    Err(_) => {
+                        Err(format!("connection to {target} timed out after {} ms", self.timeout.as_millis()))
+                    }
                 }
             }
         }
@@ -137,7 +139,7 @@ impl Busy {
 /// Checks that the interface is up and has a carrier.
 pub(super) fn carrier(links: &Links, interface: &str) -> Result<(), String> {
     match links.get(interface) {
-        None => Err(format!("there is no interface {interface}")),
+        None => Err(format!("interface {interface} not found")),
         Some(link) if !link.up => Err(format!("{interface} is down")),
         Some(link) if !link.carrier => Err(format!("{interface} has no carrier")),
         Some(_) => Ok(()),
@@ -152,8 +154,8 @@ pub(super) fn takes_address(links: &Links, interface: &str, address: IpAddr) -> 
     carrier(links, interface)?;
     match links.get(interface).and_then(|link| master_name(links, link)) {
         Some(master) if address.is_ipv6() => Err(format!(
-            "{interface} is a port of {master}, where nobody answers for an IPv6 address of a port: name {master} as the \
-             interface"
+            "{interface} is a port of {master}, so an IPv6 address on it is unreachable: use {master} \
+             as the interface"
         )),
         _ => Ok(()),
     }
@@ -167,7 +169,7 @@ pub(crate) fn master<'a>(links: &'a Links, port: &Interface) -> Option<&'a Inter
 /// Returns the name of the bridge, bond or team that `port` belongs to, or a phrase with its number if its name is not known.
 pub(crate) fn master_name(links: &Links, port: &Interface) -> Option<String> {
     let number = port.port_of?;
-    Some(master(links, port).map_or_else(|| format!("interface number {number}"), |link| link.name.clone()))
+    Some(master(links, port).map_or_else(|| format!("interface index {number}"), |link| link.name.clone()))
 }
 
 /// Checks that a process of this name is running.
@@ -182,7 +184,7 @@ fn process(proc: &Path, name: &str) -> Result<(), String> {
             return Ok(());
         }
     }
-    Err(format!("there is no process {name}"))
+    Err(format!("process {name} is not running"))
 }
 
 /// Returns whether the process in `dir` has this name. An error means that the process has ended, or is not visible to this user.
@@ -272,7 +274,7 @@ mod tests {
         assert_eq!(said("eth0"), None);
         assert_eq!(said("eth1").unwrap(), "eth1 has no carrier");
         assert_eq!(said("eth2").unwrap(), "eth2 is down");
-        assert_eq!(said("eth3").unwrap(), "there is no interface eth3");
+        assert_eq!(said("eth3").unwrap(), "interface eth3 not found");
     }
 
     #[test]
@@ -289,10 +291,10 @@ mod tests {
         let said = |name| takes(name, "fd00::1").unwrap_err();
         assert!(
             said("eth0").starts_with("eth0 is a port of br0, ")
-                && said("eth0").ends_with("name br0 as the interface")
+                && said("eth0").ends_with("use br0 as the interface")
         );
-        assert!(said("eth1").starts_with("eth1 is a port of interface number 9, "), "{}", said("eth1"));
-        assert!(takes("eth2", "10.0.0.1").unwrap_err().contains("there is no interface"));
+        assert!(said("eth1").starts_with("eth1 is a port of interface index 9, "), "{}", said("eth1"));
+        assert!(takes("eth2", "10.0.0.1").unwrap_err().contains("not found"));
     }
 
     #[tokio::test]
@@ -303,12 +305,9 @@ mod tests {
         let script = ["sh", "-c", "echo it is $(id -un); exit 1"].map(str::to_owned);
         let probe = Probe::Script(script.to_vec());
         let rows = [
-            (None, "exited with 1: it is root"),
-            (Some("nobody"), "exited with 1: it is nobody"),
-            (
-                Some("no-such-user"),
-                "cannot run as user \"no-such-user\" (exec.user): this machine has none of that name",
-            ),
+            (None, "exited with code 1: it is root"),
+            (Some("nobody"), "exited with code 1: it is nobody"),
+            (Some("no-such-user"), "cannot run as user \"no-such-user\" (exec.user): no such user"),
         ];
         for (user, expected) in rows {
             let runner = CheckRunner::new("iscsi".to_owned(), Duration::from_secs(30));
@@ -328,6 +327,6 @@ mod tests {
         assert_eq!(runner.run(&probe, none).await, Ok(()));
         drop(listener);
         let why = runner.run(&probe, none).await.unwrap_err();
-        assert!(why.contains("does not accept"), "{why}");
+        assert!(why.contains("cannot connect to"), "{why}");
     }
 }

@@ -140,7 +140,7 @@ impl Known {
         match row.checks.iter().find(|(.., state)| *state == State::Unknown) {
             // A check that was just added does not end a running service.
             Some((_, title, _)) if before != Some(&Fitness::Fit) => {
-                Fitness::Unknown(format!("check \"{title}\" has not answered yet"))
+                Fitness::Unknown(format!("check \"{title}\" has no result yet"))
             }
             _ => Fitness::Fit,
         }
@@ -189,9 +189,9 @@ mod tests {
         says(&results, "- eth1 is down");
         configure(&results, &[(1, "target"), (2, "disk")]);
         results.links(links(true));
-        says(&results, "? check \"target\" has not answered yet");
+        says(&results, "? check \"target\" has no result yet");
         results.state(&iscsi(), 1, State::Passes);
-        says(&results, "? check \"disk\" has not answered yet");
+        says(&results, "? check \"disk\" has no result yet");
         results.state(&iscsi(), 2, State::Fails("full".to_owned()));
         says(&results, "- check \"disk\": full");
         results.state(&iscsi(), 2, State::Passes);
@@ -209,10 +209,10 @@ mod tests {
         says(&results, "- check \"disk\": full");
         // It was edited: a new run of it, and the node was unfit.
         configure(&results, &[(1, "target"), (3, "disk")]);
-        says(&results, "? check \"disk\" has not answered yet");
+        says(&results, "? check \"disk\" has no result yet");
         // The old run says something late.
         results.state(&iscsi(), 2, State::Passes);
-        says(&results, "? check \"disk\" has not answered yet");
+        says(&results, "? check \"disk\" has no result yet");
         results.state(&iscsi(), 3, State::Passes);
         says(&results, "+");
         let mut fitness = results.fitness();

@@ -11,11 +11,14 @@ use ipnet::IpNet;
 pub(super) fn parse(text: &str) -> Result<IpNet, String> {
     if let Ok(bare) = text.parse::<IpAddr>() {
         let example = if bare.is_ipv4() { 24 } else { 64 };
-        return Err(format!("{text} has no prefix: write it with its network's, such as {text}/{example}"));
+        return Err(format!(
+            "{text} has no prefix length: add the network's prefix length, such as {text}/{example}"
+        ));
     }
     let Ok(net) = text.parse::<IpNet>() else {
         return Err(format!(
-            "{text:?} is no address: write one with its network's prefix, such as 172.0.20.241/24"
+            "invalid address {text:?}: expected an IP address and a prefix length, such as \
+             172.0.20.241/24"
         ));
     };
     match refusal(&net) {
@@ -28,44 +31,44 @@ pub(super) fn parse(text: &str) -> Result<IpNet, String> {
 fn refusal(net: &IpNet) -> Option<&'static str> {
     let address = net.addr();
     if address.is_multicast() {
-        return Some("is a multicast address: a virtual IP is one that a single machine has");
+        return Some("is a multicast address: use a unicast address");
     }
     if address.is_loopback() {
-        return Some("is a loopback address: nobody else could reach it");
+        return Some("is a loopback address: other machines cannot reach it");
     }
     if address.is_unspecified() {
-        return Some("is no machine's address");
+        return Some("is the unspecified address");
     }
     if net.prefix_len() == 0 {
-        return Some("has the prefix 0, which is every network: write its own network's");
+        return Some("has prefix length 0: use the network's prefix length");
     }
     match (address, net) {
         (IpAddr::V4(v4), IpNet::V4(net)) => {
             if v4.octets()[0] == 0 || v4 == Ipv4Addr::BROADCAST || v4.octets()[0] >= 240 {
-                return Some("is in a range that no machine can have (0.0.0.0/8, 240.0.0.0/4)");
+                return Some("is in a reserved range (0.0.0.0/8, 240.0.0.0/4)");
             }
             match net.prefix_len() {
                 // /31 and /32: a single address, as keepalived writes it by default, or both addresses of a point-to-point link
                 // (RFC 3021).
                 31 | 32 => None,
                 _ if v4 == net.network() => {
-                    Some("is its network's own address: write one of a machine in it")
+                    Some("is the network address: use a host address in that network")
                 }
                 _ if v4 == net.broadcast() => {
-                    Some("is its network's broadcast address: write one of a machine in it")
+                    Some("is the broadcast address: use a host address in that network")
                 }
                 _ => None,
             }
         }
         (IpAddr::V6(v6), IpNet::V6(net)) => {
             if v6.to_ipv4_mapped().is_some() {
-                return Some("is an IPv4 address in IPv6's form: write it as IPv4");
+                return Some("is an IPv4-mapped IPv6 address: use the IPv4 form");
             }
             match net.prefix_len() {
                 // /127 and /128: a single address, or both addresses of a point-to-point link (RFC 6164).
                 127 | 128 => None,
                 _ if v6 == net.network() => {
-                    Some("is the address of every router of its network: write one of a machine in it")
+                    Some("is the subnet-router anycast address: use a host address in that network")
                 }
                 _ => None,
             }
@@ -81,7 +84,8 @@ pub(super) fn check_interface(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{name:?} is no interface: write its name, or a role that nodes map to one, of at most 32 of a-z, 0-9 and -_.:@"
+        "invalid interface {name:?}: expected an interface name or role of at most 32 characters from \
+         a-z, 0-9 and -_.:@"
     ))
 }
 

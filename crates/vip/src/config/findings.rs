@@ -29,14 +29,14 @@ pub fn check(config: &Config, timing: LeaseTiming) -> Findings {
             Err(refusal) => findings.errors.push(format!("{key}.takeover_grace: {refusal}")),
         }
         if service.failback && service.preferred.is_empty() && service.spread.is_none() {
-            let what =
-                "does nothing without preferred nodes or a spread group: add one of them, or remove it";
+            let what = "has no effect without preferred nodes or a spread group: set one of them, or remove \
+                 failback";
             findings.warnings.push(format!("{key}.failback: {what}"));
         }
         if let Some(group) = &service.spread
             && config.services.values().filter(|other| other.spread.as_ref() == Some(group)).count() == 1
         {
-            findings.warnings.push(format!("{key}.spread: no other service is in the group {group:?}"));
+            findings.warnings.push(format!("{key}.spread: no other service is in group {group:?}"));
         }
         for check in &service.checks {
             let notices = (check.interval + check.timeout) * check.fall;
@@ -44,7 +44,7 @@ pub fn check(config: &Config, timing: LeaseTiming) -> Findings {
                 let (title, notices) = (check.title(), format_duration(notices));
                 findings
                     .warnings
-                    .push(format!("{key}.check: {title:?} may notice a failure only after {notices}"));
+                    .push(format!("{key}.check: {title:?} can take up to {notices} to detect a failure"));
             }
         }
     }

@@ -52,7 +52,7 @@ pub fn take(root: &mut Section<'_, '_>, problems: &mut Problems<'_>) -> Config {
 type Seen = BTreeMap<IpAddr, String>;
 
 fn services(field: &Field<'_, '_>, config: &mut Config, seen: &mut Seen, problems: &mut Problems<'_>) {
-    let Some(section) = field.table(problems, "tables as [service.NAME]") else { return };
+    let Some(section) = field.table(problems, "[service.NAME] tables") else { return };
     let mut entries = section.entries();
     // In the order of the text, so that of two equal addresses the later one is reported.
     entries.sort_by_key(|(_, span, _)| span.start);
@@ -64,7 +64,7 @@ fn services(field: &Field<'_, '_>, config: &mut Config, seen: &mut Seen, problem
         let name = name
             .parse::<ServiceName>()
             .map_err(|error| problems.add(&span, field.key.clone(), error.to_string()));
-        let table = field.table(problems, "a table as [service.NAME]");
+        let table = field.table(problems, "a [service.NAME] table");
         if let Some(service) = table.map(|section| service(section, &span, seen, problems))
             && let Ok(name) = name
         {
@@ -82,16 +82,15 @@ fn service(
     const EXAMPLE: &str = r#"vips = [{ address = "172.0.20.241/24", interface = "storage" }]"#;
     let mut service = Service::new(Vec::new());
     match section.take("vips") {
-        None => {
-            problems.add(name_span, format!("{}.vips", section.key), format!("is missing: write {EXAMPLE}"))
-        }
+        None => problems.add(
+            name_span,
+            format!("{}.vips", section.key),
+            format!("is required: expected {EXAMPLE}"),
+        ),
         Some(field) => {
             let list = field.list(problems, ADDRESSES_MAX, EXAMPLE);
             if list.is_empty() && field.value.get_ref().is_array() {
-                field.refuse(
-                    problems,
-                    format!("is empty, but a service has at least one address: write {EXAMPLE}"),
-                );
+                field.refuse(problems, format!("must contain at least one address, such as {EXAMPLE}"));
             }
             service.vips = list.iter().filter_map(|field| vip(field, seen, problems)).collect();
         }
@@ -104,13 +103,16 @@ fn service(
         service.labels = labels(&field, problems);
     }
     service.failback = section.flag(problems, "failback", service.failback);
-    service.spread = section.take("spread").and_then(|field| short(&field, problems, "the name of a group"));
+    service.spread = section.take("spread").and_then(|field| short(&field, problems, "a group name"));
     service.hold_down = section.duration(problems, "hold_down", service.hold_down, Duration::ZERO..=DAY);
     service.takeover_grace =
         section.duration(problems, "takeover_grace", service.takeover_grace, Duration::ZERO..=GRACE_MAX);
     if let Some(field) = section.take("check") {
-        let list =
-            field.list(problems, CHECKS_MAX, r#"check = [{ script = ["/path/of/it"], interval = "2s" }]"#);
+        let list = field.list(
+            problems,
+            CHECKS_MAX,
+            r#"check = [{ script = ["/path/to/script"], interval = "2s" }]"#,
+        );
         service.checks = list.iter().filter_map(|field| check(field, problems)).collect();
         for (n, field) in list.iter().enumerate() {
             let title = service.checks.get(n).map(Check::title);
@@ -119,10 +121,8 @@ fn service(
                 && service.checks[..n].iter().any(|earlier| Some(earlier.title()) == title)
             {
                 let title = title.unwrap_or_default();
-                field.refuse(
-                    problems,
-                    format!("is a second check named {title:?}: remove it, or give it a name of its own"),
-                );
+                field
+                    .refuse(problems, format!("duplicate check name {title:?}: remove or rename this check"));
             }
         }
     }
@@ -131,8 +131,8 @@ fn service(
 }
 
 fn vip(field: &Field<'_, '_>, seen: &mut Seen, problems: &mut Problems<'_>) -> Option<Vip> {
-    const ADDRESS: &str = "an address with its network's prefix in quotes, such as \"172.0.20.241/24\"";
-    const INTERFACE: &str = "an interface's name, or a role that nodes map to one";
+    const ADDRESS: &str = "a quoted IP address with a prefix length, such as \"172.0.20.241/24\"";
+    const INTERFACE: &str = "an interface name or role";
     let mut section = field.table(problems, r#"{ address = "172.0.20.241/24", interface = "storage" }"#)?;
     let demand = |section: &mut Section<'_, '_>, name, wanted: &str, problems: &mut Problems<'_>| {
         let found =
@@ -142,7 +142,7 @@ fn vip(field: &Field<'_, '_>, seen: &mut Seen, problems: &mut Problems<'_>) -> O
                 problems.add(
                     &section.span,
                     format!("{}.{name}", section.key),
-                    format!("is missing: write {wanted}"),
+                    format!("is required: expected {wanted}"),
                 );
                 None
             }
@@ -152,8 +152,7 @@ fn vip(field: &Field<'_, '_>, seen: &mut Seen, problems: &mut Problems<'_>) -> O
     let address = demand(&mut section, "address", ADDRESS, problems).and_then(|(span, key, text)| {
         let net = address::parse(&text).map_err(|what| problems.add(&span, key.clone(), what)).ok()?;
         if let Some(first) = seen.get(&net.addr()) {
-            let what =
-                format!("{} stands at {first} already: an address belongs to one service, once", net.addr());
+            let what = format!("duplicate address {}: already defined at {first}", net.addr());
             problems.add(&span, key, what);
             return None;
         }
@@ -169,12 +168,12 @@ fn vip(field: &Field<'_, '_>, seen: &mut Seen, problems: &mut Problems<'_>) -> O
 
 fn preferred(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Vec<NodeId> {
     let mut nodes = Vec::new();
-    for field in field.list(problems, NAMES_MAX, r#"nodes, best first, as ["n1", "n2"]"#) {
-        let Some(text) = field.text(problems, "a node's name") else { continue };
+    for field in field.list(problems, NAMES_MAX, r#"nodes in order of preference, such as ["n1", "n2"]"#) {
+        let Some(text) = field.text(problems, "a node name") else { continue };
         match text.parse::<NodeId>() {
             Err(error) => field.refuse(problems, error.to_string()),
             Ok(node) if nodes.contains(&node) => {
-                field.refuse(problems, format!("{node} stands there twice: remove one"))
+                field.refuse(problems, format!("duplicate node {node}: remove one entry"))
             }
             Ok(node) => nodes.push(node),
         }
@@ -183,7 +182,7 @@ fn preferred(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Vec<NodeId> 
 }
 
 fn labels(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> BTreeMap<String, String> {
-    let Some(section) = field.table(problems, r#"labels that a node must have, as { site = "a" }"#) else {
+    let Some(section) = field.table(problems, r#"required node labels, such as { site = "a" }"#) else {
         return BTreeMap::new();
     };
     let entries = section.entries();
@@ -192,25 +191,25 @@ fn labels(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> BTreeMap<String
     }
     let pairs = entries.into_iter().take(NAMES_MAX);
     pairs
-        .filter_map(|(name, _, field)| Some((name.to_owned(), short(&field, problems, "the label's value")?)))
+        .filter_map(|(name, _, field)| Some((name.to_owned(), short(&field, problems, "a label value")?)))
         .collect()
 }
 
 fn check(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<Check> {
     const KINDS: [&str; 4] = ["script", "process", "carrier", "tcp"];
-    let mut section = field.table(problems, r#"a table as { tcp = "127.0.0.1:3260" }"#)?;
-    let name = section.take("name").and_then(|field| short(&field, problems, "a name for people"));
+    let mut section = field.table(problems, r#"a table such as { tcp = "127.0.0.1:3260" }"#)?;
+    let name = section.take("name").and_then(|field| short(&field, problems, "a display name"));
     let given: Vec<_> =
         KINDS.into_iter().filter_map(|kind| section.take(kind).map(|field| (kind, field))).collect();
     let probe = match given.as_slice() {
         [(kind, field)] => probe(kind, field, problems),
         [] => {
-            let what = format!("says not what to check: write one of {}", KINDS.join(", "));
+            let what = format!("has no check type: set one of {}", KINDS.join(", "));
             problems.add(&section.span, section.key.clone(), what);
             None
         }
         [(first, _), (second, _), ..] => {
-            let what = format!("has {first} as well as {second}: make two checks of it");
+            let what = format!("sets both {first} and {second}: split it into two checks");
             problems.add(&section.span, section.key.clone(), what);
             None
         }
@@ -230,15 +229,18 @@ fn probe(kind: &str, field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Opti
     match kind {
         "script" => script(field, problems),
         "process" => {
-            let name = short(field, problems, "the name of a process, as ps shows it")?;
+            let name = short(field, problems, "a process name as shown by ps")?;
             if name.contains('/') {
-                field.refuse(problems, format!("{name:?} has a '/': write only the program's own name"));
+                field.refuse(
+                    problems,
+                    format!("invalid process name {name:?}: use the program name without a directory"),
+                );
                 return None;
             }
             Some(Probe::Process(name))
         }
         "carrier" => {
-            let name = field.text(problems, "an interface's name, or a role that nodes map to one")?;
+            let name = field.text(problems, "an interface name or role")?;
             address::check_interface(name).map_err(|what| field.refuse(problems, what)).ok()?;
             Some(Probe::Carrier(name.to_owned()))
         }
@@ -247,7 +249,9 @@ fn probe(kind: &str, field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Opti
             if !address::is_target(&target) {
                 field.refuse(
                     problems,
-                    format!("{target:?} is no HOST:PORT: write it as 127.0.0.1:3260 or [::1]:3260"),
+                    format!(
+                        "invalid address {target:?}: expected HOST:PORT, such as 127.0.0.1:3260 or [::1]:3260"
+                    ),
                 );
                 return None;
             }
@@ -257,11 +261,11 @@ fn probe(kind: &str, field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Opti
 }
 
 fn script(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<Probe> {
-    const WANTED: &str = r#"a program with its arguments, as ["/usr/local/bin/check-iscsi", "--quick"]"#;
+    const WANTED: &str = r#"a program and its arguments, such as ["/usr/local/bin/check-iscsi", "--quick"]"#;
     let list = field.list(problems, ARGUMENTS_MAX, WANTED);
     if list.is_empty() {
         if field.value.get_ref().is_array() {
-            field.refuse(problems, format!("is empty: write {WANTED}"));
+            field.refuse(problems, format!("must not be empty: expected {WANTED}"));
         }
         return None;
     }
@@ -273,7 +277,7 @@ fn script(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<Probe> {
             _ => field.text(problems, WANTED)?,
         };
         if n == 0 && !word.starts_with('/') {
-            let what = format!("{word:?} is no absolute path: a check runs with no shell and no PATH");
+            let what = format!("{word:?} is not an absolute path: checks run without a shell or PATH lookup");
             field.refuse(problems, what);
             return None;
         }

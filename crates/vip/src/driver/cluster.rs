@@ -155,10 +155,10 @@ impl Driver {
         }
         connected.audited = connection;
         let (store, generation) = (connected.store.clone(), connected.generation);
-        self.spawn("looking for what this session owns", Job::Audited(generation, None), async move {
+        self.spawn("session audit", Job::Audited(generation, None), async move {
             let own = store.own_holders().await;
             if let Err(error) = &own {
-                tracing::debug!(%error, "what this session owns is not known: until the next reconnect");
+                tracing::debug!(%error, "cannot list the znodes owned by this session; retrying after the next reconnect");
             }
             Job::Audited(generation, own.ok())
         });
@@ -174,11 +174,11 @@ impl Driver {
         let unknown = |service: &ServiceName| !self.services.contains_key(service);
         let unknown: Vec<_> = own.into_iter().flatten().filter(unknown).collect();
         for service in unknown {
-            self.note(Some(&service), "giving up a take that nobody here knows of".to_owned());
+            self.note(Some(&service), "releasing an orphaned holder record".to_owned());
             let store = store.clone();
-            self.spawn("giving up what nobody knows of", Job::Disowned, async move {
+            self.spawn("orphan release", Job::Disowned, async move {
                 if let Err(error) = store.disown(&service).await {
-                    tracing::warn!(%service, %error, "not given up");
+                    tracing::warn!(%service, %error, "cannot release an orphaned holder record");
                 }
                 Job::Disowned
             });
@@ -191,7 +191,7 @@ impl Driver {
         if let Some(connected) = &mut self.connected
             && connected.control.link.state().borrow().ended().is_none()
         {
-            tracing::error!("what follows the documents of the virtual IPs has crashed: starting it again");
+            tracing::error!("the virtual IP watcher crashed; restarting it");
             connected.followers = Followers::start(&connected.store, &self.options.pulse);
             return;
         }
@@ -219,7 +219,7 @@ impl Driver {
                     Err(garbage) => self.cluster.config_trouble = Some(garbage.to_string()),
                 }
                 if let Some(trouble) = self.cluster.config_trouble.clone() {
-                    self.note(None, format!("the applied configuration is not followed: {trouble}"));
+                    self.note(None, format!("ignoring the applied configuration: {trouble}"));
                 }
                 self.take_config();
             }
@@ -370,7 +370,7 @@ impl Driver {
             events.push(Event::Stop);
         }
         // The node is unfit until its checks have answered.
-        events.insert(0, Event::Fitness(Some("its checks have not answered yet".to_owned())));
+        events.insert(0, Event::Fitness(Some("health checks have no results yet".to_owned())));
         events.into_iter().map(|event| (service.clone(), event)).collect()
     }
 

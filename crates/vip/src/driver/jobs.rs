@@ -90,15 +90,15 @@ impl Driver {
         let name = service.clone();
         let failed =
             |why: &str| Job::Taken(name.clone(), ticket, Box::new(Err(Refused::Failed(why.to_owned()))));
-        let on_crash = failed("it crashed");
+        let on_crash = failed("the operation panicked");
         let Some(connected) = &self.connected else {
-            let job = failed("there is no session");
-            return self.spawn("a take", on_crash, async move { job });
+            let job = failed("no ZooKeeper session");
+            return self.spawn("service acquisition", on_crash, async move { job });
         };
         let (store, member, clock) =
             (connected.store.clone(), connected.control.member.clone(), self.options.clock.clone());
         let holder = Holder { node: self.options.node.clone(), incarnation: self.options.incarnation, take };
-        self.spawn("a take", on_crash, async move {
+        self.spawn("service acquisition", on_crash, async move {
             let request =
                 TakeRequest { service: &name, holder: &holder, assignment: version, member: &member, grace };
             let result = store.take(request).await;
@@ -107,7 +107,7 @@ impl Driver {
             let result = match result {
                 Ok(taken) => Ok((taken, acked)),
                 Err(error) => {
-                    tracing::info!(service = %name, %error, "not taken");
+                    tracing::info!(service = %name, %error, "cannot acquire the service");
                     Err(match error {
                         TakeError::Refused(_) => Refused::Stale(error.to_string()),
                         _ => Refused::Failed(error.to_string()),
@@ -126,19 +126,22 @@ impl Driver {
         grace: Duration,
     ) {
         let (name, take, clock) = (service.clone(), self.uuid(), self.options.clock.clone());
-        let on_crash =
-            Job::Taken(name.clone(), ticket, Box::new(Err(Refused::Failed("it crashed".to_owned()))));
+        let on_crash = Job::Taken(
+            name.clone(),
+            ticket,
+            Box::new(Err(Refused::Failed("the operation panicked".to_owned()))),
+        );
         let store = self.connected.as_ref().map(|connected| connected.store.clone());
         // Without the old take, a release after a failure works whichever version `term` has.
         let taken = self.services.get_mut(service).and_then(|local| local.taken.take());
         let taken = taken.filter(|taken| taken.term_version == term_version);
-        self.spawn("a take", on_crash, async move {
+        self.spawn("service acquisition", on_crash, async move {
             let result = match store.zip(taken) {
                 Some((store, taken)) => store.retake(taken, take, grace).await.map_err(|error| {
                     tracing::warn!(service = %name, %error, "failed to record the configured takeover grace");
                     Refused::Failed(error.to_string())
                 }),
-                None => Err(Refused::Stale("there is no session".to_owned())),
+                None => Err(Refused::Stale("no ZooKeeper session".to_owned())),
             };
             Job::Taken(name, ticket, Box::new(result.map(|taken| (taken, clock.now()))))
         });
@@ -149,18 +152,18 @@ impl Driver {
         let failed = |why: &str| {
             Job::Core(name.clone(), Event::Released(ticket, Err(Refused::Failed(why.to_owned()))))
         };
-        let on_crash = failed("it crashed");
+        let on_crash = failed("the operation panicked");
         let (Some(connected), Some(local)) = (&self.connected, self.services.get(service)) else {
             // Without a session, the holder document is gone or about to go.
             let job = Job::Core(
                 name,
-                Event::Released(ticket, Err(Refused::Stale("there is no session".to_owned()))),
+                Event::Released(ticket, Err(Refused::Stale("no ZooKeeper session".to_owned()))),
             );
-            return self.spawn("a release", on_crash, async move { job });
+            return self.spawn("service release", on_crash, async move { job });
         };
         let taken = local.taken.clone().filter(|taken| taken.term_version == term_version);
         let (store, release) = (connected.store.clone(), self.uuid());
-        self.spawn("a release", on_crash, async move {
+        self.spawn("service release", on_crash, async move {
             let done = match &taken {
                 Some(taken) if free => store.release(taken, release).await,
                 Some(taken) => store.withdraw(taken).await,
@@ -168,9 +171,9 @@ impl Driver {
             };
             let answer = match done {
                 Ok(Release::Done) => Ok(()),
-                Ok(Release::NotOurs) => Err(Refused::Stale("it is not ours any more".to_owned())),
+                Ok(Release::NotOurs) => Err(Refused::Stale("this node is no longer the holder".to_owned())),
                 Err(error) => {
-                    tracing::warn!(service = %name, %error, "not released; trying again");
+                    tracing::warn!(service = %name, %error, "cannot release the service; retrying");
                     Err(Refused::Failed(error.to_string()))
                 }
             };
@@ -186,8 +189,8 @@ impl Driver {
     ) {
         if self.orders_running >= ORDERS_MAX {
             let what = format!(
-                "{} carries out {ORDERS_MAX} orders already, and the coordination service does not answer: nothing was \
-                 changed; taskd cluster status says how it is",
+                "nothing was changed: {} already has {ORDERS_MAX} commands in progress, and the \
+                 coordination service is not responding; check taskd cluster status",
                 self.options.node
             );
             // The caller may be gone.
@@ -195,7 +198,7 @@ impl Driver {
             return;
         }
         self.orders_running += 1;
-        self.spawn("an order", Job::Ordered, async move {
+        self.spawn("operator command", Job::Ordered, async move {
             // The caller may be gone.
             let _ = reply.send(call.await);
             Job::Ordered

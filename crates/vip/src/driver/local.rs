@@ -104,7 +104,10 @@ impl Local {
     fn on_ports(&self, links: &Links) -> Option<String> {
         self.places.iter().find_map(|(interface, _)| {
             let master = master_name(links, links.get(interface)?)?;
-            Some(format!("{interface} is a port of {master}: name {master} as the interface, which is what others reach"))
+            Some(format!(
+                "{interface} is a port of {master}: use {master} as the interface, because other machines \
+                 connect through it"
+            ))
         })
     }
 
@@ -192,10 +195,10 @@ impl Driver {
                 // Called outside of the job: the database keeps the order of the calls, and a `Record` may follow.
                 let removed = self.db.remove(entries);
                 let on_crash = Job::Core(name.clone(), Event::Forgotten(ticket));
-                self.spawn("forgetting addresses", on_crash, async move {
+                self.spawn("address record removal", on_crash, async move {
                     if let Err(error) = removed.await {
                         // A stale entry only costs a look at the next start.
-                        tracing::warn!(%error, "the database of addresses could not be told");
+                        tracing::warn!(%error, "cannot update the address database");
                     }
                     Job::Core(name, Event::Forgotten(ticket))
                 });
@@ -219,11 +222,7 @@ impl Driver {
             Effect::Added => {
                 self.listen(service);
                 self.hook(service, Moment::Take);
-                let what = if self.dry() {
-                    "dry run: its addresses would be here now"
-                } else {
-                    "its addresses are here"
-                };
+                let what = if self.dry() { "dry run: would add the addresses" } else { "addresses added" };
                 self.note(Some(service), what.to_owned());
                 let links = self.links.borrow().clone();
                 if let Some(port) = self.services.get(service).and_then(|local| local.on_ports(&links)) {
@@ -232,11 +231,8 @@ impl Driver {
             }
             Effect::Removed => {
                 self.hook(service, Moment::Release);
-                let what = if self.dry() {
-                    "dry run: its addresses would be gone from here now"
-                } else {
-                    "its addresses are gone from here"
-                };
+                let what =
+                    if self.dry() { "dry run: would remove the addresses" } else { "addresses removed" };
                 self.note(Some(service), what.to_owned());
             }
             Effect::Release { ticket, term_version, free } => {
@@ -288,7 +284,7 @@ impl Driver {
                 }
             }
         };
-        let watching = self.passing_on.spawn(self.options.pulse.watch("a lease's states", watching));
+        let watching = self.passing_on.spawn(self.options.pulse.watch("lease monitor", watching));
         local.hold = Some(Holding { take, hold, watching });
     }
 
@@ -312,8 +308,9 @@ impl Driver {
         let name = service.clone();
         // Called outside of the job: the database and the guard keep the order of the calls.
         let (added, told) = (self.db.add(entries), self.guard.handle().hold(&name, guarded, until));
-        let on_crash = Job::Core(name.clone(), Event::Recorded(ticket, Err("it crashed".to_owned())));
-        self.spawn("recording addresses", on_crash, async move {
+        let on_crash =
+            Job::Core(name.clone(), Event::Recorded(ticket, Err("the operation panicked".to_owned())));
+        self.spawn("address recording", on_crash, async move {
             let (written, told) = futures::future::join(added, told).await;
             if let Err(unguarded) = told {
                 tracing::warn!(service = %name, "{unguarded}");
@@ -331,9 +328,9 @@ impl Driver {
         let Some(local) = self.services.get(service) else { return };
         let ports = local.ports(&links);
         let (announcer, policy, name) = (self.options.announcer.clone(), self.options.probe, service.clone());
-        let crashed = Err("the question crashed".to_owned());
+        let crashed = Err("the probe panicked".to_owned());
         self.spawn(
-            "asking for addresses",
+            "address conflict probe",
             Job::Core(name.clone(), Event::Probed(ticket, crashed)),
             async move {
                 let asked = ports.iter().map(|(port, addresses)| announcer.probe(port, addresses, policy));
@@ -368,7 +365,7 @@ impl Driver {
                 Step::Write { index, valid_s } => {
                     let Some((interface, address)) = local.places.get(index) else { return nothing };
                     let Some(link) = links.get(interface).map(|link| link.link) else {
-                        let why = format!("there is no interface {interface}");
+                        let why = format!("interface {interface} not found");
                         writer.after_write(Err(why), clock.now(), flag.proved_remaining());
                         continue;
                     };
@@ -385,7 +382,7 @@ impl Driver {
                         && let Err(error) = backend.remove(link, *address)
                     {
                         // The core tries again.
-                        tracing::warn!(%error, "an address that came too late could not be removed at once");
+                        tracing::warn!(%error, "cannot immediately remove an address that was added too late");
                     }
                 }
             }
@@ -415,7 +412,7 @@ impl Driver {
             if local.announcements.due(now, &mut self.rng) && holds && local.core.may_announce() {
                 for (port, addresses) in local.ports(&links) {
                     if let Err(error) = self.options.announcer.announce(&port, &addresses) {
-                        tracing::warn!(%service, %error, "the addresses could not be announced");
+                        tracing::warn!(%service, %error, "cannot announce the addresses");
                     }
                 }
             }
@@ -431,7 +428,7 @@ impl Driver {
             let mut listening = match self.options.announcer.listen(&port, addresses) {
                 Ok(listening) => listening,
                 Err(error) => {
-                    tracing::warn!(%service, %error, "nobody listens for others who have the addresses");
+                    tracing::warn!(%service, %error, "cannot listen for address conflicts");
                     continue;
                 }
             };
@@ -445,7 +442,8 @@ impl Driver {
                     }
                 }
             };
-            let listener = self.passing_on.spawn(self.options.pulse.watch("a listener", pass_on));
+            let listener =
+                self.passing_on.spawn(self.options.pulse.watch("address conflict listener", pass_on));
             local.listeners.push(listener);
         }
     }

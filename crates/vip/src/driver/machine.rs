@@ -34,7 +34,7 @@ impl Driver {
             }
             Some(NetEvent::Overrun) => self.look_at = Some(time::Instant::now()),
             None => {
-                tracing::warn!("the kernel's events have ended: asking for them again");
+                tracing::warn!("the netlink event stream closed; resubscribing");
                 self.watch = None;
                 self.look_at = Some(time::Instant::now());
             }
@@ -117,19 +117,19 @@ impl Driver {
         (self.looking, self.look_at) = (true, None);
         let backend = self.options.backend.clone();
         if self.watch.is_none() {
-            self.spawn("watching the machine", Job::Watched(None), async move {
+            self.spawn("interface watch", Job::Watched(None), async move {
                 let watch = backend.watch().await;
                 if let Err(error) = &watch {
-                    tracing::warn!(%error, "the machine cannot be watched");
+                    tracing::warn!(%error, "cannot watch the network interfaces");
                 }
                 Job::Watched(watch.ok())
             });
         } else {
             let events = self.link_events;
-            self.spawn("looking at the machine", Job::Looked(events, None), async move {
+            self.spawn("interface scan", Job::Looked(events, None), async move {
                 let seen = futures::future::try_join(backend.addresses(), backend.interfaces()).await;
                 if let Err(error) = &seen {
-                    tracing::warn!(%error, "the machine cannot be looked at");
+                    tracing::warn!(%error, "cannot list the network interfaces");
                 }
                 Job::Looked(events, seen.ok())
             });
@@ -165,7 +165,7 @@ impl Driver {
         let facts = self.facts.borrow_and_update().clone();
         self.hooks.configure(facts.hooks.clone());
         self.options.facts = facts;
-        self.note(None, "the node's own file was read again".to_owned());
+        self.note(None, "reloaded the node configuration file".to_owned());
         self.take_config();
     }
 
@@ -186,7 +186,7 @@ impl Driver {
         if self.options.backend.kind() == BackendKind::DryRun
             && let Some(node) = self.real_node()
         {
-            return Some(format!("this node is a dry run, and {node} is not"));
+            return Some(format!("this node is in dry-run mode and {node} is not"));
         }
         let holds = local.since.0 != LocalPhase::Idle;
         match self.fitness.borrow().get(service) {

@@ -214,7 +214,10 @@ impl Driver {
             view,
         };
         for left in cleaned.removed {
-            let what = format!("an earlier life had left {} on {}: removed", left.address, left.interface);
+            let what = format!(
+                "removed stale address {} from {}, left by a previous taskd process",
+                left.address, left.interface
+            );
             driver.note(left.service.as_ref(), what);
         }
         let handle = Handle {
@@ -227,7 +230,7 @@ impl Driver {
     }
 
     pub(crate) async fn run(mut self) -> Report {
-        tracing::info!(node = %self.options.node, backend = ?self.options.backend.kind(), "virtual IPs are served");
+        tracing::info!(node = %self.options.node, backend = ?self.options.backend.kind(), "virtual IP manager started");
         loop {
             self.options.drill.hold("vip.run").await;
             self.announce_due();
@@ -328,7 +331,7 @@ impl Driver {
                 self.done(job);
             }
             Event::Job(Err(error)) => {
-                tracing::error!(%error, "a task of the virtual IPs crashed");
+                tracing::error!(%error, "a virtual IP background job panicked");
                 if let Some(job) = self.on_crash.remove(&error.id()) {
                     self.done(job);
                 }
@@ -410,7 +413,7 @@ impl Driver {
     fn guard_changed(&mut self) {
         let status = self.guard_status.borrow_and_update().clone();
         if let guard::Status::Down(why) = status {
-            self.note(None, format!("the guard of the addresses is down and is started again: {why}"));
+            self.note(None, format!("the address guard is down and is being restarted: {why}"));
         }
     }
 
@@ -439,12 +442,12 @@ impl Driver {
         for (service, local) in &mut self.services {
             for (link, address) in local.put.drain(..) {
                 if let Err(error) = self.options.backend.remove(link, address) {
-                    tracing::error!(%service, %address, %error, "the address could not be removed");
-                    abandoned.push(format!("{address} of {service}: {error}"));
+                    tracing::error!(%service, %address, %error, "cannot remove the address");
+                    abandoned.push(format!("{address} of service {service}: {error}"));
                 }
             }
             if !local.core.is_finished() {
-                tracing::warn!(%service, "stopped before the service was released: its next holder waits");
+                tracing::warn!(%service, "stopped before releasing the service; the next holder must wait for the takeover grace");
             }
         }
         self.jobs.shutdown().await;
@@ -455,7 +458,7 @@ impl Driver {
             Mode::Stopping { deadline } => deadline.saturating_duration_since(time::Instant::now()),
         };
         if !self.hooks.finish(left.clamp(HOOKS_LEAST, HOOKS_MOST)).await {
-            tracing::warn!("hooks that still ran at the end of the stop were killed");
+            tracing::warn!("killed hooks that were still running at shutdown");
         }
         self.guard.finish(Duration::from_millis(100)).await;
         Report { abandoned, aborted: false }

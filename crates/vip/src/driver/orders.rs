@@ -105,7 +105,7 @@ impl Driver {
                 return self.answer(reply, async move {
                     match store.drain(&node, drained).await {
                         Ok(true) => Ok(format!("{node} is drained: {rest}")),
-                        Ok(false) => Ok(format!("{node} was drained already: {rest}")),
+                        Ok(false) => Ok(format!("{node} is already drained: {rest}")),
                         Err(error) => Err(OrderError::from(&error)),
                     }
                 });
@@ -114,7 +114,7 @@ impl Driver {
                 let Some(store) = self.store() else { return no_session(&self.options.node, reply) };
                 return self.answer(reply, async move {
                     match store.undrain(&node).await {
-                        Ok(true) => Ok(format!("{node} may hold services again")),
+                        Ok(true) => Ok(format!("{node} is eligible for services again")),
                         Ok(false) => Ok(format!("{node} was not drained")),
                         Err(error) => Err(OrderError::from(&error)),
                     }
@@ -129,8 +129,9 @@ impl Driver {
         if let Some(trouble) = &self.cluster.config_trouble {
             let (revision, node) = (self.cluster.text.revision, &self.options.node);
             let what = format!(
-                "{node} leads and does not understand the configuration's revision {revision}, so it moves nothing: \
-                 {trouble}; update taskd on {node}, or apply what it understands: taskd config apply FILE"
+                "cannot move services: leader {node} cannot parse configuration revision {revision}: \
+                 {trouble}; upgrade taskd on {node}, or apply a compatible configuration: taskd \
+                 config apply FILE"
             );
             // The caller may be gone.
             let _ = reply.send(Err(OrderError::Refused(what)));
@@ -160,20 +161,22 @@ fn aftermath(cluster: &Cluster, me: &NodeId, node: &NodeId) -> String {
     let takes_part = node == me || cluster.reports.contains_key(node);
     match (held.is_empty(), takes_part) {
         (false, _) => format!(
-            "it still holds {}, moving to others now; reboot it when taskd vip list no longer shows it as a holder",
+            "still moving {} to other nodes; before rebooting it, wait until taskd vip list no longer \
+             shows it as a holder",
             text::and(&held)
         ),
-        (true, true) => "it holds nothing, and takes nothing".to_owned(),
+        (true, true) => "it holds no services and will not acquire any".to_owned(),
         (true, false) => format!(
-            "but no node {node} takes part now; it takes nothing if it comes. If that is not its name: taskd vip undrain {node}"
+            "no node with this name is currently active; it will not acquire services if it joins. If \
+             the name is wrong, run: taskd vip undrain {node}"
         ),
     }
 }
 
 fn no_session(node: &NodeId, reply: tokio::sync::oneshot::Sender<Result<String, OrderError>>) {
     let what = format!(
-        "{node} has no session with the coordination service, so nothing was changed: taskd cluster status says why; or ask \
-         another node with --addr"
+        "nothing was changed: {node} has no session with the coordination service; check taskd \
+         cluster status, or use --addr to connect to another node"
     );
     // The caller may be gone.
     let _ = reply.send(Err(OrderError::NotDone(what)));
@@ -206,10 +209,11 @@ mod tests {
         assert_eq!(
             said,
             [
-                "it still holds iscsi and nfs, moving to others now; reboot it when taskd vip list no longer shows it \
-                 as a holder",
-                "it holds nothing, and takes nothing",
-                "but no node n9 takes part now; it takes nothing if it comes. If that is not its name: taskd vip undrain n9",
+                "still moving iscsi and nfs to other nodes; before rebooting it, wait until taskd vip \
+                 list no longer shows it as a holder",
+                "it holds no services and will not acquire any",
+                "no node with this name is currently active; it will not acquire services if it \
+                 joins. If the name is wrong, run: taskd vip undrain n9",
             ]
         );
     }

@@ -121,8 +121,8 @@ impl Driver {
         }
         let store = connected.store.clone();
         self.writing = true;
-        let crashed = Job::Reported(Err("it crashed".to_owned()));
-        self.spawn("a report", crashed, async move {
+        let crashed = Job::Reported(Err("the operation panicked".to_owned()));
+        self.spawn("node report", crashed, async move {
             let put = store.put_report(&report).await;
             Job::Reported(put.map(|()| Box::new(report)).map_err(|error| error.to_string()))
         });
@@ -136,7 +136,7 @@ impl Driver {
         match &report {
             Ok(_) => self.reports_fail.over(),
             Err(error) if self.reports_fail.admits(error, now) => {
-                tracing::warn!(%error, "this node's report was not written; trying again");
+                tracing::warn!(%error, "cannot write the node report; retrying");
             }
             Err(_) => {}
         }

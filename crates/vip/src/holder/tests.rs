@@ -203,9 +203,12 @@ fn an_address_that_went_with_its_interface_was_removed_by_nobody() {
         format!("{:?}", only(&effects, say))
     };
     let what = || "fd98::241 from eth1".to_owned();
-    assert!(said(Event::Vanished(what())).contains("somebody removed fd98::241 from eth1"));
+    assert!(said(Event::Vanished(what())).contains("another process removed fd98::241 from eth1"));
     let dropped = said(Event::Dropped(what()));
-    assert!(dropped.contains("went down, and the kernel removed fd98::241") && !dropped.contains("somebody"));
+    assert!(
+        dropped.contains("went down and the kernel removed fd98::241")
+            && !dropped.contains("another process")
+    );
 }
 
 #[test]

@@ -88,8 +88,8 @@ impl std::fmt::Display for ThinTiming {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "an address may have as little as {} s to live: one late probe and the kernel removes it; raise \
-             takeover_grace or the session timeout by a second",
+            "the address lifetime can be as short as {} s, so the kernel may remove the address after \
+             one late lease probe; increase takeover_grace or the session timeout by one second",
             self.valid_s
         )
     }
@@ -98,8 +98,9 @@ impl std::fmt::Display for ThinTiming {
 /// Error in a service's timeouts: session timeout, lease margin and takeover grace leave an address a lifetime below one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "with a session timeout of {timeout:?}, a lease margin of {margin:?} and a takeover grace of {grace:?} an address could \
-     not live for even a second: set takeover_grace to {least:?} or more, or raise the session timeout"
+    "session timeout {timeout:?}, lease margin {margin:?} and takeover grace {grace:?} give an \
+     address lifetime of less than one second: set takeover_grace to at least {least:?}, or increase \
+     the session timeout"
 )]
 pub struct TimingRefusal {
     /// Session timeout: time after which the coordination service ends the session of a silent node.
@@ -211,7 +212,7 @@ mod tests {
         let refusal = check_timing(ms(2000), ms(600), ms(500)).expect_err("that is too short");
         assert_eq!(refusal.least, ms(950));
         assert!(check_timing(ms(2000), ms(600), refusal.least).is_ok());
-        assert!(refusal.to_string().contains("takeover_grace to 950ms"), "{refusal}");
+        assert!(refusal.to_string().contains("takeover_grace to at least 950ms"), "{refusal}");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use proto::vip::{Backend, LocalPhase, LocalService, NodeReport, ServiceName, Ser
 use text::{and, seconds};
 
 use crate::config::Service;
-use crate::placement::{Input, NOBODY, Obstacle, obstacle};
+use crate::placement::{Input, NO_ELIGIBLE_NODE, NOBODY, Obstacle, display_reason, obstacle};
 use crate::store::Term;
 use crate::view::{Documents, View};
 
@@ -67,12 +67,12 @@ impl<'a> StatusInput<'a> {
 
     /// Returns the leader's reason for choosing these nodes. None if the reason is out of date, because it says that no node can
     /// hold the service, but the first one does now.
-    pub(super) fn reason(&self) -> Option<&str> {
+    pub(super) fn reason(&self) -> Option<String> {
         let assignment = self.documents.assignment.as_ref()?;
         let holder = self.documents.holder.as_ref().map(|holder| &holder.node);
         let is_old =
             holder.is_some() && holder == assignment.order.first() && assignment.why.starts_with(NOBODY);
-        (!is_old).then_some(assignment.why.as_str())
+        (!is_old).then(|| display_reason(&assignment.why))
     }
 
     fn local(&self, node: &NodeId) -> Option<&'a LocalService> {
@@ -93,10 +93,10 @@ impl<'a> StatusInput<'a> {
         let obstacle = obstacle(&input, self.name, node)?;
         let words = || format!("{node} {}", obstacle.clause());
         Some(match obstacle {
-            Obstacle::Absent => format!("{node} is gone, or takes no part"),
+            Obstacle::Absent => format!("{node} is down or does not manage virtual IPs"),
             Obstacle::Unreadable => {
                 let why = self.reports.get(node).and_then(|report| report.unreadable.as_deref());
-                format!("{node} is there, but {}", why.unwrap_or_default())
+                format!("{node} has an unreadable report: {}", why.unwrap_or_default())
             }
             Obstacle::Drained => {
                 let why = drained.get(node).map(|drained| in_brackets(&drained.why)).unwrap_or_default();
@@ -109,12 +109,12 @@ impl<'a> StatusInput<'a> {
                     .filter(|(key, value)| has(*key) != Some(*value))
                     .map(|(key, value)| format!("{key}={value}"))
                     .collect();
-                format!("{node} has no label {}", and(&missing))
+                format!("{node} is missing label {}", and(&missing))
             }
             Obstacle::Unfit => match self.local(node).map(|local| &local.unfit) {
                 Some(Some(why)) => on(&[node], why),
                 Some(None) => words(),
-                None => format!("{node} has not looked at it yet"),
+                None => format!("{node} has not evaluated the service yet"),
             },
             Obstacle::Stopping | Obstacle::KeptOff | Obstacle::DryRun => words(),
         })
@@ -152,15 +152,16 @@ impl<'a> StatusInput<'a> {
         }
         if let Some(assignment) = &self.documents.assignment {
             let order: Vec<_> = assignment.order.iter().map(ToString::to_string).collect();
-            let order = if order.is_empty() { "nobody".to_owned() } else { order.join(", then ") };
+            let order = if order.is_empty() { "none".to_owned() } else { order.join(", then ") };
             let reason = self.reason().map(|why| format!(": {why}")).unwrap_or_default();
-            more.push(format!("the order is {order}{reason}"));
+            more.push(format!("placement order is {order}{reason}"));
         }
         if let (Some((holder, _)), Some(first)) = (self.held_by(), self.order().first())
             && holder != first
         {
             more.push(format!(
-                "{holder} took it over, and keeps it until a newer assignment names somebody else first"
+                "{holder} took over the service and keeps it until a newer assignment ranks another \
+                 node first"
             ));
         }
         if let (Some(Term::Held { node, grace, .. }), Some(config)) = (&self.documents.term, self.config)
@@ -168,8 +169,9 @@ impl<'a> StatusInput<'a> {
             && *grace > config.takeover_grace
         {
             more.push(format!(
-                "if {node} goes without a release, whoever follows waits {} and not {}, since that is what {node} found \
-                 when it took it; a move ends that: taskd vip move {}",
+                "if {node} fails without releasing the service, the next holder waits {} instead of \
+                 {}, because that takeover grace applied when {node} acquired it; to apply the \
+                 current value, run: taskd vip move {}",
                 seconds(*grace),
                 seconds(config.takeover_grace),
                 self.name
@@ -184,12 +186,12 @@ impl<'a> StatusInput<'a> {
             if let Some(note) = report.services.get(self.name).and_then(|local| local.note.as_ref())
                 && !diagnosis.words.contains(note.as_str())
             {
-                more.push(format!("{node} says: {note}"));
+                more.push(format!("{node} reports: {note}"));
             }
         }
         let mut seen = self.view.events.iter().filter(|event| event.service.as_ref() == Some(self.name));
         if let Some(last) = seen.next_back() {
-            more.push(format!("the last that {} saw of it: {}", self.view.node, last.what));
+            more.push(format!("last event on {}: {}", self.view.node, last.what));
         }
         more
     }
@@ -200,8 +202,8 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Diagnosis {
     let holder = input.documents.holder.as_ref().map(|holder| &holder.node);
     match (input.config, holder) {
         (None, holder) => {
-            let holder = holder.map_or_else(|| "nobody".to_owned(), ToString::to_string);
-            let words = format!("it is not in the configuration any more; {holder} gives it up");
+            let releasing = holder.map(|holder| format!("; {holder} is releasing it")).unwrap_or_default();
+            let words = format!("removed from the configuration{releasing}");
             Diagnosis::fine(ServiceState::Disabled, words)
         }
         (Some(config), _) if !config.enabled => Diagnosis {
@@ -210,7 +212,7 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Diagnosis {
             ),
             ..Diagnosis::fine(
                 ServiceState::Disabled,
-                "its configuration says that nobody is to have it (enabled = false)".to_owned(),
+                "disabled in the configuration (enabled = false)".to_owned(),
             )
         },
         (Some(_), Some(holder)) if !input.view.connected && *holder != input.view.node => {
@@ -218,13 +220,14 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Diagnosis {
             unknown(
                 input,
                 &format!(
-                    "{holder} held it when {me} last knew; unless it still has a session, its lease has run out"
+                    "the last holder known to {me} is {holder}, whose lease has expired unless it \
+                     still has a session"
                 ),
             )
         }
         (Some(_), Some(holder)) => taken(input, holder),
         (Some(_), None) if !input.view.connected => {
-            unknown(input, &format!("nobody held it when {} last knew", input.view.node))
+            unknown(input, &format!("the service had no holder when {} was last connected", input.view.node))
         }
         (Some(config), None) => vacant(input, config),
     }
@@ -234,8 +237,11 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Diagnosis {
 fn unknown(input: &StatusInput<'_>, last: &str) -> Diagnosis {
     Diagnosis::trouble(
         ServiceState::Unknown,
-        format!("{} has no session with the coordination service and does not know: {last}", input.view.node),
-        "ask a node that has one, with --addr; why this one has none: taskd cluster status",
+        format!(
+            "state unknown because {} has no session with the coordination service: {last}",
+            input.view.node
+        ),
+        "use --addr to query a connected node; to diagnose this node, run: taskd cluster status",
     )
 }
 
@@ -245,14 +251,14 @@ fn taken(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
         if let Some(why) = input.reports.get(holder).and_then(|report| report.unreadable.as_ref()) {
             return Diagnosis::trouble(
                 ServiceState::Unknown,
-                format!("{holder} has taken it, and nobody here can tell where it stands: {why}"),
+                format!("acquired by {holder}, but its state is unknown: {why}"),
                 format!(
-                    "ask {holder} itself, with --addr; if its taskd is newer, update {} too",
+                    "use --addr to query {holder} directly; if it runs a newer release, upgrade {} too",
                     input.view.node
                 ),
             );
         }
-        let words = format!("{holder} has taken it, and has not said yet where it stands");
+        let words = format!("acquired by {holder}, which has not reported its state yet");
         return Diagnosis::fine(ServiceState::Taking, words);
     };
     let dry = input.reports.get(holder).is_some_and(|report| report.backend == Backend::DryRun);
@@ -261,13 +267,13 @@ fn taken(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
             Some(conflict) => Diagnosis::trouble(
                 ServiceState::Held,
                 format!(
-                    "{holder} holds it, and {} answers for {} on {} as well: clients reach one or the other",
+                    "held by {holder}, but {} is also using {} on {}: clients may reach either machine",
                     conflict.mac, conflict.address, conflict.interface
                 ),
-                evict(&conflict.mac, "until then taskd announces where the address belongs"),
+                evict(&conflict.mac, "until then, taskd keeps announcing the correct holder"),
             ),
             None if dry => dry_run(input, holder),
-            None => Diagnosis::fine(ServiceState::Held, format!("{holder} holds it")),
+            None => Diagnosis::fine(ServiceState::Held, format!("held by {holder}")),
         },
         LocalPhase::Waiting => {
             let grace = match &input.documents.term {
@@ -275,43 +281,48 @@ fn taken(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
                 _ => String::new(),
             };
             let words = format!(
-                "{holder} has taken it and waits{grace} from then, until the one before, which did not release it, \
-                 cannot have the addresses any more"
+                "acquired by {holder}, which is waiting{grace} for the addresses to expire on the \
+                 previous holder, because that node did not release the service"
             );
             Diagnosis::fine(ServiceState::Taking, words)
         }
         LocalPhase::Probing => {
-            let words =
-                format!("{holder} has taken it and asks the network whether anybody has its addresses");
+            let words = format!("acquired by {holder}, which is probing for address conflicts");
             Diagnosis::fine(ServiceState::Taking, words)
         }
         LocalPhase::Blocked => {
             let (who, remedy) = match &local.conflict {
                 Some(conflict) => (
-                    format!("{} answers for {} on {}", conflict.mac, conflict.address, conflict.interface),
-                    evict(&conflict.mac, &format!("{holder} asks again each second and goes on by itself")),
+                    format!("{} is using {} on {}", conflict.mac, conflict.address, conflict.interface),
+                    evict(
+                        &conflict.mac,
+                        &format!("{holder} retries every second and continues automatically"),
+                    ),
                 ),
                 None => {
-                    ("somebody else answers for an address".to_owned(), "look at that node's log".to_owned())
+                    ("another machine is using one of them".to_owned(), "check the holder's log".to_owned())
                 }
             };
-            let words = format!("{holder} does not put its addresses, since {who}");
+            let words = format!("{holder} cannot add the addresses because {who}");
             Diagnosis::trouble(ServiceState::Blocked, words, remedy)
         }
-        LocalPhase::Releasing => {
-            Diagnosis::fine(ServiceState::Taking, format!("{holder} removes its addresses and gives it up"))
-        }
+        LocalPhase::Releasing => Diagnosis::fine(
+            ServiceState::Taking,
+            format!("{holder} is removing the addresses and releasing the service"),
+        ),
         LocalPhase::Idle if !input.view.connected && *holder == input.view.node => Diagnosis::trouble(
             ServiceState::Down,
             format!(
-                "{holder} held it until its lease ran out without the coordination service, and has removed its addresses"
+                "{holder} removed the addresses because its lease expired while the coordination \
+                 service was unreachable"
             ),
-            "wait: they come back by themselves once it answers, here or on the next node; see: taskd cluster status",
+            "the addresses are restored automatically, on this node or the next, when the \
+             coordination service responds; check taskd cluster status",
         ),
         LocalPhase::Idle => {
             let note = local.note.as_ref().or(local.unfit.as_ref());
-            let note = note.map_or_else(|| "it is about to take up or give up".to_owned(), Clone::clone);
-            Diagnosis::fine(ServiceState::Taking, format!("{holder} is named as its holder: {note}"))
+            let note = note.map_or_else(|| "acquisition or release is pending".to_owned(), Clone::clone);
+            Diagnosis::fine(ServiceState::Taking, format!("{holder} is the recorded holder: {note}"))
         }
     }
 }
@@ -324,13 +335,15 @@ fn dry_run(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
     };
     let is_trouble = !input.reports.values().any(wished);
     let (why, remedy) = match input.reports.get(holder).and_then(|report| report.why_dry.as_ref()) {
-        Some(why) => (why.clone(), format!("put that right on {holder}, and restart taskd there")),
+        Some(why) => (why.clone(), format!("fix the problem on {holder} and restart taskd there")),
         None => (
-            "vip.backend there says \"dry-run\"".to_owned(),
-            format!("set vip.backend = \"netlink\" in the file of {holder}, and restart taskd there"),
+            "vip.backend is \"dry-run\" on that node".to_owned(),
+            format!(
+                "set vip.backend = \"netlink\" in the configuration file of {holder} and restart taskd there"
+            ),
         ),
     };
-    let words = format!("{holder} would hold it, but its addresses are on no interface: {why}");
+    let words = format!("held by {holder} in dry-run mode, so the addresses are not on any interface: {why}");
     Diagnosis { state: ServiceState::DryRun, words, is_trouble, remedy: Some(remedy), command: None }
 }
 
@@ -339,8 +352,8 @@ fn vacant(input: &StatusInput<'_>, config: &Service) -> Diagnosis {
     if let Some(trouble) = input.view.timing_trouble.get(input.name) {
         return Diagnosis::trouble(
             ServiceState::Down,
-            format!("nobody holds it; {} cannot: {trouble}", input.view.node),
-            "give the service a longer takeover_grace, or the nodes a longer coordination.session_timeout",
+            format!("no holder; {} cannot hold the service: {trouble}", input.view.node),
+            "increase takeover_grace for the service or coordination.session_timeout on the nodes",
         );
     }
     let fit: Vec<_> = input.reports.keys().filter(|node| input.unfit(node).is_none()).collect();
@@ -348,26 +361,27 @@ fn vacant(input: &StatusInput<'_>, config: &Service) -> Diagnosis {
     if let Some(first) = takers.first() {
         return Diagnosis::fine(ServiceState::Taking, succession(input, first, &takers[1..]));
     }
-    let refusal = input.reason().and_then(|why| why.strip_prefix(NOBODY));
+    let reason = input.reason();
+    let refusal = reason.as_deref().and_then(|why| why.strip_prefix(NO_ELIGIBLE_NODE));
     if let (Some(first), Some(why)) = (fit.first(), refusal) {
         return Diagnosis::trouble(
             ServiceState::Down,
-            format!("nobody holds it, and the leader gives it to nobody{why}"),
+            format!("no holder, and the leader has not assigned one{why}"),
             format!("taskd vip move {} --to {first}", input.name),
         );
     }
     if !fit.is_empty() {
         let fit: Vec<_> = fit.iter().map(ToString::to_string).collect();
-        let could = format!("{} could", and(&fit));
+        let eligible = format!("eligible nodes: {}", and(&fit));
         return match input.leader {
             None => Diagnosis::trouble(
                 ServiceState::Down,
-                format!("nobody holds it, and nobody leads who could assign it anew; {could}"),
-                "see why nobody leads: taskd cluster status",
+                format!("no holder, and no leader to reassign the service; {eligible}"),
+                "find out why there is no leader: taskd cluster status",
             ),
             Some(leader) => Diagnosis::fine(
                 ServiceState::Taking,
-                format!("nobody holds it; {could}, and {leader}, which leads, is about to assign it"),
+                format!("no holder; waiting for leader {leader} to assign the service; {eligible}"),
             ),
         };
     }
@@ -379,7 +393,7 @@ fn vacant(input: &StatusInput<'_>, config: &Service) -> Diagnosis {
             .filter(|node| !input.reports.contains_key(node))
             .filter_map(|node| input.unfit(node)),
     );
-    let words = format!("no node can hold it: {}", obstacles.join("; "));
+    let words = format!("{NO_ELIGIBLE_NODE}: {}", obstacles.join("; "));
     if let Some(node) = input.view.drained.keys().find(|node| input.reports.contains_key(node)) {
         let undrain = format!("taskd vip undrain {node}");
         return Diagnosis {
@@ -394,11 +408,13 @@ fn vacant(input: &StatusInput<'_>, config: &Service) -> Diagnosis {
 fn succession(input: &StatusInput<'_>, first: &NodeId, others: &[&NodeId]) -> String {
     let before = match &input.documents.term {
         Some(Term::Held { node, grace, .. }) => format!(
-            "; {node}, which had it last, did not release it, so that the taker waits {} before it puts the addresses",
+            "; the previous holder, {node}, did not release it, so the new holder waits {} before \
+             adding the addresses",
             seconds(*grace)
         ),
         Some(last @ Term::Unknown) => format!(
-            "; who had it last was edited or deleted by hand, so that the taker waits {} before it puts the addresses",
+            "; the previous holder's record was modified or deleted externally, so the new holder \
+             waits {} before adding the addresses",
             seconds(last.wait())
         ),
         _ => String::new(),
@@ -406,12 +422,11 @@ fn succession(input: &StatusInput<'_>, first: &NodeId, others: &[&NodeId]) -> St
     let others: Vec<_> = others
         .iter()
         .zip(1_u32..)
-        .map(|(node, place)| {
-            format!("{node} in {} if those before it do not", seconds(SUCCESSION_STEP * place))
-        })
+        .map(|(node, place)| format!("{node} after {}", seconds(SUCCESSION_STEP * place)))
         .collect();
-    let others = if others.is_empty() { String::new() } else { format!(", {}", others.join(", ")) };
-    format!("nobody holds it at the moment; {first} takes it at once{others}{before}")
+    let others =
+        if others.is_empty() { String::new() } else { format!(" (fallback: {})", others.join(", ")) };
+    format!("no holder; {first} will acquire the service immediately{others}{before}")
 }
 
 /// Returns the easiest step by which an operator lets a node hold the service, if no node is drained.
@@ -419,11 +434,13 @@ fn remedy(input: &StatusInput<'_>, config: &Service) -> String {
     if !config.labels.is_empty() && input.reports.values().all(|report| !has_labels(report, config)) {
         let labels: Vec<_> = config.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         return format!(
-            "give a node {} in node.labels of its file and send it SIGHUP, or ask for another label: taskd config apply FILE",
+            "add {} to node.labels in a node's configuration file and send SIGHUP to that node, or \
+             change the service's labels: taskd config apply FILE",
             and(&labels)
         );
     }
-    "mend what the nodes report; one of them then takes it by itself".to_owned()
+    "fix the problems that the nodes report; an eligible node then acquires the service automatically"
+        .to_owned()
 }
 
 fn has_labels(report: &NodeReport, config: &Service) -> bool {
@@ -433,8 +450,8 @@ fn has_labels(report: &NodeReport, config: &Service) -> bool {
 /// Returns what operators can do about another machine, with the hardware address `mac`, that uses a virtual IP.
 fn evict(mac: &str, meanwhile: &str) -> String {
     format!(
-        "find the machine with {mac} (`ip neigh` on its network, or the switch's table) and take the address off it; \
-         {meanwhile}"
+        "find the machine with MAC address {mac} (use `ip neigh` on its network, or the switch's MAC \
+         table) and remove the address from it; {meanwhile}"
     )
 }
 

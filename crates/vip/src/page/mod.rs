@@ -71,7 +71,8 @@ pub fn findings(view: &View, leader: Option<&NodeId>) -> (Vec<Trouble>, Vec<Stri
         diagnosis.is_trouble.then_some(trouble)
     });
     let remedy = format!(
-        "update taskd on {}, or apply what it understands: taskd config check FILE, then taskd config apply FILE",
+        "upgrade taskd on {}, or apply a compatible configuration: taskd config check FILE, then \
+         taskd config apply FILE",
         view.node
     );
     let not_followed = not_followed(view).map(|words| Trouble { words, remedy: Some(remedy), command: None });
@@ -81,7 +82,10 @@ pub fn findings(view: &View, leader: Option<&NodeId>) -> (Vec<Trouble>, Vec<Stri
     }
     let drained = view.drained.iter().map(|(node, drained)| {
         let why = diagnosis::in_brackets(&drained.why);
-        format!("{node} is drained{why} and takes no virtual IPs; to end that: taskd vip undrain {node}")
+        format!(
+            "{node} is drained{why} and is not eligible for virtual IPs; to undo, run: taskd vip undrain \
+             {node}"
+        )
     });
     (troubles, dry_run(&reports).into_iter().chain(drained).collect())
 }
@@ -121,7 +125,7 @@ fn describe(
         holder: input.documents.holder.as_ref().map(|holder| holder.node.clone()),
         since_ms: input.held_by().map(|(_, local)| local.since_ms),
         order: input.order().to_vec(),
-        why: input.reason().unwrap_or_default().to_owned(),
+        why: input.reason().unwrap_or_default(),
         trouble: diagnosis.is_trouble.then_some(diagnosis.words),
         remedy: diagnosis.remedy,
         nodes: reports
@@ -140,29 +144,32 @@ fn notes(
     let mut notes = Vec::new();
     if !view.connected {
         notes.push(format!(
-            "{} has no session with the coordination service: what it knows of the other nodes is as it was last seen",
+            "{} has no session with the coordination service: information about other nodes may be stale",
             view.node
         ));
     }
     if leader.is_none() && !services.is_empty() {
         notes.push(
-            "nobody leads: successors take over by themselves, but nobody is assigned anew before somebody does"
+            "no leader: failover to assigned successors still works, but no new assignments are made \
+             until a leader is elected"
                 .to_owned(),
         );
     }
     notes.extend(not_followed(view));
     notes.extend(dry_run(reports));
     let unreadable = reports.values().filter_map(|report| Some((&report.node, report.unreadable.as_ref()?)));
-    notes.extend(unreadable.map(|(node, why)| format!("{node} is there, and is given nothing: {why}")));
+    notes.extend(
+        unreadable.map(|(node, why)| format!("{node} is running but is not eligible for any service: {why}")),
+    );
     notes
 }
 
 /// Returns a note if this node does not understand the applied configuration.
 fn not_followed(view: &View) -> Option<String> {
     let (node, revision) = (&view.node, view.text.revision);
-    view.config_trouble.as_ref().map(|trouble| {
-        format!("the configuration's revision {revision} is not followed by {node}: {trouble}")
-    })
+    view.config_trouble
+        .as_ref()
+        .map(|trouble| format!("{node} is ignoring configuration revision {revision}: {trouble}"))
 }
 
 /// Returns a note that names the nodes that only simulate their addresses (a dry run), with the reasons; none if there are none.
@@ -175,7 +182,7 @@ fn dry_run(reports: &BTreeMap<NodeId, NodeReport>) -> Option<String> {
     let names: Vec<_> = dry.iter().map(|(node, _)| node.to_string()).collect();
     let mut reasons: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (node, report) in dry {
-        let why = report.why_dry.as_deref().unwrap_or("vip.backend says \"dry-run\"");
+        let why = report.why_dry.as_deref().unwrap_or("vip.backend is \"dry-run\"");
         reasons.entry(why).or_default().push(node.to_string());
     }
     let alike = reasons.len() == 1;
@@ -184,7 +191,7 @@ fn dry_run(reports: &BTreeMap<NodeId, NodeReport>) -> Option<String> {
         .map(|(why, nodes)| if alike { (*why).to_owned() } else { format!("on {}, {why}", text::and(nodes)) })
         .collect();
     Some(format!(
-        "DRY RUN on {}: no address is put on an interface there; {}",
+        "DRY RUN on {}: addresses are not added to interfaces; {}",
         text::and(&names),
         reasons.join("; ")
     ))

@@ -146,7 +146,7 @@ impl Texts {
                 writeln!(self.0, "trouble: {trouble}").unwrap();
             }
             if let Some(remedy) = &service.remedy {
-                writeln!(self.0, "what to do: {remedy}").unwrap();
+                writeln!(self.0, "hint: {remedy}").unwrap();
             }
             let why = why(view, leader.as_ref(), &service.service).unwrap();
             assert_eq!((why.state, &why.remedy), (service.state, &service.remedy));
@@ -259,7 +259,7 @@ fn texts() {
     says(&mut view, "n2", |report| service(report).unfit = Some("eth1 has no carrier".to_owned()));
     documents(&mut view).assignment.as_mut().unwrap().order = vec![node("n2")];
     texts.add("another can have it and is not assigned yet", &view, Some("n2"));
-    let why = "nobody can have it: n2 is not fit, n3 was ordered to release it a moment ago".to_owned();
+    let why = "nobody can have it: n2 is unhealthy, n3 recently released it on request".to_owned();
     documents(&mut view).assignment.as_mut().unwrap().why = why;
     texts.add("released where nobody else can have it", &view, Some("n2"));
     documents(&mut view).assignment.as_mut().unwrap().order.insert(0, node("n3"));
@@ -278,7 +278,7 @@ fn texts() {
     says(&mut view, "n1", |report| {
         report.services.clear();
         report.backend = Backend::DryRun;
-        report.unreadable = Some("/taskd/vip-nodes/n1 cannot be read: missing field `stopping`".to_owned());
+        report.unreadable = Some("cannot read /taskd/vip-nodes/n1: missing field `stopping`".to_owned());
     });
     texts.add("what the holder says cannot be read", &view, Some("n2"));
     documents(&mut view).holder = None;
@@ -317,12 +317,14 @@ fn a_revision_that_is_not_understood_is_trouble_and_a_drained_node_a_note() {
     view.config_trouble = Some("line 3: there is no such key: vip".to_owned());
     view.drained.insert(node("n3"), Drained { since_ms: 5, why: "kernel update".to_owned() });
     let (said, notes) = findings(&view, Some(&node("n1")));
-    let remedy = "update taskd on n2, or apply what it understands: taskd config check FILE, then taskd config apply FILE";
-    let trouble = "the configuration's revision 4 is not followed by n2: line 3: there is no such key: vip";
+    let remedy = "upgrade taskd on n2, or apply a compatible configuration: taskd config check FILE, then taskd \
+         config apply FILE";
+    let trouble = "n2 is ignoring configuration revision 4: line 3: there is no such key: vip";
     let (words, remedy) = (trouble.to_owned(), Some(remedy.to_owned()));
     assert_eq!(said, [Trouble { words, remedy, command: None }]);
     assert_eq!(
         notes,
-        ["n3 is drained (kernel update) and takes no virtual IPs; to end that: taskd vip undrain n3"]
+        ["n3 is drained (kernel update) and is not eligible for virtual IPs; to undo, run: taskd vip \
+             undrain n3"]
     );
 }

@@ -37,8 +37,16 @@ use crate::config::Config;
 /// lists others.
 pub const NAMED_MAX: usize = 16;
 
-/// First words of the leader's reason if no node can hold a service.
+/// Prefix of the leader's reason if no node can hold a service. It is stored, and nodes of every release match on it.
 pub(crate) const NOBODY: &str = "nobody can have it";
+
+/// Displayed in place of [`NOBODY`].
+pub(crate) const NO_ELIGIBLE_NODE: &str = "no eligible node";
+
+/// Returns the leader's stored reason as it is shown to operators.
+pub(crate) fn display_reason(why: &str) -> String {
+    why.strip_prefix(NOBODY).map_or_else(|| why.to_owned(), |rest| format!("{NO_ELIGIBLE_NODE}{rest}"))
+}
 
 /// Everything that is known when nodes are chosen for services.
 #[derive(Clone, Copy, Debug)]

@@ -135,7 +135,7 @@ impl ServiceMemory {
         decisions: &mut Decisions<'_>,
     ) -> Option<Instant> {
         if known.assignment.is_some() && !known.order().is_empty() {
-            let why = "it is configured no more".to_owned();
+            let why = "removed from the configuration".to_owned();
             self.assign(name, Placement { order: Vec::new(), why }, decisions);
             return None;
         }

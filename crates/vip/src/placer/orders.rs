@@ -24,7 +24,7 @@ impl Placer {
     /// Queues an operator's order until the cluster's state was read.
     pub(super) fn ordered(&mut self, now: Instant, id: OrderId, order: Order, effects: &mut Vec<Effect>) {
         if self.early.len() >= ORDERS_MAX {
-            let busy = OrderError::NotDone("too many orders are waiting".to_owned());
+            let busy = OrderError::NotDone("too many pending commands".to_owned());
             effects.push(Effect::Answer(id, Err(busy)));
             return;
         }
@@ -35,7 +35,7 @@ impl Placer {
     pub(super) fn expire_early(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let (late, early): (Vec<_>, Vec<_>) = self.early.drain(..).partition(|(_, _, until)| now >= *until);
         for (id, ..) in late {
-            let what = "this node leads, but has not read yet how things stand";
+            let what = "the leader has not loaded the virtual IP state yet";
             effects.push(Effect::Answer(id, Err(OrderError::NotDone(what.to_owned()))));
         }
         for until in early.iter().map(|(_, _, until)| *until) {
@@ -49,7 +49,7 @@ impl Placer {
         let mut wake = None;
         for (name, memory) in &mut self.memories {
             if let Some(late) = memory.open_order.take_if(|open_order| now >= open_order.until) {
-                let what = format!("it is not known what became of it: see taskd vip why {name}");
+                let what = format!("the outcome of the command is unknown: see taskd vip why {name}");
                 effects.push(Effect::Answer(late.id, Err(OrderError::Unknown(what))));
             }
             wake =
@@ -78,7 +78,7 @@ impl Placer {
                     let until = now + ORDER_MAX;
                     let memory = self.memories.entry(service).or_default();
                     if let Some(older) = memory.open_order.replace(OpenOrder { id, until, goal }) {
-                        let what = "a later order for the same service took its place".to_owned();
+                        let what = "superseded by a later command for the same service".to_owned();
                         effects.push(Effect::Answer(older.id, Err(OrderError::Refused(what))));
                     }
                     self.wake_at(until);
@@ -98,10 +98,10 @@ impl Placer {
         service: &ServiceName,
     ) -> Result<Option<&'a NodeId>, String> {
         match state.config.services.get(service) {
-            None => Err(format!("there is no service {service}: see taskd vip list")),
-            Some(known) if !known.enabled => {
-                Err(format!("{service} is not enabled: set enabled = true in the configuration and apply it"))
-            }
+            None => Err(format!("service {service} not found: see taskd vip list")),
+            Some(known) if !known.enabled => Err(format!(
+                "service {service} is disabled: set enabled = true in the configuration and apply it"
+            )),
             Some(_) => Ok(state.services.get(service).and_then(Known::holder)),
         }
     }
@@ -131,7 +131,7 @@ impl Placer {
         }
         let target = match to {
             Some(target) if holder == Some(&target) => {
-                return Ok(Err(format!("{target} has {service} already")));
+                return Ok(Err(format!("{target} already holds {service}")));
             }
             Some(target) => target,
             None => {
@@ -152,10 +152,13 @@ impl Placer {
                         Some(format!("{node} {}", details(state, service, node, obstacle)))
                     });
                     let why: Vec<_> = why.collect();
-                    let why =
-                        if why.is_empty() { "no other node is there".to_owned() } else { why.join(", ") };
-                    let but = leaving.as_ref().map(|node| format!(" but {node}")).unwrap_or_default();
-                    format!("nobody{but} can have {service}: {why}")
+                    let why = if why.is_empty() {
+                        "no other nodes are available".to_owned()
+                    } else {
+                        why.join(", ")
+                    };
+                    let but = leaving.as_ref().map(|node| format!(" other than {node}")).unwrap_or_default();
+                    format!("no node{but} is eligible for {service}: {why}")
                 };
                 fit.ok_or_else(nobody)?
             }
@@ -164,7 +167,7 @@ impl Placer {
         match obstacle(&input, service, &target) {
             Some(obstacle) => {
                 let why = details(state, service, &target, obstacle);
-                Err(format!("{service} cannot go to {target}: it {why}"))
+                Err(format!("cannot move {service} to {target}: the node {why}"))
             }
             None => Ok(Ok(Goal::Holds(target))),
         }
@@ -177,7 +180,7 @@ impl Placer {
         service: &ServiceName,
     ) -> Result<Goal, String> {
         let Some(holder) = self.configured(state, service)?.cloned() else {
-            return Err(format!("nobody has {service}"));
+            return Err(format!("service {service} has no holder"));
         };
         let hold_down =
             state.config.services.get(service).map_or(SETTLE, |service| service.hold_down.max(SETTLE));
@@ -210,13 +213,13 @@ impl Placer {
         let late = now >= open_order.until;
         let answer = match &open_order.goal {
             _ if !state.config.services.get(name).is_some_and(|service| service.enabled) => {
-                Some(Err(OrderError::Refused(format!("{name} is configured or enabled no more"))))
+                Some(Err(OrderError::Refused(format!("service {name} was removed or disabled"))))
             }
-            Goal::Holds(target) if holder == Some(target) => Some(Ok(format!("{target} has {name}"))),
+            Goal::Holds(target) if holder == Some(target) => Some(Ok(format!("{target} now holds {name}"))),
             Goal::Holds(target) => match obstacle(&input, name, target) {
                 Some(obstacle) => {
                     let why = details(state, name, target, obstacle);
-                    let what = format!("{name} does not go to {target}: it {why}");
+                    let what = format!("cannot move {name} to {target}: the node {why}");
                     Some(Err(OrderError::Refused(what)))
                 }
                 None if late => {
@@ -224,11 +227,12 @@ impl Placer {
                     let what = match holder {
                         Some(holder) => {
                             format!(
-                                "{name} is assigned to {target}, but {holder} has not given it up within {seconds} s"
+                                "{name} is assigned to {target}, but {holder} did not release it \
+                                 within {seconds} s"
                             )
                         }
                         None => format!(
-                            "{name} is assigned to {target}, which has not taken it within {seconds} s"
+                            "{name} is assigned to {target}, which did not acquire it within {seconds} s"
                         ),
                     };
                     Some(Err(OrderError::Unknown(format!("{what}: see taskd vip why {name}"))))
@@ -236,11 +240,11 @@ impl Placer {
                 None => None,
             },
             Goal::Gone(node) if holder != Some(node) => Some(Ok(match holder {
-                Some(holder) => format!("{node} has given {name} up, and {holder} has it"),
-                None => format!("{node} has given {name} up"),
+                Some(holder) => format!("{node} released {name}; {holder} now holds it"),
+                None => format!("{node} released {name}"),
             })),
             Goal::Gone(node) if late => {
-                let what = format!("{node} has not given {name} up within {} s", ORDER_MAX.as_secs());
+                let what = format!("{node} did not release {name} within {} s", ORDER_MAX.as_secs());
                 Some(Err(OrderError::Unknown(format!("{what}: see taskd vip why {name}"))))
             }
             Goal::Gone(_) => None,
@@ -262,7 +266,7 @@ fn details(state: &ClusterState<'_>, service: &ServiceName, node: &NodeId, obsta
             Some(why) => format!("{clause}: {why}"),
             None => clause.to_owned(),
         },
-        (Obstacle::Unfit, Some(None)) => "has not looked at the service yet: try again".to_owned(),
+        (Obstacle::Unfit, Some(None)) => "has not evaluated the service yet: try again".to_owned(),
         (Obstacle::Drained, _) => format!("{clause}: taskd vip undrain {node}"),
         _ => clause.to_owned(),
     }

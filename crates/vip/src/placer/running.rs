@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 
 use super::{ClusterState, Effect, Event, Order, OrderId, Placer};
 use crate::handle::OrderError;
+use crate::placement::display_reason;
 use crate::store::{AssignError, Store};
 
 /// Channel for the answer to an operator's order.
@@ -70,7 +71,7 @@ impl RunningPlacer {
             match self.writes.join_next().await {
                 Some(Ok(event)) => return event,
                 // The placer counts a write without an answer as failed after `WRITE_MAX`.
-                Some(Err(error)) => tracing::error!(%error, "a write of the leader's failed"),
+                Some(Err(error)) => tracing::error!(%error, "a placement write failed"),
                 None => std::future::pending().await,
             }
         }
@@ -99,7 +100,7 @@ impl RunningPlacer {
                 Effect::Assign(assignment) => {
                     let (store, leading) = (self.store.clone(), self.leading.clone());
                     let write = async move {
-                        let (service, why) = (assignment.service.clone(), assignment.why.clone());
+                        let (service, why) = (assignment.service.clone(), display_reason(&assignment.why));
                         let order: Vec<_> = assignment.order.iter().map(|node| node.as_str()).collect();
                         let order = order.join(", ");
                         let written = store.assign(&leading, &assignment).await;
@@ -109,19 +110,21 @@ impl RunningPlacer {
                         }
                         Event::Assigned(service, written.ok())
                     };
-                    self.writes.spawn(self.stalls.watch("an assignment", write));
+                    self.writes.spawn(self.stalls.watch("assignment write", write));
                 }
                 Effect::Remove { service, waited } => {
                     let (store, leading) = (self.store.clone(), self.leading.clone());
                     let write = async move {
                         let removed = store.remove(&leading, &service, waited).await;
                         match &removed {
-                            Ok(removal) => tracing::info!(%service, ?removal, "configured no more"),
+                            Ok(removal) => {
+                                tracing::info!(%service, ?removal, "service removed from the configuration")
+                            }
                             Err(error) => complain(&service, error),
                         }
                         Event::Removed(service, removed.ok())
                     };
-                    self.writes.spawn(self.stalls.watch("the removal of a service", write));
+                    self.writes.spawn(self.stalls.watch("service removal", write));
                 }
             }
         }
@@ -130,9 +133,9 @@ impl RunningPlacer {
 
 fn complain(service: &proto::vip::ServiceName, error: &AssignError) {
     match error {
-        AssignError::NotLeading => tracing::debug!(%service, %error, "not written"),
+        AssignError::NotLeading => tracing::debug!(%service, %error, "placement write skipped"),
         AssignError::Store(_) => {
-            tracing::warn!(%service, error = error as &dyn std::error::Error, "not written; again later");
+            tracing::warn!(%service, error = error as &dyn std::error::Error, "placement write failed; retrying later");
         }
     }
 }

@@ -43,7 +43,7 @@ impl Desk {
             let (name, holder) = text.split_once('@').unwrap();
             let others = desk.cluster.nodes.keys().filter(|other| other.as_str() != holder).cloned();
             let order = [node(holder)].into_iter().chain(others).collect();
-            desk.assigned(name, order, &format!("{holder} has it"));
+            desk.assigned(name, order, &format!("{holder} is the current holder"));
             desk.taken(name, holder);
         }
         desk
@@ -316,7 +316,7 @@ fn orders() {
     desk.released("a");
     assert_eq!(said(&desk.after(ms(20))), "");
     desk.taken("a", "n2");
-    assert_eq!(said(&desk.after(ms(20))), "10: n2 has a");
+    assert_eq!(said(&desk.after(ms(20))), "10: n2 now holds a");
     let effects = desk.after(ms(9_000));
     desk.commit(effects);
     let effects = desk.after(ms(1_000));
@@ -332,7 +332,7 @@ fn orders() {
     assert_eq!(said(&effects), "a:n2,n3,n1");
     desk.commit(effects);
     desk.released("a");
-    assert_eq!(said(&desk.after(ms(20))), "11: n1 has given a up");
+    assert_eq!(said(&desk.after(ms(20))), "11: n1 released a");
     desk.taken("a", "n2");
     assert_eq!(said(&desk.after(ms(20))), "");
     // But for the case that nobody else can have it any more; and then it is not moved off again.
@@ -355,7 +355,7 @@ fn a_configuration_that_was_never_applied_removes_nothing() {
     desk.revision = 0;
     assert_eq!(said(&desk.after(ms(60_000))), "");
     let answer = desk.step(Event::Order(1, Order::Release(service("a"))));
-    assert_eq!(said(&answer), "1 refused: there is no service a: see taskd vip list");
+    assert_eq!(said(&answer), "1 refused: service a not found: see taskd vip list");
 }
 
 #[test]

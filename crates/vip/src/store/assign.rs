@@ -11,7 +11,7 @@ use super::{Assignment, Garbage, ReadError, Store, StoreError, Term, document};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AssignError {
     /// This node is no longer the leader, or cannot prove that it is. Nothing was written.
-    #[error("this node does not lead any more")]
+    #[error("this node is no longer the leader")]
     NotLeading,
     /// A document could not be read or written in the coordination service.
     #[error(transparent)]
@@ -180,7 +180,7 @@ impl Store {
                 path: format!("{dir}/{name}"),
                 reason: error.to_string(),
             });
-            service.inspect_err(|garbage| tracing::warn!(%garbage, "ignoring it")).ok()
+            service.inspect_err(|garbage| tracing::warn!(%garbage, "ignoring an invalid service entry")).ok()
         };
         Ok(names.iter().filter_map(service).collect())
     }

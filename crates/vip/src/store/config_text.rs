@@ -35,13 +35,13 @@ pub struct OwnedConfig {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     /// The text is longer than [`TEXT_BYTES_MAX`]. Nothing was written.
-    #[error("the configuration has {bytes} bytes, and {TEXT_BYTES_MAX} are allowed")]
+    #[error("the configuration is {bytes} bytes; the limit is {TEXT_BYTES_MAX}")]
     TooLarge {
         /// Length of the text that is too long.
         bytes: usize,
     },
     /// The present configuration has another revision than the caller expected. Nothing was written.
-    #[error("revision {expected} was expected, but {found} holds: look at it and apply again")]
+    #[error("expected revision {expected}, but the current revision is {found}: review it and apply again")]
     Conflict {
         /// Revision that the caller expected to be the present one.
         expected: u64,
@@ -128,7 +128,7 @@ impl Store {
                     bytes: u64::try_from(value.text.len()).unwrap_or(u64::MAX),
                 }),
                 Ok(_) => {}
-                Err(garbage) => tracing::warn!(%garbage, "an earlier configuration is left out"),
+                Err(garbage) => tracing::warn!(%garbage, "skipping an unreadable configuration revision"),
             }
         }
         // An apply that runs at the same time can make a revision appear both as present and as earlier.
@@ -186,7 +186,7 @@ impl Store {
                 Ok(found) => found.map_or_else(never_applied, |found| found.value),
                 Err(garbage) if expected.is_some() => return Err(StoreError::from(garbage).into()),
                 Err(garbage) => {
-                    tracing::warn!(%garbage, "it is replaced");
+                    tracing::warn!(%garbage, "replacing an unreadable configuration");
                     // The next revision after the last one that was kept.
                     let revision = kept.last().map_or(1, |last| last + 1);
                     ConfigText { revision, ..never_applied() }

@@ -32,7 +32,7 @@ pub struct Found<T> {
 
 /// Document that exists but cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{path} cannot be read: {reason}")]
+#[error("cannot read {path}: {reason}")]
 pub struct Garbage {
     /// Path of the document in the coordination service.
     pub path: String,
@@ -64,7 +64,7 @@ fn json<T: DeserializeOwned>(node: &Node) -> Result<T, String> {
 /// from a backup, because it would never disappear.
 fn ephemeral<T: DeserializeOwned>(node: &Node) -> Result<T, String> {
     if node.stat.ephemeral_owner.is_none() {
-        return Err("no session stands behind it, so it never goes by itself; delete it".into());
+        return Err("the znode is not ephemeral and will never expire; delete it".into());
     }
     json(node)
 }
@@ -72,7 +72,7 @@ fn ephemeral<T: DeserializeOwned>(node: &Node) -> Result<T, String> {
 pub(super) fn assignment(path: &str, service: &ServiceName, node: Option<&Node>) -> Document<Assignment> {
     let Some(node) = node else { return Ok(None) };
     let value = json::<Assignment>(node).and_then(|assignment| {
-        let other = format!("it is about {}", assignment.service);
+        let other = format!("the record belongs to service {}", assignment.service);
         (assignment.service == *service).then_some(assignment).ok_or(other)
     });
     found(path, node, value)
@@ -93,7 +93,7 @@ pub(super) fn term(node: Option<&Node>) -> Option<Found<Term>> {
 pub(super) fn report(path: &str, of: &NodeId, node: Option<&Node>) -> Document<NodeReport> {
     let Some(node) = node else { return Ok(None) };
     let value = ephemeral::<NodeReport>(node).and_then(|report| {
-        let other = format!("it is about {}", report.node);
+        let other = format!("the record belongs to node {}", report.node);
         (report.node == *of).then_some(report).ok_or(other)
     });
     // Nodes of release 0.1.0 do not include their own name.
@@ -165,9 +165,9 @@ fn decode_config(data: &[u8]) -> Result<OwnedConfig, String> {
         return Ok(OwnedConfig { config, owner: None });
     }
     let text = std::str::from_utf8(data).map_err(|error| error.to_string())?;
-    let (header, text) = text.split_once('\n').ok_or("its first line has no end")?;
+    let (header, text) = text.split_once('\n').ok_or("the header line is not terminated")?;
     let header: Header =
-        serde_json::from_str(header).map_err(|error| format!("in its first line: {error}"))?;
+        serde_json::from_str(header).map_err(|error| format!("invalid header line: {error}"))?;
     let Header { revision, applied_ms, by, owner } = header;
     Ok(OwnedConfig { config: ConfigText { revision, applied_ms, by, text: text.to_owned() }, owner })
 }
@@ -192,12 +192,12 @@ mod tests {
         let free = br#"{"state":"free","node":null,"release":null}"#;
         let rows: [(&str, Option<Garbage>); 7] = [
             ("EOF", assignment("/p", &web, Some(&node(b"", None))).err()),
-            ("about db", assignment("/p", &web, Some(&node(elsewhere, None))).err()),
-            ("no session", holder("/p", Some(&node(b"{}", None))).err()),
+            ("belongs to service db", assignment("/p", &web, Some(&node(elsewhere, None))).err()),
+            ("not ephemeral", holder("/p", Some(&node(b"{}", None))).err()),
             ("missing field", holder("/p", Some(&node(b"{}", Some(1)))).err()),
             ("expected", report("/p", &n1, Some(&node(b"\xff", Some(1)))).err()),
-            ("first line has no end", config("/p", Some(&node(b"{}", None))).err()),
-            ("in its first line", config("/p", Some(&node(b"{}\ntext", None))).err()),
+            ("header line is not terminated", config("/p", Some(&node(b"{}", None))).err()),
+            ("invalid header line", config("/p", Some(&node(b"{}\ntext", None))).err()),
         ];
         for (what, garbage) in rows {
             let garbage = garbage.unwrap_or_else(|| panic!("{what}: it was read"));

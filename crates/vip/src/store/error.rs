@@ -30,13 +30,13 @@ pub enum StoreError {
         source: WriteError,
     },
     /// Other clients changed the document during every attempt. Nothing was written.
-    #[error("failed to write {path}: others were quicker each time; try again")]
+    #[error("failed to write {path}: too many concurrent updates; try again")]
     Contended {
         /// Path of the document that other clients kept changing.
         path: String,
     },
     /// The document would be too large. Nothing was written.
-    #[error("{path} would have {bytes} bytes, and {max} are allowed")]
+    #[error("{path} would be {bytes} bytes; the limit is {max}")]
     TooLarge {
         /// Path of the document that would be too large.
         path: String,
@@ -47,7 +47,8 @@ pub enum StoreError {
     },
     /// The document would have too many entries. Nothing was written.
     #[error(
-        "{path} names {max} nodes already: take back what is over first (taskd vip list shows them, taskd vip undrain NODE)"
+        "{path} already lists the maximum of {max} drained nodes: undrain some first (taskd vip list, \
+         then taskd vip undrain NODE)"
     )]
     TooMany {
         /// Path of the document that would have too many entries.
@@ -57,8 +58,8 @@ pub enum StoreError {
     },
     /// Another session owns the document. Nothing was written.
     #[error(
-        "{path} is held by session {owner}: an earlier life of this node, which then ends by itself, or another node of the \
-         same name"
+        "{path} is owned by session {owner}: either a previous session of this node, which will \
+         expire, or another node with the same name"
     )]
     NotOurs {
         /// Path of the document that belongs to another session.

@@ -66,7 +66,7 @@ impl Followers {
     pub fn start(store: &Store, stalls: &StallDetector) -> Self {
         let (to, changes) = mpsc::channel(CHANGES_MAX);
         let mut task = JoinSet::new();
-        task.spawn(stalls.watch("what it follows", run(store.clone(), to)));
+        task.spawn(stalls.watch("virtual IP watcher", run(store.clone(), to)));
         Self { changes, _task: task }
     }
 
@@ -240,21 +240,23 @@ impl Loop {
                     tracing::warn!(
                         path,
                         wait_s,
-                        "a term was edited or deleted: whoever takes the service next waits"
+                        "a term record was modified or deleted externally; the next holder must wait \
+                         before adding the addresses"
                     );
                 }
                 Change::Term(service, Ok(term))
             }
             Key::Report(of) => {
                 let report = document::report(path, &of, node).or_else(|garbage| {
-                    tracing::warn!(%garbage, "its node counts as there, and as able to hold nothing");
+                    tracing::warn!(%garbage, "unreadable node report; treating the node as running but not eligible for any \
+                         service");
                     Ok(node.map(|node| document::stand_in(&of, node, &garbage)))
                 });
                 Change::Report(of, report)
             }
         };
         if let Some(garbage) = change.garbage() {
-            tracing::warn!(%garbage, "a document of the virtual IPs is not followed until it changes");
+            tracing::warn!(%garbage, "ignoring an unreadable virtual IP record until it changes");
         }
         self.go_on(key, follower);
         self.send(change).await.map(Ok)
@@ -285,10 +287,15 @@ fn parsed<T: Ord + std::str::FromStr>(dir: &str, names: &[String]) -> BTreeSet<T
     let (good, bad): (Vec<_>, Vec<_>) =
         names.iter().map(|name| name.parse::<T>().map_err(|_| name)).partition(Result::is_ok);
     for name in bad.into_iter().filter_map(Result::err) {
-        tracing::warn!(dir, %name, "ignoring a node that nobody of us would have created");
+        tracing::warn!(dir, %name, "ignoring a znode that taskd did not create");
     }
     if good.len() > FOLLOWED_MAX {
-        tracing::error!(dir, found = good.len(), followed = FOLLOWED_MAX, "too many; the rest is ignored");
+        tracing::error!(
+            dir,
+            found = good.len(),
+            followed = FOLLOWED_MAX,
+            "too many znodes; ignoring those over the limit"
+        );
     }
     good.into_iter().filter_map(Result::ok).take(FOLLOWED_MAX).collect()
 }

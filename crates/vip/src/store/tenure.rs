@@ -78,7 +78,7 @@ pub enum TakeError {
     Refused(Refusal),
     /// There was no answer in time. If the node has taken the service, that is undone in the background, but the next holder has
     /// to wait as after a crash.
-    #[error("the coordination service did not answer in time")]
+    #[error("timed out waiting for the coordination service")]
     Unknown,
     /// The session with the coordination service is over.
     #[error("{0}")]
@@ -87,7 +87,7 @@ pub enum TakeError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The coordination service refused the write for another reason. Nothing was written.
-    #[error("failed to take the service: {0}")]
+    #[error("failed to acquire the service: {0}")]
     Failed(Rejection),
 }
 
@@ -95,19 +95,19 @@ pub enum TakeError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The list of nodes that should hold the service was changed or deleted.
-    #[error("the service was assigned anew")]
+    #[error("the service was reassigned")]
     Reassigned,
     /// The node that wants the service is no longer a member of the cluster.
-    #[error("this node is no member at the moment")]
+    #[error("this node is not currently a cluster member")]
     NotMember,
     /// The service has a holder already.
-    #[error("somebody holds the service")]
+    #[error("the service already has a holder")]
     Held,
     /// The service was taken or released while this request was prepared.
-    #[error("somebody was quicker")]
+    #[error("another node acquired the service first")]
     Overtaken,
     /// The service's document `term` is missing. The leader will create it.
-    #[error("the service is not prepared yet")]
+    #[error("the service is not initialized yet")]
     NoTerm,
 }
 
@@ -310,7 +310,7 @@ impl Store {
             }
             Err(source) => {
                 let on = refused(&ops, &source).map(|path| format!(" ({path})")).unwrap_or_default();
-                Err(StoreError::Write { what: format!("give {service} up{on}"), source })
+                Err(StoreError::Write { what: format!("release {service}{on}"), source })
             }
         }
     }

@@ -434,7 +434,7 @@ async fn somebody_else_has_it() {
     cluster.nodes[0].network.hear(Foreign { address: address(), mac: STRANGER });
     cluster
         .until("it is defended", |nodes| {
-            nodes[0].told("also says that it has")
+            nodes[0].told("also claims")
                 && nodes[0].network.count(address(), Utterance::Announcement) >= announced + 5
         })
         .await;
@@ -466,7 +466,7 @@ async fn somebody_removes_it() {
         }
     }
     assert!(best < at_once, "{best:?}");
-    cluster.until("it says so", |nodes| nodes[0].told("put back and announced")).await;
+    cluster.until("it says so", |nodes| nodes[0].told("restored and announced")).await;
     // The cable is out: it goes elsewhere; and stays there when it is in again.
     cluster.nodes[0].machine.set_carrier(cluster.nodes[0].link, false);
     cluster.until("n2 holds it", |nodes| nodes[1].is(LocalPhase::Held) && !nodes[0].has_it()).await;
@@ -538,7 +538,7 @@ async fn orders_do_not_gather_while_nobody_carries_them_out() {
     // The others are told when the session ends, at the earliest.
     let (first, _, _) = futures::future::select_all(orders).await;
     let Err(vip::OrderError::NotDone(why)) = first else { panic!("{first:?}") };
-    assert!(why.contains("64 orders"), "{why}");
+    assert!(why.contains("64 commands"), "{why}");
     node.proxy.heal();
     node.kill();
 }
@@ -561,6 +561,6 @@ async fn after_a_reconnect_nothing_stays_that_the_session_owns_and_nobody_knows_
     })
     .await;
     assert!(link.state().borrow().ended().is_none(), "it did not go with its session");
-    assert!(node.told("that nobody here knows of"));
+    assert!(node.told("orphaned holder record"));
     node.stop().await;
 }

@@ -106,7 +106,7 @@ impl Backend for Netlink {
 
     fn addresses(&self) -> BoxFuture<'_, Result<Vec<Address>, NetError>> {
         async {
-            let doing = "list the addresses";
+            let doing = "list addresses";
             let listed = socket::list(wire::list_addresses).await.map_err(|why| explain(doing, "", why))?;
             let listed = addresses(&listed);
             self.learn(&listed);
@@ -121,7 +121,7 @@ impl Backend for Netlink {
     fn interfaces(&self) -> BoxFuture<'_, Result<Vec<Interface>, NetError>> {
         async {
             let listed = socket::list(|| wire::list_links(None)).await;
-            let listed = listed.map_err(|why| explain("list the interfaces", "", why))?;
+            let listed = listed.map_err(|why| explain("list interfaces", "", why))?;
             Ok(links(&listed))
         }
         .boxed()
@@ -153,7 +153,7 @@ impl Backend for Netlink {
             }
             done = writing.exchange.change(message(), NLM_F_CREATE | NLM_F_REPLACE);
         }
-        done.map_err(|why| explain(&format!("put {address} on {interface}"), &interface, why))?;
+        done.map_err(|why| explain(&format!("add {address} to {interface}"), &interface, why))?;
         if first {
             writing.held.insert((link, address), interface);
         }
@@ -171,7 +171,7 @@ impl Backend for Netlink {
             Err(KernelError::Refused(Errno::EADDRNOTAVAIL | Errno::ENODEV | Errno::ENXIO)) => false,
             Err(why) => {
                 let interface = writing.held.get(&(link, address)).cloned();
-                let interface = interface.unwrap_or_else(|| format!("number {link}"));
+                let interface = interface.unwrap_or_else(|| format!("index {link}"));
                 return Err(explain(&format!("remove {address} from {interface}"), &interface, why));
             }
         };
@@ -181,7 +181,7 @@ impl Backend for Netlink {
 
     fn watch(&self) -> BoxFuture<'_, Result<Watch, NetError>> {
         async {
-            let doing = "subscribe to changes of addresses and links";
+            let doing = "subscribe to address and link changes";
             let socket = Socket::listening().map_err(|errno| explain(doing, "", errno.into()))?;
             let names = watch::list_names().await.map_err(|why| explain(doing, "", why))?;
             let (to, events) = mpsc::channel(EVENTS_MAX);
@@ -198,7 +198,7 @@ impl Netlink {
     /// kernel without tags, it is recognised by its unlimited lifetime, which this daemon's addresses never have.
     fn foreign(&self, exchange: &mut Exchange, link: u32, address: IpNet) -> Result<Option<IpNet>, NetError> {
         let listed = exchange.ask(wire::list_addresses(), NLM_F_DUMP);
-        let listed = addresses(&listed.map_err(|why| explain("list the addresses", "", why))?);
+        let listed = addresses(&listed.map_err(|why| explain("list addresses", "", why))?);
         self.learn(&listed);
         let there = listed.iter().filter(|one| one.link == link && one.address.addr() == address.addr());
         let mut others = there.filter(|one| !one.ours() && (one.valid_for.is_none() || self.keeps_tags()));
@@ -208,9 +208,9 @@ impl Netlink {
 
 impl Writing {
     fn name(&mut self, link: u32) -> Result<String, NetError> {
-        let unknown = format!("number {link}");
+        let unknown = format!("index {link}");
         let listed = self.exchange.ask(wire::list_links(Some(link)), netlink_packet_core::NLM_F_ACK);
-        let listed = listed.map_err(|why| explain("look at an interface", &unknown, why))?;
+        let listed = listed.map_err(|why| explain("query an interface", &unknown, why))?;
         let found = links(&listed).pop();
         found.map(|interface| interface.name).ok_or(NetError::NoInterface(unknown))
     }
@@ -241,7 +241,7 @@ fn links(messages: &[RouteNetlinkMessage]) -> Vec<Interface> {
 
 fn full(listed: Listed, names: &Names) -> Address {
     let Listed { link, address, valid_for, .. } = listed;
-    let interface = names.get(&link).cloned().unwrap_or_else(|| format!("number {link}"));
+    let interface = names.get(&link).cloned().unwrap_or_else(|| format!("index {link}"));
     Address { link, interface, address, ours: listed.ours(), valid_for }
 }
 
@@ -253,10 +253,12 @@ fn explain(doing: &str, interface: &str, why: KernelError) -> NetError {
             return NetError::NoInterface(interface.to_owned());
         }
         KernelError::Refused(Errno::EACCES) => {
-            format!("refused; is IPv6 switched off there (net.ipv6.conf.{interface}.disable_ipv6)?")
+            format!(
+                "permission denied; check whether IPv6 is disabled (net.ipv6.conf.{interface}.disable_ipv6)"
+            )
         }
         KernelError::Refused(errno) => errno.desc().to_owned(),
-        KernelError::Late(within) => format!("the kernel did not answer within {} ms", within.as_millis()),
+        KernelError::Late(within) => format!("the kernel did not respond within {} ms", within.as_millis()),
     };
     NetError::Failed { doing: format!("failed to {doing}"), why }
 }

@@ -17,7 +17,8 @@ const NO_LINK: u32 = i32::MAX as u32;
 pub fn permitted() -> Result<(), String> {
     let mut missing = Vec::new();
     let nowhere = ipnet::IpNet::from(std::net::IpAddr::from([192, 0, 2, 1]));
-    let mut exchange = Exchange::open().map_err(|errno| format!("there is no netlink: {}", errno.desc()))?;
+    let mut exchange =
+        Exchange::open().map_err(|errno| format!("netlink is unavailable: {}", errno.desc()))?;
     if exchange.change(wire::remove(NO_LINK, nowhere), 0) == Err(KernelError::Refused(Errno::EPERM)) {
         missing.push("CAP_NET_ADMIN");
     }
@@ -25,13 +26,13 @@ pub fn permitted() -> Result<(), String> {
     match socket(AddressFamily::Packet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None) {
         Ok(_) => {}
         Err(Errno::EPERM) => missing.push("CAP_NET_RAW"),
-        Err(errno) => return Err(format!("there are no packet sockets: {}", errno.desc())),
+        Err(errno) => return Err(format!("packet sockets are unavailable: {}", errno.desc())),
     }
     if missing.is_empty() {
         return Ok(());
     }
     Err(format!(
-        "real addresses need CAP_NET_ADMIN and CAP_NET_RAW, no more; {} missing (systemd: \
+        "managing addresses requires CAP_NET_ADMIN and CAP_NET_RAW; {} missing (systemd: \
          AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW)",
         match missing.as_slice() {
             [one] => format!("{one} is"),

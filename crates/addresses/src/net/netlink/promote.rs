@@ -17,15 +17,15 @@ pub(super) fn ensure(interface: &str) {
     }
     match std::fs::write(setting(interface), "1") {
         Ok(()) => info!(
-            "net.ipv4.conf.{interface}.promote_secondaries was set to 1: or a virtual IP that goes would take the other \
-             addresses of its network along"
+            "set net.ipv4.conf.{interface}.promote_secondaries to 1 so that removing a virtual IP \
+             keeps the other addresses in its subnet"
         ),
         // The interface has just disappeared.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => warn!(
-            "net.ipv4.conf.{interface}.promote_secondaries is 0 and cannot be set ({error}): a virtual IP that is the \
-             first address of its network there takes the others along when it goes; set it to 1, or write virtual IPs \
-             with /32"
+            "cannot set net.ipv4.conf.{interface}.promote_secondaries ({error}): removing a virtual \
+             IP that is the primary address of its subnet also removes the other addresses in that \
+             subnet; set it to 1, or use /32 virtual IPs"
         ),
     }
 }

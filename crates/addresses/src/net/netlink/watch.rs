@@ -44,12 +44,12 @@ pub(super) async fn run(socket: Socket, mut names: Names, events: mpsc::Sender<N
                     return;
                 }
                 if let Err(errno) = drained {
-                    warn!("the kernel's events of addresses and links end: {}", errno.desc());
+                    warn!("the netlink event stream failed: {}", errno.desc());
                     return;
                 }
             }
             Err(errno) => {
-                warn!("the kernel's events of addresses and links end: {}", errno.desc());
+                warn!("the netlink event stream failed: {}", errno.desc());
                 return;
             }
         }

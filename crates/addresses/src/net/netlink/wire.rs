@@ -128,7 +128,7 @@ pub(super) fn decode(mut bytes: &[u8]) -> Vec<(u32, u16, Reply)> {
         match NetlinkMessage::<RouteNetlinkMessage>::deserialize(this) {
             Ok(message) => messages.push((sequence, flags, said(message.payload))),
             Err(error) => {
-                warn!("a message of the kernel (type {}) cannot be read: {error}", buffer.message_type())
+                warn!("cannot decode a netlink message of type {}: {error}", buffer.message_type())
             }
         }
         // Messages are aligned to four bytes.

@@ -248,7 +248,7 @@ impl Core {
                 Err(why) => {
                     // Part of the entries may be on disk: they have to be removed.
                     self.disk = Disk::Written;
-                    self.back_off(format!("the local database of addresses cannot be written: {why}"), now);
+                    self.back_off(format!("cannot write the local address database: {why}"), now);
                 }
             },
             Event::Forgotten(ticket) if self.disk.clears(ticket) => self.disk = Disk::Clear,
@@ -261,7 +261,7 @@ impl Core {
                 }
                 Err(why) if !std::mem::replace(&mut self.remove_failed, true) => {
                     self.effects.push_back(Effect::Note(format!(
-                        "the addresses cannot be removed, which is tried again until the kernel has done it: {why}"
+                        "cannot remove the addresses; retrying until they are removed: {why}"
                     )));
                 }
                 Err(_) => {}
@@ -293,7 +293,7 @@ impl Core {
             return;
         }
         match self.state {
-            State::Taken(_) => self.lost("the session with the coordination service is over"),
+            State::Taken(_) => self.lost("the session with the coordination service was lost"),
             // The take, if it succeeded, ends with its session.
             State::Taking { .. } => self.state = State::Idle,
             State::Idle => {}
@@ -305,7 +305,7 @@ impl Core {
     fn lost(&mut self, why: &str) {
         let quiet = matches!(&self.state, State::Taken(tenure) if tenure.is_releasing());
         if !quiet {
-            self.effects.push_back(Effect::Note(format!("the service is not this node's any more: {why}")));
+            self.effects.push_back(Effect::Note(format!("lost the service: {why}")));
         }
         self.end_tenure();
     }
@@ -355,7 +355,7 @@ impl Core {
                 self.wake_at(late);
             } else if self.backoff.is_none() {
                 self.back_off(
-                    "the local database of addresses does not answer: look at this node's disk".into(),
+                    "timed out writing the local address database: check this node's disk".into(),
                     now,
                 );
             }

@@ -148,7 +148,7 @@ impl Core {
         let ticket = self.ticket();
         self.holder = HolderSeen::Held { ours: true, since: now };
         self.wake_at(now + ORPHAN);
-        self.effects.push_back(Effect::Note("giving up a take that nobody asked for".to_owned()));
+        self.effects.push_back(Effect::Note("releasing an orphaned holder record".to_owned()));
         self.effects.push_back(Effect::Release { ticket, term_version, free: false });
     }
 }

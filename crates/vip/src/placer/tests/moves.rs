@@ -24,7 +24,7 @@ fn a_move_that_does_not_happen_ends() {
     let answer = desk.after(ORDER_MAX);
     assert_eq!(
         said(&answer),
-        "7 refused: a is assigned to n2, but n1 has not given it up within 5 s: see taskd vip why a"
+        "7 refused: a is assigned to n2, but n1 did not release it within 5 s: see taskd vip why a"
     );
     assert_eq!(said(&desk.after(MOVE_MAX - ORDER_MAX)), "a:n1,n2");
 }
@@ -38,18 +38,19 @@ fn a_move_to_who_was_released_a_moment_ago_gives_it_back() {
     assert_eq!(said(&effects), "a:n2");
     desk.commit(effects);
     desk.released("a");
-    assert_eq!(said(&desk.after(ms(20))), "1: n1 has given a up");
+    assert_eq!(said(&desk.after(ms(20))), "1: n1 released a");
     // Without a name it is not given back.
     let answer = said(&desk.step(Event::Order(2, Order::Move(service("a"), None))));
     assert_eq!(
         answer,
-        "2 refused: nobody can have a: n1 was ordered to release it a moment ago, n2 is not fit: eth1 has no carrier"
+        "2 refused: no node is eligible for a: n1 recently released it on request, n2 is unhealthy: \
+         eth1 has no carrier"
     );
     let effects = desk.step(Event::Order(3, Order::Move(service("a"), Some(node("n1")))));
     assert_eq!(said(&effects), "a:n1,n2");
     desk.commit(effects);
     desk.taken("a", "n1");
-    assert_eq!(said(&desk.after(ms(20))), "3: n1 has a");
+    assert_eq!(said(&desk.after(ms(20))), "3: n1 now holds a");
 }
 
 /// It would be taken back from it at once.
@@ -62,9 +63,13 @@ fn nothing_is_moved_to_a_dry_run_beside_a_real_node() {
     };
     assert_eq!(
         to(&mut desk, 1, "n2"),
-        "1 refused: a cannot go to n2: it only makes a dry run, and others can really hold it"
+        "1 refused: cannot move a to n2: the node is in dry-run mode while other nodes can hold the \
+         service"
     );
-    assert_eq!(to(&mut desk, 2, "n3"), "2 refused: a cannot go to n3: it is drained: taskd vip undrain n3");
+    assert_eq!(
+        to(&mut desk, 2, "n3"),
+        "2 refused: cannot move a to n3: the node is drained: taskd vip undrain n3"
+    );
     // With the real one unable it may go there, and does.
     desk.cluster.nodes.get_mut(&node("n1")).unwrap().services.insert(service("a"), local(true));
     assert_eq!(to(&mut desk, 3, "n2"), "a:n2,n1");
@@ -86,7 +91,7 @@ fn a_later_order_takes_the_place_of_an_earlier_one() {
     desk.look();
     desk.step(Event::Order(1, Order::Move(service("a"), Some(node("n2")))));
     let answers = desk.step(Event::Order(2, Order::Move(service("a"), Some(node("n3")))));
-    assert_eq!(said(&answers), "1 refused: a later order for the same service took its place");
+    assert_eq!(said(&answers), "1 refused: superseded by a later command for the same service");
 }
 
 #[test]
@@ -99,7 +104,7 @@ fn an_order_to_a_leader_that_knows_nothing_yet_waits_its_time() {
     desk.step(Event::Order(2, Order::Release(service("a"))));
     desk.seen = true;
     assert_eq!(said(&desk.look()), "a:n2,n1");
-    assert_eq!(said(&desk.placer.end()), "2 refused: this node does not lead");
+    assert_eq!(said(&desk.placer.end()), "2 refused: this node is not the leader");
 }
 
 /// The applied configuration cannot be read any more, in the middle of a move.
@@ -112,5 +117,5 @@ fn an_order_is_answered_also_when_nothing_is_known_any_more() {
     assert_eq!(said(&desk.after(ms(1000))), "");
     assert_eq!(desk.placer.wake(), Some(desk.now + (ORDER_MAX - ms(1000))));
     let answer = desk.after(ORDER_MAX - ms(1000));
-    assert_eq!(said(&answer), "1 refused: it is not known what became of it: see taskd vip why a");
+    assert_eq!(said(&answer), "1 refused: the outcome of the command is unknown: see taskd vip why a");
 }

@@ -49,7 +49,7 @@ async fn the_largest_text_fits_twice_into_a_write_and_a_larger_one_is_refused() 
         assert_eq!(n1.store.apply(&text, None, &n1.node, 1).await.unwrap().now.revision, revision);
     }
     let refused = n1.store.apply(&"#".repeat(TEXT_BYTES_MAX + 1), None, &n1.node, 1).await.unwrap_err();
-    assert_eq!(refused.to_string(), "the configuration has 262145 bytes, and 262144 are allowed");
+    assert_eq!(refused.to_string(), "the configuration is 262145 bytes; the limit is 262144");
     assert_eq!(n1.store.config().await.unwrap().revision, 3);
     n1.end().await;
 }
@@ -111,7 +111,7 @@ async fn what_cannot_be_read_names_its_path_and_can_be_replaced() {
     store.apply("# 2", None, &n1.node, 2).await.unwrap();
     n1.set(layout().config(), b"\xff\xfe").await;
     let unreadable = store.config().await.unwrap_err().to_string();
-    assert!(unreadable.starts_with("/taskd/config cannot be read: "), "{unreadable}");
+    assert!(unreadable.starts_with("cannot read /taskd/config: "), "{unreadable}");
     let expecting = store.apply("# 3", Some(2), &n1.node, 3).await;
     assert!(matches!(expecting, Err(ApplyError::Store(StoreError::Read(_)))), "{expecting:?}");
     let replaced = store.apply("# 3", None, &n1.node, 3).await.unwrap();

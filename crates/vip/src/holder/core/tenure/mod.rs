@@ -137,9 +137,10 @@ impl Tenure {
 
     pub(super) fn taken_message(&self, taken: &Taken) -> String {
         match taken.wait.as_millis() {
-            0 => "taken".to_owned(),
+            0 => "acquired".to_owned(),
             wait => format!(
-                "taken from a node that did not release it: waiting {wait} ms until its addresses are certainly gone"
+                "acquired from a node that did not release it; waiting {wait} ms for that node's \
+                 addresses to expire"
             ),
         }
     }
@@ -214,17 +215,17 @@ impl Core {
             Event::Probed(ticket, answer) => self.probed(ticket, answer, now),
             Event::Vanished(what) => {
                 if let Some(in_kernel) = in_kernel {
-                    self.vanished(&what, "somebody removed", in_kernel, now);
+                    self.vanished(&what, "another process removed", in_kernel, now);
                 }
             }
             Event::Dropped(what) => {
                 if let Some(in_kernel) = in_kernel {
-                    self.vanished(&what, "its interface went down, and the kernel removed", in_kernel, now);
+                    self.vanished(&what, "the interface went down and the kernel removed", in_kernel, now);
                 }
             }
             Event::Overwritten(what) => {
                 if let Some(in_kernel) = in_kernel {
-                    self.vanished(&what, "somebody changed", in_kernel, now);
+                    self.vanished(&what, "another process modified", in_kernel, now);
                 }
             }
             Event::Conflict(foreign)
@@ -256,7 +257,8 @@ impl Core {
         let was_up = tenure.up;
         tenure.down(now);
         if was_up {
-            let what = "the lease is not proved in time: the addresses are removed until it is".to_owned();
+            let what =
+                "the lease was not renewed in time; removing the addresses until it is renewed".to_owned();
             self.note = Some(what.clone());
             self.effects.extend([Effect::StopAnnouncing, Effect::Note(what)]);
         }
@@ -279,7 +281,8 @@ impl Core {
             tenure.contested = None;
             tenure.defended = Some(now);
             let said = format!(
-                "{} also says that it has {}: this node is proved to hold it, and announces it again; find that machine",
+                "address conflict: {} also claims {}; this node has a valid lease and is announcing \
+                 the address again; find the conflicting machine",
                 foreign.mac, foreign.address
             );
             self.note = Some(said.clone());
@@ -301,8 +304,7 @@ impl Core {
                 tenure.probe = Probe::Free { at: now };
                 if self.conflict.take().is_some() {
                     self.note = None;
-                    self.effects
-                        .push_back(Effect::Note("nobody else answers for its addresses any more".into()));
+                    self.effects.push_back(Effect::Note("address conflict resolved".into()));
                 }
             }
             // The previous holder may still have the addresses; the wait covers that.
@@ -310,8 +312,8 @@ impl Core {
             Ok(Some(foreign)) => {
                 tenure.probe = Probe::Occupied { again: now + BLOCKED_AGAIN };
                 let said = format!(
-                    "{} answers for {}: it is not taken before that ends; find that machine and take the address away \
-                     from it",
+                    "address conflict: {} is using {}; waiting until the address is free; find that \
+                     machine and remove the address from it",
                     foreign.mac, foreign.address
                 );
                 if self.conflict.map(|(known, _)| known) != Some(foreign) {
@@ -324,10 +326,7 @@ impl Core {
                 tenure.probe_failures += 1;
                 tenure.probe = Probe::Idle { not_before: now + PROBE_AGAIN };
                 if tenure.probe_failures >= PROBE_FAILURES_MAX {
-                    self.back_off(
-                        format!("the network cannot be asked whether its addresses are free: {why}"),
-                        now,
-                    );
+                    self.back_off(format!("cannot probe for address conflicts: {why}"), now);
                 }
             }
         }
@@ -352,7 +351,7 @@ impl Core {
             PutEnd::OutsideLease => self.lapsed(now),
             PutEnd::Refused(why) => {
                 tenure.down(now);
-                self.back_off(format!("its addresses cannot be set: {why}"), now);
+                self.back_off(format!("cannot add the addresses: {why}"), now);
             }
         }
     }
@@ -370,7 +369,7 @@ impl Core {
             }
             tenure.leaving = Some(Leaving::Removing);
             tenure.down(now);
-            self.effects.push_back(Effect::Note(format!("giving it up: {reason}")));
+            self.effects.push_back(Effect::Note(format!("releasing the service: {reason}")));
         }
         if tenure.leaving.is_some() {
             return self.advance_release(now);
@@ -378,7 +377,7 @@ impl Core {
         if !tenure.lease_held {
             let since = tenure.lapsed_since.unwrap_or(now);
             if now >= since + LAPSED_MAX {
-                return self.lost("its lease could not be proved for two minutes");
+                return self.lost("the lease could not be renewed for two minutes");
             }
             return self.wake_at(since + LAPSED_MAX);
         }

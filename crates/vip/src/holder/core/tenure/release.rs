@@ -29,19 +29,19 @@ impl Core {
     pub(super) fn reason_to_release(&self) -> Option<String> {
         let State::Taken(tenure) = &self.state else { return None };
         if self.stopping {
-            return Some("this node stops".to_owned());
+            return Some("this node is stopping".to_owned());
         }
         if let Some(unfit) = self.unfit() {
             return Some(unfit.to_owned());
         }
         match &self.assigned {
             None => None,
-            Some(None) => Some("it is not assigned any more".to_owned()),
+            Some(None) => Some("the assignment was removed".to_owned()),
             Some(Some(assigned)) if assigned.mark <= tenure.mark => None,
             Some(Some(assigned)) => match assigned.order.first() {
                 Some(node) if *node == self.settings.me => None,
-                Some(node) => Some(format!("it is to move to {node}")),
-                None => Some("nobody is to have it".to_owned()),
+                Some(node) => Some(format!("reassigned to {node}")),
+                None => Some("not assigned to any node".to_owned()),
             },
         }
     }

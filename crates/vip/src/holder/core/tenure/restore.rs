@@ -27,7 +27,7 @@ impl Core {
             // The lease is too short for another write; otherwise the addresses would have been refreshed already.
             tenure.down(now);
             self.effects.push_back(Effect::Note(format!(
-                "{what} has expired: it is set again once the network was asked"
+                "address expired ({what}); it will be added again after a conflict probe"
             )));
             return;
         }
@@ -41,7 +41,7 @@ impl Core {
             self.effects.extend([
                 Effect::Put { grace },
                 Effect::Announce,
-                Effect::Note(format!("{did} {what}: it was put back and announced")),
+                Effect::Note(format!("{did} {what}; restored and announced the address")),
             ]);
         } else if tenure.restore_at.is_none() {
             tenure.restore_at = Some(now + RESTORE_PAUSE);
@@ -49,8 +49,8 @@ impl Core {
                 return;
             }
             let said = format!(
-                "something removes {what} again and again: it is put back once a second; find out what manages its \
-                 interface (systemd-networkd, NetworkManager) and have it leave the address alone"
+                "another process keeps removing {what}; restoring it once per second; configure the \
+                 interface's network manager (systemd-networkd, NetworkManager) to keep the address"
             );
             self.note = Some(said.clone());
             self.effects.push_back(Effect::Note(said));
