@@ -31,9 +31,9 @@ impl<R> Ended<R> {
     pub fn reported(self, component: &str) -> Option<R> {
         match self {
             Self::Reported(report) => return Some(report),
-            Self::Crashed(error) => tracing::error!(error, "the loop of the {component} ended badly"),
+            Self::Crashed(error) => tracing::error!(error, "the {component} loop crashed"),
             Self::Overdue => {
-                tracing::error!("the loop of the {component} did not stop in time and was aborted");
+                tracing::error!("the {component} loop did not stop in time and was aborted");
             }
         }
         None
@@ -48,7 +48,7 @@ impl<R: Send + 'static> OwnerLoop<R> {
         run: impl Future<Output = R> + Send + 'static,
     ) -> Self {
         let mut task = JoinSet::new();
-        task.spawn(stalls.watch("its loop", run));
+        task.spawn(stalls.watch("main loop", run));
         Self { task, stalls, clock }
     }
 
@@ -66,7 +66,7 @@ impl<R: Send + 'static> OwnerLoop<R> {
         match timeout_at(deadline, self.task.join_next()).await {
             Ok(Some(Ok(report))) => Ended::Reported(report),
             Ok(Some(Err(error))) => Ended::Crashed(error.to_string()),
-            Ok(None) => Ended::Crashed("it had ended before".to_owned()),
+            Ok(None) => Ended::Crashed("the loop had already exited".to_owned()),
             Err(_) => {
                 self.task.abort_all();
                 Ended::Overdue

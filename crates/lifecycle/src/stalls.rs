@@ -80,11 +80,11 @@ pub struct Blocked {
 }
 
 impl fmt::Display for Blocked {
-    /// Writes a message such as `runner has blocked a thread in "driver" for 4.2 s (phase Running, since 12.3 s)`.
+    /// Writes a message such as `runner has blocked a thread in "driver" for 4.2 s (in phase Running for 12.3 s)`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} has blocked a thread in \"{}\" for {:.1} s (phase {}, since {:.1} s)",
+            "{} has blocked a thread in \"{}\" for {:.1} s (in phase {} for {:.1} s)",
             self.component,
             self.what,
             self.blocked_for.as_secs_f64(),
@@ -260,7 +260,7 @@ mod tests {
         let blocked = stalls.check(at(7)).unwrap();
         assert_eq!(
             blocked.to_string(),
-            "runner has blocked a thread in \"driver\" for 4.0 s (phase Running, since 6.0 s)"
+            "runner has blocked a thread in \"driver\" for 4.0 s (in phase Running for 6.0 s)"
         );
         stalls.forget();
         assert_eq!(stalls.check(at(8)), None, "forgotten");

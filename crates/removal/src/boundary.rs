@@ -32,9 +32,10 @@ pub(crate) fn open_and_compare(
     match same_mount(parent, entry.as_fd()) {
         Some(true) => Ok(entry),
         Some(false) => Err(Errno::XDEV.into()),
-        None => {
-            Err(io::Error::new(io::ErrorKind::Unsupported, "cannot determine whether it is a mount point"))
-        }
+        None => Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            "cannot determine whether the directory is a mount point",
+        )),
     }
 }
 

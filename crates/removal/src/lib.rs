@@ -33,7 +33,7 @@ pub use report::Report;
 pub fn remove(path: impl AsRef<Path>) -> io::Result<()> {
     let path = path.as_ref();
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-        let message = format!("{} does not name an entry of a directory", path.display());
+        let message = format!("{} is not a directory entry", path.display());
         return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
     };
     let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };

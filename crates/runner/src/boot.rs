@@ -59,12 +59,12 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
     let asked = time::Instant::now();
     let store = loop {
         let dir = options.data_dir.clone();
-        match blocking(move || Ok(Store::open(&dir))).await.map_err(disk("open the runner's directory"))? {
+        match blocking(move || Ok(Store::open(&dir))).await.map_err(disk("open the runner directory"))? {
             Ok(store) => break store,
             // A daemon that was killed while it started a shim leaves the lock to that child until the child calls exec.
             Err(OpenError::InUse) if asked.elapsed() < LOCK_TIMEOUT => {}
             Err(OpenError::InUse) => return Err(BootFailure::InUse { dir: options.data_dir.clone() }),
-            Err(OpenError::Io(source)) => return Err(disk("open the runner's directory")(source)),
+            Err(OpenError::Io(source)) => return Err(disk("open the runner directory")(source)),
         }
         check_cancelled()?;
         time::sleep(POLL_INTERVAL).await;
@@ -80,20 +80,23 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
         let store = store.clone();
         blocking(move || begin(&store, &machine_id, incarnation))
             .await
-            .map_err(disk("begin a new incarnation"))?
+            .map_err(disk("record a new incarnation"))?
     };
     check_cancelled()?;
     let Scanned { mut leftovers, unacknowledged, mut acknowledged } = {
         let store = store.clone();
-        blocking(move || scan(&store)).await.map_err(disk("read the attempts"))?
+        blocking(move || scan(&store)).await.map_err(disk("read the attempt records"))?
     };
     let adopted = if options.adopt { adopt(&store, &mut leftovers).await } else { Vec::new() };
     check_cancelled()?;
     if !adopted.is_empty() {
-        tracing::info!(attempts = adopted.len(), "going on with what a predecessor left running");
+        tracing::info!(attempts = adopted.len(), "adopting attempts left running by the previous daemon");
     }
     if !leftovers.is_empty() {
-        tracing::warn!(attempts = leftovers.len(), "a predecessor crashed: ending what it left running");
+        tracing::warn!(
+            attempts = leftovers.len(),
+            "the previous daemon crashed; terminating its remaining attempts"
+        );
         end(&store, &leftovers, options.leftovers_deadline, cancel).await?;
     }
     check_cancelled()?;
@@ -107,7 +110,7 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
                 .collect::<io::Result<Vec<_>>>()
         })
         .await
-        .map_err(disk("record the ends of a predecessor's attempts"))?
+        .map_err(disk("record the outcomes of the previous daemon's attempts"))?
     };
     check_cancelled()?;
     incarnations.end_predecessors();
@@ -119,7 +122,7 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
             Refusals::load(&store.refused())
         })
         .await
-        .map_err(disk("record that a predecessor has ended"))?
+        .map_err(disk("record that the previous daemon has stopped"))?
     };
     let mut ledger = Ledger::new(options.retention);
     let on_disk = |outcome: &Outcome| outcome.output_bytes.min(options.output_bytes_max) + 4096;
@@ -138,8 +141,8 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
         let found = blocking(move || Ok((Parent::find(&dir), Limits::find(&dir))));
         found.await.unwrap_or_else(|error| (Err(error.to_string()), Limits::none(&error.to_string())))
     } else {
-        let off = "control groups are switched off";
-        (Err("they are switched off".to_owned()), Limits::none(off))
+        let off = "cgroups are disabled";
+        (Err("disabled in the configuration".to_owned()), Limits::none(off))
     };
     Ok(BootState { store, ended, adopted, ledger, refusals, groups, limits })
 }
@@ -153,7 +156,7 @@ fn begin(store: &Store, machine_id: &str, incarnation: Incarnation) -> io::Resul
     let (incarnations, ours) = Incarnations::begin(old, machine_id, incarnation);
     if !ours {
         tracing::warn!(
-            "this directory was copied from another machine: its attempts are that one's, and are removed"
+            "the data directory was copied from another machine; removing that machine's attempts"
         );
         for attempt in store.list()? {
             // The scan must not find it, so a removal in place cannot be left to the background.
@@ -176,7 +179,7 @@ fn scan(store: &Store) -> io::Result<Scanned> {
     for attempt in store.list()? {
         let dir = store.attempt(attempt);
         if !store::is_intact(store.root(), attempt) {
-            tracing::warn!(%attempt, "the attempt's directory was replaced or mounted over: its records are ignored");
+            tracing::warn!(%attempt, "the attempt directory was replaced or mounted over; ignoring its records");
             found.leftovers.push(Leftover::without_records(attempt, dir));
             continue;
         }
@@ -209,7 +212,7 @@ async fn adopt(store: &Store, leftovers: &mut Vec<Leftover>) -> Vec<Adopted> {
                 asked.ask_shim(ANSWER_TIMEOUT)
             });
             let adopted = answer.await.unwrap_or_else(|error| {
-                tracing::debug!(%attempt, %error, "its shim does not say how it stands");
+                tracing::debug!(%attempt, %error, "cannot query the shim's status");
                 None
             });
             adopted.ok_or(leftover)
@@ -232,7 +235,7 @@ async fn end(
     within: Duration,
     cancel: &CancellationToken,
 ) -> Result<(), BootFailure> {
-    let lost = AttemptEnd::Lost { reason: "its node's daemon was restarted".to_owned() };
+    let lost = AttemptEnd::Lost { reason: "the node's daemon was restarted".to_owned() };
     let started = time::Instant::now();
     let mut asked = false;
     loop {
@@ -264,7 +267,7 @@ async fn end(
                 }
                 // If `/proc` cannot be read, the processes cannot be declared gone.
                 Err(source) => BootFailure::Disk {
-                    what: "look for the processes of a predecessor",
+                    what: "find the previous daemon's processes",
                     dir: "/proc".into(),
                     source,
                 },
@@ -298,7 +301,7 @@ fn conclude(store: &Store, leftover: &Leftover, now_ms: u64) -> io::Result<Outco
 }
 
 fn lost(attempt: AttemptId, now_ms: u64) -> Outcome {
-    let end = AttemptEnd::Lost { reason: "its node's daemon was restarted".to_owned() };
+    let end = AttemptEnd::Lost { reason: "the node's daemon was restarted".to_owned() };
     Outcome {
         attempt,
         end,

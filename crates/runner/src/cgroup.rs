@@ -84,7 +84,7 @@ impl Parent {
 pub(crate) fn own() -> Result<PathBuf, String> {
     let read = |path: &str| fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
     directory(&read("/proc/self/cgroup")?, &read("/proc/self/mountinfo")?)
-        .ok_or_else(|| "no control groups of version 2 are mounted here".to_owned())
+        .ok_or_else(|| "cgroup v2 is not mounted".to_owned())
 }
 
 /// Returns the directory of the group that this process is in, from the contents of `/proc/self/cgroup` and
@@ -216,7 +216,7 @@ impl Group {
         if name.is_some_and(|name| name.starts_with(PREFIX)) {
             return Ok(());
         }
-        Err(io::Error::new(io::ErrorKind::InvalidData, format!("no group of taskd: {}", self.0.display())))
+        Err(io::Error::new(io::ErrorKind::InvalidData, format!("not a taskd cgroup: {}", self.0.display())))
     }
 }
 

@@ -63,7 +63,7 @@ fn room_bytes(slots: u32) -> usize {
 /// Dropping the check kills its shim. The files that it leaves are removed by the next check or the next boot.
 pub(crate) async fn check(shims: Arc<Shims>, slots: u32, processes: bool) -> Result<(), Fault> {
     let store = shims.store.clone();
-    let unfit = |error| Fault::own(format!("write below {}", shims.store.root().display()), &error);
+    let unfit = |error| Fault::own(format!("write to {}", shims.store.root().display()), &error);
     let (dir, listener) = try_blocking(move || prepare(&store, slots)).await.map_err(unfit)?;
     let started = if processes { start(&shims, &dir, listener).await } else { Ok(()) };
     let asked = Arc::clone(&shims);
@@ -112,8 +112,8 @@ async fn start(shims: &Arc<Shims>, dir: &Path, listener: UnixListener) -> Result
         (_, Some(fault)) => Err(fault),
         (Some(status), None) if status.success() && dir.join(store::SHIM_STATE).exists() => Ok(()),
         (Some(status), None) => {
-            Err(unfit(io::Error::other(format!("it is no whole taskd: it ended with {status}"))))
+            Err(unfit(io::Error::other(format!("not a valid taskd binary: terminated with {status}"))))
         }
-        (None, None) => Err(unfit(io::Error::other("nobody knows how it ended"))),
+        (None, None) => Err(unfit(io::Error::other("unknown exit status"))),
     }
 }

@@ -286,9 +286,9 @@ impl Driver {
 
     /// Runs until the runner is stopped.
     pub(crate) async fn run(mut self) -> Report {
-        tracing::info!(node = %self.options.node, incarnation = %self.options.incarnation, "the runner runs");
+        tracing::info!(node = %self.options.node, incarnation = %self.options.incarnation, "runner started");
         let removals = Arc::clone(self.shims.store.trash()).run(self.options.metrics.clone());
-        self.spawn_job("the removal of files", async move { match removals.await {} });
+        self.spawn_job("file removal", async move { match removals.await {} });
         loop {
             self.options.drill.hold("runner.run").await;
             self.run_due();
@@ -341,7 +341,7 @@ impl Driver {
             Event::Observed(token) => {
                 let before = self.fence.floor();
                 if !self.fence.observe(token) {
-                    tracing::error!(%token, "the coordination service shows another cluster: ignoring it");
+                    tracing::error!(%token, "ignoring a fencing token from a different cluster in the coordination service");
                 } else if self.fence.floor() != before {
                     self.heartbeat_now();
                 }
@@ -390,7 +390,7 @@ impl Driver {
         if error.is_cancelled() {
             return;
         }
-        tracing::error!(%error, "a job of the runner crashed");
+        tracing::error!(%error, "a runner background job panicked");
         self.heartbeats.job_crashed(error.id());
         self.outcome_reports.job_crashed(error.id(), self.options.heartbeat);
     }
@@ -411,7 +411,7 @@ impl Driver {
         if let Some(live) = self.live.remove(&ended.outcome.attempt) {
             self.options.metrics.ended(&live.kind, &ended.outcome);
         }
-        tracing::debug!(attempt = %ended.outcome.attempt, end = %ended.outcome.end, "an attempt has ended");
+        tracing::debug!(attempt = %ended.outcome.attempt, end = %ended.outcome.end, "attempt finished");
         self.learn_from(&ended);
         // Not left to the acknowledgement: a leader may need the space to commit the outcome.
         if ended.on_disk.is_some() {

@@ -10,20 +10,22 @@ use crate::options::InvalidOptions;
 #[derive(Debug, thiserror::Error)]
 pub enum BootFailure {
     /// The boot was cancelled.
-    #[error("the boot was cancelled")]
+    #[error("runner startup was canceled")]
     Cancelled,
     /// The options are not valid.
     #[error(transparent)]
     Options(#[from] InvalidOptions),
     /// Another daemon uses the directory.
-    #[error("the runner's directory {} is in use by another daemon: stop that one, or use another data directory", dir.display())]
+    #[error("the runner directory {} is in use by another daemon: stop that daemon, or use a different data \
+         directory", dir.display())]
     InUse {
         /// The runner's directory.
         dir: PathBuf,
     },
     /// Processes of an earlier daemon survive SIGKILL, since they hang in the kernel. Their tasks must not run elsewhere yet.
     #[error(
-        "{count} processes of a crashed predecessor still run after {after:?} of killing: {pids:?}; reboot the machine if they hang in the kernel"
+        "{count} processes left by a crashed daemon are still running {after:?} after being killed: \
+         {pids:?}; reboot the machine if they are stuck in the kernel"
     )]
     Leftovers {
         /// Number of surviving processes.

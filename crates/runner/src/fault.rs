@@ -109,7 +109,8 @@ impl Fault {
     /// Creates the fault of a node whose work below the runner's directory `dir` has not finished within `timeout`.
     pub(crate) fn stalled(dir: &Path, timeout: Duration) -> Self {
         let words = format!(
-            "cannot prepare a task below {} within {timeout:?}: its disk hangs, or it is overloaded",
+            "cannot prepare a task in {} within {timeout:?}: the disk is unresponsive or the node is \
+             overloaded",
             dir.display()
         );
         Self { owner: Owner::Node, words: shortened(words), errno: Errno::ETIMEDOUT as i32 }
@@ -139,29 +140,36 @@ impl Fault {
         let (dir, program) = (dir.display(), program.display());
         if self.words.contains(users::GENERAL) {
             return format!(
-                "create that user, or name another one in {}; only a taskd that runs as root can change users",
+                "create the user, or set {} to an existing user; taskd must run as root to switch users",
                 users::GENERAL
             );
         }
         match Errno::from_raw(self.errno) {
-            Errno::ENOSPC | Errno::EDQUOT => format!("free space there: df -h {dir}; du -sh {dir}/*"),
+            Errno::ENOSPC | Errno::EDQUOT => format!("free up disk space: df -h {dir}; du -sh {dir}/*"),
             Errno::EAGAIN | Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM => {
-                "end what uses them up, or raise the limits of taskd's unit (TasksMax, LimitNPROC, LimitNOFILE, MemoryMax)"
+                "stop the processes that exhaust the resource, or raise the limits of the taskd unit \
+                 (TasksMax, LimitNPROC, LimitNOFILE, MemoryMax)"
                     .to_owned()
             }
             Errno::ETIMEDOUT => {
-                format!("check the load and the disk that holds {dir}: vmstat 1; dmesg; findmnt -T {dir}")
+                format!(
+                    "check the system load and the disk that contains {dir}: vmstat 1; dmesg; findmnt -T \
+                     {dir}"
+                )
             }
             Errno::EROFS | Errno::EIO | Errno::ESTALE => {
-                format!("look at the disk that holds {dir}: dmesg; findmnt -T {dir}")
+                format!("check the disk that contains {dir}: dmesg; findmnt -T {dir}")
             }
             Errno::ENOENT | Errno::EACCES | Errno::ENOTDIR if !self.words.contains(&program.to_string()) => {
-                format!("bring {dir} back (is its disk mounted?), or restart taskd there, which makes a new one")
+                format!(
+                    "restore {dir} (check that its disk is mounted), or restart taskd on the node to \
+                     recreate it"
+                )
             }
             _ if self.words.contains(&program.to_string()) => {
-                format!("install taskd at {program} again")
+                format!("reinstall taskd at {program}")
             }
-            _ => "look at its log".to_owned(),
+            _ => "check the node's log".to_owned(),
         }
     }
 }
@@ -169,7 +177,7 @@ impl Fault {
 /// Treats errors of taskd's own files and processes as faults of the node.
 impl From<io::Error> for Fault {
     fn from(error: io::Error) -> Self {
-        Self::own("do its part", &error)
+        Self::own("run the attempt", &error)
     }
 }
 
@@ -233,13 +241,13 @@ mod tests {
     fn a_fault_says_what_to_do() {
         let (dir, program) = (Path::new("/d/runner"), Path::new("/bin/taskd"));
         let rows = [
-            ("write below /d/runner", Errno::ENOSPC, "free space there: df -h /d/runner"),
-            ("write below /d/runner", Errno::ENOENT, "bring /d/runner back"),
-            ("start /bin/taskd", Errno::ENOENT, "install taskd at /bin/taskd again"),
-            ("start /bin/taskd", Errno::ETXTBSY, "install taskd at /bin/taskd again"),
+            ("write below /d/runner", Errno::ENOSPC, "free up disk space: df -h /d/runner"),
+            ("write below /d/runner", Errno::ENOENT, "restore /d/runner"),
+            ("start /bin/taskd", Errno::ENOENT, "reinstall taskd at /bin/taskd"),
+            ("start /bin/taskd", Errno::ETXTBSY, "reinstall taskd at /bin/taskd"),
             ("start /bin/taskd", Errno::EAGAIN, "raise the limits"),
-            ("write below /d/runner", Errno::EROFS, "look at the disk"),
-            ("write below /d/runner", Errno::EINVAL, "look at its log"),
+            ("write below /d/runner", Errno::EROFS, "check the disk"),
+            ("write below /d/runner", Errno::EINVAL, "check the node's log"),
         ];
         for (what, errno, says) in rows {
             let fault = Fault::own(what, &errno.into());

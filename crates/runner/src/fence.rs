@@ -60,7 +60,7 @@ impl Fence {
     fn check_token(&mut self, token: FencingToken) -> Result<(), Refusal> {
         let Some(floor) = &mut self.floor else {
             return Err(Refusal::Failed(
-                "this node has not seen the cluster's epoch yet: ask again".to_owned(),
+                "this node has not read the cluster epoch yet: try again".to_owned(),
             ));
         };
         if floor.cluster != token.cluster {

@@ -105,8 +105,8 @@ impl Together {
 pub(crate) fn crashed(attempt: AttemptId, panic: &(dyn Any + Send), clock: &SharedClock) -> Ended {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
-    tracing::error!(%attempt, panic = text, "a task service crashed");
-    let message = shortened(format!("its task service crashed: {text}"));
+    tracing::error!(%attempt, panic = text, "task service panicked");
+    let message = shortened(format!("the task service panicked: {text}"));
     Ended::in_memory(attempt, AttemptEnd::Failed { message }, None, clock)
 }
 
@@ -192,7 +192,7 @@ impl InProcessAttempt {
         match blocking(move || store.keep(&kept, &output, self.output_bytes_max)).await {
             Ok(bytes) => Ended { outcome, on_disk: Some(bytes), problem: None },
             Err(error) => {
-                tracing::error!(attempt = %self.attempt, %error, "cannot keep its output");
+                tracing::error!(attempt = %self.attempt, %error, "cannot store the attempt's output");
                 let outcome = Outcome { output_bytes: 0, ..outcome };
                 Ended { outcome, on_disk: None, problem: Some(NodeProblem::Suspicion) }
             }
@@ -353,7 +353,7 @@ mod tests {
         let waits = run(Box::pin(std::future::pending()));
         let begun = Together::new(vec![quick(), crashes, waits, quick()]).begin(Arc::clone(&clock)).await;
         let ends: Vec<_> = begun.ended.into_iter().map(|ended| ended.outcome.end).collect();
-        let crashed = AttemptEnd::Failed { message: "its task service crashed: a bug".to_owned() };
+        let crashed = AttemptEnd::Failed { message: "the task service panicked: a bug".to_owned() };
         let success = AttemptEnd::Exited { code: 0 };
         assert_eq!(ends, [success.clone(), crashed, success]);
         assert_eq!(begun.open.len(), 1, "the one that waits");

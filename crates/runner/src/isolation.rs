@@ -27,13 +27,14 @@ pub(crate) fn choose(
     let pid_namespace = wanted == PidNamespace::Auto && namespaces.is_ok();
     let mut said = Vec::new();
     if let (PidNamespace::Auto, Err(why)) = (wanted, namespaces) {
-        said.push(format!("tasks get no PID namespaces, since {why}"));
+        said.push(format!("PID namespaces are unavailable for tasks because {why}"));
     }
     match &groups {
         _ if pid_namespace => {}
-        Ok(_) => said.extend((!said.is_empty()).then(|| "each gets a control group instead".to_owned())),
+        Ok(_) => said.extend((!said.is_empty()).then(|| "using one cgroup per task instead".to_owned())),
         Err(why) => said.push(format!(
-            "tasks get no control groups ({why}): each is held together by its supervisor alone, which must not be killed"
+            "cgroups are unavailable for tasks ({why}): only the shim tracks a task's processes, so \
+             do not kill it"
         )),
     }
     let fallback = (!said.is_empty()).then(|| said.join("; "));
@@ -44,11 +45,11 @@ pub(crate) fn choose(
 /// Checks that this process can create PID namespaces. The error is the reason in words.
 pub(crate) fn namespaces() -> Result<(), &'static str> {
     if !geteuid().is_root() {
-        return Err("taskd does not run as root");
+        return Err("taskd is not running as root");
     }
     match capabilities(None) {
         Ok(own) if !own.effective.contains(CapabilitySet::SYS_ADMIN) => {
-            Err("taskd runs as root without CAP_SYS_ADMIN (see CapabilityBoundingSet= in its unit)")
+            Err("taskd is running as root without CAP_SYS_ADMIN (see CapabilityBoundingSet= in its unit)")
         }
         _ => Ok(()),
     }

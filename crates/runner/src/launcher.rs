@@ -85,7 +85,7 @@ impl Forked {
     /// Waits until the shim has ended. Returns its identity instead if it runs on without the server. Cancel safe.
     pub(crate) async fn ended(&mut self) -> Result<KnownExit, ProcessId> {
         let refused = |error| {
-            let refused = Some(Fault::own("start a supervisor", &error));
+            let refused = Some(Fault::own("start a shim", &error));
             Ok(KnownExit { status: None, refused })
         };
         loop {
@@ -95,8 +95,10 @@ impl Forked {
                 }
                 (Some(ShimExit::Refused(error)), _) => return refused(io::Error::from_raw_os_error(error)),
                 (Some(ShimExit::Unknown(status)), _) => {
-                    let ended = status
-                        .map_or_else(|| "it ended".to_owned(), |status| format!("it ended with {status}"));
+                    let ended = status.map_or_else(
+                        || "the process exited".to_owned(),
+                        |status| format!("the process terminated with {status}"),
+                    );
                     return self.begun().await.map_or_else(|| refused(io::Error::other(ended)), Err);
                 }
                 (None, None) => {
@@ -125,7 +127,7 @@ impl Forked {
             match read.unwrap_or_else(|error| Err(io::Error::other(error))) {
                 Ok(begun) => return begun,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot read whether a supervisor has begun: trying again")
+                    tracing::warn!(%error, "cannot determine whether the shim has started; retrying")
                 }
             }
             time::sleep(READ_INTERVAL).await;
@@ -175,7 +177,9 @@ impl Launcher {
             if let Some(server) = Server::start(&self.program, &self.dir)? {
                 return forks.server.insert(server).fork(&start, dir, &listener).map(Shim::Forked);
             }
-            tracing::info!("the program for shims is of a release that is started for each of them");
+            tracing::info!(
+                "the shim binary is from a release without a fork server; executing it once per attempt"
+            );
             forks.wanted = false;
         }
         drop(forks);
@@ -258,7 +262,9 @@ impl Server {
             return if status.code() == Some(1) {
                 Ok(None)
             } else {
-                Err(io::Error::other(format!("it was not ready in time, and ended with {status}")))
+                Err(io::Error::other(format!(
+                    "the process was not ready in time and terminated with {status}"
+                )))
             };
         }
         set_socket_timeout(&*socket, Timeout::Recv, None)?;

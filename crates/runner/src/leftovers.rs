@@ -127,7 +127,7 @@ impl Leftover {
             stream.write_all(&line(order)?)
         });
         if let Err(error) = told {
-            tracing::debug!(attempt = %self.attempt, %error, "the shim cannot be told");
+            tracing::debug!(attempt = %self.attempt, %error, "cannot notify the shim");
         }
     }
 }
@@ -208,7 +208,7 @@ pub(crate) fn survivors(leftovers: &[Leftover]) -> io::Result<Vec<ProcessId>> {
 pub(crate) fn kill(leftovers: &[Leftover]) -> io::Result<usize> {
     for (attempt, group) in groups(leftovers) {
         if let Err(error) = group.kill() {
-            tracing::debug!(%attempt, %error, "its group cannot be killed");
+            tracing::debug!(%attempt, %error, "cannot kill the attempt's cgroup");
         }
     }
     let shims: HashSet<ProcessId> = leftovers.iter().filter_map(|leftover| leftover.shim).collect();
@@ -223,7 +223,7 @@ pub(crate) fn kill(leftovers: &[Leftover]) -> io::Result<usize> {
     }
     for process in next_to_kill(&survivors, &shims) {
         if let Err(error) = proc::signal_exactly(process, Signal::SIGKILL) {
-            tracing::debug!(pid = process.pid, %error, "cannot be killed");
+            tracing::debug!(pid = process.pid, %error, "cannot kill the process");
         }
     }
     Ok(survivors.len())
@@ -233,7 +233,7 @@ pub(crate) fn kill(leftovers: &[Leftover]) -> io::Result<usize> {
 pub(crate) fn remove_groups(leftovers: &[Leftover]) {
     for (attempt, group) in groups(leftovers) {
         if let Err(error) = group.remove() {
-            tracing::debug!(%attempt, %error, "its group cannot be removed");
+            tracing::debug!(%attempt, %error, "cannot remove the attempt's cgroup");
         }
     }
 }

@@ -63,7 +63,7 @@ impl Limits {
         let parent = self.parent.as_ref().ok_or(io::ErrorKind::Unsupported)?;
         let on = clear(parent.path()).and_then(|()| self.switch(parent, '+'));
         on.map_err(|error| {
-            let what = format!("{} cannot share out what tasks use: {error}", parent.path().display());
+            let what = format!("cannot enable cgroup controllers in {}: {error}", parent.path().display());
             io::Error::new(error.kind(), what)
         })?;
         parent.group(attempt, dir)
@@ -76,7 +76,7 @@ impl Limits {
         if parent.is_unused()
             && let Err(error) = self.switch(parent, '-')
         {
-            tracing::debug!(%error, "the controllers for limits of whole tasks stay on");
+            tracing::debug!(%error, "cannot disable the cgroup controllers for task limits");
         }
     }
 
@@ -91,14 +91,14 @@ impl Limits {
 /// reasons.
 fn above(own: &Path, dir: &Path) -> Result<(Parent, BTreeMap<Ability, String>), String> {
     let unit = own.parent().filter(|unit| is_delegated(unit)).ok_or(
-        "taskd is in no group of its own below a delegated one: its unit needs Delegate=yes and \
-         DelegateSubgroup=supervisor, and systemd 254",
+        "taskd is not in a subgroup of a delegated cgroup: set Delegate=yes and \
+         DelegateSubgroup=supervisor in its unit (requires systemd 254)",
     )?;
     let controllers =
         fs::read_to_string(unit.join("cgroup.controllers")).map_err(|error| error.to_string())?;
     let lacks = |controller: &str| controllers.split_whitespace().all(|there| there != controller);
     let lacking = CONTROLLERS.iter().filter(|(_, controller)| lacks(controller));
-    let why = |controller| format!("{} has no controller {controller}", unit.display());
+    let why = |controller| format!("the {controller} controller is not available in {}", unit.display());
     let lacking = lacking.map(|(ability, controller)| (*ability, why(controller))).collect();
     Ok((Parent::at(unit.to_owned(), dir)?, lacking))
 }
@@ -123,7 +123,7 @@ fn clear(unit: &Path) -> io::Result<()> {
             let _ = cgroup::write(&own.join("cgroup.procs"), pid);
         }
     }
-    Err(io::Error::other("processes go on to appear in it"))
+    Err(io::Error::other("new processes keep appearing in the cgroup"))
 }
 
 #[cfg(test)]

@@ -33,6 +33,6 @@ pub enum LinkError {
     #[error(transparent)]
     NotLeading(#[from] NotLeading),
     /// The leader could not be reached, or did not answer in time.
-    #[error("the leader cannot be reached: {0}")]
+    #[error("cannot reach the leader: {0}")]
     Unreachable(String),
 }

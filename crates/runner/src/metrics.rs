@@ -83,15 +83,15 @@ impl Metrics {
 
     /// Exports the counters.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("attempts_ended", "Attempts that ended on this node", self.ended.clone());
+        registry.register("attempts_ended", "Attempts that finished on this node", self.ended.clone());
         registry.register(
             "attempt_seconds",
-            "Duration of the attempts that ended on this node",
+            "Duration of attempts that finished on this node",
             self.took.clone(),
         );
         registry.register(
             "unremovable_files",
-            "Files, directories and mount points of ended attempts that this node could not remove",
+            "Files, directories and mount points of finished attempts that this node could not remove",
             self.unremovable.clone(),
         );
     }

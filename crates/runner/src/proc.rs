@@ -145,7 +145,7 @@ pub(crate) fn names(processes: &[ProcessId]) -> String {
         // Shows the user's id, not the name: a look-up in a remote directory service could block.
         let user = fs::metadata(&dir).map_or_else(|_| "?".to_owned(), |dir| dir.uid().to_string());
         let user = if user == "0" { "root" } else { &user };
-        format!("process {} ({command}, of user {user})", id.pid)
+        format!("process {} ({command}, user {user})", id.pid)
     };
     let mut names: Vec<String> = processes.iter().take(NAMED_MAX).map(name).collect();
     if processes.len() > NAMED_MAX {
@@ -185,7 +185,7 @@ fn row(proc: &Path, pid: i32) -> io::Result<Option<Row>> {
     // The process's name can contain any bytes.
     match parse(pid, &String::from_utf8_lossy(&stat)) {
         Some(row) => Ok(Some(row)),
-        None => Err(io::Error::new(io::ErrorKind::InvalidData, format!("cannot read the stat of {pid}"))),
+        None => Err(io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse /proc/{pid}/stat"))),
     }
 }
 
@@ -297,7 +297,7 @@ mod tests {
         let user = nix::unistd::geteuid();
         let user = if user.is_root() { "root".to_owned() } else { user.to_string() };
         let comm = fs::read_to_string("/proc/self/comm").unwrap();
-        let own = format!("process {} ({}, of user {user})", me.pid, comm.trim());
+        let own = format!("process {} ({}, user {user})", me.pid, comm.trim());
         assert_eq!(names(&[me]), own);
         let many = names(&[me; 7]);
         assert!(many.ends_with(", 2 more") && many.matches(&own).count() == 5, "{many}");

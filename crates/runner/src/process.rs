@@ -197,7 +197,7 @@ pub(crate) async fn run(
             launched
         }
         Err((fault, problem)) => {
-            tracing::warn!(%attempt, "this node {}: the attempt is given back", fault.words);
+            tracing::warn!(%attempt, "this node {}; returning the attempt to the leader", fault.words);
             // The shim may have started before the failure. Then its process tree must be ended first.
             if !leftovers::cancel_start(&dir).unwrap_or(false) {
                 kill_all(&shims.store, attempt).await;
@@ -247,8 +247,8 @@ fn launch(
         let _ = shims.store.forget(attempt);
         return Err(Fault::stalled(shims.store.root(), START_TIMEOUT));
     }
-    let (listener, link) = prepared
-        .map_err(|error| Fault::own(format!("write below {}", shims.store.root().display()), &error))?;
+    let (listener, link) =
+        prepared.map_err(|error| Fault::own(format!("write to {}", shims.store.root().display()), &error))?;
     let about = vec![
         ("TASKD_TASK_ID", attempt.task.to_string()),
         ("TASKD_ATTEMPT", attempt.number.to_string()),

@@ -54,8 +54,8 @@ impl Secrets {
     /// Creates an empty list. The directory still has to be looked at.
     pub(crate) fn new(dir: Option<PathBuf>, now: Instant) -> Self {
         let why_not = match &dir {
-            Some(dir) => format!("{} was not looked at yet", dir.display()),
-            None => "exec.secrets is not set: name a directory there, and put the file into it".to_owned(),
+            Some(dir) => format!("{} has not been scanned yet", dir.display()),
+            None => "exec.secrets is not set: set it to a directory and add the secret file there".to_owned(),
         };
         let look_at = dir.as_ref().map(|_| now);
         Self { dir, listed: Listed { why_not, ..Listed::default() }, look_at, warned: BTreeSet::new() }
@@ -78,9 +78,7 @@ impl Secrets {
         let new: Vec<_> = listed.exposed.difference(&self.warned).cloned().collect();
         if let Some(dir) = self.dir.as_ref().filter(|_| !new.is_empty()) {
             let (names, dir) = (new.join(", "), dir.display());
-            tracing::warn!(
-                "every user of this machine can read these secrets in {dir}: {names}; chmod 600 them"
-            );
+            tracing::warn!("secrets in {dir} are world-readable: {names}; restrict them with chmod 600");
             self.warned.extend(new);
         }
         std::mem::replace(&mut self.listed, listed.clone()) != listed
@@ -108,7 +106,7 @@ pub(crate) fn list(dir: &Path) -> Listed {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) => {
-            let why_not = format!("{shown} (exec.secrets) cannot be read: {error}");
+            let why_not = format!("cannot read {shown} (exec.secrets): {error}");
             return Listed { why_not, ..Listed::default() };
         }
     };
@@ -128,10 +126,11 @@ pub(crate) fn list(dir: &Path) -> Listed {
     }
     listed.why_not = if listed.names.len() > LISTED_MAX {
         format!(
-            "{shown} (exec.secrets) has more than {LISTED_MAX} files, and only the first ones count: keep fewer there"
+            "{shown} (exec.secrets) contains more than {LISTED_MAX} files, and the rest are ignored: \
+             remove unused files"
         )
     } else {
-        format!("{shown} (exec.secrets) has no such file: put it there")
+        format!("file not found in {shown} (exec.secrets): add it to that directory")
     };
     listed.names = listed.names.into_iter().take(LISTED_MAX).collect();
     listed
@@ -158,7 +157,7 @@ impl Wanted {
             Ok(value) => Ok((variable.as_str(), value)),
             Err(error) => {
                 let (dir, node) = (self.dir.display(), &self.node);
-                let what = format!("read the secret {file:?}, which has to be in {dir} on node {node}");
+                let what = format!("read secret {file:?} from {dir} on node {node}");
                 Err(Fault::new(Step::Program, what, &error, &ResourceLimits::default()))
             }
         });
@@ -172,7 +171,7 @@ fn read_file(path: &Path) -> io::Result<OsString> {
     // A pipe would otherwise wait for a writer.
     let file = File::options().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path)?;
     if !file.metadata()?.is_file() {
-        return invalid("it is not a file".to_owned());
+        return invalid("not a regular file".to_owned());
     }
     let mut value = Vec::new();
     // Two more, so that a line break at the end and a surplus byte are told apart.
@@ -181,10 +180,12 @@ fn read_file(path: &Path) -> io::Result<OsString> {
         value.pop();
     }
     if value.len() as u64 > BYTES_MAX {
-        return invalid(format!("it has more than {BYTES_MAX} bytes"));
+        return invalid(format!("the file is larger than {BYTES_MAX} bytes"));
     }
     if value.contains(&0) {
-        return invalid("it contains a NUL character, which no variable can hold".to_owned());
+        return invalid(
+            "the file contains a NUL character, which is not allowed in an environment variable".to_owned(),
+        );
     }
     Ok(OsString::from_vec(value))
 }
@@ -221,12 +222,12 @@ mod tests {
             assert_eq!(read(content).unwrap(), value);
         }
         for content in [with(b"x"), with(b"\nx"), with(b"\n\n")] {
-            assert_eq!(read(&content).unwrap_err(), "it has more than 65536 bytes");
+            assert_eq!(read(&content).unwrap_err(), "the file is larger than 65536 bytes");
         }
         assert!(read(b"a\0b").unwrap_err().contains("NUL"));
-        assert_eq!(read_file(dir.path()).unwrap_err().to_string(), "it is not a file");
+        assert_eq!(read_file(dir.path()).unwrap_err().to_string(), "not a regular file");
         nix::unistd::mkfifo(&dir.path().join("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
-        assert_eq!(read_file(&dir.path().join("pipe")).unwrap_err().to_string(), "it is not a file");
+        assert_eq!(read_file(&dir.path().join("pipe")).unwrap_err().to_string(), "not a regular file");
     }
 
     #[test]
@@ -254,7 +255,7 @@ mod tests {
         assert!(!secrets.looked_up(at(1), list(dir.path())));
         let offered: BTreeMap<_, _> = secrets.abilities().collect();
         assert_eq!(offered["--secret mine"], "");
-        assert!(offered["--secret"].ends_with("has no such file: put it there"), "{offered:?}");
+        assert!(offered["--secret"].ends_with("(exec.secrets): add it to that directory"), "{offered:?}");
         for n in 0..LISTED_MAX {
             write(dir.path(), &format!("more{n}"), b"", 0o600);
         }
@@ -273,8 +274,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let secrets = Secrets::new(Some(dir.path().to_owned()), Instant::default());
         let fault = secrets.wanted(files, "n1").unwrap().read().unwrap_err();
-        let place =
-            format!("cannot read the secret \"vault-db\", which has to be in {}", dir.path().display());
+        let place = format!("cannot read secret \"vault-db\" from {}", dir.path().display());
         assert!(
             fault.words.starts_with(&place) && fault.words.contains("on node n1: No such file"),
             "{fault:?}"

@@ -148,7 +148,7 @@ impl Services {
 
     pub(crate) fn get(&self, kind: &str) -> Result<&Arc<dyn TaskService>, Unfit> {
         self.0.get(kind).ok_or_else(|| {
-            let remedy = if kind == "exec" { "; its configuration does not allow exec" } else { "" };
+            let remedy = if kind == "exec" { "; exec is disabled in its configuration" } else { "" };
             Unfit(format!("this node has no service for kind {kind:?}{remedy}"))
         })
     }
@@ -163,6 +163,6 @@ mod tests {
         assert_eq!(Services::built_in(ExecPolicy::Off).kinds(), ["noop", "sleep"]);
         let all = Services::built_in(ExecPolicy::Any);
         assert_eq!(all.kinds(), ["exec", "noop", "sleep"]);
-        assert!(Services::none().get("exec").unwrap_err().to_string().contains("does not allow exec"));
+        assert!(Services::none().get("exec").unwrap_err().to_string().contains("exec is disabled"));
     }
 }

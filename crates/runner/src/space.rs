@@ -39,10 +39,10 @@ pub async fn make_room(data_dir: PathBuf) {
         if is_ample(&root) && has_room(&root) {
             return Ok(());
         }
-        tracing::warn!(dir = %root.display(), "the disk is nearly full: removing the files of ended tasks");
+        tracing::warn!(dir = %root.display(), "the disk is nearly full; removing the files of finished tasks");
         remove_scratch(&root, Instant::now() + REMOVAL_TIME_MAX);
         if !has_room(&root) {
-            tracing::warn!(dir = %root.display(), "the disk is still full: releasing the space reserved for a start");
+            tracing::warn!(dir = %root.display(), "the disk is still full; releasing the space reserved for startup");
             removal::remove(root.join(RESERVE))?;
         }
         Ok(())

@@ -173,7 +173,7 @@ pub(crate) fn list(attempts: &Path) -> io::Result<Vec<AttemptId>> {
 pub(crate) fn let_through(dir: &Path) {
     // Not every file system has such rights. Tasks can then use relative paths only.
     if let Err(error) = fs::set_permissions(dir, Permissions::from_mode(0o711)) {
-        tracing::debug!(dir = %dir.display(), %error, "tasks of other users cannot pass through a directory");
+        tracing::debug!(dir = %dir.display(), %error, "cannot make the directory accessible to tasks that run as other users");
     }
 }
 
@@ -196,7 +196,7 @@ pub(crate) fn read_whole<T: DeserializeOwned>(path: &Path) -> io::Result<Option<
         Ok(value) => Ok(Some(value)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => {
-            tracing::warn!(%error, "a file is garbled: going on as if it were not there");
+            tracing::warn!(%error, "ignoring a corrupt file");
             Ok(None)
         }
         Err(error) => Err(error),

@@ -213,7 +213,8 @@ impl Trash {
         if is_first {
             tracing::warn!(
                 remaining,
-                "cannot remove all files of a task: {report}. Unmount or unlock them; the removal is retried"
+                "cannot remove all files of a task: {report}; unmount or unlock them, and removal \
+                 will be retried"
             );
         }
         is_first

@@ -77,9 +77,7 @@ pub(crate) fn find(user: &str) -> io::Result<User> {
         Ok(id) => User::from_uid(id.into()),
         Err(_) => User::from_name(user),
     };
-    known
-        .map_err(io::Error::from)?
-        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "this machine has none of that name"))
+    known.map_err(io::Error::from)?.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such user"))
 }
 
 /// Returns the ids of all groups of a user, including the primary group, as a login or cron sets them. Blocking.
@@ -105,7 +103,7 @@ pub(crate) fn to_become(user: &str) -> io::Result<Option<User>> {
     } else {
         Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
-            "taskd does not run as root, or lacks CAP_SETUID and CAP_SETGID",
+            "taskd is not running as root, or lacks CAP_SETUID and CAP_SETGID",
         ))
     }
 }

@@ -22,7 +22,7 @@ impl Driver {
             let control = Control { fence: self.deadline.subscribe(), end: end_seen, clock };
             let reports = Reports::default();
             let work = adopt::run(Arc::clone(&self.shims), living, reports.clone(), control);
-            self.supervise("the supervision of an attempt", attempt, work);
+            self.supervise("attempt supervision", attempt, work);
             let live = LiveAttempt {
                 // Only commands outlive a daemon.
                 kind: "exec".to_owned(),
@@ -50,8 +50,9 @@ impl Driver {
             }
         }
         for (attempt, until) in lapsed {
-            tracing::warn!(%attempt, "no leader has answered since the restart: what a predecessor left is ended");
-            let reason = "its node was restarted and had no answer from a leader for longer than the fence";
+            tracing::warn!(%attempt, "no response from a leader since the restart; terminating the adopted attempt");
+            let reason =
+                "the node was restarted and received no response from a leader before the fence deadline";
             let end = AttemptEnd::Lost { reason: reason.to_owned() };
             self.end(attempt, end, self.options.kill_grace, until - KILL_ALLOWANCE / 2);
         }

@@ -25,7 +25,7 @@ use crate::shim::capture;
 use crate::store;
 
 /// What the stall detector calls the work of attempts inside the daemon.
-const WORK: &str = "the work of an attempt";
+const WORK: &str = "attempt execution";
 /// Upper bound on the jobs that read stored output at the same time, because each blocks a thread.
 const READING_MAX: usize = 16;
 /// Upper bound on the disk writes of refused attempts at the same time, because each blocks a thread.
@@ -137,15 +137,15 @@ impl Driver {
             Ok(Ok(execution)) => execution,
             Ok(Err(unfit)) => return refused(unfit.to_string()),
             Err(_) => {
-                tracing::error!(%attempt, kind = spec.kind, "a task service crashed");
-                return refused("its task service crashed on the payload".to_owned());
+                tracing::error!(%attempt, kind = spec.kind, "task service panicked");
+                return refused("the task service panicked while processing the payload".to_owned());
             }
         };
         if let Execution::Command { options, .. } = &execution {
             let asked = Ability::of(&options.task_limits, options.pid_namespace);
             let lacking = asked.iter().find_map(|ability| Some((ability, self.lacks(*ability)?)));
             if let Some((ability, why)) = lacking {
-                return refused(format!("this node cannot do {ability}: {why}"));
+                return refused(format!("this node does not support {ability}: {why}"));
             }
         }
         let (end, end_seen) = watch::channel(None);
@@ -174,11 +174,7 @@ impl Driver {
                     checkpoint,
                     reports: reports.clone(),
                 };
-                self.supervise(
-                    "the supervision of an attempt",
-                    attempt,
-                    process::run(shims, attempt, params, control),
-                );
+                self.supervise("attempt supervision", attempt, process::run(shims, attempt, params, control));
             }
         }
         self.live.insert(
@@ -244,12 +240,12 @@ impl Driver {
             return;
         };
         if self.refusing >= REFUSING_MAX {
-            let busy = "too many refusals are being written at a time: ask again";
+            let busy = "too many concurrent writes of rejected attempts: try again";
             let _ = reply.send(Err(Refusal::Failed(busy.to_owned())));
             return;
         }
         self.refusing += 1;
-        self.spawn_job("the writing of refusals", async move {
+        self.spawn_job("rejection recording", async move {
             let mut writing = std::pin::pin!(blocking(write));
             let in_time = time::timeout(REFUSING_TIMEOUT, &mut writing).await;
             // Reply in any case: the tasks should not wait for this disk. Starts that were sent to this incarnation are refused by
@@ -260,7 +256,7 @@ impl Driver {
                 Err(_) => writing.await,
             };
             if let Err(error) = &written {
-                tracing::warn!(%error, "cannot write down which attempts this node refuses: it remembers them");
+                tracing::warn!(%error, "cannot persist the list of rejected attempts; keeping it in memory");
             }
             Job::Refused { attempts: written.map_or_else(|_| Vec::new(), |()| unknown) }
         });
@@ -276,12 +272,12 @@ impl Driver {
         self.ledger.read(attempt, read, self.options.clock.wall().0);
         if self.reading >= READING_MAX {
             let _ =
-                reply.send(Err(Refusal::Failed("too many reads of output at a time: ask again".to_owned())));
+                reply.send(Err(Refusal::Failed("too many concurrent output reads: try again".to_owned())));
             return;
         }
         self.reading += 1;
         let shims = Arc::clone(&self.shims);
-        self.spawn_job("the reading of output", async move {
+        self.spawn_job("output read", async move {
             let read = blocking(move || {
                 let dir = shims.store.attempt(attempt);
                 // Read the outcome before the output: the attempt may have ended without the loop having handled it.

@@ -18,9 +18,9 @@ impl Driver {
             let attempts = self.live.len();
             tracing::warn!(
                 attempts,
-                "no answer from a leader for too long: the grant has lapsed, ending what runs"
+                "the grant expired without a response from a leader; terminating running attempts"
             );
-            let reason = "its node had no answer from a leader for longer than the fence".to_owned();
+            let reason = "the node received no response from a leader before the fence deadline".to_owned();
             let hard_at = gone_by - KILL_ALLOWANCE / 2;
             let attempts: Vec<_> = self.live.keys().copied().collect();
             for attempt in attempts {
@@ -69,11 +69,14 @@ impl Driver {
             // If the machine was suspended, the shims have mostly ended them and only the news is missing. Processes that do
             // remain are killed by this daemon.
             let attempts = processes.len();
-            tracing::error!(attempts, "the fence has passed before these attempts are known to have ended");
+            tracing::error!(
+                attempts,
+                "the fence deadline passed before these attempts were confirmed stopped"
+            );
         }
         if !in_process.is_empty() {
             let reason =
-                format!("{} attempts could not be ended by the deadline of their fence", in_process.len());
+                format!("{} attempts could not be terminated before the fence deadline", in_process.len());
             tracing::error!("{reason}");
             if let Some(policy) = &self.options.exit_policy {
                 policy.call(&reason);

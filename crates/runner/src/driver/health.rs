@@ -29,7 +29,7 @@ impl Driver {
             Some(NodeProblem::Fault(fault)) => self.node_became_unfit(fault),
             Some(NodeProblem::Suspicion) => self.fitness.suspect(now),
             Some(NodeProblem::NoUser(user)) => {
-                tracing::warn!(user, "exec.users names a user that this machine does not know");
+                tracing::warn!(user, "exec.users lists a user that does not exist on this machine");
                 self.users.mark_unknown(now, user.clone());
                 self.heartbeat_now();
             }
@@ -42,7 +42,7 @@ impl Driver {
     fn node_became_unfit(&mut self, fault: &Fault) {
         let (now, wall_ms) = (self.options.clock.now(), self.options.clock.wall().0);
         if self.fitness.failed(now, wall_ms, fault.clone()) {
-            tracing::error!("this node takes no tasks until it can run them again: it {}", fault.words);
+            tracing::error!("this node is unhealthy and accepts no tasks until it recovers: {}", fault.words);
             // Tells the leader at once, so that it sends no more attempts.
             self.heartbeat_now();
         }
@@ -60,25 +60,25 @@ impl Driver {
         }
         if self.inspect_at.take_if(|at| now >= *at).is_some() && runs {
             let (shims, slots, processes) = (Arc::clone(&self.shims), self.attempts_max(), self.processes);
-            self.spawn_job("a look at the node", async move {
+            self.spawn_job("capacity check", async move {
                 let unfit = try_blocking(move || Ok(check::looks_unfit(&shims, slots, processes)));
                 Job::Inspected(!matches!(time::timeout(INSPECT_TIMEOUT, unfit).await, Ok(Ok(false))))
             });
         }
         if self.fitness.check_is_due(now) && runs {
             let (shims, slots, processes) = (Arc::clone(&self.shims), self.attempts_max(), self.processes);
-            self.spawn_job("a check of the node", async move {
+            self.spawn_job("node health check", async move {
                 Job::Checked(check::check(shims, slots, processes).await)
             });
         }
         if let Some(named) = self.users.take_due(now).filter(|_| runs) {
-            self.spawn_job("a look at the machine's users", async move {
+            self.spawn_job("user lookup", async move {
                 let unknown = blocking(move || Ok(users::unknown(named))).await;
                 Job::UsersLookedUp(unknown.unwrap_or_default())
             });
         }
         if let Some(dir) = self.secrets.take_due(now).filter(|_| runs) {
-            self.spawn_job("a look at the secrets", async move {
+            self.spawn_job("secrets scan", async move {
                 Job::SecretsLookedUp(blocking(move || Ok(secrets::list(&dir))).await.unwrap_or_default())
             });
         }
@@ -109,7 +109,7 @@ impl Driver {
         match words {
             None => tracing::info!("this node can run tasks again"),
             Some(words) => {
-                tracing::error!("this node takes no tasks until it can run them again: it {words}")
+                tracing::error!("this node is unhealthy and accepts no tasks until it recovers: {words}")
             }
         }
         self.heartbeat_now();
@@ -117,7 +117,7 @@ impl Driver {
 
     pub(super) fn users_looked_up(&mut self, unknown: BTreeSet<String>) {
         if !unknown.is_empty() {
-            tracing::debug!(?unknown, "exec.users names users that this machine does not know");
+            tracing::debug!(?unknown, "exec.users lists users that do not exist on this machine");
         }
         if self.users.looked_up(self.options.clock.now(), unknown) {
             self.heartbeat_now();

@@ -73,7 +73,7 @@ impl Driver {
         if !self.heartbeats.watching_leader {
             self.heartbeats.watching_leader = true;
             let leader = Arc::clone(&self.options.leader);
-            self.spawn_job("the watch on the leader", async move {
+            self.spawn_job("leader watch", async move {
                 leader.changed().await;
                 Job::LeaderChanged
             });
@@ -99,11 +99,11 @@ impl Driver {
         let (leader, clock) = (Arc::clone(&self.options.leader), Arc::clone(&self.options.clock));
         let deadline = (self.options.heartbeat * 2).max(Duration::from_millis(500));
         self.heartbeats.next_at = time::Instant::now() + self.options.heartbeat;
-        self.heartbeats.job = Some(self.spawn_job("a heartbeat", async move {
+        self.heartbeats.job = Some(self.spawn_job("heartbeat", async move {
             let sent = clock.now();
             let result = match time::timeout(deadline, leader.heartbeat(heartbeat)).await {
                 Ok(result) => result,
-                Err(_) => Err(LinkError::Unreachable(format!("no answer within {deadline:?}"))),
+                Err(_) => Err(LinkError::Unreachable(format!("no response within {deadline:?}"))),
             };
             Job::Heartbeat { sent, leaving: leave_ms.is_some(), parting, result }
         }));
@@ -161,7 +161,7 @@ impl Driver {
         let reply = match result {
             Ok(reply) => reply,
             Err(error) => {
-                tracing::debug!(%error, "a heartbeat was not answered");
+                tracing::debug!(%error, "heartbeat failed");
                 return;
             }
         };
@@ -171,7 +171,7 @@ impl Driver {
         let before = self.fence.grant(now);
         let extends = self.fence.answered(sent, &reply, now);
         if !extends {
-            tracing::debug!(token = %reply.token, grant = reply.grant.0, "an answer extends nothing");
+            tracing::debug!(token = %reply.token, grant = reply.grant.0, "the heartbeat response did not extend the grant");
         }
         if extends {
             self.surrender(before, sent, &reply);
@@ -193,7 +193,7 @@ impl Driver {
                 }
             }
             for attempt in reply.end {
-                let reason = "the leader has given it up".to_owned();
+                let reason = "the leader abandoned the attempt".to_owned();
                 let (grace, hard_at) = (self.options.kill_grace, now + self.options.kill_grace + SHIM_SLACK);
                 self.end(attempt, AttemptEnd::Lost { reason }, grace, hard_at);
             }

@@ -95,10 +95,10 @@ impl Driver {
             outcomes,
         };
         let leader = Arc::clone(&self.options.leader);
-        let job = self.spawn_job("a report", async move {
+        let job = self.spawn_job("outcome report", async move {
             let result = match time::timeout(REPORT_DEADLINE, leader.outcomes(report)).await {
                 Ok(result) => result,
-                Err(_) => Err(LinkError::Unreachable(format!("no answer within {REPORT_DEADLINE:?}"))),
+                Err(_) => Err(LinkError::Unreachable(format!("no response within {REPORT_DEADLINE:?}"))),
             };
             Job::OutcomesReported { attempts, result }
         });
@@ -113,7 +113,7 @@ impl Driver {
     ) {
         self.outcome_reports.job = None;
         let acknowledged = result.unwrap_or_else(|error| {
-            tracing::debug!(%error, "a report was not acknowledged");
+            tracing::debug!(%error, "the outcome report was not acknowledged");
             Vec::new()
         });
         if acknowledged.len() == attempts.len() {
@@ -143,7 +143,7 @@ impl Driver {
         *running = true;
         let (acknowledged, surplus) = (std::mem::take(acknowledged), std::mem::take(surplus));
         let shims = Arc::clone(&self.shims);
-        self.spawn_job("a cleanup of the disk", async move {
+        self.spawn_job("disk cleanup", async move {
             let tidied = blocking(move || {
                 let store = &shims.store;
                 let noted = acknowledged.into_iter().map(|attempt| (attempt, store.acknowledge(attempt)));
@@ -151,7 +151,7 @@ impl Driver {
                 let removed = surplus.into_iter().map(|attempt| (attempt, store.forget(attempt)));
                 for (attempt, result) in noted.into_iter().chain(removed) {
                     if let Err(error) = result {
-                        tracing::warn!(%attempt, %error, "cannot tidy up after an acknowledged attempt");
+                        tracing::warn!(%attempt, %error, "cannot clean up an acknowledged attempt");
                     }
                 }
                 Ok(())

@@ -131,11 +131,11 @@ impl Driver {
                 attempts = left.len(),
                 for_s,
                 extended = self.extended,
-                "tasks are left running for the next daemon"
+                "leaving tasks running for the next daemon to adopt"
             );
         }
         if !abandoned.is_empty() {
-            tracing::error!(attempts = abandoned.len(), "stopping, though some attempts have not ended");
+            tracing::error!(attempts = abandoned.len(), "stopping with attempts still running");
         }
         self.attempts.shutdown().await;
         self.jobs.shutdown().await;
@@ -172,7 +172,7 @@ impl Driver {
         let told = blocking(move || {
             for attempt in attempts {
                 if let Err(error) = leftovers::extend(&shims.store.attempt(attempt), until) {
-                    tracing::warn!(%attempt, %error, "its shim cannot be told how long it may go on");
+                    tracing::warn!(%attempt, %error, "cannot send the new deadline to the shim");
                 }
             }
             Ok(())

@@ -49,7 +49,7 @@ pub(crate) async fn conclude(
     let problem = match fault {
         Some(fault) => Some(NodeProblem::Fault(fault)),
         None if output_lost => {
-            tracing::warn!(%attempt, "not all of its output could be kept");
+            tracing::warn!(%attempt, "some of the attempt's output could not be stored");
             Some(NodeProblem::Suspicion)
         }
         None => None,
@@ -77,7 +77,7 @@ async fn recorded_outcome(store: &Store, attempt: AttemptId) -> Option<Outcome> 
         match read.await {
             Ok(outcome) => return Some(outcome),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
-            Err(error) => tracing::warn!(%attempt, %error, "cannot read how it ended: trying again"),
+            Err(error) => tracing::warn!(%attempt, %error, "cannot read the attempt's outcome; retrying"),
         }
         time::sleep(READ_INTERVAL).await;
     }
@@ -97,12 +97,13 @@ async fn record_replacement(store: &Store, attempt: AttemptId, shim_end: ShimEnd
     match made.await {
         Ok((outcome, Ok(()))) => outcome,
         Ok((outcome, Err(error))) => {
-            tracing::error!(%attempt, %error, "cannot record its end: a crash would lose it");
+            tracing::error!(%attempt, %error, "cannot record the attempt's outcome; it will be lost if the daemon crashes");
             outcome
         }
         // Only a panic leads here.
         Err(error) => {
-            let end = AttemptEnd::Lost { reason: format!("{NODE_PREFIX}could not conclude it: {error}") };
+            let end =
+                AttemptEnd::Lost { reason: format!("{NODE_PREFIX}could not record the outcome: {error}") };
             let started_ms = Some(now_ms);
             Outcome {
                 attempt,
@@ -159,13 +160,13 @@ fn derived_end(request: Option<&EndRequest>, status: Option<ExitStatus>, began: 
         (Some(request), _) => (request.end.clone(), false),
         // The started program is not a complete shim.
         (None, Some(status)) if !began => {
-            of_node("cannot start supervisors: one ended at once", status.to_string())
+            of_node("cannot start shims: a shim exited immediately", status.to_string())
         }
-        (None, None) if !began => of_node("cannot start supervisors", "one did not begin".to_owned()),
+        (None, None) if !began => of_node("cannot start shims", "a shim did not initialize".to_owned()),
         (None, Some(status)) if status.code().is_some_and(|code| code != 0) => {
-            of_node("could not supervise it to its end", status.to_string())
+            of_node("could not supervise the attempt to completion", status.to_string())
         }
         // Any process can have killed the shim, the task's own included.
-        (None, _) => (AttemptEnd::Lost { reason: "its shim was killed".to_owned() }, false),
+        (None, _) => (AttemptEnd::Lost { reason: "the shim was killed".to_owned() }, false),
     }
 }

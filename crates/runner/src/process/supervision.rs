@@ -91,7 +91,7 @@ pub(crate) async fn supervise(
                     return None;
                 }
                 if rounds == 0 {
-                    tracing::warn!(%attempt, "its shim does not end it in time: killing the processes directly");
+                    tracing::warn!(%attempt, "the shim did not terminate the attempt in time; killing the processes directly");
                 }
                 // The shim is killed last. Until then it can report why its processes survive. One that has not begun by now never
                 // will, and nobody else knows it.
@@ -219,10 +219,10 @@ async fn kill_round(store: &Store, attempt: AttemptId, round: u32) -> bool {
     match killed.await {
         Ok(0) => return true,
         Ok(count) if round == KILL_ROUNDS => {
-            tracing::error!(%attempt, count, "processes survive SIGKILL")
+            tracing::error!(%attempt, count, "processes are still running after SIGKILL")
         }
         Err(error) if round.is_multiple_of(KILL_ROUNDS) => {
-            tracing::error!(%attempt, %error, "cannot look for its processes: it does not count as ended");
+            tracing::error!(%attempt, %error, "cannot list the attempt's processes; treating it as still running");
         }
         Ok(_) | Err(_) => {}
     }

@@ -57,7 +57,7 @@ pub(super) fn withdrawn(
         Some(request) => (request.end, NodeProblem::Suspicion),
         None => {
             let fault = Fault::stalled(store.root(), START_TIMEOUT);
-            tracing::warn!(%attempt, "this node {}: the start is withdrawn", fault.words);
+            tracing::warn!(%attempt, "this node {}; aborting the start", fault.words);
             (fault.end(), NodeProblem::Fault(fault))
         }
     };

@@ -23,7 +23,7 @@ pub struct Sleep;
 impl TaskService for Sleep {
     fn prepare(&self, task: Task) -> Result<Work, Unfit> {
         let payload: SleepPayload = serde_json::from_slice(&task.payload)
-            .map_err(|error| Unfit(format!("the payload of sleep is not {{\"ms\": N}}: {error}")))?;
+            .map_err(|error| Unfit(format!("invalid sleep payload, expected {{\"ms\": N}}: {error}")))?;
         Ok(Work::InProcess(Box::pin(async move {
             tokio::select! {
                 () = tokio::time::sleep(Duration::from_millis(payload.ms)) => Ok(Vec::new()),

@@ -45,13 +45,13 @@ impl TaskService for Exec {
     fn prepare(&self, task: Task) -> Result<Work, Unfit> {
         let payload: ExecPayload = serde_json::from_slice(&task.payload).map_err(|error| {
             Unfit(format!(
-                "the payload of exec is not {{\"argv\": [..], \"env\": {{..}}, \"cwd\": ..}}: {error}"
+                "invalid exec payload, expected {{\"argv\": [..], \"env\": {{..}}, \"cwd\": ..}}: {error}"
             ))
         })?;
         secret::check(&payload).map_err(Unfit)?;
         let ExecPayload { argv, env, cwd, stdin, user, umask, resources, .. } = payload;
         let Some(program) = argv.first().filter(|program| !program.is_empty()) else {
-            return Err(Unfit("exec needs a program: its argv is empty".to_owned()));
+            return Err(Unfit("exec requires a program, but argv is empty".to_owned()));
         };
         let allowed = match &self.policy {
             ExecPolicy::Off => false,
@@ -59,13 +59,14 @@ impl TaskService for Exec {
             ExecPolicy::Any => true,
         };
         if !allowed {
-            return Err(Unfit(format!("this node's configuration does not allow to execute {program:?}")));
+            return Err(Unfit(format!("this node's configuration does not allow executing {program:?}")));
         }
         if let Some(name) =
             env.keys().find(|name| name.starts_with("TASKD_") || name.contains('=') || name.is_empty())
         {
             return Err(Unfit(format!(
-                "{name:?} cannot be set: names are not empty, without '=' and not TASKD_*"
+                "invalid environment variable name {name:?}: must not be empty, contain '=' or start \
+                 with TASKD_"
             )));
         }
         let texts = argv.iter().chain(env.keys()).chain(env.values()).chain(&cwd);
@@ -74,14 +75,14 @@ impl TaskService for Exec {
         }
         if let Some(user) = &user {
             if !users::can_change() {
-                return Err(Unfit(format!("only a daemon that runs as root can run a task as {user:?}")));
+                return Err(Unfit(format!("cannot run the task as {user:?}: taskd is not running as root")));
             }
             if !self.users.contains(user) {
-                return Err(Unfit(format!("this node's exec.users does not name {user:?}")));
+                return Err(Unfit(format!("user {user:?} is not listed in exec.users on this node")));
             }
         }
         if let Some(mask) = umask.filter(|mask| *mask > 0o777) {
-            return Err(Unfit(format!("{mask:o} is no umask: use 0 to 777, octal")));
+            return Err(Unfit(format!("invalid umask {mask:o}: expected an octal number from 0 to 777")));
         }
         let cwd = cwd.map(Into::into);
         Ok(Work::Process(Process { argv, env, cwd, stdin, user, umask, resources }))
@@ -150,16 +151,20 @@ mod tests {
         assert!(prepare(only(), good).is_ok());
         for (policy, payload, says) in [
             (ExecPolicy::Off, good, "does not allow"),
-            (only(), r#"{"argv": ["true"]}"#, "does not allow to execute \"true\""),
+            (only(), r#"{"argv": ["true"]}"#, "does not allow executing \"true\""),
             (ExecPolicy::Any, r#"{"argv": []}"#, "argv is empty"),
             (ExecPolicy::Any, r#"{"argv": [""]}"#, "argv is empty"),
-            (ExecPolicy::Any, "rm -rf /", "the payload of exec is not"),
+            (ExecPolicy::Any, "rm -rf /", "invalid exec payload"),
             (ExecPolicy::Any, r#"{"argv": ["a"], "shell": true}"#, "unknown field"),
-            (ExecPolicy::Any, r#"{"argv": ["a"], "env": {"TASKD_TOKEN": "x"}}"#, "cannot be set"),
+            (
+                ExecPolicy::Any,
+                r#"{"argv": ["a"], "env": {"TASKD_TOKEN": "x"}}"#,
+                "invalid environment variable name",
+            ),
             (ExecPolicy::Any, r#"{"argv": ["a\u0000b"]}"#, "NUL"),
             (ExecPolicy::Any, r#"{"argv": ["a"], "secrets": {"P": "../shadow"}}"#, "begins with a dot"),
             (ExecPolicy::Any, r#"{"argv": ["a"], "user": "nobody"}"#, "nobody\""),
-            (ExecPolicy::Any, r#"{"argv": ["a"], "umask": 512}"#, "1000 is no umask"),
+            (ExecPolicy::Any, r#"{"argv": ["a"], "umask": 512}"#, "invalid umask 1000"),
         ] {
             let refusal = prepare(policy, payload).unwrap_err();
             assert!(refusal.contains(says), "{refusal:?} should say {says:?}");

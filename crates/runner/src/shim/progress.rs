@@ -209,7 +209,7 @@ fn merge_line(latest: &mut ShimReport, line: &[u8]) {
         None => {}
         // The next attempt gets the checkpoint as an environment variable, which cannot contain a NUL character.
         Some(text) if text.contains('\0') => {
-            message = Some("(its checkpoint has a NUL character, and was dropped)".to_owned());
+            message = Some("(checkpoint dropped: it contains a NUL character)".to_owned());
         }
         Some(text) => match Checkpoint::new(text.into_bytes()) {
             Ok(checkpoint) => latest.checkpoint = Some(checkpoint),
@@ -254,7 +254,7 @@ mod tests {
             (
                 "{\"checkpoint\": \"a\\u0000\"}\n",
                 1,
-                "(its checkpoint has a NUL character, and was dropped)",
+                "(checkpoint dropped: it contains a NUL character)",
                 None,
             ),
         ];

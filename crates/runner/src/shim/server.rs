@@ -68,7 +68,7 @@ pub(super) fn run() -> io::Result<Option<Start>> {
     // Leaves the daemon's session, so that Ctrl-C in its terminal does not reach this process.
     let _ = setsid();
     if fs::read_dir("/proc/self/task")?.count() != 1 {
-        return Err(io::Error::other("this process has threads, which a fork would lose"));
+        return Err(io::Error::other("cannot fork a multithreaded process"));
     }
     let signals = tree::signals(&[Signal::SIGCHLD])?;
     let daemon = io::stdin().as_fd().try_clone_to_owned()?;
@@ -96,7 +96,7 @@ pub(super) fn run() -> io::Result<Option<Start>> {
             continue;
         }
         let Some((start, socket)) = receive::<Start>(daemon.as_fd(), &mut bytes)? else { return Ok(None) };
-        let socket = socket.ok_or_else(|| io::Error::other("an order came without a socket"))?;
+        let socket = socket.ok_or_else(|| io::Error::other("received a request without a socket"))?;
         match fork::split() {
             Ok(Some(pid)) => _ = shims.insert(pid, start.id),
             Ok(None) => {
@@ -119,13 +119,13 @@ pub(crate) fn send(
 ) -> io::Result<()> {
     let bytes = serde_json::to_vec(message)?;
     if bytes.len() > MESSAGE_BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "its directory has too long a path"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the attempt directory path is too long"));
     }
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     let fds: Vec<BorrowedFd<'_>> = fd.into_iter().collect();
     if !fds.is_empty() && !control.push(SendAncillaryMessage::ScmRights(&fds)) {
-        return Err(io::Error::other("no room for a descriptor"));
+        return Err(io::Error::other("no buffer space for a file descriptor"));
     }
     sendmsg(to, &[IoSlice::new(&bytes)], &mut control, SendFlags::NOSIGNAL)?;
     Ok(())

@@ -115,7 +115,7 @@ pub(super) fn fault(said: UnixStream) -> io::Result<Option<Fault>> {
     match text.strip_prefix(READY) {
         Some("") => Ok(None),
         Some(fault) => Ok(Some(serde_json::from_str(fault)?)),
-        None => Err(io::Error::other("it ended before it was ready")),
+        None => Err(io::Error::other("the process exited before it was ready")),
     }
 }
 
@@ -127,12 +127,12 @@ fn execute(task: &Task, shim: Option<Pid>, stdin: Option<File>) -> Result<std::c
     reset::priority();
     if let Some(group) = &stage.group {
         // All later children of this process start in the group too.
-        group.enter().map_err(|error| Fault::own("put it under its limits", &error))?;
+        group.enter().map_err(|error| Fault::own("apply the task's limits", &error))?;
     }
     for (resource, name, limit) in limits(asked) {
         if let Some(limit) = limit {
             set(resource, limit).map_err(|error| {
-                Fault::new(Step::Limits, format!("limit its {name} to {limit}"), &error, asked)
+                Fault::new(Step::Limits, format!("set the {name} limit to {limit}"), &error, asked)
             })?;
         }
     }
@@ -152,7 +152,9 @@ fn execute(task: &Task, shim: Option<Pid>, stdin: Option<File>) -> Result<std::c
         setgroups(&groups)
             .and_then(|()| setgid(Gid::from_raw(group)))
             .and_then(|()| setuid(Uid::from_raw(user)))
-            .map_err(|error| Fault::new(Step::User, format!("become user {user}"), &error.into(), asked))?;
+            .map_err(|error| {
+                Fault::new(Step::User, format!("switch to user {user}"), &error.into(), asked)
+            })?;
     }
     // Entered as root, the directory would open everything below it whose parents are closed to the user.
     if !enters_first {
@@ -161,7 +163,7 @@ fn execute(task: &Task, shim: Option<Pid>, stdin: Option<File>) -> Result<std::c
     // Until the program is there, this process does not look like the task's. So it ends with the one that has started it, which
     // is known. The program keeps this, as long as it changes no user. A change of user has cleared an earlier setting.
     if shim.is_some_and(|shim| prctl::set_pdeathsig(Signal::SIGKILL).is_err() || getppid() != shim) {
-        return Err(Fault::own("start it below its supervisor", &io::ErrorKind::NotFound.into()));
+        return Err(Fault::own("start the task under its shim", &io::ErrorKind::NotFound.into()));
     }
     reset::signals()?;
     let mut command = task.program();
@@ -189,7 +191,7 @@ fn limits(resources: &ResourceLimits) -> [(Resource, &'static str, Option<u64>);
     let ResourceLimits { memory_bytes, cpu_seconds, open_files, processes, file_bytes } = *resources;
     [
         (Resource::As, "memory", memory_bytes),
-        (Resource::Cpu, "processor time", cpu_seconds),
+        (Resource::Cpu, "CPU time", cpu_seconds),
         (Resource::Nofile, "open files", open_files),
         (Resource::Nproc, "processes", processes),
         (Resource::Fsize, "file size", file_bytes),

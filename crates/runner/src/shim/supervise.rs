@@ -62,7 +62,7 @@ pub(super) fn run(
         Ok(Some(prepared)) => prepared,
         Ok(None) => return Ok(ExitCode::SUCCESS),
         Err(error) => {
-            let fault = Fault::own(format!("write below {}", dir.display()), &error);
+            let fault = Fault::own(format!("write to {}", dir.display()), &error);
             orders.end(&line(&LastWords { fault: Some(fault), outcome: None })?);
             return Err(error);
         }
@@ -78,13 +78,13 @@ pub(super) fn run(
     let (mut left_alive, mut leftovers) = (None, None);
     let End { end, began, node_failed } = match started {
         Ok(supervisor) => supervisor.finish(&mut leftovers).unwrap_or_else(|error| {
-            let fault = Fault::own("supervise it to its end", &error);
+            let fault = Fault::own("supervise the attempt to completion", &error);
             left_alive = Some(error);
             End { began: true, ..fault.into() }
         }),
         Err(NotStarted::Cancelled) => return Ok(ExitCode::SUCCESS),
         Err(NotStarted::TooLate) => {
-            let reason = "its right to run had lapsed before it was started".to_owned();
+            let reason = "the grant expired before the attempt started".to_owned();
             End { end: AttemptEnd::Lost { reason }, began: false, node_failed: true }
         }
         Err(NotStarted::Failed(fault)) => fault.into(),
@@ -110,7 +110,7 @@ pub(super) fn run(
 /// Reads this shim's order. Returns none if the start was cancelled.
 fn prepare(dir: &Path, boot: Option<String>) -> io::Result<Option<(StartFile, ShimState)>> {
     let shim = proc::identify(std::process::id().cast_signed())?
-        .ok_or_else(|| io::Error::other("cannot read /proc: is it mounted?"))?;
+        .ok_or_else(|| io::Error::other("cannot read /proc: check that it is mounted"))?;
     let state = ShimState { boot, shim, tree: None };
     let start: StartFile = match store::read(&dir.join(store::START)) {
         Ok(start) => start,
@@ -241,7 +241,7 @@ impl<'c> Supervisor<'c> {
                 self.progress.end();
                 // An end that was not observed never counts as a success.
                 return Ok(end.unwrap_or_else(|| {
-                    let reason = "its node could not collect how it ended".to_owned();
+                    let reason = "the node could not collect the exit status".to_owned();
                     End { node_failed: true, ..AttemptEnd::Lost { reason }.into() }
                 }));
             }
@@ -282,10 +282,7 @@ impl<'c> Supervisor<'c> {
                 if signal.ssi_signo != Signal::SIGCHLD as u32 {
                     // The machine sends SIGTERM to all processes when it shuts down, and a service manager when it stops the
                     // unit.
-                    let reason = format!(
-                        "{NODE_STOPPED}: its supervisor was told to end by signal {}",
-                        signal.ssi_signo
-                    );
+                    let reason = format!("{NODE_STOPPED}: the shim received signal {}", signal.ssi_signo);
                     self.termination.end(clock.now(), Duration::from_secs(2), AttemptEnd::Lost { reason });
                 }
             }

@@ -145,7 +145,7 @@ impl Tree {
             dup2_stderr(error)?;
             init::run(task, position, theirs)
         });
-        let root = init.map_err(|error| Fault::own("start the process above the task", &error))?;
+        let root = init.map_err(|error| Fault::own("start the task's init process", &error))?;
         Ok(Self { link: Some(ours), ..Self::new(root) })
     }
 
@@ -331,8 +331,7 @@ impl Tree {
             (Some(fault), _) => fault.into(),
             // The exit code of the init is not the task's.
             (None, Exit::Code(code)) if self.link.is_some() => {
-                let reason =
-                    format!("its node lost the process above the task, which ended with exit {code}");
+                let reason = format!("the task's init process exited unexpectedly with code {code}");
                 End { node_failed: true, ..AttemptEnd::Lost { reason }.into() }
             }
             (None, Exit::Code(code)) => AttemptEnd::Exited { code }.into(),
@@ -345,8 +344,7 @@ impl Tree {
         if end.end == (AttemptEnd::Signaled { signal: Signal::SIGKILL as i32 })
             && self.group.as_ref().is_some_and(Group::ran_out_of_memory)
         {
-            let message =
-                "it took more memory than its --task-memory-max, and the kernel ended it".to_owned();
+            let message = "killed by the kernel for exceeding --task-memory-max".to_owned();
             end = AttemptEnd::Failed { message }.into();
         }
         self.ended = Some(end);
@@ -369,7 +367,7 @@ fn limited(start: &StartFile) -> Result<Option<Group>, Fault> {
         Ok(()) => Ok(Some(group.clone())),
         Err(error) => {
             let _ = group.remove();
-            Err(Fault::own("limit the whole task", &error))
+            Err(Fault::own("apply the task-wide limits", &error))
         }
     }
 }

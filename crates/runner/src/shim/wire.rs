@@ -82,7 +82,7 @@ impl Task {
     /// Creates the fault for a working directory that could not be entered.
     pub(super) fn not_entered(&self, error: &io::Error) -> Fault {
         let step = if self.uses_attempt_dir() { Step::Own } else { Step::Program };
-        let what = format!("enter its working directory {}", self.cwd.display());
+        let what = format!("change to working directory {}", self.cwd.display());
         Fault::new(step, what, error, &self.stage.resources)
     }
 

@@ -58,7 +58,7 @@ async fn a_start_on_a_hung_disk_is_withdrawn_and_never_begins() {
         let end = link.end_of(attempt(n)).await;
         let outcome = link.outcome(attempt(n)).unwrap();
         assert!(outcome.node_failed && outcome.started_ms.is_none(), "{outcome:?}");
-        assert!(end.to_string().contains("its disk hangs"), "{end}");
+        assert!(end.to_string().contains("the disk is unresponsive"), "{end}");
     }
     let last_beat = || link.with(|leader| leader.beats.last().cloned());
     let beat =

@@ -129,7 +129,7 @@ async fn a_shim_that_dies_of_a_real_time_signal_does_not_take_the_fork_server_al
     );
     assert_eq!(
         node.link.end_of(attempt(1)).await,
-        AttemptEnd::Lost { reason: "its shim was killed".to_owned() }
+        AttemptEnd::Lost { reason: "the shim was killed".to_owned() }
     );
     start_with_pids(&node, dir.path(), 2).await;
     assert_eq!(parent(shim_pid(dir.path(), attempt(2))), server);
