@@ -31,7 +31,7 @@ pub struct Server {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidHosts {
     /// The connect string contains no server.
-    #[error("no ZooKeeper server is named: use HOST:PORT,HOST:PORT")]
+    #[error("no ZooKeeper server specified: use HOST:PORT,HOST:PORT")]
     Empty,
     /// A server's host or port cannot be parsed.
     #[error("{server:?} {what}: use HOST:PORT, for example zk1:2181, or [ADDRESS]:PORT for IPv6")]
@@ -44,8 +44,8 @@ pub enum InvalidHosts {
     /// The servers have different paths, or some have one and the last has none. A connect string has a single path, at
     /// its end.
     #[error(
-        "{first:?} and {second:?} do not say the same path: every server of an ensemble has the same nodes, so the path \
-         stands once, at the end: HOST:PORT,HOST:PORT/PATH"
+        "{first:?} and {second:?} have different paths: specify the path once, at the end, as in \
+         HOST:PORT,HOST:PORT/PATH"
     )]
     Paths {
         /// A server with its path, as written.
@@ -76,7 +76,7 @@ impl FromStr for Hosts {
             if path.starts_with("//") {
                 return Err(InvalidHosts::Server {
                     server: (*place).to_owned(),
-                    what: "is no server's address",
+                    what: "is not a valid server address",
                 });
             }
             servers.push(server.parse()?);
@@ -106,28 +106,26 @@ impl FromStr for Server {
                 let (address, port) = rest.split_once(']').ok_or_else(|| wrong("has no closing bracket"))?;
                 let bare = address.split('%').next().unwrap_or_default();
                 if bare.parse::<Ipv6Addr>().is_err() {
-                    return Err(wrong("has no IPv6 address in its brackets"));
+                    return Err(wrong("has an invalid IPv6 address in brackets"));
                 }
                 let port = if port.is_empty() { Some("") } else { port.strip_prefix(':') };
-                (address, port.ok_or_else(|| wrong("has something else than a port after its brackets"))?)
+                (address, port.ok_or_else(|| wrong("has unexpected text after the closing bracket"))?)
             }
             None => text.split_once(':').unwrap_or((text, "")),
         };
         if port.contains(':') {
             return Err(wrong(match host.contains('.') {
-                true => {
-                    "has more than one port, as zoo.cfg names them; clients use the clientPort, mostly 2181"
-                }
+                true => "has more than one port, as in zoo.cfg; use only the clientPort, usually 2181",
                 false => "is an IPv6 address without brackets",
             }));
         }
         let odd = |c: char| !(c.is_alphanumeric() || "-._%:".contains(c));
         if host.is_empty() || host.contains(odd) {
-            return Err(wrong("has no usable host"));
+            return Err(wrong("has an invalid host"));
         }
         let port = match port {
             "" => DEFAULT_PORT,
-            port => port.parse().ok().filter(|port| *port > 0).ok_or_else(|| wrong("has no usable port"))?,
+            port => port.parse().ok().filter(|port| *port > 0).ok_or_else(|| wrong("has an invalid port"))?,
         };
         Ok(Self { host: host.to_owned(), port })
     }
@@ -199,25 +197,25 @@ mod tests {
     #[test]
     fn refused_with_what_is_wrong() {
         let rows = [
-            ("", "no ZooKeeper server is named"),
-            (" , ", "no ZooKeeper server is named"),
-            ("/taskd", "\"\" has no usable host"),
-            ("zk1:0", "\"zk1:0\" has no usable port"),
-            ("zk1:65536", "has no usable port"),
-            ("zk1:port", "has no usable port"),
-            ("zk1 zk2", "\"zk1 zk2\" has no usable host"),
-            ("zk1;zk2", "\"zk1;zk2\" has no usable host"),
-            ("„zk1”", "has no usable host"),
-            ("10.0.0.1:2888:3888", "has more than one port, as zoo.cfg names them"),
-            ("http://zk1:2181", "\"http://zk1:2181\" is no server's address"),
+            ("", "no ZooKeeper server specified"),
+            (" , ", "no ZooKeeper server specified"),
+            ("/taskd", "\"\" has an invalid host"),
+            ("zk1:0", "\"zk1:0\" has an invalid port"),
+            ("zk1:65536", "has an invalid port"),
+            ("zk1:port", "has an invalid port"),
+            ("zk1 zk2", "\"zk1 zk2\" has an invalid host"),
+            ("zk1;zk2", "\"zk1;zk2\" has an invalid host"),
+            ("„zk1”", "has an invalid host"),
+            ("10.0.0.1:2888:3888", "has more than one port, as in zoo.cfg"),
+            ("http://zk1:2181", "\"http://zk1:2181\" is not a valid server address"),
             ("::1", "is an IPv6 address without brackets"),
             ("::1:2181", "is an IPv6 address without brackets"),
             ("[::1", "has no closing bracket"),
-            ("[zk1]:2181", "has no IPv6 address in its brackets"),
-            ("[::1]2181", "has something else than a port after its brackets"),
-            ("A:1/taskd,B:1/other", "\"A:1/taskd\" and \"B:1/other\" do not say the same path"),
-            ("A:1/taskd,B:1", "\"A:1/taskd\" and \"B:1\" do not say the same path"),
-            ("A:1,B:1/taskd,C:1/taskd", "\"A:1\" and \"B:1/taskd\" do not say the same path"),
+            ("[zk1]:2181", "has an invalid IPv6 address in brackets"),
+            ("[::1]2181", "has unexpected text after the closing bracket"),
+            ("A:1/taskd,B:1/other", "\"A:1/taskd\" and \"B:1/other\" have different paths"),
+            ("A:1/taskd,B:1", "\"A:1/taskd\" and \"B:1\" have different paths"),
+            ("A:1,B:1/taskd,C:1/taskd", "\"A:1\" and \"B:1/taskd\" have different paths"),
         ];
         for (text, expected) in rows {
             let error = text.parse::<Hosts>().map(|hosts| hosts.to_string()).expect_err(text).to_string();

@@ -19,19 +19,20 @@ const CLOSINGS: u32 = 3;
 pub enum Limit {
     /// An enforced quota on the path is used up.
     #[error(
-        "ZooKeeper's quota for it is used up (zkCli.sh listquota PATH shows it, setquota -B BYTES -N NODES PATH raises it)"
+        "the ZooKeeper quota is exceeded (in zkCli.sh, show it with listquota PATH and raise it with \
+         setquota -B BYTES -N NODES PATH)"
     )]
     Quota,
     /// The session is local to one server, and local sessions cannot own ephemeral nodes.
     #[error(
-        "ZooKeeper gives out local sessions, which cannot own what a member needs (set \
-         localSessionsUpgradingEnabled=true, or localSessionsEnabled=false, on each of its servers)"
+        "ZooKeeper issues local sessions, which cannot own ephemeral znodes (set \
+         localSessionsUpgradingEnabled=true or localSessionsEnabled=false on every server)"
     )]
     LocalSession,
     /// Servers close the connection without an answer, as they do for requests above `jute.maxbuffer`.
     #[error(
-        "ZooKeeper closes the connection at each such request of {bytes} bytes, as it does above its jute.maxbuffer \
-         (raise that on each of its servers; its default is 1048575)"
+        "ZooKeeper closes the connection on every request of {bytes} bytes, which suggests that it \
+         exceeds jute.maxbuffer (raise that limit on every server; the default is 1048575)"
     )]
     RequestBytes {
         /// Estimated length of the request in bytes. Its real length may be less.

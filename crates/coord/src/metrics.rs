@@ -20,7 +20,7 @@ impl Default for Metrics {
 impl Metrics {
     /// Exports the measurements.
     pub fn register(&self, registry: &mut Registry) {
-        let help = "Time until the coordination service has committed a probe of this node's leases";
+        let help = "Time for the coordination service to commit a lease probe from this node";
         registry.register("lease_probe_seconds", help, self.lease_probe.clone());
     }
 }

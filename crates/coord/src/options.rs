@@ -121,14 +121,15 @@ pub enum InvalidOptions {
     Hosts(#[from] InvalidHosts),
     /// The root is not a valid ZooKeeper path.
     #[error(
-        "{root:?} is not a ZooKeeper path: it starts with '/', ends without, and has no empty, '.' or '..' part"
+        "invalid ZooKeeper path {root:?}: must start with '/', must not end with '/', and must not \
+         contain empty, '.' or '..' components"
     )]
     Root {
         /// The configured root.
         root: String,
     },
     /// The lease margin is so small that a lease could outlive its session.
-    #[error("a lease margin of {margin:?} is less than one tick and drift: set it to {least:?} or more")]
+    #[error("lease margin {margin:?} is less than one tick plus clock drift: set it to at least {least:?}")]
     MarginTooSmall {
         /// The configured margin.
         margin: Duration,
@@ -137,7 +138,7 @@ pub enum InvalidOptions {
     },
     /// The lease margin is as long as the session timeout or longer, so that no lease could ever be valid.
     #[error(
-        "a lease margin of {margin:?} leaves nothing of a session timeout of {timeout:?}: raise the timeout"
+        "lease margin {margin:?} must be less than the session timeout {timeout:?}: increase the timeout"
     )]
     MarginTooLarge {
         /// The configured margin.
@@ -146,7 +147,7 @@ pub enum InvalidOptions {
         timeout: Duration,
     },
     /// The call deadline is zero, so that every call would end before it starts.
-    #[error("a call deadline of zero ends every call before it starts: use two seconds")]
+    #[error("the call deadline must be greater than zero: use 2s, for example")]
     NoDeadline,
 }
 

@@ -138,17 +138,18 @@ pub enum AccessError {
     Call(#[from] CallError),
     /// A node was created with other credentials than this session's.
     #[error(
-        "{path} belongs to other credentials: use the file of coordination.auth_file with which it was written"
+        "{path} is protected with different credentials: use the coordination.auth_file that it was \
+         created with"
     )]
     Foreign {
         /// Path of the node.
         path: String,
     },
     /// The access of the whole cluster was changed the other way meanwhile.
-    #[error("somebody else has changed the access to the cluster's data meanwhile")]
+    #[error("the ACLs of the cluster's data were modified concurrently")]
     Overruled,
     /// Members go on creating nodes with the former access.
-    #[error("a member goes on creating nodes with the former access, for example {path}")]
+    #[error("a member is still creating znodes with the previous ACL, such as {path}")]
     Endless {
         /// Path of such a node.
         path: String,

@@ -169,7 +169,7 @@ fn learn(
             Ok(addresses) if !addresses.is_empty() => (name.addresses, name.failure) = (addresses, None),
             Ok(_) => name.failure = Some(format!("{} has no address", server.host)),
             Err(error) => {
-                tracing::warn!(%server, %error, last = ?name.addresses, "failed to look up a ZooKeeper server");
+                tracing::warn!(%server, %error, last = ?name.addresses, "failed to resolve a ZooKeeper server");
                 name.failure = Some(format!("{}: {error}", server.host));
             }
         }

@@ -343,13 +343,13 @@ pub struct Candidate {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum HandoverError {
     /// This node is not the leader, and only the leader can hand over.
-    #[error("this node does not lead{}", .leader.as_ref().map(|node| format!("; {node} does")).unwrap_or_default())]
+    #[error("this node is not the leader{}", .leader.as_ref().map(|node| format!("; the leader is {node}")).unwrap_or_default())]
     NotLeading {
         /// The current leader, if it is known.
         leader: Option<NodeId>,
     },
     /// The requested node leads already.
-    #[error("{0} leads already")]
+    #[error("{0} is already the leader")]
     AlreadyLeads(NodeId),
     /// The requested node cannot take over.
     #[error("{node} cannot take over: {why}")]
@@ -363,12 +363,10 @@ pub enum HandoverError {
     #[error("no other node is ready to lead")]
     NobodyReady,
     /// Another handover is under way.
-    #[error("a handover is already under way")]
+    #[error("a handover is already in progress")]
     Busy,
     /// The leader resigned, but no successor was seen in time.
-    #[error(
-        "leadership was given up, but nobody was seen to take it in time; `taskd cluster status` says why"
-    )]
+    #[error("the leader resigned, but no new leader was elected in time; check `taskd cluster status`")]
     TimedOut,
     /// The node is stopping, and cannot hand over in the usual way.
     #[error("this node is stopping")]

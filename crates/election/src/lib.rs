@@ -379,7 +379,7 @@ impl Election {
             && since + self.settings.give_up <= now
         {
             if let Some(epoch) = self.tenure().map(|tenure| tenure.epoch) {
-                self.resign(epoch, ResignReason::SessionLost("the session was given up".into()), now, out);
+                self.resign(epoch, ResignReason::SessionLost("the session was abandoned".into()), now, out);
             }
             if !self.effects_may_live() {
                 self.session_over(false, now, out);

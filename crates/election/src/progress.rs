@@ -65,14 +65,14 @@ impl Election {
         if theirs.coordination_fails && !own.coordination_fails {
             None
         } else if own.coordination_fails && !theirs.coordination_fails && heeds(Bug::IgnoreStall) {
-            outdone("its large requests to ZooKeeper fail".to_owned())
+            outdone("its large requests to ZooKeeper are failing".to_owned())
         } else if theirs.unreachable < own.unreachable
             // A candidate that does not know a new member yet has neither reached nor missed it.
             && theirs.reached > own.reached
             && heeds(Bug::IgnoreUnreachable)
         {
             outdone(format!(
-                "it reaches only {} of {} other members",
+                "it can reach only {} of {} other members",
                 own.reached,
                 own.reached + own.unreachable
             ))

@@ -159,7 +159,7 @@ impl From<MemberUuid> for String {
 
 /// Error for a text that is not a membership id, which has 32 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a membership's uuid is 32 hexadecimal digits")]
+#[error("a member UUID must be 32 hexadecimal digits")]
 pub struct InvalidUuid;
 
 #[cfg(test)]

@@ -72,15 +72,15 @@ impl ResignReason {
 impl std::fmt::Display for ResignReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::NotServing => f.write_str("it did not come to serve by its deadline"),
+            Self::NotServing => f.write_str("it did not start serving before the deadline"),
             Self::NotReady => f.write_str("it is no longer ready to lead"),
             Self::Asked(reason)
             | Self::GivenUp(reason)
             | Self::Deposed(reason)
             | Self::SessionLost(reason) => f.write_str(reason),
-            Self::EffectsEnded => f.write_str("its effects were ended"),
-            Self::Handover { to } => write!(f, "it hands over to {to}"),
-            Self::Outdone { to, why } => write!(f, "{why}, so it hands over to {to}"),
+            Self::EffectsEnded => f.write_str("its work as leader stopped unexpectedly"),
+            Self::Handover { to } => write!(f, "it is handing over to {to}"),
+            Self::Outdone { to, why } => write!(f, "{why}, so it is handing over to {to}"),
             Self::Stalled => f.write_str("its task log did not commit"),
             Self::SuspendedTooLong => f.write_str("it was suspended for too long"),
             Self::Stopping => f.write_str("the node is stopping"),
@@ -335,18 +335,19 @@ impl Election {
             Some(node) => match others.find(|ranked| ranked.node == *node) {
                 None => Err(HandoverError::NotACandidate {
                     node: node.clone(),
-                    why: "it is not a candidate, so it is down, not ready or not eligible".into(),
+                    why: "it is not a candidate (down, not ready or not eligible)".into(),
                 }),
                 Some(Ranked { held_until: Some(until), .. }) => Err(HandoverError::NotACandidate {
                     node: node.clone(),
                     why: format!(
-                        "its last term failed, and it is held down for another {} s",
+                        "its last term failed, so it cannot lead for another {} s",
                         until.since(now).as_secs() + 1
                     ),
                 }),
                 Some(ranked) if is_off(ranked) => Err(HandoverError::NotACandidate {
                     node: node.clone(),
-                    why: "its clock is off, so it leads only if no other node can; taskd cluster status says by how much"
+                    why: "its clock is skewed, so it leads only if no other node can; see taskd cluster \
+                         status for the offset"
                         .into(),
                 }),
                 Some(ranked) => Ok(ranked.node.clone()),
@@ -401,7 +402,7 @@ impl Election {
                     Release::Plain
                 } else if !resignation.ended && !matches!(resignation.why, ResignReason::GivenUp(_)) {
                     let reason =
-                        format!("{}, and its effects did not end by their deadline", resignation.why);
+                        format!("{}, and its work as leader did not stop by the deadline", resignation.why);
                     Release::Failed { reason }
                 } else {
                     resignation.why.release()

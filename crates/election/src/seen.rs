@@ -140,7 +140,12 @@ impl Election {
                 && epoch > mine
             {
                 let by = &leader.record.node;
-                self.resign(mine, ResignReason::Deposed(format!("{by} leads in epoch {epoch}")), now, out);
+                self.resign(
+                    mine,
+                    ResignReason::Deposed(format!("{by} is the leader in epoch {epoch}")),
+                    now,
+                    out,
+                );
             }
             self.tickets.retain(|ticket| {
                 let over = ticket.gave_up.is_some_and(|gave_up| epoch > gave_up);
@@ -266,8 +271,9 @@ impl Election {
                 self.state = State::Elected(tenure);
             }
             Some(false) => {
-                let why =
-                    ResignReason::Deposed("`leader` or `epoch` changed while the term was suspended".into());
+                let why = ResignReason::Deposed(
+                    "the `leader` or `epoch` znode changed while the term was suspended".into(),
+                );
                 self.resign(checked, why, now, out);
             }
             // The check is repeated once the lease is valid again.
@@ -280,7 +286,7 @@ impl Election {
     /// up, and the driver closes it.
     pub(super) fn session_over(&mut self, dead: bool, now: Instant, out: &mut Vec<Effect>) {
         if let Some(epoch) = self.tenure().map(|tenure| tenure.epoch) {
-            let why = if dead { "the session expired" } else { "the session was given up" };
+            let why = if dead { "the session expired" } else { "the session was abandoned" };
             self.resign(epoch, ResignReason::SessionLost(why.into()), now, out);
         }
         match &mut self.state {

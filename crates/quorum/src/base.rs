@@ -66,7 +66,9 @@ impl Base {
             successor: None,
             pause: None,
             sessionless: None,
-            why_no_leader: Some("this node has not joined yet, so it does not know who leads".into()),
+            why_no_leader: Some(
+                "the leader is unknown because this node has not joined the cluster yet".into(),
+            ),
             seen_token: None,
             obstacle: None,
             rollback: None,
@@ -160,7 +162,7 @@ impl Base {
                 Ended::Reported(report) => report,
                 Ended::Crashed(error) => Report::Abandoned { why: format!("the driver failed: {error}") },
                 Ended::Overdue => {
-                    Report::Abandoned { why: format!("the driver did not end within {within:?}") }
+                    Report::Abandoned { why: format!("the driver did not stop within {within:?}") }
                 }
             },
         };

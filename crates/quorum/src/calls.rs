@@ -77,7 +77,7 @@ impl Calls {
         match survey {
             Ok(survey) => Seen::Surveyed(Box::new(survey)),
             Err(error) => {
-                tracing::debug!(%error, "survey");
+                tracing::debug!(%error, "cannot read the election state");
                 Seen::SurveyFailed
             }
         }
@@ -162,7 +162,7 @@ impl Calls {
                     clock_off: record.clock_off,
                     reach: report.and_then(|report| serde_json::from_slice(&report.data).ok()),
                 }),
-                Err(error) => tracing::warn!(%name, %error, "ignoring a candidate that cannot be read"),
+                Err(error) => tracing::warn!(%name, %error, "ignoring an unreadable candidate record"),
             }
         }
         Ok(candidates)
@@ -173,7 +173,7 @@ impl Calls {
         match self.try_register(clock_off).await {
             Ok(seen) => seen,
             Err(error) => {
-                tracing::debug!(%error, "registering as a candidate");
+                tracing::debug!(%error, "cannot register as a candidate");
                 Seen::RegisterFailed
             }
         }
@@ -227,11 +227,11 @@ impl Calls {
         let path = self.candidate_path();
         match join::delete(&self.options, &self.link, &path, Vec::new()).await {
             Ok(()) => {
-                tracing::info!(%path, "withdrawn as a candidate");
+                tracing::info!(%path, "withdrew as a candidate");
                 Seen::Withdrawn
             }
             Err(error) => {
-                tracing::debug!(%error, "withdrawing");
+                tracing::debug!(%error, "cannot withdraw as a candidate");
                 Seen::WithdrawFailed
             }
         }
@@ -267,7 +267,7 @@ impl Calls {
                 _ => Seen::ClaimFailed { unknown: true },
             },
             Err(WriteError::Rejected { op, reason }) => {
-                tracing::debug!(op, %reason, "claim refused");
+                tracing::debug!(op, %reason, "leadership claim rejected");
                 Seen::ClaimFailed { unknown: false }
             }
             Err(WriteError::Unknown | WriteError::Ended(_)) => Seen::ClaimFailed { unknown: true },
@@ -293,7 +293,7 @@ impl Calls {
             Ok(true) => Seen::Released { epoch },
             Ok(false) => Seen::ReleaseFailed { epoch },
             Err(error) => {
-                tracing::debug!(%error, "releasing");
+                tracing::debug!(%error, "cannot release leadership");
                 Seen::ReleaseFailed { epoch }
             }
         }
@@ -350,7 +350,7 @@ impl Calls {
         match written {
             Ok(_) => Ok(true),
             Err(error) => {
-                tracing::debug!(%error, "releasing");
+                tracing::debug!(%error, "cannot release leadership");
                 Ok(false)
             }
         }
@@ -458,20 +458,23 @@ pub(crate) fn epoch_of(version: i32) -> Epoch {
 pub(crate) fn leader_seen(node: &coord::Node, ours: SessionId) -> Result<LeaderSeen, String> {
     let Some(owner) = node.stat.ephemeral_owner else { return Err("is not ephemeral".into()) };
     let record: LeaderRecord =
-        serde_json::from_slice(&node.data).map_err(|error| format!("cannot be read ({error})"))?;
+        serde_json::from_slice(&node.data).map_err(|error| format!("is unreadable ({error})"))?;
     Ok(LeaderSeen { record, mine: owner == ours, session: owner.to_string() })
 }
 
 /// Describes an invalid `leader` node that keeps every node from leading, and what to do about it.
 fn blocked(path: &str, why: &str) -> String {
-    format!("{path} {why}, so that nobody can claim: delete it, as in `deleteall {path}` of zkCli.sh")
+    format!(
+        "{path} {why}, so no node can claim leadership: delete it, for example with `deleteall {path}` in \
+         zkCli.sh"
+    )
 }
 
 /// Describes the loss of the epoch node at `path`, and what to do about it.
 fn wiped(path: &str) -> String {
     format!(
-        "{path} does not exist any more: the ensemble was wiped; restore its newest data; or, to go on without them, \
-         stop taskd on every node and start it again with an empty data directory"
+        "{path} no longer exists: the ensemble was wiped; restore its latest data, or, to continue \
+         without that data, stop taskd on every node and restart it with an empty data directory"
     )
 }
 
@@ -495,7 +498,7 @@ pub(crate) async fn list_members(
             Ok(record) => {
                 members.insert(name, member(&record, path, sequence));
             }
-            Err(error) => tracing::warn!(%path, %error, "ignoring a member that cannot be read"),
+            Err(error) => tracing::warn!(%path, %error, "ignoring an unreadable member record"),
         }
     }
     Ok(members)
@@ -538,6 +541,6 @@ mod tests {
         let seen = leader_seen(&node(&good, Some(5)), SessionId(5)).unwrap();
         assert!(seen.mine && seen.record == record);
         assert!(leader_seen(&node(&good, None), SessionId(5)).unwrap_err().contains("not ephemeral"));
-        assert!(leader_seen(&node(b"{}", Some(5)), SessionId(5)).unwrap_err().contains("cannot be read"));
+        assert!(leader_seen(&node(b"{}", Some(5)), SessionId(5)).unwrap_err().contains("is unreadable"));
     }
 }

@@ -281,7 +281,9 @@ impl Driver {
         }
         if matches!(seen, Seen::RegisterRefused) {
             let max = self.options.eligible_max;
-            self.trouble = Some(format!("there are {max} candidates already, so this node does not stand"));
+            self.trouble = Some(format!(
+                "this node is not a candidate because the limit of {max} candidates has been reached"
+            ));
         } else if matches!(seen, Seen::Registered) {
             self.trouble = None;
         }
@@ -304,7 +306,7 @@ impl Driver {
             Effect::Claim { expect } => {
                 let Some(calls) = self.calls() else { return };
                 let (generation, within) = (self.election.generation(), self.options.effect_deadline());
-                self.spawn("a claim", async move {
+                self.spawn("leadership claim", async move {
                     calls.options.coord.failpoints.hold("quorum.claim").await;
                     let asked = calls.options.clock.now();
                     let claimed = timeout(within, calls.claim(expect)).await;
@@ -353,7 +355,7 @@ impl Driver {
         let within = self.options.effect_deadline();
         // Without a session there is no answer, and the election's own deadline applies.
         let Some(work) = self.calls().map(work) else { return };
-        self.spawn("a call", async move {
+        self.spawn("ZooKeeper request", async move {
             let seen = timeout(within, work).await.unwrap_or(failed);
             TaskResult::Seen(generation, seen)
         });
@@ -396,7 +398,7 @@ impl Driver {
                 | TaskResult::Nothing,
             ) => {}
             // The election's own deadline replaces the missing answer.
-            Err(error) if error.is_panic() => tracing::error!(%error, "a call of the quorum panicked"),
+            Err(error) if error.is_panic() => tracing::error!(%error, "a quorum request panicked"),
             Err(_) => {}
         }
     }
@@ -439,7 +441,7 @@ impl Driver {
         match join::check_cluster(node, Some(known.uuid), calls.layout.cluster()) {
             Ok(seen) => {
                 if seen.level != known.level {
-                    tracing::info!("the cluster has gone from level {} to {}", known.level, seen.level);
+                    tracing::info!("cluster feature level changed from {} to {}", known.level, seen.level);
                 }
                 calls.member.cluster = seen;
                 // Whether the data are protected may have changed too.
@@ -485,7 +487,7 @@ impl Driver {
                     return;
                 };
                 let generation = self.election.generation();
-                self.spawn("the setting of a priority", async move {
+                self.spawn("priority update", async move {
                     // Each call inside has its own deadline.
                     let outcome = calls.set_priority(node, priority).await;
                     let _ = reply.send(outcome);
@@ -499,7 +501,7 @@ impl Driver {
                     return;
                 };
                 let outdated = self.outdated.clone();
-                self.spawn("the end of an upgrade", async move {
+                self.spawn("upgrade completion", async move {
                     // Each call inside has its own deadline.
                     let outcome = calls.finish_upgrade(&outdated, &without).await;
                     let _ = reply.send(outcome);
@@ -512,7 +514,7 @@ impl Driver {
                     let _ = reply.send(Err(failed));
                     return;
                 };
-                self.spawn("the forgetting of a node", async move {
+                self.spawn("node removal", async move {
                     // Each call inside has its own deadline.
                     let _ = reply.send(calls.forget_node(&node).await);
                     TaskResult::NodesChanged
@@ -550,7 +552,7 @@ impl Driver {
             view.exposed.clone_from(&self.exposed);
             let limit = self.held.as_ref().and_then(|held| *held.calls.limit.borrow());
             if let Some(limit) = limit {
-                view.trouble = Some(format!("it cannot write what a leader has to: {limit}"));
+                view.trouble = Some(format!("it cannot perform a leader's writes: {limit}"));
             }
             view.clock_off_ms = self.offset.off_ms();
             view.members = self.members.values().cloned().collect();
@@ -596,7 +598,7 @@ impl Driver {
             leading.lease.flag().drop_now();
         }
         let effects = self.election.effects_may_live();
-        let effects = effects.then(|| "effects of its last term had not ended in time".to_owned());
+        let effects = effects.then(|| "work from its last term did not stop in time".to_owned());
         let remains = Remains {
             options: self.options.clone(),
             keep: effects.or_else(|| self.inbox.reported.borrow().keep.clone()),

@@ -19,7 +19,7 @@ pub enum ConnectFailure {
         source: ConnectError,
     },
     /// The start was cancelled.
-    #[error("connecting was cancelled")]
+    #[error("the connection attempt was canceled")]
     Cancelled,
 }
 
@@ -37,7 +37,7 @@ pub enum JoinFailure {
         source: JoinError,
     },
     /// The start was cancelled.
-    #[error("joining was cancelled")]
+    #[error("the join was canceled")]
     Cancelled,
 }
 
@@ -68,8 +68,8 @@ pub enum JoinError {
     Call(CallError),
     /// The ACLs of the cluster's data do not permit this node to use them.
     #[error(
-        "ZooKeeper refuses this node's credentials for {path}: set coordination.auth_file as on the other nodes, and restart \
-         taskd"
+        "ZooKeeper rejected this node's credentials for {path}: set coordination.auth_file to match \
+         the other nodes, and restart taskd"
     )]
     Refused {
         /// Path of the ZooKeeper node that this node may not use.
@@ -85,7 +85,7 @@ pub enum JoinError {
         named: Vec<Server>,
     },
     /// A write to ZooKeeper failed.
-    #[error("failed to write {what}")]
+    #[error("failed to {what}")]
     Write {
         /// What the write was for, as a noun: "the removal of PATH".
         what: String,
@@ -94,13 +94,13 @@ pub enum JoinError {
         source: WriteError,
     },
     /// The node's identity could not be read or stored durably.
-    #[error("failed to keep this node's identity in its data directory")]
+    #[error("failed to store this node's identity in its data directory")]
     Identity(#[source] io::Error),
     /// The ZooKeeper servers contain another cluster than the one that the node belongs to.
     #[error(
-        "this node belongs to cluster {expected}, but {path} is cluster {found}: check the coordination hosts and \
-         root; if the node is to move to that cluster, wipe its data directory; if the ensemble was replaced by \
-         mistake, restore it"
+        "this node belongs to cluster {expected}, but {path} belongs to cluster {found}: check the \
+         coordination hosts and root; to move the node to that cluster, wipe its data directory; if \
+         the ensemble was replaced by mistake, restore it"
     )]
     Foreign {
         /// The cluster that the node belongs to.
@@ -112,9 +112,10 @@ pub enum JoinError {
     },
     /// The node belongs to a cluster, but the ZooKeeper servers contain none.
     #[error(
-        "this node belongs to cluster {expected}, which these ZooKeeper servers do not have ({path} does not exist): \
-         restore the servers' data, or correct coordination.hosts or coordination.root; or, if the cluster was only a \
-         trial, stop every node, empty its data directory and start it again"
+        "this node belongs to cluster {expected}, which was not found on these ZooKeeper servers \
+         ({path} does not exist): restore the servers' data, or correct coordination.hosts or \
+         coordination.root; to discard a test cluster, stop every node, empty its data directory and \
+         restart it"
     )]
     Wiped {
         /// The cluster that the node belongs to.
@@ -124,7 +125,8 @@ pub enum JoinError {
     },
     /// This release does not know the format of the cluster's data.
     #[error(
-        "{path} has format {found}, this release of taskd understands {}: run the release that the other nodes run",
+        "{path} has format {found}, but this release of taskd supports format {}: run the same \
+         release as the other nodes",
         crate::record::FORMAT
     )]
     Format {
@@ -135,7 +137,8 @@ pub enum JoinError {
     },
     /// The cluster uses features that this release does not know.
     #[error(
-        "{path} is at level {found}, and this release of taskd ({}) knows up to {}: upgrade this node",
+        "{path} is at feature level {found}, but this release of taskd ({}) supports only up to level \
+         {}: upgrade this node",
         env!("CARGO_PKG_VERSION"), crate::record::FEATURE_LEVEL
     )]
     Level {
@@ -146,7 +149,8 @@ pub enum JoinError {
     },
     /// The record that names the cluster is missing or cannot be decoded.
     #[error(
-        "{path} holds something else than taskd's data: {reason}; is the root shared with another program?"
+        "{path} does not contain valid taskd data: {reason}; check whether another application uses \
+         the same root"
     )]
     Garbage {
         /// Path of the record.
@@ -157,8 +161,9 @@ pub enum JoinError {
     /// The ZooKeeper servers grant only a short session timeout, which does not exceed the lease margin. No lease could
     /// ever be valid.
     #[error(
-        "ZooKeeper agreed to a session timeout of {negotiated:?} only, which is not more than the lease margin of \
-         {margin:?}: raise maxSessionTimeout on the servers, or lower their tickTime and the configured margin"
+        "ZooKeeper granted a session timeout of {negotiated:?}, which does not exceed the lease \
+         margin of {margin:?}: raise maxSessionTimeout on the servers, or lower their tickTime and \
+         the configured margin"
     )]
     TimeoutTooShort {
         /// The session timeout that the servers grant.
@@ -167,10 +172,10 @@ pub enum JoinError {
         margin: Duration,
     },
     /// The attempt took longer than this time.
-    #[error("no end within {0:?}")]
+    #[error("timed out after {0:?}")]
     Deadline(Duration),
     /// The attempt was cancelled.
-    #[error("cancelled")]
+    #[error("canceled")]
     Cancelled,
 }
 
@@ -231,11 +236,11 @@ impl From<CallError> for JoinError {
 /// Names the servers that serve alone, and the command that makes them members of the ensemble of all `named` servers.
 fn alone(lone: &[Server], named: &[Server]) -> String {
     let hosts = |servers: &[Server]| servers.iter().map(|server| server.host.clone()).collect::<Vec<_>>();
-    let serve = if lone.len() == 1 { "serves" } else { "serve" };
+    let are = if lone.len() == 1 { "is" } else { "are" };
     let (count, members, lone) = (named.len(), hosts(named).join(","), text::and(&hosts(lone)));
     format!(
-        "{lone} {serve} alone, although coordination.hosts names {count} servers: on {lone}, run taskd coordination setup \
-         --members {members}"
+        "{lone} {are} running standalone, but coordination.hosts lists {count} servers: on {lone}, \
+         run taskd coordination setup --members {members}"
     )
 }
 
@@ -251,10 +256,10 @@ pub enum PriorityError {
         members: String,
     },
     /// Other nodes kept changing the priorities at the same time.
-    #[error("the priorities were changed by somebody else at the same time: look, and try again")]
+    #[error("the priorities were modified concurrently: check them and try again")]
     Contended,
     /// Nobody knows whether the priority was set. Setting it again does no harm.
-    #[error("it is not known whether the priority was set: {0}")]
+    #[error("the priority may or may not have been set: {0}")]
     Unknown(String),
     /// The priority was not set.
     #[error("the priority was not set: {0}")]
@@ -271,7 +276,7 @@ pub enum ForgetError {
     #[error("{0} is a member of the cluster: stop it first")]
     Present(NodeId),
     /// The list does not contain the node.
-    #[error("no node {node} is missing{}", if absent.is_empty() { String::new() } else { format!("; these are away: {absent}") })]
+    #[error("node {node} is not listed as missing{}", if absent.is_empty() { String::new() } else { format!("; missing nodes: {absent}") })]
     NotKnown {
         /// The unknown node.
         node: NodeId,
@@ -279,10 +284,10 @@ pub enum ForgetError {
         absent: String,
     },
     /// Other nodes kept changing the list at the same time.
-    #[error("the record of the nodes was changed by somebody else at the same time: try again")]
+    #[error("the node list was modified concurrently: try again")]
     Contended,
     /// Nobody knows whether the node was removed.
-    #[error("it is not known whether the node was forgotten: {0}; to give the order again is safe")]
+    #[error("the node may or may not have been removed: {0}; it is safe to retry the command")]
     Unknown(String),
     /// The list was not changed.
     #[error("nothing was changed: {0}")]
@@ -299,10 +304,10 @@ pub enum UpgradeError {
     #[error("nothing was changed: {0}")]
     Behind(String),
     /// Other nodes kept changing the cluster's record at the same time.
-    #[error("the cluster's record was changed by somebody else at the same time: look, and try again")]
+    #[error("the cluster record was modified concurrently: check its state and try again")]
     Contended,
     /// Nobody knows whether the cluster uses the new features now. Repeating the request does no harm.
-    #[error("it is not known whether the level was raised: {0}; to give the order again is safe")]
+    #[error("the feature level may or may not have been raised: {0}; it is safe to retry the command")]
     Unknown(String),
     /// The cluster goes on without the new features.
     #[error("nothing was changed: {0}")]

@@ -84,22 +84,22 @@ fn pause(election: &Election) -> Option<Pause> {
 
 fn why(view: &View, election: &Election, now: Instant) -> Option<String> {
     if let Some(leader) = &view.leader {
-        let waits = format!("{} was elected in epoch {} and does not serve yet", leader.node, leader.epoch);
+        let waits = format!("{} was elected in epoch {} but is not serving yet", leader.node, leader.epoch);
         return (!leader.serving).then_some(waits);
     }
     if let Some(resignation) = election.resigning().filter(|resignation| !resignation.ended) {
         return Some(format!(
-            "this node gave up epoch {} because {}, and its effects have not ended{}",
+            "this node resigned in epoch {} because {}, and its work as leader has not stopped{}",
             resignation.epoch,
             resignation.why,
-            if resignation.overdue { " by their deadline" } else { " yet" }
+            if resignation.overdue { " by the deadline" } else { " yet" }
         ));
     }
     if election.sequence().is_none() {
-        return Some("this node has no session with ZooKeeper, so it does not know who leads".into());
+        return Some("the leader is unknown because this node has no session with ZooKeeper".into());
     }
     if !view.link_is_connected() {
-        return Some("this node is disconnected from ZooKeeper, so it does not know who leads".into());
+        return Some("the leader is unknown because this node is disconnected from ZooKeeper".into());
     }
     if let Some(obstacle) = &view.obstacle {
         return Some(obstacle.clone());
@@ -107,9 +107,9 @@ fn why(view: &View, election: &Election, now: Instant) -> Option<String> {
     let Some(first) = view.line.first() else {
         return Some(match &view.readiness {
             Readiness::NotReady { why } => {
-                format!("no node is ready to lead; {} is not because {why}", view.node)
+                format!("no node is ready to lead; {} is not ready because {why}", view.node)
             }
-            Readiness::Ready => "no node stands as a candidate yet".into(),
+            Readiness::Ready => "no node has registered as a candidate yet".into(),
         });
     };
     let whose = &first.node;
@@ -117,7 +117,7 @@ fn why(view: &View, election: &Election, now: Instant) -> Option<String> {
         let failed = view.terms.failed.get(whose);
         let reason = failed.map(|failed| format!(" (epoch {}: {})", failed.epoch, failed.reason));
         return Some(format!(
-            "{whose} is first in line, but its last term failed{}; it may claim in {}",
+            "{whose} is first in line, but its last term failed{}; it can claim leadership in {}",
             reason.unwrap_or_default(),
             seconds(held)
         ));
@@ -125,10 +125,18 @@ fn why(view: &View, election: &Election, now: Instant) -> Option<String> {
     let next = view.line.get(1).and_then(|next| Some((&next.node, next.claims_in?)));
     Some(match next {
         Some((next, wait)) if wait > Duration::ZERO => {
-            format!("{whose} is first in line and has not claimed; {next} may in {}", seconds(wait))
+            format!(
+                "{whose} is first in line but has not claimed leadership; {next} can claim it in {}",
+                seconds(wait)
+            )
         }
-        Some((next, _)) => format!("{whose} is first in line and has not claimed; {next} may by now, too"),
-        None => format!("{whose}, the only candidate, has not claimed for {}", seconds(idle(view, now))),
+        Some((next, _)) => {
+            format!("{whose} is first in line but has not claimed leadership; {next} can now claim it too")
+        }
+        None => format!(
+            "{whose}, the only candidate, has not claimed leadership for {}",
+            seconds(idle(view, now))
+        ),
     })
 }
 
@@ -150,7 +158,7 @@ pub(crate) fn log_changes(before: &View, after: &View) {
         let epoch = epoch.map(|epoch| format!(" (epoch {epoch})")).unwrap_or_default();
         tracing::info!("role change: {} -> {}{epoch}", before.role.name(), after.role.name());
         if let Some(Pause::Resigning { why, .. }) = &after.pause {
-            tracing::info!("this node resigns: {why}");
+            tracing::info!("resigning leadership: {why}");
         }
     }
     let who = |view: &View| view.leader.as_ref().map(|leader| (leader.epoch, leader.incarnation));
@@ -158,9 +166,9 @@ pub(crate) fn log_changes(before: &View, after: &View) {
         match &after.leader {
             Some(leader) => tracing::info!(
                 node = %leader.node, epoch = %leader.epoch, session = leader.session,
-                "leader is {}. seq is {}", leader.address, leader.sequence
+                "leader is {} (sequence {})", leader.address, leader.sequence
             ),
-            None => tracing::info!("leader is gone"),
+            None => tracing::info!("the cluster has no leader"),
         }
     }
     let index = |view: &View| {
@@ -170,17 +178,17 @@ pub(crate) fn log_changes(before: &View, after: &View) {
     if index(before) != index(after)
         && let Some(index) = index(after)
     {
-        tracing::info!("[MEMBER IDX]: {} of {}", index + 1, after.members.len());
+        tracing::info!("this node is member {} of {}", index + 1, after.members.len());
     }
     if before.priorities != after.priorities {
         let list: Vec<String> =
             after.priorities.iter().map(|(node, priority)| format!("{node}={priority}")).collect();
-        tracing::info!("priority config: {}", list.join(" "));
+        tracing::info!("leader priorities: {}", list.join(" "));
     }
     if before.obstacle != after.obstacle {
         match &after.obstacle {
-            Some(obstacle) => tracing::error!("nobody can lead: {obstacle}"),
-            None => tracing::info!("what kept everybody from leading is gone"),
+            Some(obstacle) => tracing::error!("leader election is blocked: {obstacle}"),
+            None => tracing::info!("leader election is no longer blocked"),
         }
     }
     if before.trouble != after.trouble

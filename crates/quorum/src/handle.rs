@@ -207,7 +207,7 @@ impl Handle {
         };
         match tokio::time::timeout(self.request_timeout, exchange).await {
             Ok(answer) => answer.unwrap_or(Err(PriorityError::Stopped)),
-            Err(_) => Err(PriorityError::Unknown("no answer in time".into())),
+            Err(_) => Err(PriorityError::Unknown("the request timed out".into())),
         }
     }
 
@@ -232,7 +232,7 @@ impl Handle {
         };
         match tokio::time::timeout(self.request_timeout, exchange).await {
             Ok(answer) => answer.unwrap_or(Err(UpgradeError::Stopped)),
-            Err(_) => Err(UpgradeError::Unknown("no answer in time".into())),
+            Err(_) => Err(UpgradeError::Unknown("the request timed out".into())),
         }
     }
 
@@ -276,7 +276,7 @@ impl Handle {
         };
         match tokio::time::timeout(self.request_timeout, exchange).await {
             Ok(answer) => answer.unwrap_or(Err(ForgetError::Stopped)),
-            Err(_) => Err(ForgetError::Unknown("no answer in time".into())),
+            Err(_) => Err(ForgetError::Unknown("the request timed out".into())),
         }
     }
 

@@ -66,7 +66,7 @@ pub(crate) async fn connect(
         if !failure.is_transient() || Deadline::now() + pause >= deadline {
             return Err(ConnectFailure::Failed { within, source: failure });
         }
-        tracing::warn!(error = %failure, "no session yet; trying again");
+        tracing::warn!(error = %failure, "cannot open a ZooKeeper session; retrying");
         tokio::select! {
             () = cancel.cancelled() => return Err(ConnectFailure::Cancelled),
             () = sleep(pause) => {}
@@ -98,7 +98,7 @@ pub(crate) async fn join_first(
         if failure.barrier().is_some() || !failure.is_transient() || Deadline::now() + pause >= deadline {
             return Err(JoinFailure::Failed { within, source: failure });
         }
-        tracing::warn!(error = %failure, "not joined yet; trying again");
+        tracing::warn!(error = %failure, "cannot join the cluster; retrying");
         tokio::select! {
             () = cancel.cancelled() => return Err(JoinFailure::Cancelled),
             () = sleep(pause) => {}
@@ -154,12 +154,12 @@ pub(crate) async fn attempt(
         Err(error) => {
             // Closing also deletes the member node, if it was created. The session fences nothing yet.
             if let Err(error) = session.close(options.coord.call_deadline).await {
-                tracing::warn!(%error, "closing after a failed join");
+                tracing::warn!(%error, "cannot close the session after a failed join");
             }
             // Wait for a write of the identity that is still running, so that it cannot replace what the next attempt
             // writes.
             if timeout(options.coord.call_deadline, disk.lock()).await.is_err() {
-                tracing::warn!("the disk does not answer after a failed join");
+                tracing::warn!("the disk is not responding after a failed join");
             }
             Err(error)
         }
@@ -281,7 +281,7 @@ pub(crate) fn check_cluster(
 ) -> Result<ClusterSeen, JoinError> {
     let Some(node) = node else {
         return Err(expected.map_or_else(
-            || JoinError::Garbage { path: path.clone(), reason: "there is nothing".into() },
+            || JoinError::Garbage { path: path.clone(), reason: "the znode does not exist".into() },
             |expected| JoinError::Wiped { expected, path: path.clone() },
         ));
     };
@@ -317,12 +317,12 @@ async fn end_predecessor(
             let owner = link.exists(&path).await?.and_then(|stat| stat.ephemeral_owner);
             if owner == Some(id.session) {
                 delete(options, link, &path, Vec::new()).await?;
-                tracing::info!(%path, session = %id.session, "removed what this node's previous life left");
+                tracing::info!(%path, session = %id.session, "removed a stale znode from this node's previous incarnation");
             }
         }
     }
     if delete_leader_of(options, link, layout, id.session, Some(id.member_uuid)).await? {
-        tracing::info!(session = %id.session, "removed the leader node of this node's previous life");
+        tracing::info!(session = %id.session, "removed the leader znode of this node's previous incarnation");
     }
     end_vips(options, link, layout, id.session).await
 }
@@ -348,7 +348,8 @@ async fn end_vips(
             continue;
         }
         if !*options.vips_gone.borrow() {
-            tracing::info!(%path, %session, "an address of it may be left on this machine: it goes with its session");
+            tracing::info!(%path, %session, "keeping a stale holder znode until its session expires, because its addresses may still \
+                 be on this machine");
             continue;
         }
         // The term is read before the second check of the owner: a node that takes the service writes the term, so that
@@ -357,7 +358,7 @@ async fn end_vips(
         if owned(&path).await?.is_some() {
             let guard = Op::Check { path: layout.vip_term(&service), version: term.version };
             delete(options, link, &path, vec![guard]).await?;
-            tracing::info!(%path, %session, "removed the holder node of this node's previous life");
+            tracing::info!(%path, %session, "removed the holder znode of this node's previous incarnation");
         }
     }
     let path = layout.vip_node(&options.node);
@@ -368,7 +369,7 @@ async fn end_vips(
         match link.write(write, options.coord.call_deadline).await {
             Ok(_) | Err(WriteError::Rejected { reason: Rejection::NoNode | Rejection::BadVersion, .. }) => {}
             Err(source) => {
-                return Err(JoinError::Write { what: format!("the removal of {path}"), source });
+                return Err(JoinError::Write { what: format!("remove {path}"), source });
             }
         }
     }
@@ -408,7 +409,7 @@ pub(crate) async fn delete(
     let write = Write { ops, read_back: ReadBack::Gone { path: path.to_owned() }, undo: Undo::Keep };
     match link.write(write, options.coord.call_deadline).await {
         Ok(_) | Err(WriteError::Rejected { reason: Rejection::NoNode | Rejection::BadVersion, .. }) => Ok(()),
-        Err(source) => Err(JoinError::Write { what: format!("the removal of {path}"), source }),
+        Err(source) => Err(JoinError::Write { what: format!("remove {path}"), source }),
     }
 }
 
@@ -448,10 +449,9 @@ pub(crate) async fn create_member(
     let read_back = ReadBack::OwnSequential { dir: dir.clone(), prefix };
     let write = Write { ops: vec![create], read_back, undo: Undo::DeleteOwn };
     let (setting, sent) = (Setting::of(&options.clock), options.clock.wall());
-    let results = link
-        .write(write, options.coord.call_deadline)
-        .await
-        .map_err(|source| JoinError::Write { what: format!("our member node below {dir}"), source })?;
+    let results = link.write(write, options.coord.call_deadline).await.map_err(|source| {
+        JoinError::Write { what: format!("create the member znode under {dir}"), source }
+    })?;
     let received = options.clock.wall();
     let created = results.into_iter().find_map(|result| {
         let OpResult::Created { path, stat } = result else { return None };
@@ -461,10 +461,10 @@ pub(crate) async fn create_member(
         Some(Created { path, sequence, clocks })
     });
     let created = created.ok_or_else(|| {
-        let failure = CallFailure::Other("the answer to a sequential create names no sequence".into());
-        JoinError::Call(CallError { operation: "create a member below", path: dir, failure })
+        let failure = CallFailure::Other("the response to a sequential create has no sequence number".into());
+        JoinError::Call(CallError { operation: "create a member znode under", path: dir, failure })
     })?;
-    tracing::info!("Joined by creating path: {} with value: {}", created.path, options.address);
+    tracing::info!("joined the cluster as {} with address {}", created.path, options.address);
     Ok(created)
 }
 

@@ -111,7 +111,7 @@ impl Calls {
         match kept.await {
             Ok(known) => Some(known.absent()),
             Err(error) => {
-                tracing::debug!(%error, "remembering the nodes");
+                tracing::debug!(%error, "cannot update the list of known nodes");
                 None
             }
         }

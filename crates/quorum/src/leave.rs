@@ -66,7 +66,7 @@ pub(crate) async fn leave(remains: Remains) -> Report {
         (Some((session, _)), Some(why)) => {
             session.abandon();
             tracing::error!(
-                "quorum: {why}; the session is abandoned and fences them until this process has ended"
+                "quorum: {why}; abandoning the session, which fences that work until this process exits"
             );
             Report::Abandoned { why }
         }
@@ -78,7 +78,7 @@ pub(crate) async fn leave(remains: Remains) -> Report {
                 .record(now, || format!("leaving session={}", session.link().session_id()));
             let member = timeout_at(hard, async {
                 if let Err(error) = calls.record_departure().await {
-                    tracing::debug!(%error, "this node will be missed although it was stopped");
+                    tracing::debug!(%error, "cannot record the graceful shutdown; this node will be reported as missing");
                 }
                 // Not necessary, but other nodes notice the departure sooner than by the end of the session.
                 join::delete(&options, &calls.link, &calls.member.path, Vec::new()).await
@@ -88,11 +88,11 @@ pub(crate) async fn leave(remains: Remains) -> Report {
             let mark = tokio::time::timeout(share, async { calls.verifier().checkpoint().await });
             let (member, mark) = tokio::join!(tokio::time::timeout(share, member), mark);
             if !matches!(mark, Ok(Ok(()))) {
-                tracing::debug!(?mark, "recording the cluster's final position");
+                tracing::debug!(?mark, "cannot record the cluster's final position");
             }
             match member {
                 Ok(Ok(Ok(()))) => tracing::info!(path = %calls.member.path, "left the cluster"),
-                other => tracing::debug!(?other, "deleting the member node"),
+                other => tracing::debug!(?other, "cannot delete the member znode"),
             }
             drop(calls);
             close(session, remaining(hard)).await

@@ -92,9 +92,10 @@ impl Offset {
         match (self.off_ms, is_off) {
             (None, true) => tracing::warn!(
                 ahead_ms,
-                "this node's clock and the coordination service's are apart: it leads only if no other node can"
+                "clock skew detected between this node and the coordination service; this node will \
+                 lead only if no other node can"
             ),
-            (Some(_), false) => tracing::info!(ahead_ms, "this node's clock is right again"),
+            (Some(_), false) => tracing::info!(ahead_ms, "this node's clock is back in sync"),
             _ => {}
         }
         self.off_ms = is_off.then_some(ahead_ms);
@@ -120,7 +121,7 @@ pub(crate) async fn follow(
                 if sent.is_ok() { Continue(Some(ahead_ms)) } else { Break(()) }
             }
             Err(error) => {
-                tracing::debug!(%error, "comparing clocks");
+                tracing::debug!(%error, "cannot compare clocks");
                 Continue(None)
             }
         }

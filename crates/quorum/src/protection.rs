@@ -77,15 +77,15 @@ pub(crate) fn obstacle(nodes: &Nodes<'_>) -> Option<String> {
     if !without.is_empty() {
         let (nodes, have) = (list(&without), verb(&without, "has", "have"));
         return Some(format!(
-            "{nodes} {have} no credentials for it: set coordination.auth_file on {nodes} as on {first}, and restart taskd \
-             there"
+            "{nodes} {have} no ZooKeeper credentials: set coordination.auth_file on {nodes} to match \
+             {first}, and restart taskd there"
         ));
     }
     if !older.is_empty() {
         let (nodes, run) = (list(&older), verb(&older, "runs", "run"));
         return Some(format!(
-            "{nodes} {run} a release that does not tell whether it has credentials: upgrade {nodes}, with \
-             coordination.auth_file as on {first}"
+            "{nodes} {run} a release that does not report whether it has credentials: upgrade \
+             {nodes}, and set coordination.auth_file to match {first}"
         ));
     }
     if let [most, others @ ..] = &groups[..]
@@ -93,23 +93,24 @@ pub(crate) fn obstacle(nodes: &Nodes<'_>) -> Option<String> {
     {
         let others = names(others.iter().flatten().copied());
         return Some(format!(
-            "the credentials of {others} are not those of {}: copy the file of coordination.auth_file from {first} to \
-             {others}, and restart taskd there",
+            "the credentials of {others} differ from those of {}: copy the coordination.auth_file \
+             file from {first} to {others}, and restart taskd there",
             list(most)
         ));
     }
     if !kept_open.is_empty() {
-        let (nodes, say) = (list(&kept_open), verb(&kept_open, "says", "say"));
+        let (nodes, set) = (list(&kept_open), verb(&kept_open, "sets", "set"));
         return Some(format!(
-            "{nodes} {say} coordination.acl = \"open\": take that line out on {nodes}, and restart taskd there"
+            "{nodes} {set} coordination.acl = \"open\": remove that setting on {nodes}, and restart \
+             taskd there"
         ));
     }
     if !nodes.away.is_empty() {
         let away: Vec<_> = nodes.away.iter().collect();
         let (nodes, are) = (list(&away), verb(&away, "is", "are"));
         return Some(format!(
-            "{nodes} {are} away and may have no credentials for it: start {nodes} with coordination.auth_file as on \
-             {first}; for a node that does not come back, type taskd node forget NODE"
+            "{nodes} {are} offline and may have no ZooKeeper credentials: start {nodes} with the same \
+             coordination.auth_file as {first}; if a node will not return, run taskd node forget NODE"
         ));
     }
     None
@@ -122,13 +123,13 @@ pub enum ProtectError {
     #[error("nothing was changed: {0}")]
     Obstacle(String),
     /// There is no cluster below this root.
-    #[error("there is no cluster under {0}: check --coordination HOSTS/ROOT")]
+    #[error("no cluster found under {0}: check --coordination HOSTS/ROOT")]
     NoCluster(String),
     /// The access to some nodes could not be changed.
     #[error(transparent)]
     Access(#[from] AccessError),
     /// The cluster's record could not be written.
-    #[error("failed to write the cluster's record")]
+    #[error("failed to write the cluster record")]
     Record(#[source] WriteError),
 }
 
@@ -162,7 +163,7 @@ pub async fn protect(
     }
     let ours = fingerprint(options);
     if members.values().any(|member| member.credentials != ours) {
-        let obstacle = "these are not the credentials of the nodes: give the nodes' own file with --config";
+        let obstacle = "these credentials differ from those of the nodes: pass a node's configuration file with --config";
         return Err(ProtectError::Obstacle(obstacle.to_owned()));
     }
     set_access(link, &layout, Access::Credentials, told).await
@@ -227,21 +228,21 @@ fn with_access(data: &[u8], access: Access) -> Vec<u8> {
 pub(crate) async fn protect_until_done(link: Link, layout: Layout) {
     match open_node(&link, &layout).await {
         Ok(None) => return,
-        Ok(Some(path)) => tracing::debug!(%path, "open to every client of ZooKeeper"),
-        Err(error) => tracing::debug!(%error, "looking whether the cluster's data are protected"),
+        Ok(Some(path)) => tracing::debug!(%path, "znode is accessible to every ZooKeeper client"),
+        Err(error) => tracing::debug!(%error, "cannot check whether the cluster's data is protected"),
     }
-    tracing::info!("every node has the credentials for ZooKeeper: protecting the cluster's data");
+    tracing::info!("every node has ZooKeeper credentials; protecting the cluster's data");
     loop {
         match set_access(&link, &layout, Access::Credentials, |_| {}).await {
             Ok(Changed { changed, .. }) => {
-                tracing::info!(changed, "only nodes with the credentials can use the cluster's data now");
+                tracing::info!(changed, "the cluster's data is now accessible only with the credentials");
                 return;
             }
             Err(ProtectError::Access(AccessError::Overruled)) => return,
             Err(error) => {
                 tracing::warn!(
                     error = text::with_causes(&error),
-                    "protecting the cluster's data; trying again"
+                    "cannot protect the cluster's data; retrying"
                 );
                 tokio::time::sleep(RETRY).await;
             }
@@ -277,24 +278,25 @@ mod tests {
             (
                 &[("n1", 2, Some("a")), ("n2", 2, None), ("n3", 2, None)],
                 &[],
-                Some("n2 and n3 have no credentials"),
+                Some("n2 and n3 have no ZooKeeper credentials"),
             ),
-            (&[("n1", 2, Some("a")), ("n2", 1, None)], &[], Some("n2 runs a release that does not tell")),
+            (&[("n1", 2, Some("a")), ("n2", 1, None)], &[], Some("n2 runs a release that does not report")),
             (
                 &[("n1", 2, Some("b")), ("n2", 2, Some("a")), ("n3", 2, Some("a"))],
                 &[],
                 Some(
-                    "the credentials of n1 are not those of n2 and n3: copy the file of coordination.auth_file from n2 to n1",
+                    "the credentials of n1 differ from those of n2 and n3: copy the \
+                     coordination.auth_file file from n2 to n1",
                 ),
             ),
             (
                 &[("n1", 2, Some("a")), ("n2", 2, Some("open"))],
                 &[],
-                Some("n2 says coordination.acl = \"open\""),
+                Some("n2 sets coordination.acl = \"open\""),
             ),
-            (&[("n1", 2, Some("open")), ("n2", 2, None)], &[], Some("n2 has no credentials for it")),
-            (&[("n1", 2, Some("a"))], &["n2"], Some("n2 is away and may have no credentials")),
-            (&[("n1", 2, Some("a")), ("n2", 2, None)], &["n3"], Some("n2 has no credentials")),
+            (&[("n1", 2, Some("open")), ("n2", 2, None)], &[], Some("n2 has no ZooKeeper credentials")),
+            (&[("n1", 2, Some("a"))], &["n2"], Some("n2 is offline and may have no ZooKeeper credentials")),
+            (&[("n1", 2, Some("a")), ("n2", 2, None)], &["n3"], Some("n2 has no ZooKeeper credentials")),
             (&[], &["n1"], None),
         ];
         for (members, away, expected) in rows {

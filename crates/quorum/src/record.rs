@@ -162,7 +162,7 @@ pub(crate) fn decode<T: DeserializeOwned + Default>(data: &[u8]) -> Result<T, se
 /// cluster can still elect a leader.
 pub(crate) fn decode_or_default<T: DeserializeOwned + Default>(path: &str, data: &[u8]) -> T {
     decode(data).unwrap_or_else(|error| {
-        tracing::error!(path, %error, "this node holds garbage; going on as if it were empty");
+        tracing::error!(path, %error, "the znode contains invalid data; treating it as empty");
         T::default()
     })
 }

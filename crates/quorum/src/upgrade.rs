@@ -160,7 +160,7 @@ fn behind(levels: &Levels, away: &[&MemberLevel]) -> String {
     let members = levels.below(levels.highest());
     if !members.is_empty() {
         let behind = names(members.iter().map(|member| &member.node));
-        return format!("{}: upgrade {behind}, then give this order again", releases(&members));
+        return format!("{}: upgrade {behind}, then run this command again", releases(&members));
     }
     let (are, them, they_do) =
         if away.len() == 1 { ("is", "it", "it does") } else { ("are", "them", "they do") };
@@ -168,7 +168,8 @@ fn behind(levels: &Levels, away: &[&MemberLevel]) -> String {
     let releases: Vec<_> = releases.into_iter().collect();
     let without: Vec<_> = away.iter().map(|member| format!("--without {}", member.node)).collect();
     format!(
-        "{} {are} away and ran {}: start {them} with the new release first, or, if {they_do} not come back, add {}",
+        "{} {are} offline and last ran {}: start {them} with the new release first, or, if {they_do} \
+         not return, add {}",
         names(away.iter().map(|member| &member.node)),
         releases.join(" and "),
         without.join(" ")
@@ -232,7 +233,8 @@ mod tests {
         assert_eq!(away, [member("n3", 1)]);
         assert_eq!(
             behind(&now, &away.iter().collect::<Vec<_>>()),
-            "n3 is away and ran 0.1.0: start it with the new release first, or, if it does not come back, add --without n3"
+            "n3 is offline and last ran 0.1.0: start it with the new release first, or, if it does \
+             not return, add --without n3"
         );
         outdated.see([full("n1", FEATURE_LEVEL)].iter(), at(24));
         assert!(outdated.away(&now, 2).is_empty());

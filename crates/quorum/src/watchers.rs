@@ -38,12 +38,12 @@ pub(crate) fn follow(
     observations: &Observations,
 ) {
     let link = follow_link(calls.link.clone(), generation, observations.clone());
-    tasks.spawn(calls.options.stalls.watch("the watch on its link", link));
+    tasks.spawn(calls.options.stalls.watch("connection watch", link));
     let clock = offset::follow(calls.clone(), generation, observations.clone(), calls.member.clocks);
-    tasks.spawn(calls.options.stalls.watch("the watch on its clock", clock));
+    tasks.spawn(calls.options.stalls.watch("clock watch", clock));
     let history = calls.clone();
     let history = async move { history.verifier().follow().await };
-    tasks.spawn(calls.options.stalls.watch("the watch on the cluster's history", history));
+    tasks.spawn(calls.options.stalls.watch("cluster history watch", history));
     let (link, path, to) = (calls.link.clone(), calls.layout.cluster(), observations.clone());
     let (stalls, calls, observations) = (&calls.options.stalls, calls.clone(), observations.clone());
     let leader = async move {
@@ -57,20 +57,20 @@ pub(crate) fn follow(
             }
         }
     };
-    tasks.spawn(stalls.watch("the watch on the leader", leader));
+    tasks.spawn(stalls.watch("leader watch", leader));
     let mut cluster = link.follow_node(path);
     let cluster = async move {
         while let Ok(node) = cluster.next().await {
             // The record is written whenever its ACL has changed. If that cannot be read, the next session does it.
             if let Err(error) = link.learn_access().await {
-                tracing::warn!(%error, "finding out who may use the cluster's data");
+                tracing::warn!(%error, "cannot read the ACL of the cluster's data");
             }
             if to.send(Observation::Cluster(generation, node)).await.is_err() {
                 return;
             }
         }
     };
-    tasks.spawn(stalls.watch("the watch on the cluster's record", cluster));
+    tasks.spawn(stalls.watch("cluster record watch", cluster));
 }
 
 /// Starts to watch what only the leader has to know: candidates, priorities and members.
@@ -85,18 +85,18 @@ pub(crate) fn follow_as_leader(
     let mut candidates = link.follow_children(layout.candidates());
     let to = observations.clone();
     let candidates = async move { while candidates.next().await.is_ok() && to.send(hint()).await.is_ok() {} };
-    tasks.spawn(stalls.watch("the watch on the candidates", candidates));
-    tracing::info!("watch priority_path: {}", layout.priority());
+    tasks.spawn(stalls.watch("candidate watch", candidates));
+    tracing::info!("watching leader priorities at {}", layout.priority());
     let mut priority = link.follow_node(layout.priority());
     let to = observations.clone();
     let priority = async move { while priority.next().await.is_ok() && to.send(hint()).await.is_ok() {} };
-    tasks.spawn(stalls.watch("the watch on the priorities", priority));
+    tasks.spawn(stalls.watch("priority watch", priority));
     let mut members = link.follow_children(layout.members());
     let to = observations.clone();
     let members = async move {
         while members.next().await.is_ok() && to.send(Observation::Members(generation)).await.is_ok() {}
     };
-    tasks.spawn(stalls.watch("the watch on the members", members));
+    tasks.spawn(stalls.watch("member watch", members));
 }
 
 pub(crate) fn follow_lease(
@@ -124,7 +124,7 @@ pub(crate) fn follow_lease(
             }
         }
     };
-    tasks.spawn(stalls.watch("the watch on its lease", states));
+    tasks.spawn(stalls.watch("lease watch", states));
 }
 
 async fn follow_link(link: Link, generation: Generation, observations: Observations) {

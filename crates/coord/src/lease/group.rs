@@ -60,7 +60,7 @@ impl GroupLease {
         });
         let stalls = link.stalls().clone();
         let mut tasks = JoinSet::new();
-        tasks.spawn(stalls.watch("its lease", Prober::new(Arc::clone(&group), link, probe_path).run()));
+        tasks.spawn(stalls.watch("lease prober", Prober::new(Arc::clone(&group), link, probe_path).run()));
         Self { group, tasks }
     }
 
@@ -114,7 +114,7 @@ impl Drop for GroupLease {
 }
 
 /// Reason that is reported for the end of a lease whose [`Hold`] was dropped.
-pub(super) const GIVEN_UP: &str = "it was given up";
+pub(super) const GIVEN_UP: &str = "the lease was released";
 
 /// State that a [`GroupLease`] shares with the task that renews its leases.
 #[derive(Debug)]
@@ -241,7 +241,7 @@ impl Members {
                 tracing::warn!(
                     ?gap,
                     authority,
-                    "this process stood still: authority is dropped until it is proved anew"
+                    "this process was paused; suspending the lease until it is renewed"
                 );
                 member.not_before = now;
             }
@@ -280,7 +280,7 @@ impl Members {
                 let changed = *shown != state;
                 if changed {
                     let authority = member.checks.first().map_or("?", Op::path);
-                    tracing::debug!(from = ?shown, to = ?state, authority, "lease");
+                    tracing::debug!(from = ?shown, to = ?state, authority, "lease state changed");
                     *shown = state.clone();
                 }
                 changed

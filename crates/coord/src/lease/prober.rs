@@ -135,11 +135,11 @@ impl Prober {
             Ok(Err(WriteError::Rejected { op, reason: Rejection::NoNode })) if op + 1 == ops.len() => {
                 match self.link.ensure(&self.probe_path).await {
                     Ok(()) => {
-                        tracing::info!(path = %self.probe_path, "probe node created");
+                        tracing::info!(path = %self.probe_path, "created the lease probe znode");
                         ProbeOutcome::Prepared
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "the lease cannot be proved");
+                        tracing::warn!(%error, "cannot renew the lease");
                         ProbeOutcome::Unproved
                     }
                 }
@@ -148,10 +148,10 @@ impl Prober {
                 let path = ops.get(op).map_or("?", Op::path);
                 match (reason, owners.get(op)) {
                     (Rejection::NoNode | Rejection::BadVersion, Some(owner)) => {
-                        ProbeOutcome::Gone(*owner, format!("{path} is not ours any more"))
+                        ProbeOutcome::Gone(*owner, format!("{path} is no longer owned by this node"))
                     }
                     (reason, _) => {
-                        tracing::warn!(path, %reason, "a lease probe was refused");
+                        tracing::warn!(path, %reason, "lease probe rejected");
                         ProbeOutcome::Unproved
                     }
                 }

@@ -50,13 +50,13 @@ pub(super) struct Record {
 /// Reason why a segment cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum DecodeError {
-    #[error("it does not begin as a segment does")]
+    #[error("invalid segment header")]
     NotASegment,
-    #[error("it has format {0}, newer than this release understands: upgrade this node")]
+    #[error("format {0} is newer than this release supports: upgrade this node")]
     Newer(u16),
-    #[error("its checksum does not match its contents")]
+    #[error("checksum mismatch")]
     Checksum,
-    #[error("its records cannot be decoded: {0}")]
+    #[error("cannot decode records: {0}")]
     Records(String),
 }
 
@@ -202,7 +202,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(Header, Vec<Record>), DecodeError>
             .key
             .as_ref()
             .try_into()
-            .map_err(|_| DecodeError::Records("a key has not 16 bytes".to_owned()))?;
+            .map_err(|_| DecodeError::Records("a key is not 16 bytes long".to_owned()))?;
         records.push(Record {
             key: u128::from_be_bytes(key),
             revision: wire.revision,

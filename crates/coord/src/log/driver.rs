@@ -112,7 +112,7 @@ impl Drop for Alive {
     fn drop(&mut self) {
         let finished = self.0.core().finished();
         if !finished {
-            self.0.fail(LogFailure::Corrupt("the writer ended before its work did".to_owned()));
+            self.0.fail(LogFailure::Corrupt("the writer exited unexpectedly".to_owned()));
         }
     }
 }
@@ -156,7 +156,7 @@ fn answered(shared: &Shared, sequence: u64, result: Result<(), Refusal>, refusal
         }
         Err(Refusal::Rejected { step, why }) => {
             let path = shared.names.segment(sequence);
-            return shared.fail(LogFailure::Corrupt(format!("step {step} of {path} was refused: {why:?}")));
+            return shared.fail(LogFailure::Corrupt(format!("step {step} of {path} was rejected: {why:?}")));
         }
     };
     if answer == Answer::Deposed {
@@ -179,7 +179,7 @@ async fn resolve(shared: &Shared, doubtful: &[Sealed], refusals: &mut Refusals) 
                 tracing::info!(
                     doubtful = doubtful.len(),
                     landed,
-                    "looked up what a lost connection left open"
+                    "resolved writes left unconfirmed by a lost connection"
                 );
                 let done = shared.core().resolved(landed);
                 Shared::tell(done);
@@ -202,7 +202,7 @@ async fn resolve(shared: &Shared, doubtful: &[Sealed], refusals: &mut Refusals) 
 /// Reacts to a segment that seems too long for ZooKeeper: makes segments smaller, or pauses if that is not possible.
 fn too_large(shared: &Shared, limit: Limit, refusals: &mut Refusals) {
     if shared.core().halve() {
-        tracing::warn!("the task log's segments are made smaller: {limit}");
+        tracing::warn!("reducing the task log segment size: {limit}");
     } else {
         refusals.refused(limit);
         shared.core().refused(limit);
@@ -238,7 +238,11 @@ async fn look_up(shared: &Shared, doubtful: &[Sealed]) -> Result<Found, ReadErro
             None => return Ok(Found::Foreign),
             Some(node) => {
                 let by = codec::decode(&node.data).map(|(header, _)| header);
-                tracing::warn!(path, ?by, "a segment of another writer is where one of this term should be");
+                tracing::warn!(
+                    path,
+                    ?by,
+                    "found a segment from another writer in place of this term's segment"
+                );
                 return Ok(Found::Foreign);
             }
         }
@@ -257,11 +261,11 @@ async fn look_up(shared: &Shared, doubtful: &[Sealed]) -> Result<Found, ReadErro
             };
             if own {
                 let hole = names.segment(expected_tail + 1);
-                Ok(Found::Impossible(format!("{path} stands above a hole at {hole}")))
+                Ok(Found::Impossible(format!("{path} exists, but the earlier segment {hole} is missing")))
             } else {
                 Ok(Found::Foreign)
             }
         }
-        _ => Ok(Found::Impossible(format!("{} was confirmed and is gone", names.segment(expected_tail)))),
+        _ => Ok(Found::Impossible(format!("{} was committed but is missing", names.segment(expected_tail)))),
     }
 }

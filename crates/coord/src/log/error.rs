@@ -11,18 +11,18 @@ pub enum OpenError {
     #[error("invalid log options: {0}")]
     Options(&'static str),
     /// Another leader has been elected, so this node must not write.
-    #[error("another term has begun since this one was elected")]
+    #[error("a newer term has started since this leader was elected")]
     Deposed,
     /// The lease on leadership ended before the log was open.
-    #[error("the term was given up before its log was open")]
+    #[error("the term was abandoned before the task log was opened")]
     LeaseOver,
     /// The ZooKeeper session of the log has ended.
-    #[error("the data session ended while the log was being opened")]
+    #[error("the data session was lost while opening the task log")]
     SessionEnded,
     /// The stored log is damaged. The message says how, and what to do.
     #[error(
-        "the task log at {path} is damaged: {why}. Nothing was changed. Restore the ensemble from a backup, \
-             or give up the tasks: stop every node and delete {path}"
+        "the task log at {path} is corrupt: {why}; nothing was changed. Restore the ensemble from a \
+         backup, or, to discard all tasks, stop every node and delete {path}"
     )]
     Corrupt {
         /// Path of the log.
@@ -31,7 +31,7 @@ pub enum OpenError {
         why: String,
     },
     /// The coordination service refused a request and would refuse it again.
-    #[error("the coordination service refused to open the log at {path}: {why}")]
+    #[error("the coordination service rejected the request to open the task log at {path}: {why}")]
     Refused {
         /// Path of the log.
         path: String,
@@ -39,7 +39,10 @@ pub enum OpenError {
         why: String,
     },
     /// The log could not be opened in time.
-    #[error("the log at {path} was not open within {within:?}: is the ensemble connected and keeping up?")]
+    #[error(
+        "timed out after {within:?} opening the task log at {path}: check that the ensemble is reachable \
+         and not overloaded"
+    )]
     Timeout {
         /// Path of the log.
         path: String,
@@ -62,13 +65,13 @@ pub enum AppendRefused {
         budget_bytes: u64,
     },
     /// Too many bytes are waiting to be written. A later attempt may succeed.
-    #[error("{queued_bytes} bytes already wait to be written to the task log; try again shortly")]
+    #[error("{queued_bytes} bytes are already queued for the task log; try again shortly")]
     QueueFull {
         /// Bytes in the queue.
         queued_bytes: usize,
     },
     /// The changes have to be written together, but are too long for one segment of the log.
-    #[error("{bytes} bytes of changes do not fit into one segment of at most {bytes_max} bytes")]
+    #[error("{bytes} bytes of changes exceed the segment size limit of {bytes_max} bytes")]
     TooLarge {
         /// Encoded length of the changes, in bytes.
         bytes: usize,
@@ -76,7 +79,7 @@ pub enum AppendRefused {
         bytes_max: usize,
     },
     /// The log is stopping or has failed; [`LogHandle::failure`](super::LogHandle::failure) tells which.
-    #[error("the task log takes no more changes")]
+    #[error("the task log no longer accepts changes")]
     Stopped,
 }
 
@@ -84,13 +87,13 @@ pub enum AppendRefused {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommitError {
     /// The changes were not written and never will be, because another leader has been elected.
-    #[error("not written: another term has begun")]
+    #[error("not written: a newer term has started")]
     Deposed,
     /// The changes were not written and never will be, because the log stopped or failed first.
-    #[error("not written: the log stopped first")]
+    #[error("not written: the task log was stopped")]
     Stopped,
     /// The changes may have been written, or may still be. Nobody knows before the log is opened again.
-    #[error("it is not known whether it was written")]
+    #[error("the outcome of the write is unknown")]
     Unknown,
 }
 
@@ -98,16 +101,16 @@ pub enum CommitError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogFailure {
     /// Another leader has been elected.
-    #[error("another term has begun")]
+    #[error("a newer term has started")]
     Deposed,
     /// The lease on leadership ended while changes were waiting to be written.
-    #[error("the term was given up")]
+    #[error("the term was abandoned")]
     LeaseOver,
     /// The ZooKeeper session of the log has ended.
-    #[error("the data session ended")]
+    #[error("the data session was lost")]
     SessionEnded,
     /// The stored log is damaged, or differs from what this process has written.
-    #[error("the log is not what this term wrote: {0}")]
+    #[error("the task log does not match what this term wrote: {0}")]
     Corrupt(String),
 }
 
@@ -115,7 +118,7 @@ pub enum LogFailure {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StopError {
     /// ZooKeeper did not confirm all changes in time. Their [`Commit`](super::Commit)s fail as well.
-    #[error("{segments} segments were not confirmed and {appends} appends not sent within {within:?}")]
+    #[error("timed out after {within:?} with {segments} segments unconfirmed and {appends} appends unsent")]
     Unflushed {
         /// Number of segments that were sent but not confirmed.
         segments: usize,
@@ -125,7 +128,7 @@ pub enum StopError {
         within: Duration,
     },
     /// The log had already failed.
-    #[error("the log had failed: {0}")]
+    #[error("the task log failed: {0}")]
     Failed(LogFailure),
 }
 
@@ -133,7 +136,7 @@ pub enum StopError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
     /// The log has used up its budget in bytes.
-    #[error("no room for a body of {bytes} bytes: the task log uses {used_bytes} of {budget_bytes}")]
+    #[error("no space for a body of {bytes} bytes: the task log uses {used_bytes} of {budget_bytes} bytes")]
     Full {
         /// Size of the payload in bytes.
         bytes: u64,
@@ -143,7 +146,7 @@ pub enum BodyError {
         budget_bytes: u64,
     },
     /// The payload is longer than allowed.
-    #[error("a body of {bytes} bytes is longer than {bytes_max}")]
+    #[error("a body of {bytes} bytes exceeds the limit of {bytes_max} bytes")]
     TooLarge {
         /// Size of the payload in bytes.
         bytes: u64,
@@ -151,24 +154,24 @@ pub enum BodyError {
         bytes_max: u64,
     },
     /// A part of the payload does not exist.
-    #[error("body {0} is not there (any more)")]
+    #[error("body {0} not found")]
     Missing(String),
     /// The stored payload differs from what was written.
-    #[error("body {0} is damaged")]
+    #[error("body {0} is corrupt")]
     Corrupt(String),
     /// Another leader has been elected.
-    #[error("another term has begun")]
+    #[error("a newer term has started")]
     Deposed,
     /// The ZooKeeper session of the log has ended.
-    #[error("the data session ended")]
+    #[error("the data session was lost")]
     SessionEnded,
     /// The operation did not finish in time. Parts that it has written are deleted later.
-    #[error("not done within {0:?}")]
+    #[error("timed out after {0:?}")]
     Timeout(Duration),
     /// A ZooKeeper setting makes the write fail.
     #[error(transparent)]
     Limit(Limit),
     /// ZooKeeper refused the request, and a retry would not help.
-    #[error("the coordination service refused: {0}")]
+    #[error("rejected by the coordination service: {0}")]
     Refused(String),
 }

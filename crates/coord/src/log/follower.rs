@@ -61,9 +61,9 @@ pub(super) enum FollowFailure {
 impl std::fmt::Display for FollowFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Moved => f.write_str("the task log has been cleaned beyond what was read, or was replaced"),
+            Self::Moved => f.write_str("the task log was replaced, or compacted past the last segment read"),
             Self::Corrupt(why) => f.write_str(why),
-            Self::Read(error) => write!(f, "the task log could not be read: {error:?}"),
+            Self::Read(error) => write!(f, "cannot read the task log: {error:?}"),
         }
     }
 }
@@ -160,17 +160,13 @@ impl LogFollower {
                 return Err(FollowFailure::Moved);
             }
             if directory.is_some_and(|node| node.version > 0) {
-                return Err(FollowFailure::Corrupt(
-                    "segments have been written, and all of them are gone".to_owned(),
-                ));
+                return Err(FollowFailure::Corrupt("all previously written segments are missing".to_owned()));
             }
             return Ok(());
         };
         if let Some(pair) = sequences.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
             let missing = names::segment(&self.log, pair[0] + 1);
-            return Err(FollowFailure::Corrupt(format!(
-                "{missing} is missing, and later segments are there"
-            )));
+            return Err(FollowFailure::Corrupt(format!("{missing} is missing, but later segments exist")));
         }
         match self.tail {
             None => self.index = Index::new(first),
@@ -188,7 +184,9 @@ impl LogFollower {
         let oldest = self.tail.map_or(first, |tail| tail.header.oldest);
         if oldest != first {
             let (should, does) = (names::segment(&self.log, oldest), names::segment(&self.log, first));
-            return Err(FollowFailure::Corrupt(format!("it should begin at {should} and begins at {does}")));
+            return Err(FollowFailure::Corrupt(format!(
+                "expected the first segment to be {should}, found {does}"
+            )));
         }
         if !self.index.forget_before(first) {
             return Err(FollowFailure::Moved);
@@ -255,9 +253,12 @@ pub(super) fn states(index: &Index, keys: BTreeSet<u128>) -> Vec<Changed> {
 fn decode(path: &str, sequence: u64, data: &[u8]) -> Result<(Seen, Vec<codec::Record>), FollowFailure> {
     let decoded = codec::decode(data);
     let (header, records) =
-        decoded.map_err(|error| FollowFailure::Corrupt(format!("{path} cannot be read: {error}")))?;
+        decoded.map_err(|error| FollowFailure::Corrupt(format!("cannot read {path}: {error}")))?;
     if header.sequence != sequence {
-        return Err(FollowFailure::Corrupt(format!("{path} says that it is segment {}", header.sequence)));
+        return Err(FollowFailure::Corrupt(format!(
+            "{path} has unexpected sequence number {} in its header",
+            header.sequence
+        )));
     }
     Ok((Seen { header, crc: crc32fast::hash(data) }, records))
 }

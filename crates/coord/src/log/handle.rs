@@ -67,7 +67,7 @@ impl Shared {
         self.failure.send_if_modified(|known| {
             let first = known.is_none();
             if first {
-                tracing::error!(%failure, "the task log ends");
+                tracing::error!(%failure, "the task log has stopped");
                 *known = Some(failure);
             }
             first

@@ -218,7 +218,7 @@ impl TaskLog {
         let shared = Arc::new(Shared::new(core, store, names, opened.opening));
         let mut writer = JoinSet::new();
         // If the task ends by itself, `LogHandle::failure` reports it.
-        writer.spawn(stalls.watch("the writer of its log", driver::run(shared.clone(), linger)));
+        writer.spawn(stalls.watch("task log writer", driver::run(shared.clone(), linger)));
         Ok((TaskLog { shared, writer }, replayed))
     }
 

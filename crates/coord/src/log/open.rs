@@ -76,7 +76,7 @@ pub(super) async fn open(
             match attempt(&**store, names, follower.take()).await {
                 Ok(opened) => return Ok(opened),
                 Err(AttemptError::Stale) => {
-                    tracing::info!(log = names.log, "the task log has moved on: reading again")
+                    tracing::info!(log = names.log, "the task log has changed; reading it again")
                 }
                 Err(AttemptError::Lost) => {}
                 Err(AttemptError::Limit(limit)) => {
@@ -108,7 +108,7 @@ async fn attempt(
                 let why = error.to_string();
                 tracing::info!(
                     why,
-                    "what was read ahead is of no use: reading the task log from its beginning"
+                    "discarding prefetched segments; reading the task log from the beginning"
                 );
                 (whole(store, names).await?, false)
             }
@@ -165,7 +165,10 @@ async fn outranked(store: &dyn Store, names: &Names, latest: u64) -> Result<Open
         return Ok(OpenError::Deposed);
     }
     let (epoch_path, ours) = (&names.epoch_path, names.epoch);
-    let why = format!("it has segments of term {latest}, and {epoch_path} is at {ours}: it was made anew");
+    let why = format!(
+        "the log contains segments from term {latest}, but {epoch_path} is at {ours}, so that znode was \
+         recreated"
+    );
     Ok(OpenError::Corrupt { path: names.log.clone(), why })
 }
 

@@ -56,7 +56,7 @@ impl LogOptions {
     /// Names the option that is out of range, with its limits.
     pub fn check(&self) -> Result<(), &'static str> {
         if !(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&self.segment_bytes_max) {
-            return Err("segment_bytes_max must be 1 KiB to 64 KiB");
+            return Err("segment_bytes_max must be between 1 KiB and 64 KiB");
         }
         if self.in_flight == 0 {
             return Err("in_flight must be at least 1");

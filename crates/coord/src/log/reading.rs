@@ -67,10 +67,10 @@ pub struct Stored {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadLogError {
     /// A call to the coordination service failed.
-    #[error("the task log could not be read")]
+    #[error("cannot read the task log")]
     Call(#[from] CallError),
     /// Segments were deleted faster than they could be read, because the log is being compacted.
-    #[error("the task log at {0} is cleaned faster than it can be read: try again when less is going on")]
+    #[error("the task log at {0} is being compacted faster than it can be read: try again under lower load")]
     Moving(String),
 }
 

@@ -51,7 +51,7 @@ impl Refusals {
             return;
         }
         tracing::error!(
-            "ZooKeeper refuses the task log's next segment, which is tried again in {:?}: {limit}",
+            "ZooKeeper rejected the next task log segment; retrying in {:?}: {limit}",
             self.pause
         );
         self.until = Some(Instant::now() + self.pause);

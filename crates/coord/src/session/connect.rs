@@ -28,7 +28,7 @@ pub(super) async fn open(options: &Options, runtime: &ClientRuntime) -> Result<O
     // A slow name lookup may leave too little time for a session. The next attempt then starts with the names known.
     let within = options.session_timeout.mul_f64(0.8);
     let connect_string = runtime.connect_string(&ensemble, within).await.map_err(|reason| {
-        let reason = reason.unwrap_or_else(|| "no name server answers".to_owned());
+        let reason = reason.unwrap_or_else(|| "no response from any name server".to_owned());
         ConnectError::Names { hosts: hosts.clone(), within: begun.elapsed(), reason }
     })?;
     let left = |of: Duration| of.saturating_sub(begun.elapsed());
@@ -107,7 +107,10 @@ async fn host_session(
         // Dropping the last handle closes the session.
         drop(unwanted);
         let closed = tokio::time::timeout(CLOSE_DEADLINE, terminated(state)).await;
-        tracing::debug!(closed = closed.is_ok(), "a session came when nobody waited for it any more");
+        tracing::debug!(
+            closed = closed.is_ok(),
+            "closing a session that was established after the request was abandoned"
+        );
         return;
     }
     tokio::select! {

@@ -9,7 +9,7 @@ use crate::{Ended, InvalidOptions, SessionId};
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The options are invalid.
-    #[error("the coordination settings are wrong")]
+    #[error("invalid coordination settings")]
     Options(#[from] InvalidOptions),
     /// No thread could be started for the ZooKeeper client.
     #[error("failed to start a thread for the ZooKeeper client")]
@@ -27,8 +27,8 @@ pub enum ConnectError {
     },
     /// No server name could be resolved to an address.
     #[error(
-        "no address of ZooKeeper at {hosts} within {within:?} ({reason}): check coordination.hosts, and this machine's \
-         name resolution with getent hosts NAME"
+        "cannot resolve ZooKeeper at {hosts} within {within:?} ({reason}): check coordination.hosts, \
+         and test name resolution with getent hosts NAME"
     )]
     Names {
         /// The ensemble's connect string.
@@ -40,7 +40,8 @@ pub enum ConnectError {
     },
     /// The ensemble refused the credentials.
     #[error(
-        "ZooKeeper at {hosts} refused the credentials: check the file of coordination.auth_file, which says for example digest:USER:PASSWORD"
+        "ZooKeeper at {hosts} rejected the credentials: check that coordination.auth_file contains \
+         valid credentials, such as digest:USER:PASSWORD"
     )]
     AuthFailed {
         /// The ensemble's connect string.
@@ -49,8 +50,9 @@ pub enum ConnectError {
     /// The servers grant only a short session timeout, which does not exceed the lease margin. No lease could ever be
     /// valid.
     #[error(
-        "ZooKeeper at {hosts} grants a session timeout of {granted:?}, which the lease margin of {margin:?} uses up: \
-         raise its maxSessionTimeout, or set coordination's tick and margin to what it has"
+        "ZooKeeper at {hosts} granted a session timeout of {granted:?}, which does not exceed the \
+         lease margin of {margin:?}: raise maxSessionTimeout on the servers, or set the coordination \
+         tick and margin to match them"
     )]
     TimeoutTooShort {
         /// The ensemble's connect string.
@@ -73,10 +75,10 @@ pub enum ConnectError {
 /// Returns the remedy for an ensemble that does not answer, or whose only server closes connections at once.
 fn unreachable_remedy(closes: bool) -> &'static str {
     if closes {
-        "it closes connections at once. If it is a private keeper, which serves only root and its own user, run taskd as \
-         one of them; otherwise look at the server's log"
+        "the server closes connections immediately; if it is a private keeper, run taskd as root or \
+         as the keeper's user, otherwise check the server's log"
     } else {
-        "check that a quorum of it runs and is reachable from here"
+        "check that a quorum of servers is running and reachable from this machine"
     }
 }
 
@@ -89,7 +91,7 @@ impl ConnectError {
 
 /// The server did not confirm in time that the session is closed. It then ends by its timeout.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("ZooKeeper did not confirm the close of session {session} within {within:?}: it expires by itself")]
+#[error("ZooKeeper did not confirm closing session {session} within {within:?}: the session will expire")]
 pub struct CloseError {
     /// The session that was to be closed.
     pub session: SessionId,
@@ -113,16 +115,16 @@ pub struct CallError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallFailure {
     /// ZooKeeper did not answer within this time.
-    #[error("no answer from ZooKeeper within {0:?}")]
+    #[error("no response from ZooKeeper within {0:?}")]
     Deadline(Duration),
     /// The session has ended.
     #[error("{0}")]
     Ended(Ended),
     /// The node does not exist.
-    #[error("there is no such node")]
+    #[error("the znode does not exist")]
     NoNode,
     /// The node's ACL does not permit the operation.
-    #[error("not permitted: set coordination.auth_file as on the other nodes")]
+    #[error("permission denied: set coordination.auth_file to match the other nodes")]
     NoAuth,
     /// Any other error. If a ZooKeeper setting is the cause ([`Limit`](crate::Limit)), the text names it.
     #[error("{0}")]

@@ -168,11 +168,11 @@ impl Core {
             Ok(value) => Ok(Some(value)),
             Err(CallError { failure: CallFailure::Ended(ended), .. }) => Err(ended),
             Err(error @ CallError { failure: CallFailure::Deadline(_), .. }) => {
-                tracing::debug!(%error, "following: trying again");
+                tracing::debug!(%error, "watch failed; retrying");
                 Ok(None)
             }
             Err(error) => {
-                tracing::warn!(%error, "following: trying again");
+                tracing::warn!(%error, "watch failed; retrying");
                 tokio::time::sleep(RETRY).await;
                 Ok(None)
             }
@@ -183,7 +183,7 @@ impl Core {
         if !self.synced().await? {
             return Ok(None);
         }
-        let answer = self.link.call("follow", &self.path, |client, path| async move {
+        let answer = self.link.call("watch", &self.path, |client, path| async move {
             loop {
                 match client.get_and_watch_data(&path).await {
                     Ok((data, stat, watcher)) => {
@@ -208,7 +208,7 @@ impl Core {
         if !self.synced().await? {
             return Ok(None);
         }
-        let answer = self.link.call("follow the children of", &self.path, |client, path| async move {
+        let answer = self.link.call("watch the children of", &self.path, |client, path| async move {
             loop {
                 match client.get_and_watch_children(&path).await {
                     Ok((mut names, stat, watcher)) => {

@@ -123,8 +123,8 @@ pub(super) fn start(
         closing: closing.clone(),
         release: opened.release.clone(),
     };
-    tasks.spawn(options.stalls.watch("the monitor of its session", monitor.run()));
-    tasks.spawn(options.stalls.watch("the writer of its session", actor::run(link.clone(), queue)));
+    tasks.spawn(options.stalls.watch("session monitor", monitor.run()));
+    tasks.spawn(options.stalls.watch("session writer", actor::run(link.clone(), queue)));
     link
 }
 
@@ -227,7 +227,7 @@ impl Link {
     /// # Cancel safety
     /// Safe.
     pub async fn exists(&self, path: &str) -> Result<Option<Stat>, CallError> {
-        self.call("look at", path, |client, path| async move {
+        self.call("check the existence of", path, |client, path| async move {
             Ok(client.check_stat(&path).await?.map(Stat::from))
         })
         .await
@@ -242,7 +242,7 @@ impl Link {
     /// Safe.
     pub async fn own_ephemerals(&self, root: &str) -> Result<Vec<String>, CallError> {
         let mut paths = self
-            .call("list our ephemerals under", root, |client, path| async move {
+            .call("list this session's ephemeral znodes under", root, |client, path| async move {
                 client.list_ephemerals(&path).await
             })
             .await?;

@@ -141,7 +141,8 @@ impl Drop for Session {
         if let Some(parts) = self.parts.take() {
             tracing::error!(
                 session = %parts.link.session_id(),
-                "a session was dropped: it is abandoned and lives until the process ends; close or abandon it"
+                "a session was dropped without being closed or abandoned; it stays open until the \
+                 process exits"
             );
             parts.abandon();
         }

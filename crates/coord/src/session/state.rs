@@ -48,10 +48,10 @@ pub enum Ended {
     Closed,
     /// On a reconnect, the ZooKeeper client silently opened another session. The ephemeral nodes of the old one are
     /// lost.
-    #[error("the session was replaced by another on reconnect")]
+    #[error("the session was replaced on reconnect")]
     SessionChanged,
     /// The server refused the credentials.
-    #[error("the session's credentials were refused")]
+    #[error("the session's credentials were rejected")]
     AuthFailed,
 }
 
@@ -103,7 +103,7 @@ impl Monitor {
         };
         self.publish(LinkState::Ended(ended));
         if ended != Ended::Closed {
-            tracing::warn!(session = %self.session, %ended, "ZooKeeper session is over");
+            tracing::warn!(session = %self.session, %ended, "ZooKeeper session lost");
             self.slot.take();
             self.release.cancel();
         }
@@ -161,7 +161,7 @@ impl Monitor {
     }
 
     fn publish(&self, state: LinkState) {
-        tracing::debug!(session = %self.session, ?state, "link");
+        tracing::debug!(session = %self.session, ?state, "connection state changed");
         // An abandoned link has ended already, and an ended one never changes again.
         self.state.send_if_modified(|current| {
             let open = current.ended().is_none();
@@ -206,7 +206,7 @@ fn verify(
                 // Without taskd's basic nodes, the session cannot own anything yet.
                 Err(zk::Error::NoNode) => return Ok(()),
                 Err(zk::Error::NoAuth) => {
-                    tracing::warn!(%mark, "not permitted to check whose session this is: check the ACL");
+                    tracing::warn!(%mark, "permission denied while verifying the session ID: check the ACL");
                     return Ok(());
                 }
                 // The quota permits no further node. A new session would own no ephemerals, so one that owns any is the
@@ -219,7 +219,7 @@ fn verify(
                 // The connection is being lost: the client's next state decides.
                 Err(zk::Error::ConnectionLoss) => return std::future::pending().await,
                 Err(error) => {
-                    tracing::warn!(%error, "failed to find out whose session this is; trying again");
+                    tracing::warn!(%error, "failed to verify the session ID; retrying");
                     tokio::time::sleep(RETRY).await;
                 }
             }

@@ -131,7 +131,7 @@ async fn launch(
     busy: &mut Vec<String>,
 ) {
     if request.reply.is_closed() {
-        tracing::debug!(on = request.write.read_back.path(), "a write is forgotten: its caller has given up");
+        tracing::debug!(on = request.write.read_back.path(), "dropping a write abandoned by its caller");
         return;
     }
     link.failpoints().polled("coord.write");
@@ -215,13 +215,13 @@ async fn drive(link: &Link, write: &Write, reply: &Reply) -> Result<Vec<OpResult
                 Ok(WriteOutcome::Done(results)) => {
                     tracing::info!(
                         on = write.read_back.path(),
-                        "a write whose answer was lost had been done"
+                        "the response to a write was lost, but the write was applied"
                     );
                     return Ok(results);
                 }
                 Ok(WriteOutcome::NotDone) => break,
                 Err(error) => {
-                    tracing::warn!(%error, "failed to find out whether a write was done; trying again");
+                    tracing::warn!(%error, "failed to determine whether a write was applied; retrying");
                     tokio::time::sleep(RETRY).await;
                 }
             }
@@ -235,7 +235,7 @@ async fn drive(link: &Link, write: &Write, reply: &Reply) -> Result<Vec<OpResult
         }
         tracing::info!(
             on = write.read_back.path(),
-            "a write whose answer was lost had not been done: once more"
+            "the response to a write was lost, and the write was not applied; retrying"
         );
     }
 }
@@ -263,7 +263,7 @@ async fn undo(link: &Link, results: Vec<OpResult>) {
         loop {
             match delete_own(link, &path).await {
                 Ok(deleted) => {
-                    tracing::warn!(%path, deleted, "a write was done after its caller had given up: it is undone");
+                    tracing::warn!(%path, deleted, "undid a write that was applied after its caller abandoned it");
                     break;
                 }
                 Err(Refusal::Ended) => return,

@@ -167,7 +167,7 @@ pub enum OpResult {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
     /// ZooKeeper refused the write, and none of its ops was done.
-    #[error("the write was refused: its step {op} failed because {reason}")]
+    #[error("the write was rejected: step {op} failed because {reason}")]
     Rejected {
         /// Index of the failed op, from 0.
         op: usize,
@@ -176,11 +176,11 @@ pub enum WriteError {
     },
     /// The time limit has passed, and nobody knows yet whether the write was done. It may still be done later;
     /// [`Write::undo`] says what happens then.
-    #[error("the outcome of the write is not known: ZooKeeper did not answer in time")]
+    #[error("the outcome of the write is unknown: ZooKeeper did not respond in time")]
     Unknown,
     /// The session ended before the outcome was known. If the write was done, its ephemeral nodes have ended with the
     /// session.
-    #[error("the outcome of the write is not known: {0}")]
+    #[error("the outcome of the write is unknown: {0}")]
     Ended(Ended),
 }
 
@@ -188,22 +188,22 @@ pub enum WriteError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
     /// The node to create exists already.
-    #[error("the node exists already")]
+    #[error("the znode already exists")]
     NodeExists,
     /// The node, or the parent of the node to create, does not exist.
-    #[error("there is no such node")]
+    #[error("the znode does not exist")]
     NoNode,
     /// The node does not have the required version.
-    #[error("the node has another version")]
+    #[error("the znode version does not match")]
     BadVersion,
     /// The node to delete has children.
-    #[error("the node has children")]
+    #[error("the znode has children")]
     NotEmpty,
     /// The node's access control list does not permit the write.
-    #[error("it is not permitted (set coordination.auth_file as on the other nodes)")]
+    #[error("permission was denied (set coordination.auth_file to match the other nodes)")]
     NoAuth,
     /// The write is larger than ZooKeeper accepts in one request.
-    #[error("it is larger than ZooKeeper's limit for one request")]
+    #[error("the request exceeds ZooKeeper's size limit")]
     TooLarge,
     /// Any other error. If a ZooKeeper setting is the cause ([`Limit`](crate::Limit)), the text names it.
     #[error("{0}")]
@@ -241,7 +241,7 @@ impl Drop for Done {
         let Some(unwanted) = self.unwanted.take() else { return };
         // A closed queue means that the session has ended, which deletes the ephemeral nodes.
         if let Err(TrySendError::Full(results)) = unwanted.try_send(std::mem::take(&mut self.results)) {
-            tracing::error!(?results, "too many writes to undo at once: these stay until the session ends");
+            tracing::error!(?results, "too many writes to undo; these remain until the session is closed");
         }
     }
 }

@@ -111,7 +111,7 @@ async fn what_is_gone_ends_one_hold_and_the_others_go_on() {
     let delete = Op::Delete { path: "/test/a-holder".into(), version: None };
     let deleted = BootClock.now();
     write(&other, vec![delete], "/test/a-holder").await;
-    assert_eq!(lost(&a).await, "/test/a-holder is not ours any more");
+    assert_eq!(lost(&a).await, "/test/a-holder is no longer owned by this node");
     let noticed = BootClock.now();
     assert!(noticed.since(deleted) < timing(&link).term(), "by a probe, not by a lapse");
     let sent = commit(&group).await;
@@ -132,13 +132,13 @@ async fn what_is_gone_ends_one_hold_and_the_others_go_on() {
         "/test/none",
     )
     .await;
-    assert_eq!(lost(&b).await, "/test/b-term is not ours any more");
+    assert_eq!(lost(&b).await, "/test/b-term is no longer owned by this node");
     commit(&group).await;
     assert!(c.flag.holds());
 
     group.stop().await;
     assert!(!c.flag.holds());
-    assert_eq!(lost(&c).await, "it was given up");
+    assert_eq!(lost(&c).await, "the lease was released");
     session.close(SOON).await.unwrap();
     witness.close(SOON).await.unwrap();
 }
@@ -202,7 +202,7 @@ async fn a_hold_that_is_dropped_is_not_checked_any_more() {
     .await;
     assert!(probes(&link).await > version);
     let lost = states.wait_for(|state| matches!(state, LeaseState::Lost { .. })).await.unwrap().clone();
-    assert_eq!(lost, LeaseState::Lost { reason: "it was given up".into() });
+    assert_eq!(lost, LeaseState::Lost { reason: "the lease was released".into() });
     // Without its owner nothing is held.
     let flag = b.flag.clone();
     drop(group);

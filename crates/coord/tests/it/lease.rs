@@ -106,7 +106,7 @@ async fn it_is_lost_when_the_authority_is_gone() {
     witness.link().write(delete, SOON).await.unwrap();
     let lost = state(&lease, "lost", |state| matches!(state, LeaseState::Lost { .. })).await;
     assert!(BootClock.now().since(deleted) < timing(&link).term(), "noticed by a probe, not by a lapse");
-    assert_eq!(lost, LeaseState::Lost { reason: "/test/leader is not ours any more".into() });
+    assert_eq!(lost, LeaseState::Lost { reason: "/test/leader is no longer owned by this node".into() });
     assert!(!flag.holds());
     session.close(SOON).await.unwrap();
     witness.close(SOON).await.unwrap();

@@ -97,8 +97,10 @@ async fn nobody_there() {
     let proxy = Proxy::start("127.0.0.1:1").await;
     let runtime = ClientRuntime::start().unwrap();
     // The proxy takes connections and closes them, as a private keeper does.
-    let rows =
-        [(proxy.hosts(), "run taskd as one of them"), ("127.0.0.1:1".to_owned(), "check that a quorum")];
+    let rows = [
+        (proxy.hosts(), "run taskd as root or as the keeper's user"),
+        ("127.0.0.1:1".to_owned(), "check that a quorum"),
+    ];
     for (hosts, remedy) in rows {
         let started = Instant::now();
         let error =

@@ -68,7 +68,7 @@ impl Core {
         match self.state.search_containers(&self.containers.behind, unused_since_ms, LOOKED_AT_MAX) {
             Search::Found(path) => {
                 if let Some(written) = self.state.delete_container(&path, now.wall_ms) {
-                    debug!(path, "deleted a container without children");
+                    debug!(path, "deleted an empty container znode");
                     self.fire(&written.changes, out);
                     out.txns.push(written.txn);
                 }

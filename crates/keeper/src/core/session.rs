@@ -29,7 +29,7 @@ impl Core {
             debug!(
                 seen = request.last_zxid_seen,
                 ours = self.state.last_zxid(),
-                "refused a client that is ahead"
+                "rejected a client that has seen a newer zxid than this server"
             );
             return self.refuse(conn, out);
         }
@@ -116,7 +116,7 @@ impl Core {
     /// Ends a session that has timed out. Its connection is closed first, so that the client gets no watch events for the
     /// deleted ephemeral znodes.
     pub(super) fn expire(&mut self, session: i64, now: Now, out: &mut Output) {
-        debug!(session = format!("{session:#x}"), "a session expired");
+        debug!(session = format!("{session:#x}"), "session expired");
         if let Some(conn) = self.attached.get(&session).copied() {
             self.close(conn, out);
         }

@@ -80,20 +80,20 @@ impl Admission {
             Ok(Opener::Elsewhere) => Some((stream, peer)),
             Ok(Opener::User(user)) => {
                 if let Some(suppressed) = self.refused.due(now) {
-                    warn!(user, %peer, suppressed, "refused a connection: only root and the keeper's own user may connect");
+                    warn!(user, %peer, suppressed, "rejected a connection: only root and the keeper's user may connect");
                 }
                 None
             }
             // Also whoever only looks whether the port is open.
             Ok(Opener::Unknown) => {
                 if let Some(suppressed) = self.gone.due(now) {
-                    info!(%peer, suppressed, "refused a connection: it was closed before its user was known");
+                    info!(%peer, suppressed, "rejected a connection: it was closed before its user could be identified");
                 }
                 None
             }
             Err(error) => {
                 if let Some(suppressed) = self.refused.due(now) {
-                    warn!(%error, %peer, suppressed, "refused a connection: the kernel does not say whose it is");
+                    warn!(%error, %peer, suppressed, "rejected a connection: cannot identify the connecting user");
                 }
                 None
             }

@@ -175,7 +175,7 @@ impl Connections {
             self.rejected += 1;
             if let Some(suppressed) = self.refused.due(now.monotonic) {
                 let max = self.options.connections_max;
-                warn!(%peer, max, suppressed, "refused a connection: as many as connections_max are open");
+                warn!(%peer, max, suppressed, "rejected a connection: connections_max reached");
             }
             return None;
         }
@@ -253,7 +253,7 @@ impl Connections {
             self.buffered_bytes -= connection.cut();
             self.warn_closed(
                 conn,
-                "all connections together held too many unsent and half-received bytes, it the most",
+                "the total buffer limit was exceeded, and this connection buffered the most data",
             );
         }
     }
@@ -286,7 +286,7 @@ impl Connections {
                 usize::try_from(announced).ok().filter(|length| *length <= self.options.frame_bytes_max)
             else {
                 connection.phase = Phase::Cut;
-                self.warn_closed(conn, "it announced a request of an impossible length");
+                self.warn_closed(conn, "invalid request length");
                 break Progress::Blocked;
             };
             if input.len() < 4 + length {
@@ -440,7 +440,7 @@ impl Connections {
                 connection.phase = Phase::Cut;
                 if let Some(suppressed) = self.cut.due(now) {
                     let peer = connection.peer;
-                    warn!(%peer, bytes, suppressed, "closed a connection: its client does not read its replies");
+                    warn!(%peer, bytes, suppressed, "closed a connection: the client is not reading its responses");
                 }
             }
             connection.wake();
@@ -527,8 +527,12 @@ impl Connections {
                 connection.wake();
                 if let Some(suppressed) = self.cut.due(now) {
                     let peer = connection.peer;
-                    let what = if silent { "sent no request in time" } else { "took no bytes in time" };
-                    warn!(%peer, suppressed, "closed a connection: its client {what}");
+                    let what = if silent {
+                        "did not send a request in time"
+                    } else {
+                        "did not read its responses in time"
+                    };
+                    warn!(%peer, suppressed, "closed a connection: the client {what}");
                 }
             }
         }
@@ -552,7 +556,7 @@ impl Connections {
     fn answer_command(&mut self, conn: ConnId, command: AdminCommand) {
         let answer = admin_commands::answer(self, conn, command);
         let Some(connection) = self.by_id.get_mut(&conn) else { return };
-        debug!(peer = %connection.peer, ?command, "answers a four-letter word");
+        debug!(peer = %connection.peer, ?command, "responding to a four-letter word");
         connection.greeted = true;
         connection.phase = Phase::Closing;
         connection.outbox.push(answer.as_bytes());

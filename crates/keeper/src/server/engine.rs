@@ -64,7 +64,7 @@ pub(super) fn run(setup: Setup, end: &watch::Sender<Option<Ended>>) {
     let ended = catch_unwind(AssertUnwindSafe(|| serve(setup)))
         .unwrap_or_else(|panic| Ended::Failed(panicked(&*panic)));
     if let Ended::Failed(failure) = &ended {
-        error!(error = failure as &dyn std::error::Error, "the keeper failed and has closed its connections");
+        error!(error = failure as &dyn std::error::Error, "the keeper failed and closed its connections");
         // Keeps a log thread that is still running from writing anything more.
         control.end(Ending::Abort);
     }
@@ -143,7 +143,7 @@ impl Engine {
                 connections_max,
                 wanted = options.connections_max,
                 descriptors,
-                "takes fewer connections than it was set up for: more open files are not allowed"
+                "reducing the maximum number of connections to fit the open file limit"
             );
             options.connections_max = connections_max;
         }
@@ -160,19 +160,17 @@ impl Engine {
                 sessions = state.sessions().count(),
                 zxid = %format_args!("{:#x}", state.last_zxid()),
                 replayed = store.recovery().txns_replayed,
-                "the keeper serves ZooKeeper's protocol: one machine, not highly available"
+                "keeper started (ZooKeeper protocol, single machine, not highly available)"
             );
             if options.private {
-                info!(
-                    user = access::own_user(),
-                    "private: of this machine's users, only root and this one may connect"
-                );
+                info!(user = access::own_user(), "private mode: only root and this local user may connect");
             }
             if let Some(torn) = &store.recovery().torn {
                 warn!(
                     path = %torn.path.display(),
                     bytes = torn.bytes,
-                    "took off the end of the log what is half-written; if a crash left it so, nobody had been told of it"
+                    "truncated an incomplete record at the end of the log; if a crash caused this, \
+                     the record was never acknowledged"
                 );
             }
             let (log, reports) =
@@ -336,7 +334,7 @@ impl Engine {
         match timeout(within, polite).await {
             Ok(Ok(true)) => {
                 self.log.join();
-                info!("the keeper has stopped");
+                info!("keeper stopped");
                 Ended::Stopped
             }
             Ok(Ok(false)) => self.abort().await,
@@ -345,7 +343,7 @@ impl Engine {
                 Ended::Failed(failure)
             }
             Err(_) => {
-                warn!(?within, "the keeper did not stop in time and is cut off");
+                warn!(?within, "the keeper did not stop in time and was aborted");
                 self.control.end(Ending::Abort);
                 match self.abort().await {
                     Ended::CutOff { hangs: true } => Ended::CutOff { hangs: true },
@@ -433,7 +431,7 @@ impl Disk {
                 }
                 Some(Report::Failed(error)) => return Err(Failure::Disk(Arc::new(error))),
                 Some(Report::Closed) => return Ok(()),
-                None => return Err(Failure::Panicked("its log thread has ended".to_owned())),
+                None => return Err(Failure::Panicked("the log thread exited".to_owned())),
             }
         }
     }
@@ -452,7 +450,7 @@ fn disk_ended(ended: Option<Result<Result<(), Failure>, JoinError>>) -> Failure 
     match ended {
         Some(Ok(Err(failure))) => failure,
         Some(Err(error)) if error.is_panic() => panicked(&*error.into_panic()),
-        Some(Ok(Ok(())) | Err(_)) | None => Failure::Panicked("its log was closed".to_owned()),
+        Some(Ok(Ok(())) | Err(_)) | None => Failure::Panicked("the log was closed".to_owned()),
     }
 }
 
@@ -473,7 +471,7 @@ fn task_ended(ended: Result<(), JoinError>) -> Result<(), Failure> {
 fn panicked(panic: &(dyn Any + Send)) -> Failure {
     let message = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let message = message.or_else(|| panic.downcast_ref::<String>().cloned());
-    Failure::Panicked(message.unwrap_or_else(|| "without a message".to_owned()))
+    Failure::Panicked(message.unwrap_or_else(|| "no message".to_owned()))
 }
 
 fn store_options(options: &Options) -> store::Options {

@@ -11,7 +11,7 @@ use super::InvalidOptions;
 #[non_exhaustive]
 pub enum StartError {
     /// An option is out of range.
-    #[error("the keeper's options are not valid: {0}")]
+    #[error("invalid keeper options: {0}")]
     Options(InvalidOptions),
     /// The data directory cannot be opened. The source error says what to do about it.
     #[error("failed to open the keeper's data")]
@@ -29,7 +29,7 @@ pub enum StartError {
     #[error("failed to start the keeper's threads")]
     Thread(#[source] io::Error),
     /// The server ended while it was starting.
-    #[error("the keeper ended while it was starting")]
+    #[error("the keeper exited during startup")]
     Ended(#[source] Failure),
 }
 
@@ -39,7 +39,7 @@ pub enum StartError {
 pub enum Failure {
     /// A write or sync of the log failed. Transactions that were not acknowledged may be lost. The sync is not retried,
     /// because after a failed fdatasync the next one can report success without having written anything.
-    #[error("the keeper's disk failed: writing its log is final when it fails")]
+    #[error("the keeper cannot continue after failing to write its log")]
     Disk(#[source] Arc<io::Error>),
     /// A thread panicked, with this message.
     #[error("the keeper panicked: {0}")]
@@ -55,9 +55,9 @@ pub enum Failure {
 #[non_exhaustive]
 pub enum StopError {
     /// The server had failed before it was asked to stop.
-    #[error("the keeper had ended before it was stopped")]
+    #[error("the keeper had already exited")]
     Ended(#[source] Failure),
     /// The stop took longer than `stop_timeout`, and the server was aborted. Acknowledged writes are on disk.
-    #[error("the keeper did not stop in time and was cut off")]
+    #[error("the keeper did not stop in time and was aborted")]
     TooSlow,
 }

@@ -131,7 +131,7 @@ impl Running {
             Ok(Some(ended)) => ended.clone(),
             // The thread reports its outcome in every case, panics included.
             Ok(None) | Err(_) => {
-                Ended::Failed(Failure::Panicked("its thread ended without a word".to_owned()))
+                Ended::Failed(Failure::Panicked("the thread exited without a result".to_owned()))
             }
         }
     }
@@ -140,7 +140,7 @@ impl Running {
     async fn join(&mut self) -> Ended {
         let ended = self.ended().await;
         if matches!(ended, Ended::CutOff { hangs: true }) {
-            warn!("the keeper's log thread hangs in the disk; it ends when the disk answers");
+            warn!("the keeper's log thread is blocked on disk I/O; it will exit when the disk responds");
             self.thread.take();
         }
         if let Some(thread) = self.thread.take() {

@@ -235,11 +235,11 @@ impl Writer {
         }
         let zxid = image.last_zxid();
         let Some(job) = self.store.begin_snapshot(image)? else { return Ok(()) };
-        info!(zxid = %format_args!("{zxid:#x}"), "writes a snapshot");
+        info!(zxid = %format_args!("{zxid:#x}"), "writing a snapshot");
         match (self.start_snapshot)(job, done) {
             Ok(thread) => self.snapshot = Some(thread),
             Err(error) => {
-                error!(%error, "failed to start the thread that writes snapshots");
+                error!(%error, "failed to start the snapshot thread");
                 self.store.lost_snapshot();
             }
         }

@@ -166,17 +166,18 @@ impl Options {
 #[non_exhaustive]
 pub enum InvalidOptions {
     /// The named option is 0.
-    #[error("{0} must be more than 0")]
+    #[error("{0} must be greater than 0")]
     Zero(&'static str),
     /// The path of the data directory is empty.
-    #[error("the data directory must be named")]
+    #[error("a data directory is required")]
     NoDataDir,
     /// The tick is shorter than 1 ms or longer than 1 h.
     #[error("the tick must be between 1 ms and 1 h, not {0:?}")]
     Tick(Duration),
     /// A session timeout is out of range, or the shortest exceeds the longest.
     #[error(
-        "session timeouts must be between 1 ms and 24 days, the smallest ({min:?}) no longer than the largest ({max:?})"
+        "session timeouts must be between 1 ms and 24 days, and the minimum ({min:?}) must not exceed \
+         the maximum ({max:?})"
     )]
     SessionTimeouts {
         /// The shortest session timeout.
@@ -185,12 +186,10 @@ pub enum InvalidOptions {
         max: Duration,
     },
     /// `frame_bytes_max` is not between 1 KiB and 64 MiB.
-    #[error("the largest request must be between 1 KiB and 64 MiB, not {0} bytes")]
+    #[error("the maximum request size must be between 1 KiB and 64 MiB, not {0} bytes")]
     FrameBytes(usize),
     /// The limits on unsent bytes are not in ascending order.
-    #[error(
-        "the bounds of unsent bytes must not shrink: reply_bytes_pause <= reply_bytes_max <= buffered_bytes_max"
-    )]
+    #[error("the buffer limits must satisfy reply_bytes_pause <= reply_bytes_max <= buffered_bytes_max")]
     ReplyBytes,
 }
 
@@ -216,8 +215,8 @@ mod tests {
         check(|options| options.containers_per_minute_max = 0, "containers_per_minute_max");
         check(|options| options.snapshot_every_bytes = 0, "snapshot_every_bytes");
         check(|options| options.data_dir = PathBuf::new(), "data directory");
-        check(|options| options.session_timeout_min = Some(Duration::from_secs(41)), "no longer than");
+        check(|options| options.session_timeout_min = Some(Duration::from_secs(41)), "must not exceed");
         check(|options| options.frame_bytes_max = 100, "1 KiB");
-        check(|options| options.reply_bytes_max = 1, "must not shrink");
+        check(|options| options.reply_bytes_max = 1, "buffer limits");
     }
 }

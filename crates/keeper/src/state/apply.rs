@@ -10,7 +10,7 @@ use super::{Change, ChangeKind, Edit, NodeKind, Session, State, Txn, TxnBody, pa
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     /// A transaction is missing or repeated.
-    #[error("transaction {found:#x} follows {last:#x}")]
+    #[error("transaction {found:#x} is out of sequence after {last:#x}")]
     OutOfOrder {
         /// Zxid of the last transaction that was replayed.
         last: i64,
@@ -18,7 +18,7 @@ pub enum ReplayError {
         found: i64,
     },
     /// The transaction changes a missing znode, or creates an existing one.
-    #[error("transaction {zxid:#x} cannot be applied to {path:?}: {what}")]
+    #[error("cannot apply transaction {zxid:#x} to {path:?}: {what}")]
     Contradiction {
         /// Zxid of the transaction.
         zxid: i64,
@@ -136,7 +136,7 @@ impl State {
             Edit::Create { path, .. } => self.parent_of(path, false),
             Edit::Delete { path } => self.parent_of(path, true),
             Edit::SetData { path, .. } | Edit::SetAcl { path, .. } => {
-                self.tree.find(path).ok_or("there is no such znode")
+                self.tree.find(path).ok_or("the znode does not exist")
             }
         }
     }
@@ -145,14 +145,14 @@ impl State {
     /// otherwise it must be free, so that a znode can be created.
     fn parent_of(&self, path: &str, there: bool) -> Result<Slot, &'static str> {
         let is_valid = path != "/" && path::is_valid(path);
-        let (parent, name) = path::split(path).filter(|_| is_valid).ok_or("no znode can be there")?;
-        let parent = self.tree.find(parent).ok_or("it has no parent")?;
+        let (parent, name) = path::split(path).filter(|_| is_valid).ok_or("invalid znode path")?;
+        let parent = self.tree.find(parent).ok_or("the parent does not exist")?;
         let child = self.tree.child(parent, name);
         match child {
-            None if self.tree.node(parent).owner.as_session().is_some() => Err("its parent is ephemeral"),
-            None if there => Err("there is no such znode"),
-            Some(_) if !there => Err("it is there already"),
-            Some(child) if self.tree.node(child).children.is_some() => Err("it has children"),
+            None if self.tree.node(parent).owner.as_session().is_some() => Err("the parent is ephemeral"),
+            None if there => Err("the znode does not exist"),
+            Some(_) if !there => Err("the znode already exists"),
+            Some(child) if self.tree.node(child).children.is_some() => Err("the znode has children"),
             _ => Ok(parent),
         }
     }

@@ -16,7 +16,7 @@ pub(super) enum ReadError {
 impl From<io::Error> for ReadError {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::UnexpectedEof => Self::Corrupt("it ends early"),
+            io::ErrorKind::UnexpectedEof => Self::Corrupt("unexpected end of data"),
             _ => Self::Io(error),
         }
     }
@@ -129,7 +129,7 @@ impl<R: Read> Reader<R> {
                 return Ok((number, byte == 0 && shift > 0));
             }
         }
-        Err(ReadError::Corrupt("a number is too large"))
+        Err(ReadError::Corrupt("number out of range"))
     }
 
     pub(super) fn signed(&mut self) -> Result<i64, ReadError> {
@@ -148,7 +148,7 @@ impl<R: Read> Reader<R> {
 
     pub(super) fn int_marked(&mut self) -> Result<(i32, bool), ReadError> {
         let (number, mark) = self.marked()?;
-        let number = i32::try_from(number).map_err(|_| ReadError::Corrupt("a number is too large"))?;
+        let number = i32::try_from(number).map_err(|_| ReadError::Corrupt("number out of range"))?;
         Ok((number, mark))
     }
 
@@ -158,7 +158,7 @@ impl<R: Read> Reader<R> {
     }
 
     pub(super) fn string(&mut self) -> Result<String, ReadError> {
-        String::from_utf8(self.bytes()?).map_err(|_| ReadError::Corrupt("a string is not UTF-8"))
+        String::from_utf8(self.bytes()?).map_err(|_| ReadError::Corrupt("invalid UTF-8 in a string"))
     }
 
     pub(super) fn nullable(&mut self) -> Result<Option<Vec<u8>>, ReadError> {
@@ -182,7 +182,7 @@ impl<R: Read> Reader<R> {
         const TRUSTED: u64 = 4096;
         let mut bytes = Vec::with_capacity(usize::try_from(len.min(TRUSTED)).unwrap_or(0));
         let read = self.0.by_ref().take(len).read_to_end(&mut bytes)?;
-        if read as u64 == len { Ok(bytes) } else { Err(ReadError::Corrupt("it ends early")) }
+        if read as u64 == len { Ok(bytes) } else { Err(ReadError::Corrupt("unexpected end of data")) }
     }
 }
 
@@ -242,10 +242,7 @@ mod tests {
     fn a_length_beyond_the_end_is_an_error() {
         let mut writer = Writer(Vec::new());
         writer.unsigned(u64::MAX).unwrap();
-        assert!(matches!(Reader(&writer.0[..]).bytes(), Err(ReadError::Corrupt("it ends early"))));
-        assert!(matches!(
-            Reader(&[0xff; 11][..]).unsigned(),
-            Err(ReadError::Corrupt("a number is too large"))
-        ));
+        assert!(matches!(Reader(&writer.0[..]).bytes(), Err(ReadError::Corrupt("unexpected end of data"))));
+        assert!(matches!(Reader(&[0xff; 11][..]).unsigned(), Err(ReadError::Corrupt("number out of range"))));
     }
 }

@@ -35,21 +35,22 @@ const SET_ACL: u8 = 5;
 pub enum TxnError {
     /// The transaction was written by a later version of the program.
     #[error(
-        "a transaction of format {found}, of which this version knows {VERSION}: it was written by a later one"
+        "transaction format {found} was written by a newer release; this release supports format \
+         {VERSION}"
     )]
     Version {
         /// Format version of the transaction.
         found: u8,
     },
     /// The bytes are not a valid transaction.
-    #[error("a corrupt transaction: {0}")]
+    #[error("corrupt transaction: {0}")]
     Corrupt(&'static str),
 }
 
 impl From<ReadError> for TxnError {
     fn from(error: ReadError) -> Self {
         match error {
-            ReadError::Io(_) => Self::Corrupt("it cannot be read"),
+            ReadError::Io(_) => Self::Corrupt("read error"),
             ReadError::Corrupt(what) => Self::Corrupt(what),
         }
     }
@@ -110,7 +111,7 @@ impl Txn {
             cxid: input.int()?,
             body: read_body(&mut input)?,
         };
-        if input.0.is_empty() { Ok(txn) } else { Err(TxnError::Corrupt("something follows it")) }
+        if input.0.is_empty() { Ok(txn) } else { Err(TxnError::Corrupt("trailing data")) }
     }
 }
 
@@ -153,7 +154,7 @@ fn read_body(input: &mut Reader<&[u8]>) -> Result<TxnBody, ReadError> {
             Ok(TxnBody::CloseSession { paths })
         }
         ERROR => {
-            let code = Code::try_from(input.int()?).map_err(|_| ReadError::Corrupt("an unknown error"))?;
+            let code = Code::try_from(input.int()?).map_err(|_| ReadError::Corrupt("unknown error code"))?;
             Ok(TxnBody::Error { code })
         }
         EDITS => {
@@ -163,7 +164,7 @@ fn read_body(input: &mut Reader<&[u8]>) -> Result<TxnBody, ReadError> {
             }
             Ok(TxnBody::Edits(edits))
         }
-        _ => Err(ReadError::Corrupt("an unknown kind of transaction")),
+        _ => Err(ReadError::Corrupt("unknown transaction type")),
     }
 }
 
@@ -187,6 +188,6 @@ fn read_edit(input: &mut Reader<&[u8]>) -> Result<Edit, ReadError> {
             Ok(Edit::SetData { path, data: input.nullable()?.map(Bytes::from), version: input.int()? })
         }
         SET_ACL => Ok(Edit::SetAcl { path, acl: input.acl()?, version: input.int()? }),
-        _ => Err(ReadError::Corrupt("an unknown kind of edit")),
+        _ => Err(ReadError::Corrupt("unknown edit type")),
     }
 }

@@ -33,21 +33,19 @@ const VERSION: u8 = 1;
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
     /// An IO operation failed.
-    #[error("cannot be read")]
+    #[error("cannot read the image")]
     Io(#[source] io::Error),
     /// The data does not begin like an image.
-    #[error("it is no image of a keeper's state")]
+    #[error("not a keeper state image")]
     NoImage,
     /// The image was written by a later version of the program.
-    #[error(
-        "an image of format {found}, of which this version knows {VERSION}: it was written by a later one"
-    )]
+    #[error("image format {found} was written by a newer release; this release supports format {VERSION}")]
     Version {
         /// Format version of the image.
         found: u8,
     },
     /// The data begins like an image, but is malformed.
-    #[error("a corrupt image: {0}")]
+    #[error("corrupt image: {0}")]
     Corrupt(&'static str),
 }
 
@@ -105,7 +103,7 @@ impl State {
         }
         let tree = read_tree(&mut input)?;
         if input.array()? != *END {
-            return Err(ImageError::Corrupt("it does not end where it should"));
+            return Err(ImageError::Corrupt("missing end marker"));
         }
         Ok(Self { tree, sessions, last_zxid })
     }
@@ -231,17 +229,17 @@ fn read_tree(input: &mut Reader<impl Read>) -> Result<Tree, ReadError> {
         let (name, node, children_left) = read_node(&mut acls, input)?;
         // This also refuses an empty first name.
         if name <= parent.last_name {
-            return Err(ReadError::Corrupt("names are not in order"));
+            return Err(ReadError::Corrupt("znode names are not sorted"));
         }
         path.truncate(parent.path_len);
         path.push('/');
         path.push_str(&name);
         if name.contains('/') || !path::is_valid(&path[parent.path_len..]) {
-            return Err(ReadError::Corrupt("a name that no znode can have"));
+            return Err(ReadError::Corrupt("invalid znode name"));
         }
         parent.last_name = name;
         if node.owner.as_session().is_some() && children_left > 0 {
-            return Err(ReadError::Corrupt("an ephemeral with children"));
+            return Err(ReadError::Corrupt("an ephemeral znode has children"));
         }
         let slot = tree.add(parent.slot, &path, node);
         if children_left > 0 {
@@ -265,7 +263,7 @@ fn read_node(
         }
         number => {
             let index = usize::try_from(number - 1).unwrap_or(usize::MAX);
-            acls.get(index).ok_or(ReadError::Corrupt("an ACL that was not written"))?.clone()
+            acls.get(index).ok_or(ReadError::Corrupt("reference to an undefined ACL"))?.clone()
         }
     };
     let node = Node {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 pub enum OpenError {
     /// Another server uses the directory.
     #[error(
-        "the data directory {} is in use by process {pid}: stop that server or give this one a directory of its own",
+        "the data directory {} is in use by process {pid}: stop that server, or use a different directory",
         dir.display()
     )]
     Locked {
@@ -32,7 +32,7 @@ pub enum OpenError {
     },
 
     /// The content of a file was changed after it had been written.
-    #[error("{} is damaged at offset {offset}: {problem}; {remedy}", path.display())]
+    #[error("{} is corrupt at offset {offset}: {problem}; {remedy}", path.display())]
     Damaged {
         /// The damaged file.
         path: PathBuf,
@@ -45,7 +45,7 @@ pub enum OpenError {
     },
 
     /// A file does not exist, although other files show that it must have existed.
-    #[error("{} is missing: {problem}; put it back, or restore the whole data directory from a backup", path.display())]
+    #[error("{} is missing: {problem}; restore the file, or restore the whole data directory from a backup", path.display())]
     Missing {
         /// The missing file.
         path: PathBuf,
@@ -55,7 +55,8 @@ pub enum OpenError {
 
     /// A file has a format version that this program does not read.
     #[error(
-        "{} has format version {found}, and this program reads version {supported}: start the version that wrote it",
+        "{} has format version {found}, but this release supports version {supported}: run the \
+         release that wrote it",
         path.display()
     )]
     Version {

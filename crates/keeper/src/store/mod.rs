@@ -172,7 +172,7 @@ impl Store {
     /// When another server uses the directory, an operation of the file system fails, or the files are damaged. The [module
     /// documentation](self) says how damage differs from the traces of a crash.
     pub fn open(dir: &Path, options: Options) -> Result<(Self, State), OpenError> {
-        let disk = RealDisk::new(dir).map_err(OpenError::io("make the data directory", dir))?;
+        let disk = RealDisk::new(dir).map_err(OpenError::io("create the data directory", dir))?;
         let lock = Lock::take(dir)?;
         Self::open_on(Arc::new(disk), Some(Arc::new(lock)), options)
     }
@@ -230,7 +230,7 @@ impl Store {
             let mut last = store.last;
             for txn in txns {
                 if txn.zxid <= last {
-                    let message = format!("transaction {:#x} after {last:#x}", txn.zxid);
+                    let message = format!("transaction {:#x} is out of sequence after {last:#x}", txn.zxid);
                     return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
                 }
                 record::push(&mut store.buffer, Kind::Txn, txn.zxid, last, store.synced, |out| {
@@ -289,11 +289,11 @@ impl Store {
         self.run_or_fail("rotate", |store| {
             let wrong = |message| Err(io::Error::new(io::ErrorKind::InvalidInput, message));
             if store.snapshot_running {
-                return wrong("a snapshot is being written already".to_owned());
+                return wrong("a snapshot is already in progress".to_owned());
             }
             if image.last_zxid() != store.last {
                 return wrong(format!(
-                    "an image of {:#x} when the log is at {:#x}",
+                    "the image is at {:#x}, but the log is at {:#x}",
                     image.last_zxid(),
                     store.last
                 ));
@@ -306,7 +306,8 @@ impl Store {
             {
                 tracing::warn!(
                     zxid = store.last, %error,
-                    "failed to begin a new segment of the log; it goes on in the one it has, and the next snapshot is tried in its time"
+                    "failed to start a new log segment; continuing in the current segment until the \
+                     next snapshot"
                 );
                 return Ok(None);
             }
@@ -355,13 +356,13 @@ impl Store {
             Ok(bytes) => tracing::debug!(zxid, bytes, "wrote a snapshot"),
             Err(error) => tracing::warn!(
                 zxid, %error,
-                "failed to write a snapshot; the log is kept instead and the next one is tried in its time"
+                "failed to write a snapshot; keeping the log until the next snapshot"
             ),
         }
         if let Err(error) = &done.pruned {
             tracing::warn!(
                 zxid, %error,
-                "failed to remove the files that a new snapshot makes superfluous; tried again after the next one"
+                "failed to remove obsolete files; retrying after the next snapshot"
             );
         }
     }
@@ -369,7 +370,7 @@ impl Store {
     /// Treats the running [`SnapshotJob`] as failed, when its thread ended without a result.
     pub fn lost_snapshot(&mut self) {
         self.snapshot_running = false;
-        tracing::warn!("a snapshot was lost; the log is kept instead and the next one is tried in its time");
+        tracing::warn!("a snapshot was lost; keeping the log until the next snapshot");
     }
 
     /// Makes the running [`SnapshotJob`] and all later jobs fail soon, so that the server can end.
@@ -394,7 +395,7 @@ impl Store {
 
     fn usable(&self) -> io::Result<()> {
         if self.failed {
-            Err(io::Error::other("the log failed before and takes nothing more"))
+            Err(io::Error::other("the log no longer accepts writes after an earlier failure"))
         } else {
             Ok(())
         }
@@ -407,7 +408,9 @@ impl Store {
             self.failed = true;
             let path = self.disk.path(&segment::name(self.writer.base()));
             let hint = match error.kind() {
-                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "; make room and start again",
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                    "; free up disk space and restart"
+                }
                 _ => "",
             };
             io::Error::new(
@@ -479,7 +482,7 @@ struct UnlessGivenUp<'a> {
 impl Write for UnlessGivenUp<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.given_up.load(Ordering::Relaxed) {
-            return Err(io::Error::other("the server ends"));
+            return Err(io::Error::other("the server is shutting down"));
         }
         self.out.write(bytes)
     }

@@ -107,7 +107,7 @@ pub(super) fn push(
     payload(out);
     let body = &out[start + HEADER_BYTES..];
     let payload_bytes = u32::try_from(body.len())
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "a transaction of 4 GiB or more"))?;
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "the transaction is 4 GiB or larger"))?;
     let payload_crc = crc32fast::hash(body);
     let mut header = [0; HEADER_BYTES];
     header[0..4].copy_from_slice(&MAGIC.to_le_bytes());

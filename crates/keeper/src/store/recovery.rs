@@ -58,7 +58,7 @@ pub(super) fn recover(disk: &dyn Disk) -> Result<Recovered, OpenError> {
     if last != state.last_zxid() {
         let path = disk.path(&segment::name(writer.base()));
         let problem = format!(
-            "the log ends with transaction {last:#x}, but the state is already that after {:#x}",
+            "the log ends at transaction {last:#x}, but the state is already at {:#x}",
             state.last_zxid()
         );
         return Err(OpenError::damaged(&path, segment::HEADER_BYTES, problem));
@@ -85,8 +85,10 @@ fn newest_usable(
     // A segment is created before the snapshot at the same zxid, and deleted after it. So each snapshot must have one.
     for zxid in snapshots {
         if !segments.contains(zxid) {
-            let problem =
-                format!("{} says that the log goes on there", disk.path(&snapshot::name(*zxid)).display());
+            let problem = format!(
+                "{} indicates that the log continues in this file",
+                disk.path(&snapshot::name(*zxid)).display()
+            );
             return Err(missing(disk, *zxid, problem));
         }
     }
@@ -101,7 +103,7 @@ fn newest_usable(
             }
             // An older snapshot and the log lead to the same state.
             Err(error @ OpenError::Damaged { .. }) => {
-                tracing::warn!(error = %error, "a snapshot cannot be used; trying the one before it");
+                tracing::warn!(error = %error, "cannot use a snapshot; trying the previous one");
                 report.snapshots_skipped += 1;
                 first_damage.get_or_insert(error);
             }
@@ -113,7 +115,7 @@ fn newest_usable(
         (_, Some(OpenError::Damaged { path, offset, problem, remedy })) => Err(OpenError::Damaged {
             path,
             offset,
-            problem: format!("{problem}, and the log does not reach back to the beginning"),
+            problem: format!("{problem}, and the log does not go back to the first transaction"),
             remedy,
         }),
         (_, Some(error)) => Err(error),
@@ -137,17 +139,17 @@ fn replay(
 ) -> Result<(), OpenError> {
     let txn = Txn::decode(payload).map_err(|error| match error {
         TxnError::Version { found } => OpenError::version(path, found.into(), Txn::VERSION.into()),
-        error => OpenError::damaged(path, offset, format!("transaction {zxid:#x} makes no sense: {error}")),
+        error => OpenError::damaged(path, offset, format!("transaction {zxid:#x} is invalid: {error}")),
     })?;
     if txn.zxid != zxid {
-        let problem = format!("the record of transaction {zxid:#x} holds transaction {:#x}", txn.zxid);
+        let problem = format!("the record for transaction {zxid:#x} contains transaction {:#x}", txn.zxid);
         return Err(OpenError::damaged(path, offset, problem));
     }
     state.replay(&txn).map_err(|error| {
         OpenError::damaged(
             path,
             offset,
-            format!("transaction {zxid:#x} does not fit the state before it: {error}"),
+            format!("transaction {zxid:#x} is inconsistent with the preceding state: {error}"),
         )
     })?;
     report.txns_replayed += 1;
@@ -165,7 +167,7 @@ fn follow_up(
 ) -> Result<(), OpenError> {
     if scanned.last != next {
         let problem = format!(
-            "the segment ends with transaction {:#x}, but the next one goes on after {next:#x}",
+            "the segment ends at transaction {:#x}, but the next segment starts after {next:#x}",
             scanned.last
         );
         return Err(OpenError::damaged(path, scanned.end, problem));
@@ -189,7 +191,7 @@ fn last_segment(
     if scanned.sealed {
         return Err(OpenError::Missing {
             path: path.with_file_name(segment::name(scanned.last)),
-            problem: format!("{} says that the log goes on there", path.display()),
+            problem: format!("{} indicates that the log continues in this file", path.display()),
         });
     }
     if scanned.torn_bytes > 0 {

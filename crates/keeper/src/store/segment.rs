@@ -167,7 +167,7 @@ pub(super) fn scan(
         };
         if header.previous != scanned.last {
             let problem = format!(
-                "transaction {:#x} was written after {:#x}, but {:#x} stands before it",
+                "transaction {:#x} was written after {:#x}, but the preceding record is {:#x}",
                 header.zxid, header.previous, scanned.last
             );
             return Err(OpenError::damaged(path, scanned.end, problem));
@@ -193,8 +193,10 @@ fn verify_header(window: &mut Window<'_>, path: &Path, base: i64) -> Result<(), 
     let intact = bytes.starts_with(MAGIC) && word(60) == bytes.get(..60).map(crc32fast::hash);
     match word(8) {
         Some(found) if intact && found != VERSION => Err(OpenError::version(path, found, VERSION)),
-        _ if intact => Err(OpenError::damaged(path, 0, "the file was renamed: its header has another zxid")),
-        _ => Err(OpenError::damaged(path, 0, "the header is not that of a log segment")),
+        _ if intact => {
+            Err(OpenError::damaged(path, 0, "the file was renamed: its header has a different zxid"))
+        }
+        _ => Err(OpenError::damaged(path, 0, "invalid log segment header")),
     }
 }
 
@@ -218,15 +220,15 @@ fn torn_bytes(
         }
         Unreadable::DamagedBefore { zxid, offset } => {
             let problem = format!(
-                "the record after transaction {last:#x} cannot be read, yet it was safely on disk before transaction \
-                 {zxid:#x} at offset {offset} was written"
+                "the record after transaction {last:#x} is unreadable, although it was synced to disk \
+                 before transaction {zxid:#x} was written at offset {offset}"
             );
             Err(OpenError::damaged(path, end, problem))
         }
         Unreadable::Torn | Unreadable::DamagedLast => {
             let problem = format!(
-                "the record after transaction {last:#x} is wholly there but its bytes changed, so this is no write that \
-                 a crash interrupted"
+                "the record after transaction {last:#x} is complete but its contents have changed, so \
+                 this is not a write interrupted by a crash"
             );
             let mut error = OpenError::damaged(path, end, problem);
             if let OpenError::Damaged { remedy, .. } = &mut error
@@ -234,7 +236,8 @@ fn torn_bytes(
                 && !scanned.sealed
             {
                 *remedy = format!(
-                    "{remedy}; to give up every transaction after {last:#x} instead: truncate -s {end} '{}'",
+                    "{remedy}; alternatively, discard every transaction after {last:#x}: truncate -s \
+                     {end} '{}'",
                     path.display()
                 );
             }

@@ -123,7 +123,7 @@ pub(super) fn read(file: &dyn DiskFile, path: &Path, zxid: i64) -> Result<State,
         let intact = bytes.starts_with(MAGIC) && word(28) == bytes.get(..28).map(crc32fast::hash);
         return Err(match word(8) {
             Some(found) if intact && found != VERSION => OpenError::version(path, found, VERSION),
-            _ => OpenError::damaged(path, 0, "the header is not that of this snapshot"),
+            _ => OpenError::damaged(path, 0, "invalid snapshot header"),
         });
     }
     let mut body =
@@ -134,19 +134,20 @@ pub(super) fn read(file: &dyn DiskFile, path: &Path, zxid: i64) -> Result<State,
     match body.failure {
         Some(Failure::Io(source)) => return Err(OpenError::io("read", path)(source)),
         Some(Failure::Checksum(offset)) => {
-            return Err(OpenError::damaged(path, offset, "a piece of the snapshot fails its checksum"));
+            return Err(OpenError::damaged(path, offset, "checksum mismatch in a snapshot block"));
         }
         None => {}
     }
     let state = state.map_err(|error| match error {
         ImageError::Version { found } => OpenError::version(path, found.into(), Image::VERSION.into()),
-        error => OpenError::damaged(path, HEADER_BYTES, format!("the snapshot makes no sense: {error}")),
+        error => OpenError::damaged(path, HEADER_BYTES, format!("invalid snapshot: {error}")),
     })?;
     if !at_end {
-        return Err(OpenError::damaged(path, body.offset, "the snapshot goes on where it should end"));
+        return Err(OpenError::damaged(path, body.offset, "trailing data after the end of the snapshot"));
     }
     if state.last_zxid() != zxid {
-        let problem = format!("the state in it is that after transaction {:#x}", state.last_zxid());
+        let problem =
+            format!("the snapshot contains the state at a different transaction, {:#x}", state.last_zxid());
         return Err(OpenError::damaged(path, HEADER_BYTES, problem));
     }
     Ok(state)
@@ -212,7 +213,7 @@ impl Read for Body<'_> {
             self.failure = Some(failure);
         }
         if self.failure.is_some() {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot cannot be read"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "cannot read the snapshot"));
         }
         let read = (&self.piece[self.taken..]).read(buffer)?;
         self.taken += read;

@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The frame ends within a field.
-    #[error("the input ends early: {wanted} bytes more were wanted, {left} are left")]
+    #[error("unexpected end of input: needed {wanted} more bytes, found {left}")]
     TooShort {
         /// Number of bytes that the field needs.
         wanted: usize,
@@ -12,13 +12,13 @@ pub enum DecodeError {
         left: usize,
     },
     /// A length is negative. Only -1 is allowed, which stands for null.
-    #[error("a length of {0}")]
+    #[error("invalid length {0}")]
     NegativeLength(i32),
     /// A string that must not be null is null. Contains the name of the field.
     #[error("{0} is null")]
     Null(&'static str),
     /// A number is not a value of its enum.
-    #[error("no {what} has the number {number}")]
+    #[error("unknown {what} {number}")]
     UnknownNumber {
         /// Name of the enum.
         what: &'static str,
@@ -27,6 +27,6 @@ pub enum DecodeError {
     },
     /// The operation is not valid at this place: a read in a multi, a write in a multi-read, a create whose flags and
     /// header disagree about a time to live, or an operation that clients never send.
-    #[error("{0:?} cannot be sent here")]
+    #[error("{0:?} is not allowed here")]
     Misplaced(super::OpCode),
 }

@@ -14,7 +14,7 @@ const READ_BYTES_MIN: usize = 4096;
 
 /// Error for a frame whose length is negative or above the limit. A server then closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a frame of {length} bytes, where at most {bytes_max} are allowed")]
+#[error("invalid frame length {length}: the limit is {bytes_max} bytes")]
 pub struct FrameLengthError {
     /// Length that the frame announces.
     pub length: i32,

@@ -56,7 +56,7 @@ impl Excluding {
         match &self.exclusions.own {
             Some((own, _)) => Readiness::NotReady { why: format!("it {}", own.problem()) },
             None if !self.session.is_checked && reported == Readiness::Ready => {
-                Readiness::NotReady { why: "it has not read the list of members yet".into() }
+                Readiness::NotReady { why: "it has not read the member list yet".into() }
             }
             None => reported,
         }
@@ -76,7 +76,7 @@ impl Driver {
                 }
             }
         };
-        self.watchers.spawn(self.options.stalls.watch("the watch on TLS conflicts", follow));
+        self.watchers.spawn(self.options.stalls.watch("TLS conflict watch", follow));
     }
 
     /// Handles a reload or a renewed certificate. Members that have left no longer count after that.
@@ -148,7 +148,7 @@ impl Driver {
                         && to.send(Observation::Members(generation)).await.is_ok()
                     {}
                 };
-                watchers.spawn(self.options.stalls.watch("the watch on conflicting members", follow));
+                watchers.spawn(self.options.stalls.watch("conflicting member watch", follow));
             }
         }
     }
@@ -178,7 +178,7 @@ impl Driver {
         }
         (session.is_writing, session.announced) = (true, None);
         let (generation, updates) = (self.election.generation(), session.updates.clone());
-        self.spawn("the publication of its TLS state", async move {
+        self.spawn("TLS state publication", async move {
             // Each call inside has its own deadline.
             let announced = if is_current {
                 calls.announce_tls_conflict().await.map(|()| Some(published))

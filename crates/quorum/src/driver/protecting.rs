@@ -19,13 +19,13 @@ impl Driver {
         let obstacle = obstacle(&self.nodes(is_open));
         let because = match &obstacle {
             None if is_open && calls.member.cluster.opened && self.options.coord.auth.is_some() => {
-                Some("an operator has opened them: type taskd db protect")
+                Some("an operator removed the protection: run taskd db protect")
             }
             obstacle => obstacle.as_deref(),
         };
         self.exposed = because.map(|because| match is_open {
-            true => format!("every client of ZooKeeper can use the cluster's data, because {because}"),
-            false => format!("the cluster's data in ZooKeeper are protected, and {because}"),
+            true => format!("every ZooKeeper client can access the cluster's data because {because}"),
+            false => format!("the cluster's data in ZooKeeper is protected, but {because}"),
         });
         let Some(leading) = &mut self.leading else { return };
         leading.protects &= because.is_none();
@@ -40,7 +40,7 @@ impl Driver {
         let (link, layout) = (calls.link.clone(), calls.layout.clone());
         // Ends with the term.
         let protecting = protect_until_done(link, layout);
-        leading.watchers.spawn(self.options.stalls.watch("the protection of the data", protecting));
+        leading.watchers.spawn(self.options.stalls.watch("data protection", protecting));
     }
 
     /// Returns the nodes that have to read the cluster's data. Nodes that are away matter only while the data are open: later they

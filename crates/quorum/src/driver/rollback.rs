@@ -48,7 +48,7 @@ impl Driver {
             let _ = reply.send(Err(VerifyError::Disconnected));
             return;
         };
-        self.spawn("the acceptance of a rollback", async move {
+        self.spawn("rollback acceptance", async move {
             // Each call inside has its own deadline.
             let _ = reply.send(calls.verifier().accept().await);
             TaskResult::Nothing

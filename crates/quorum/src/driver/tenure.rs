@@ -31,9 +31,9 @@ impl Driver {
             let (generation, to) = (self.election.generation(), &self.observations.0);
             let publish =
                 reports::publish(calls.clone(), self.inbox.reported.clone(), generation, to.clone());
-            self.watchers.spawn(self.options.stalls.watch("its reachability report", publish));
+            self.watchers.spawn(self.options.stalls.watch("reachability report", publish));
             let follow = reports::follow(calls.clone(), generation, to.clone());
-            self.watchers.spawn(self.options.stalls.watch("the watch on the reachability reports", follow));
+            self.watchers.spawn(self.options.stalls.watch("reachability report watch", follow));
         }
         self.follow_tls(&calls);
         self.held = Some(Held { session, calls });
@@ -54,12 +54,12 @@ impl Driver {
         let fenced = old.as_ref().filter(|_| effects).map(|held| held.calls.link.session_id());
         let inputs = JoinInputs { uuid: self.uuids.draw(), cluster: self.uuids.draw_cluster(), fenced };
         let (options, cancel) = (self.options.clone(), self.cancel.clone());
-        self.spawn("joining again", async move {
+        self.spawn("rejoin", async move {
             let deadline = Timer::now() + options.rejoin_deadline();
             match old {
                 Some(held) if held.calls.link.state().borrow().ended().is_some() => {
                     let closed = held.session.close(options.coord.call_deadline).await;
-                    tracing::debug!(?closed, "the session before");
+                    tracing::debug!(?closed, "closed the previous session");
                 }
                 // The leases of virtual IPs may still be valid, so their znodes must not disappear yet.
                 Some(held) => held.session.expire(),
@@ -86,9 +86,9 @@ impl Driver {
             // The election has moved on since this attempt began, so its session is closed.
             Ok(membership) => {
                 let within = self.options.coord.call_deadline;
-                self.spawn("the closing of a session", async move {
+                self.spawn("session close", async move {
                     let closed = membership.session.close(within).await;
-                    tracing::debug!(?closed, "a session that came too late");
+                    tracing::debug!(?closed, "closed a session that is no longer needed");
                     TaskResult::Nothing
                 });
             }
@@ -138,14 +138,14 @@ impl Driver {
         watchers::follow_as_leader(&mut watchers, calls, generation, &self.observations.0);
         let calls = calls.clone();
         let opening = async move { calls.verifier().open_term(epoch).await };
-        watchers.spawn(self.options.stalls.watch("the recording of its term", opening));
+        watchers.spawn(self.options.stalls.watch("term recording", opening));
         self.leading = Some(Leading { epoch, lease, watchers, protects: false });
     }
 
     pub(super) fn drop_lease(&mut self, epoch: Epoch) {
         let Some(leading) = self.leading.take_if(|leading| leading.epoch == epoch) else { return };
         leading.lease.flag().drop_now();
-        self.spawn("the end of a lease", async move {
+        self.spawn("lease shutdown", async move {
             let Leading { lease, mut watchers, .. } = leading;
             watchers.shutdown().await;
             lease.stop().await;

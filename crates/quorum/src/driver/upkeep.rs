@@ -64,7 +64,7 @@ impl Driver {
         let (known, generation) = (self.members.clone(), self.election.generation());
         let leads = self.leading.as_ref().map(|leading| leading.epoch);
         let tls_updates = self.excluding.updates();
-        self.spawn("the listing of members", async move {
+        self.spawn("member listing", async move {
             let tls_updates = match calls.tls_updates(tls_updates).await {
                 Ok(updates) => updates,
                 Err(error) => return TaskResult::Members(generation, Err(error)),
@@ -105,7 +105,7 @@ impl Driver {
                 }
             }
             Err(error) => {
-                tracing::debug!(%error, "looking at the members");
+                tracing::debug!(%error, "cannot list the members");
                 self.tls_unreadable(&error);
                 self.members_due = self.members_due.min(Timer::now() + Duration::from_secs(1));
             }
@@ -116,11 +116,11 @@ impl Driver {
     pub(super) fn audit(&mut self) {
         let Some(calls) = self.calls() else { return };
         let (generation, asked) = (self.election.generation(), self.restore.ended);
-        self.spawn("an audit", async move {
+        self.spawn("session audit", async move {
             match calls.own().await {
                 Ok(own) => TaskResult::Own(generation, asked, own),
                 Err(error) => {
-                    tracing::debug!(%error, "audit");
+                    tracing::debug!(%error, "session audit failed");
                     TaskResult::AuditFailed(generation)
                 }
             }
@@ -138,13 +138,13 @@ impl Driver {
         let barred = self.election.survey().is_some_and(|survey| survey.obstacle.is_some());
         if !own.contains(&member) && settled && !self.left && self.stop.is_none() && !barred {
             self.restore.pending = true;
-            tracing::warn!(path = %member, "our member node is gone; creating another");
+            tracing::warn!(path = %member, "this node's member znode is missing; recreating it");
             let calls = calls.clone();
-            self.spawn("the restoring of the member node", async move {
+            self.spawn("member znode recreation", async move {
                 match join::create_member(&calls.options, &calls.link, calls.member.uuid).await {
                     Ok(created) => TaskResult::Restored(generation, created.path, created.sequence),
                     Err(error) => {
-                        tracing::warn!(%error, "creating our member node again");
+                        tracing::warn!(%error, "cannot recreate the member znode");
                         TaskResult::RestoreFailed(generation)
                     }
                 }
@@ -162,9 +162,9 @@ impl Driver {
             if known {
                 continue;
             }
-            tracing::warn!(%path, "our session owns an ephemeral that we know nothing of; removing it");
+            tracing::warn!(%path, "this session owns an unexpected ephemeral znode; removing it");
             let (calls, path, is_leader) = (calls.clone(), path.clone(), *path == leader);
-            self.spawn("the removal of an unknown ephemeral", async move {
+            self.spawn("ephemeral znode removal", async move {
                 let Calls { options, link, layout, .. } = &calls;
                 let removed = if is_leader {
                     join::delete_leader_of(options, link, layout, link.session_id(), None).await.map(|_| ())
@@ -172,7 +172,7 @@ impl Driver {
                     join::delete(options, link, &path, Vec::new()).await
                 };
                 if let Err(error) = removed {
-                    tracing::warn!(%error, "removing it");
+                    tracing::warn!(%error, "cannot remove the unexpected ephemeral znode");
                 }
                 TaskResult::Nothing
             });

@@ -74,7 +74,8 @@ fn bounded(mut names: BTreeSet<String>) -> BTreeSet<String> {
     });
     if names.len() < count {
         tracing::warn!(
-            "publishing only the first {} of {count} certificate names: the others exclude no node from the election",
+            "publishing only the first {} of {count} certificate names; the remaining names do not \
+             exclude any node from the election",
             names.len()
         );
     }

@@ -68,7 +68,7 @@ impl Calls {
                 return Ok(known);
             }
         }
-        let failure = CallFailure::Other("its children keep changing".into());
+        let failure = CallFailure::Other("the child znodes keep changing".into());
         Err(CallError { operation: "list", path: dir, failure })
     }
 

@@ -55,7 +55,7 @@ impl Verifier<'_> {
                 let history = History::resumed(TermStart { at: stored.now, by: self.options.incarnation });
                 let unblock = Op::Delete { path: self.layout.leader(), version: None };
                 self.commit(&stored, &history, vec![unblock]).await?;
-                tracing::info!(epoch = %stored.now.epoch, "the cluster resumes after the rollback");
+                tracing::info!(epoch = %stored.now.epoch, "resuming the cluster after the rollback");
             }
             stored = self.compare().await?;
         }

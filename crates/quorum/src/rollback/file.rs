@@ -53,7 +53,7 @@ impl MarkFile {
             Err(error) => return Err(self.with_path(&error)),
         }
         let newest = bytes.chunks(SLOT_BYTES).filter_map(decode).max_by_key(|slot| slot.serial);
-        let newest = newest.ok_or_else(|| self.with_path(&io::Error::other("the file is damaged")))?;
+        let newest = newest.ok_or_else(|| self.with_path(&io::Error::other("the file is corrupt")))?;
         self.serial = Some(newest.serial);
         Ok(Some(newest.mark))
     }
@@ -131,7 +131,7 @@ mod tests {
         }
         std::fs::write(&path, "garbage").unwrap();
         let mut file = MarkFile::new(path.clone());
-        assert!(file.load().unwrap_err().to_string().contains("damaged"));
+        assert!(file.load().unwrap_err().to_string().contains("corrupt"));
         file.store(mark(9)).unwrap();
         assert_eq!(load().unwrap(), Some(mark(9)));
     }

@@ -148,7 +148,7 @@ impl History {
         if let Some(term) = mark.term.filter(|term| term.at.epoch >= self.since && !self.terms.contains(term))
         {
             return Some(format!(
-                "has seen a leader in epoch {} that the stored history lacks",
+                "has seen a leader in epoch {} that is missing from the stored history",
                 term.at.epoch
             ));
         }

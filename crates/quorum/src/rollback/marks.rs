@@ -20,7 +20,7 @@ use super::history::{History, Incident, Mark, Point, millis};
 const DISK_WITHIN: Duration = Duration::from_secs(3);
 
 /// Reason that is reported when [`DISK_WITHIN`] has passed.
-pub(super) const DISK_HANGS: &str = "the disk does not respond";
+pub(super) const DISK_HANGS: &str = "the disk is not responding";
 
 /// A node's record of what it has seen of its cluster, by which it detects a rollback. The default is kept in memory only.
 #[derive(Debug, Default)]

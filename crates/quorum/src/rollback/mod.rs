@@ -60,9 +60,9 @@ impl Rollback {
     /// Describes the rollback as an obstacle to leadership: "PROBLEM: REMEDY".
     pub(crate) fn obstacle(&self) -> String {
         match self.resumes_at {
-            None => format!("{}: restore the newest data, or run {}", self.problem(), Self::COMMAND),
+            None => format!("{}: restore the latest data, or run {}", self.problem(), Self::COMMAND),
             Some(_) => {
-                format!("{}: the loss is accepted; wait until earlier attempts have ended", self.problem())
+                format!("{}: the data loss was accepted; wait for earlier attempts to stop", self.problem())
             }
         }
     }

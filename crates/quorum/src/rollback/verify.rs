@@ -40,10 +40,10 @@ pub enum VerifyError {
     #[error("ZooKeeper does not contain this node's cluster")]
     Foreign,
     /// The node's mark was not read in time.
-    #[error("this node cannot read its mark: {DISK_HANGS}")]
+    #[error("this node cannot read its recorded cluster position: {DISK_HANGS}")]
     Disk,
     /// Other nodes kept changing the same records.
-    #[error("other nodes changed the cluster's state at the same time")]
+    #[error("the cluster's state was modified concurrently by other nodes")]
     Contended,
 }
 
@@ -109,7 +109,7 @@ impl Verifier<'_> {
             }
             let done = async { self.resume_if_due(self.compare().await?).await }.await;
             if let Err(error) = &done {
-                tracing::debug!(%error, "verifying the cluster's history");
+                tracing::debug!(%error, "cannot verify the cluster's history");
             }
             settled = marks.flush().await && done.is_ok() && marks.rollback().is_none();
             sleep(FOLLOW_PAUSE).await;
@@ -132,7 +132,7 @@ impl Verifier<'_> {
             match self.record_term(epoch).await {
                 Ok(()) if marks.persist(epoch).await.is_ok() => return marks.opened(epoch),
                 Ok(()) => {}
-                Err(error) => tracing::debug!(%error, "recording the start of the term"),
+                Err(error) => tracing::debug!(%error, "cannot record the start of the term"),
             }
             sleep(OPEN_PAUSE).await;
         }
@@ -151,7 +151,7 @@ impl Verifier<'_> {
             Ok(()) => self.options.marks.advance(&history, stored.now),
             // A full quota must not keep the cluster from having a leader, who may be able to free space.
             Err(error @ VerifyError::Write(WriteError::Rejected { .. })) => {
-                tracing::warn!(%error, "the term is not recorded in the cluster's history");
+                tracing::warn!(%error, "cannot record the term in the cluster's history");
             }
             Err(error) => return Err(error),
         }
@@ -194,7 +194,7 @@ impl Verifier<'_> {
             } else if is_stale {
                 tracing::warn!(
                     evidence = incident.evidence,
-                    "discarding a rollback after which the cluster has continued"
+                    "discarding a stale rollback report because the cluster has since made progress"
                 );
                 Vec::new()
             } else {

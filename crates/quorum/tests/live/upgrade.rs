@@ -43,7 +43,7 @@ async fn the_level_rises_under_a_leader_once_nobody_is_behind() {
     };
     assert!(behind(&nodes[0]).await.starts_with("n9 runs 0.1.0: upgrade n9"));
     vandalize(&hosts, vec![coord::Op::Delete { path: old, version: None }]).await;
-    assert!(behind(&nodes[1]).await.starts_with("n9 is away and ran 0.1.0"));
+    assert!(behind(&nodes[1]).await.starts_with("n9 is offline and last ran 0.1.0"));
     let without = vec!["n9".parse().unwrap()];
     let finished = nodes[1].handle.finish_upgrade(without).await.unwrap();
     assert_eq!((finished.was, finished.level), (1, FEATURE_LEVEL));
@@ -77,7 +77,7 @@ async fn a_level_that_this_release_does_not_know_keeps_it_out() {
     let barred = |view: &quorum::View| {
         view.obstacle
             .as_ref()
-            .is_some_and(|why| why.contains("is at level 99") && why.contains("upgrade this node"))
+            .is_some_and(|why| why.contains("is at feature level 99") && why.contains("upgrade this node"))
     };
     node.see("what keeps it out", barred).await;
     let dir = tempfile::tempdir().unwrap();

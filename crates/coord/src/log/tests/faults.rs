@@ -44,7 +44,7 @@ async fn an_epoch_that_went_backwards_is_noticed() {
     drop(log);
     service.with(|nodes| nodes.get_mut("/epoch").unwrap().version = 0);
     let Err(error) = open_at(&Session::new(&service), service.elect()).await else { panic!("opened") };
-    assert!(error.to_string().contains("segments of term 2, and /epoch is at 1"), "{error}");
+    assert!(error.to_string().contains("segments from term 2, but /epoch is at 1"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -244,19 +244,19 @@ async fn damage_is_named() {
         ("log-0000000003 is missing", |service| {
             service.with(|nodes| drop(nodes.remove("/tasks/log-0000000003")))
         }),
-        ("should begin at /tasks/log-0000000001", |service| {
+        ("expected the first segment to be /tasks/log-0000000001", |service| {
             service.with(|nodes| drop(nodes.remove("/tasks/log-0000000001")))
         }),
         ("checksum", |service| {
             service.with(|nodes| nodes.get_mut("/tasks/log-0000000002").unwrap().data[60] ^= 1);
         }),
-        ("says that it is segment 2", |service| {
+        ("has unexpected sequence number 2", |service| {
             service.with(|nodes| {
                 let copy = nodes["/tasks/log-0000000002"].clone();
                 nodes.insert("/tasks/log-0000000003".to_owned(), copy)
             });
         }),
-        ("all of them are gone", |service| {
+        ("all previously written segments are missing", |service| {
             service.with(|nodes| nodes.retain(|path, _| !path.contains("log-")))
         }),
     ];

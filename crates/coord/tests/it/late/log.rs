@@ -210,7 +210,7 @@ async fn finds_planted_no_chain_check() {
     let case = Case { moment: Moment::Torn, segments: 2, listens: true };
     let outcome = scenario(faults(Some(Bug::NoChainCheck), points(case.moment)), case).await;
     let violation = outcome.expect_err("the bug went unnoticed");
-    assert!(violation.contains("above a hole") || violation.contains("is missing"), "{violation}");
+    assert!(violation.contains("is missing"), "{violation}");
 }
 
 #[tokio::test]

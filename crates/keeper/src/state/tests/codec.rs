@@ -36,10 +36,10 @@ fn transactions_are_read_as_written_and_other_bytes_refused() {
         txn.encode(&mut bytes);
         assert_eq!(Txn::decode(&bytes), Ok(txn));
         for len in 0..bytes.len() {
-            assert_eq!(Txn::decode(&bytes[..len]), Err(TxnError::Corrupt("it ends early")));
+            assert_eq!(Txn::decode(&bytes[..len]), Err(TxnError::Corrupt("unexpected end of data")));
         }
         bytes.push(0);
-        assert_eq!(Txn::decode(&bytes), Err(TxnError::Corrupt("something follows it")));
+        assert_eq!(Txn::decode(&bytes), Err(TxnError::Corrupt("trailing data")));
         bytes[0] = 2;
         assert_eq!(Txn::decode(&bytes), Err(TxnError::Version { found: 2 }));
     }

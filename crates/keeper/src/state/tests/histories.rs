@@ -139,7 +139,7 @@ fn contradicting_transactions_are_not_replayed() {
     let first = asker.write(plain("/a")).txn;
     let again = Txn { zxid: first.zxid + 1, ..first.clone() };
     let error = |asker: &mut Asker, txn: &Txn| asker.state.replay(txn).unwrap_err().to_string();
-    assert_eq!(error(&mut asker, &first), "transaction 0x2 follows 0x2");
+    assert_eq!(error(&mut asker, &first), "transaction 0x2 is out of sequence after 0x2");
     assert_eq!(
         error(&mut asker, &again),
         r#"transaction 0x3 cannot be applied to "/a": it is there already"#

@@ -323,7 +323,7 @@ fn after_a_failed_sync_the_store_refuses_all_calls() {
     let (mut store, _) = open(&disk).unwrap();
     store.append(&story.txns[..1]).unwrap();
     let message = store.sync().unwrap_err().to_string();
-    assert!(message.contains("log.0000000000000000") && message.contains("make room"), "{message}");
+    assert!(message.contains("log.0000000000000000") && message.contains("free up disk space"), "{message}");
     assert!(store.append(&story.txns[1..2]).is_err() && store.sync().is_err() && store.append(&[]).is_err());
 }
 
@@ -402,9 +402,9 @@ fn errors_say_what_to_do() {
     let mut middle = content.clone();
     middle.file(&log)[64 + 50] ^= 1;
     let message = refusal(middle);
-    assert!(message.contains("/fake/log.0000000000000000 is damaged at offset 64"), "{message}");
+    assert!(message.contains("/fake/log.0000000000000000 is corrupt at offset 64"), "{message}");
     assert!(
-        message.contains("was safely on disk before transaction") && message.contains("backup"),
+        message.contains("was synced to disk before transaction") && message.contains("backup"),
         "{message}"
     );
 
@@ -413,7 +413,7 @@ fn errors_say_what_to_do() {
     let end = file.iter().rposition(|byte| *byte != 0).unwrap();
     file[end - 20] ^= 1;
     let message = refusal(last);
-    assert!(message.contains("to give up every transaction after 0x7 instead: truncate -s"), "{message}");
+    assert!(message.contains("alternatively, discard every transaction after 0x7: truncate -s"), "{message}");
 
     let mut renamed = content.clone();
     let inode = renamed.names.remove(&log).unwrap();
@@ -430,7 +430,7 @@ fn errors_say_what_to_do() {
     newer.file(&log)[60..64].copy_from_slice(&crc.to_le_bytes());
     let message = refusal(newer);
     assert!(
-        message.contains("format version 9") && message.contains("start the version that wrote it"),
+        message.contains("format version 9") && message.contains("run the release that wrote it"),
         "{message}"
     );
 }
@@ -483,7 +483,10 @@ fn a_damaged_snapshot_is_skipped_if_an_older_one_suffices() {
     drop(disk);
     content.file(&snapshots.pop().unwrap())[100] ^= 1;
     let message = refusal(content);
-    assert!(message.contains("fails its checksum, and the log does not reach back"), "{message}");
+    assert!(
+        message.contains("checksum mismatch in a snapshot block, and the log does not go back"),
+        "{message}"
+    );
 }
 
 #[test]
