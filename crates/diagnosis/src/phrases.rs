@@ -84,13 +84,13 @@ pub(crate) fn servers(service: &Service) -> String {
 /// Describes a state that several servers have in common.
 const fn many(state: ServerState) -> &'static str {
     match state {
-        ServerState::Serves => "respond",
+        ServerState::Serves => "are serving requests",
         ServerState::NoQuorum => "are running but have no quorum",
         ServerState::Refuses => "refuse connections",
         ServerState::Closes => "close connections immediately",
         ServerState::Silent => "accept connections but do not respond",
         ServerState::NoAnswer => "do not respond",
-        ServerState::NoRoute => "are unreachable (no route)",
+        ServerState::NoRoute => "are unreachable (no route to host)",
         ServerState::UnknownName => "cannot be resolved",
     }
 }

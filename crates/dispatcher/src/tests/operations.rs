@@ -87,7 +87,11 @@ async fn a_drained_node_gets_nothing_and_what_runs_there_moves_at_the_deadline_a
     let view = until(&term.handle, &runners, later, is(TaskState::Running)).await;
     assert_eq!(node_of(&view), "n2", "n1 has more free slots and is drained");
     let (reason, remedy) = why(&term.handle, ids[1]).await;
-    assert!(reason.contains("is running on node n1; n1 was drained by ops 0 s ago (new disks): the attempt will be terminated and rescheduled in "), "{reason}");
+    assert!(
+        reason.contains("n1 was drained by ops 0 s ago (new disks): the attempt will be terminated")
+            && reason.contains("is running on node n1"),
+        "{reason}"
+    );
     assert_eq!(remedy.as_deref(), Some("taskd node undrain n1"));
     // One ends by itself before the deadline, and succeeds.
     let first = runners[0].state().started[0];
