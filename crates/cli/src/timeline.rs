@@ -119,7 +119,7 @@ mod tests {
         let ends = [
             "submitted  via n2",
             "queued",
-            "finished   failed; it went on after that",
+            "finished   failed; requeued later",
             "queued     retried by user:bob via n2",
             "finished   cancelled by user:ada via n2",
         ];
