@@ -68,7 +68,7 @@ class Cluster {
 
   find(prefix) {
     const found = this.tasks.find((task) => task.id.startsWith(prefix));
-    if (!found) throw new Problem(404, `no task has the id ${prefix}: it was deleted, or never was; taskd task list`, "not_found");
+    if (!found) throw new Problem(404, `task ${prefix} not found; see taskd task list`, "not_found");
     return found;
   }
 
@@ -108,8 +108,8 @@ class Cluster {
   bulk({ action, filter = {}, expect }) {
     const chosen = this.tasks.filter((task) => this.matches(task, filter) && CAN[action].includes(task.state));
     if (expect === undefined) return { matched: chosen.length, done: 0, refused: [], refused_more: 0, as_of_ms: Date.now() };
-    if (chosen.length > expect) throw new Problem(409, `${chosen.length} tasks match by now, not ${expect}: look again`, "conflict");
-    const refused = chosen.splice(0, chosen.length > 3 ? 1 : 0).map(({ id }) => ({ id, message: "it ended meanwhile" }));
+    if (chosen.length > expect) throw new Problem(409, `${chosen.length} tasks now match, expected ${expect}; try again`, "conflict");
+    const refused = chosen.splice(0, chosen.length > 3 ? 1 : 0).map(({ id }) => ({ id, message: "the task has already finished" }));
     const change = { what: "cluster", words: `${chosen.length} tasks: ${action}` };
     for (const task of chosen) Object.assign(task, { state: action === "retry" ? "queued" : "cancelled" });
     this.tell(change);
@@ -117,8 +117,8 @@ class Cluster {
   }
 
   why({ id, state, why, attempts }) {
-    const reason = { queued: "every slot is in use; 12 tasks are ahead of it", running: `attempt ${attempts.length} runs on ${attempts.at(-1)?.node}`, succeeded: "its last attempt ended with exit 0" }[state];
-    return { id, state, reason: reason ?? "its last attempt failed, and it has no retries", remedy: null, ...why };
+    const reason = { queued: "all slots are in use; 12 tasks are ahead in the queue", running: `attempt ${attempts.length} is running on ${attempts.at(-1)?.node}`, succeeded: "the last attempt finished with exit 0" }[state];
+    return { id, state, reason: reason ?? "the last attempt failed, and the task has no retries", remedy: null, ...why };
   }
 
   timeline({ id, state, submitted_ms, finished_ms, attempts, spec }) {
@@ -148,29 +148,29 @@ async function call(cluster, request, response, path, query) {
   const who = request.headers.cookie?.includes("taskd=secret") ? "token:ops" : "user:ada";
   const role = who === "token:ops" ? "operator" : cluster.role;
   if (what === "login") {
-    if ((await body(request)).token !== "secret") throw new Problem(401, "no such token: taskd token new NAME makes one", "unauthorized");
+    if ((await body(request)).token !== "secret") throw new Problem(401, "invalid token; create one with taskd token new NAME", "unauthorized");
     response.setHeader("Set-Cookie", "taskd=secret; HttpOnly; SameSite=Strict; Path=/");
     return undefined;
   }
   if (what === "logout") return response.setHeader("Set-Cookie", "taskd=; Max-Age=0; Path=/") && undefined;
   if (what === "me") return { who, role, node: "n2", cluster: "4f3a9b21".repeat(4), version: "0.2.0" };
   if (order) setTimeout(() => cluster.announce(), 50);
-  if (order && role === "reader") throw new Problem(403, `${who} may look and not change anything: log in with an operator's token`, "invalid");
-  if (role === "denied") throw new Problem(403, `${who} may not use this node: send a bearer token, or have it added to the access rules`);
+  if (order && role === "reader") throw new Problem(403, `${who} has read-only access; log in with an operator token`, "invalid");
+  if (role === "denied") throw new Problem(403, `${who} has no access to this node; send a bearer token, or add the user to the access rules`);
   if (what === "status") return cluster.status();
   if (what === "events") return events(cluster, request, response);
   if (what === "vips" && id) {
     const found = cluster.vips.find(({ service }) => service === id);
-    if (!found) throw new Problem(404, `no service has the name ${id}`, "not_found");
-    if (verb !== "why") return { done: `${id} moves to ${found.order[1]}` };
-    return { service: id, state: found.state, reasons: [`${found.holder} holds it, since it comes first in the order of those that can`], remedy: null };
+    if (!found) throw new Problem(404, `service ${id} not found`, "not_found");
+    if (verb !== "why") return { done: `moving ${id} to ${found.order[1]}` };
+    return { service: id, state: found.state, reasons: [`held by ${found.holder}, the first eligible node`], remedy: null };
   }
   if (what === "vips") return { revision: 3, services: cluster.vips, nodes: [], drained: {}, events: [], answered_by: "n2", notes: [] };
-  if (cluster.leaderless) throw new Problem(503, "the cluster has no leader at the moment: nothing was done", "no_leader");
+  if (cluster.leaderless) throw new Problem(503, "the cluster has no leader; no changes were made", "no_leader");
   if (what === "nodes") return { paused: null, nodes: cluster.nodes };
   if (what === "schedules" && id) {
     const found = cluster.schedules.find(({ name }) => name === id);
-    if (!found) throw new Problem(404, `no schedule has the name ${id}`, "not_found");
+    if (!found) throw new Problem(404, `schedule ${id} not found`, "not_found");
     if (verb === "trigger") cluster.tasks.unshift(newTask(id, "queued", { schedule: id, ago: 0 }));
     if (verb === "trigger") return { task: cluster.tasks[0].id, schedule: found };
     if (verb) found.paused = verb === "pause";
@@ -178,7 +178,7 @@ async function call(cluster, request, response, path, query) {
     return found;
   }
   if (what === "schedules") return { schedules: cluster.schedules.map(({ runs, ...schedule }) => schedule), next: null };
-  if (what !== "tasks") throw new Problem(404, `there is no ${path}`, "not_found");
+  if (what !== "tasks") throw new Problem(404, `${path} not found`, "not_found");
   if (!id) return order ? cluster.submit(await body(request)) : cluster.list(query);
   if (id === "bulk") return cluster.bulk(await body(request));
   const task = cluster.find(id);
@@ -217,7 +217,7 @@ async function file(response, path) {
   const name = path === "" ? "index.html" : path.replace(/^page\//, "");
   const type = TYPES[name.split(".").at(-1)];
   const text = type && !name.includes("..") && (await readFile(new URL(name, FOLDER)).catch(() => null));
-  if (!text) throw new Problem(404, `there is no ${path}`, "not_found");
+  if (!text) throw new Problem(404, `${path} not found`, "not_found");
   response.setHeader("Content-Security-Policy", "default-src 'self'");
   response.setHeader("Cache-Control", "no-store");
   response.setHeader("Content-Type", type);

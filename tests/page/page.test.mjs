@@ -32,7 +32,7 @@ test("the keyboard alone finds a failed task, opens it and retries it", async ()
   await page.locator("article h1", { hasText: broken }).waitFor();
   assert.match(await page.locator(".why").textContent(), /\S/);
   await page.keyboard.press("r");
-  await page.locator(".notice", { hasText: `${broken} is queued again` }).waitFor();
+  await page.locator(".notice", { hasText: `${broken} was requeued` }).waitFor();
 
   await page.keyboard.press("Escape"); // the notice
   await page.keyboard.press("Escape");
@@ -60,13 +60,13 @@ test("all that match are retried, with their number first and what became of eac
   const page = await browser.page(`${browser.at("huge")}#tasks?q=block-099&state=failed,dead`);
   await page.locator(".selection", { hasText: "20 tasks" }).waitFor();
   await page.locator(".tasks tbody input").first().click();
-  await page.getByRole("button", { name: "Select all that match" }).click();
+  await page.getByRole("button", { name: "Select all matching" }).click();
   await page.getByRole("button", { name: "Retry 20" }).click();
   await page.getByRole("heading", { name: "Retry 20 tasks?" }).waitFor();
   await page.getByRole("button", { name: "Retry 20 tasks" }).click();
-  await page.locator(".notice", { hasText: "19 tasks queued again" }).waitFor();
-  await page.locator(".notice summary", { hasText: "1 task stayed as it is" }).click();
-  await page.locator(".notice li", { hasText: "it ended meanwhile" }).waitFor();
+  await page.locator(".notice", { hasText: "19 tasks requeued" }).waitFor();
+  await page.locator(".notice summary", { hasText: "1 task was not changed" }).click();
+  await page.locator(".notice li", { hasText: "the task has already finished" }).waitFor();
   assert.deepEqual(page.wrong, []);
 });
 
@@ -85,9 +85,9 @@ test("a retry respects dependencies and offers the cancelled dependents", { skip
 
   await show(first, "failed");
   await click("Retry");
-  await page.locator(".notice", { hasText: "Still cancelled: 1 dependent task" }).waitFor();
+  await page.locator(".notice", { hasText: "1 dependent task remains cancelled" }).waitFor();
   await click("Retry dependents", ".notice");
-  await page.locator(".notice", { hasText: "The dependent tasks are queued again" }).waitFor();
+  await page.locator(".notice", { hasText: "Dependent tasks requeued" }).waitFor();
 
   await show(second, "cancelled");
   await click("Retry");
@@ -178,7 +178,7 @@ test("who may only look is told so, and can log in", { skip: real }, async () =>
   await page.keyboard.press("Enter");
   await page.keyboard.type("wrong");
   await page.keyboard.press("Enter");
-  await page.getByRole("alert").filter({ hasText: "no such token" }).waitFor();
+  await page.getByRole("alert").filter({ hasText: "invalid token" }).waitFor();
   await page.locator("[name=token]").fill("secret");
   await page.keyboard.press("Enter");
   await page.locator("#top", { hasText: "ops (operator)" }).waitFor();
@@ -188,8 +188,8 @@ test("who may only look is told so, and can log in", { skip: real }, async () =>
 test("each finding of the status is shown with its own remedy", { skip: real }, async () => {
   const page = await browser.page(browser.at("trouble"));
   const [first, second, ...others] = await page.locator(".sentence .remedy").allTextContents();
-  assert.match(first, /^service iscsi: .*What to do: find the machine/s);
-  assert.match(second, /^n1 cannot write .*What to do: on n1:.*df.*shows the free space/s);
+  assert.match(first, /^service iscsi: .*Hint: find the machine/s);
+  assert.match(second, /^n1 cannot write .*Hint: on n1: run .*df.* to check the free space/s);
   assert.deepEqual([others, page.wrong], [[], []]);
 });
 
@@ -199,8 +199,8 @@ test("a lost connection is told with the time of what stands there, and found ag
   await page.locator(".nodes").waitFor();
   calm.down = true;
   calm.hangUp();
-  await page.locator("#sentence", { hasText: "NO ANSWER" }).waitFor();
-  await page.locator(".known", { hasText: /known at \d\d:\d\d:\d\d/ }).waitFor();
+  await page.locator("#sentence", { hasText: "NO RESPONSE" }).waitFor();
+  await page.locator(".known", { hasText: /last updated at \d\d:\d\d:\d\d/ }).waitFor();
   calm.down = false;
   await page.locator("#sentence", { hasText: "HEALTHY" }).waitFor();
 });
@@ -210,13 +210,13 @@ test("without a leader, what was last known stays, in grey and with its time", {
   const calm = browser.mock.cluster("calm");
   const { status } = calm;
   await page.locator(".figures", { hasText: "18,402 succeeded" }).waitFor();
-  const summary = "NO LEADER for 1.1 s: n1 is first in line but it does not answer";
+  const summary = "NO LEADER for 1.1 s: n1 is the first candidate, but it is not responding";
   Object.assign(calm, { leaderless: true, status: () => ({ ...status(), health: "no_leader", summary, leader: null, tasks: {} }) });
   const asked = Date.now();
   calm.announce();
   await page.locator("#sentence", { hasText: summary }).waitFor();
   assert.ok(Date.now() - asked < 2_000, "the sentence comes at once");
-  await page.locator(".known", { hasText: /known at \d\d:\d\d:\d\d/ }).waitFor();
+  await page.locator(".known", { hasText: /last updated at \d\d:\d\d:\d\d/ }).waitFor();
   assert.match(await page.locator(".figures").textContent(), /18,402/);
   Object.assign(calm, { leaderless: false, status });
   calm.announce();

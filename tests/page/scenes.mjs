@@ -189,14 +189,14 @@ const status = (health, summary, more) => ({
   fences: [],
   paused: null,
   drained: {},
-  access: { rules: "private", words: "root and taskd operate, others look" },
+  access: { rules: "private", words: "full access for root and taskd, read-only access for other users" },
   ...more,
 });
 
 const all = ["n1", "n2", "n3", "n4"];
 const ssd = { disk: "ssd", zone: "a" };
 const hdd = { disk: "hdd", zone: "b" };
-const noStorage = { n3: "it has no interface “storage”", n4: "it has no interface “storage”" };
+const noStorage = { n3: "is unhealthy", n4: "is unhealthy" };
 
 const schedules = (last) => [
   schedule("backup-volumes", "10 2 * * *", last, { ago: 31, next: 1409, argv: ["backup-volumes", "--to", "/mnt/backup", "--keep", "14"], failed: [8] }),
@@ -213,7 +213,7 @@ function night() {
       ago: 31, retries: 2, schedule: "backup-volumes", argv: ["backup-volumes", "--to", "/mnt/backup", "--keep", "14"],
       tries: [["n3", 31, 7.7, exit(1)], ["n3", 23, 7.6, exit(1)], ["n4", 14.5, 7.5, exit(1)]],
       output: [BACKUP, BACKUP, BACKUP],
-      why: { reason: "it is out of attempts; the last one ended with exit 1", remedy: "taskd task retry" },
+      why: { reason: "the task has exhausted its attempts; the last one finished with exit 1", remedy: "taskd task retry" },
     }),
     task("copy vm-31", "failed", { ago: 49.5, tries: [["n4", 49.5, 0.3, exit(23)]], output: ["copy: vm-31 is locked by restore vm-31\n"] }),
     ...["n1", "n1", "n2", "n2", "n3", "n4"].map((where, at) =>
@@ -235,28 +235,28 @@ function night() {
       node("n4", { used: 6, labels: hdd }),
     ],
     vips: [
-      vip("console", "10.0.0.250/24", { holder: "n3", order: ["n3", "n4", "n2", "n1"], nodes: all, unfit: { n1: "it is not a member" } }),
-      vip("iscsi", "172.0.20.241/24", { holder: "n2", since: 9_000, order: ["n1", "n2"], nodes: all, unfit: { n1: "it is not a member", ...noStorage } }),
-      vip("nfs", "172.0.20.242/24", { holder: "n2", order: ["n2", "n1"], nodes: all, unfit: { n1: "it is not a member", ...noStorage } }),
+      vip("console", "10.0.0.250/24", { holder: "n3", order: ["n3", "n4", "n2", "n1"], nodes: all, unfit: { n1: "is unavailable" } }),
+      vip("iscsi", "172.0.20.241/24", { holder: "n2", since: 9_000, order: ["n1", "n2"], nodes: all, unfit: { n1: "is unavailable", ...noStorage } }),
+      vip("nfs", "172.0.20.242/24", { holder: "n2", order: ["n2", "n1"], nodes: all, unfit: { n1: "is unavailable", ...noStorage } }),
     ],
     schedules: schedules("dead"),
     status: () => {
       const over_in_ms = Math.max(0, fence - Date.now());
-      const base = "n2 leads (epoch 18), 3 members";
+      const base = "n2 is the leader (epoch 18), 3 members";
       const more = { tasks: counts(tasks), members: [member(1, "n2", "leader"), member(2, "n3"), member(3, "n4")] };
       if (over_in_ms === 0) return status("healthy", `HEALTHY: ${base}`, more);
-      return status("degraded", `DEGRADED: ${base}; but 2 tasks of n1 wait until they have surely ended there; the first runs again in ${Math.ceil(over_in_ms / 1000)} s`, {
+      return status("degraded", `DEGRADED: ${base}; 2 tasks on n1 are waiting for the node's fence to expire; the first will be rescheduled in ${Math.ceil(over_in_ms / 1000)} s`, {
         ...more,
-        remedy: "wait, or start taskd on n1 again with systemctl start taskd: once it is back, they need not wait",
-        command: { on: "n1", line: "systemctl start taskd" },
+        remedy: "wait, or start taskd on n1 with systemctl start taskd-node to release them sooner",
+        command: { on: "n1", line: "systemctl start taskd-node" },
         absent: [{ node: "n1", address: "10.0.0.1:10601", since_ms: Date.now() - 12_000, stopped: false }],
         fences: [{ node: "n1", attempts: 2, run_again: 2, over_in_ms }],
       });
     },
     changes: [
-      [9, { what: "vip", node: "n2", words: "n2 has iscsi, 172.0.20.241, which was on n1" }],
-      [11, { what: "leader", node: "n2", words: "n2 leads (epoch 18)" }],
-      [12, { what: "node", node: "n1", state: "gone", words: "n1 is gone: its session has expired" }],
+      [9, { what: "vip", node: "n2", words: "iscsi (172.0.20.241) moved from n1 to n2" }],
+      [11, { what: "leader", node: "n2", words: "n2 is the leader (epoch 18)" }],
+      [12, { what: "node", node: "n1", state: "gone", words: "n1 left the cluster because its session expired" }],
     ],
   };
 }
@@ -273,7 +273,7 @@ function calm() {
       vip("nfs", "172.0.20.242/24", { holder: "n2", order: ["n2", "n1"], nodes: all, unfit: noStorage }),
     ],
     schedules: schedules("succeeded"),
-    status: () => status("healthy", "HEALTHY: n1 leads (epoch 17), 4 members", { answered_by: "n1", members, leader: { node: "n1", address: "10.0.0.1:10601", epoch: 17, serving: true }, tasks: counts(tasks, { succeeded: 18_402 }) }),
+    status: () => status("healthy", "HEALTHY: n1 is the leader (epoch 17), 4 members", { answered_by: "n1", members, leader: { node: "n1", address: "10.0.0.1:10601", epoch: 17, serving: true }, tasks: counts(tasks, { succeeded: 18_402 }) }),
     changes: [],
   };
 }
@@ -284,9 +284,9 @@ function leaderless() {
   return {
     ...calm(),
     leaderless: true,
-    status: () => status("no_leader", `NO LEADER for ${Math.round((Date.now() - since) / 1000)} s: n1 is first in line but it does not answer; n2 takes over in 4.1 s`, {
-      remedy: "wait; then look at n1: its process, its machine, its network", leader: null, log: null, tasks: {},
-      members: [{ ...member(1, "n1"), phase: "unreachable", slots: null, heard_ms: null, note: "does not answer" }, member(2, "n2"), member(3, "n3")],
+    status: () => status("no_leader", `NO LEADER for ${Math.round((Date.now() - since) / 1000)} s: n1 is the first candidate, but it is not responding; n2 will take over in 4.1 s`, {
+      remedy: "wait, then check the process, machine and network of n1", leader: null, log: null, tasks: {},
+      members: [{ ...member(1, "n1"), phase: "unreachable", slots: null, heard_ms: null, note: "not responding" }, member(2, "n2"), member(3, "n3")],
     }),
   };
 }
@@ -297,7 +297,7 @@ const empty = () => ({
   nodes: [node("n1")],
   vips: [],
   schedules: [],
-  status: () => status("healthy", "HEALTHY: n1 leads (epoch 1), 1 member", { answered_by: "n1", members: [member(1, "n1", "leader")], leader: { node: "n1", address: "127.0.0.1:10601", epoch: 1, serving: true }, tasks: counts([]) }),
+  status: () => status("healthy", "HEALTHY: n1 is the leader (epoch 1), 1 member", { answered_by: "n1", members: [member(1, "n1", "leader")], leader: { node: "n1", address: "127.0.0.1:10601", epoch: 1, serving: true }, tasks: counts([]) }),
   changes: [],
 });
 
@@ -317,10 +317,10 @@ function huge() {
     vips: Array.from({ length: 24 }, (_, at) =>
       vip(`service-${at + 1}`, `172.0.21.${at + 1}/24`, {
         holder: names[at % 12], order: names.slice(0, 12), nodes: names,
-        unfit: Object.fromEntries(names.slice(12).map((name) => [name, "it has no interface “storage”"])),
+        unfit: Object.fromEntries(names.slice(12).map((name) => [name, "is unhealthy"])),
       })),
     schedules: Array.from({ length: 60 }, (_, at) => schedule(`nightly-${String(at + 1).padStart(2, "0")}`, `${at} 3 * * *`, "succeeded", { ago: at + 5, next: 1440 - at, argv: ["true"] })),
-    status: () => status("healthy", "HEALTHY: n1 leads (epoch 3), 40 members", { tasks: sums, members: names.map((name, at) => member(at + 1, name, at ? "candidate" : "leader")), leader: { node: "n1", address: "10.0.0.1:10601", epoch: 3, serving: true } }),
+    status: () => status("healthy", "HEALTHY: n1 is the leader (epoch 3), 40 members", { tasks: sums, members: names.map((name, at) => member(at + 1, name, at ? "candidate" : "leader")), leader: { node: "n1", address: "10.0.0.1:10601", epoch: 3, serving: true } }),
     changes: [],
   };
 }
@@ -329,30 +329,30 @@ function huge() {
 function trouble() {
   const { tasks, changes, vips } = night();
   const at_ms = Date.now() - 20 * MINUTE;
-  const said = { by: "ada", reason: "the new disks come today", at_ms };
-  const blocked = "BLOCKED: n1 does not put its addresses, since 52:54:00:12:34:56 answers for 172.0.20.241 on eth1";
+  const said = { by: "ada", reason: "disk replacement", at_ms };
+  const blocked = "BLOCKED: n1 cannot add its addresses because 52:54:00:12:34:56 is using 172.0.20.241 on eth1";
   return {
     tasks,
     changes,
     nodes: [
-      node("n1", { state: "stopping", used: 1, labels: ssd, fault: { words: "cannot write below /var/lib/taskd/runner: No space left on device", remedy: "make room there; it goes on by itself", since_ms: at_ms } }),
+      node("n1", { state: "stopping", used: 1, labels: ssd, fault: { words: "cannot write to /var/lib/taskd/runner: No space left on device", remedy: "free up disk space", since_ms: at_ms } }),
       node("n2", { used: 7, labels: ssd }),
       node("n3", { state: "draining", used: 2, labels: hdd, drain: { said, deadline_ms: Date.now() + 40 * MINUTE } }),
       node("n4", { state: "drained", labels: hdd, drain: { said, deadline_ms: null } }),
     ],
     vips: [
-      { ...vips[1], state: "blocked", trouble: blocked, remedy: "find the machine with 52:54:00:12:34:56 and take the address off it" },
+      { ...vips[1], state: "blocked", trouble: blocked, remedy: "find the machine with 52:54:00:12:34:56 and remove the address from it" },
       { ...vips[2], state: "taking" },
-      { ...vips[0], state: "down", holder: null, trouble: "no node can hold it: each has a reason", remedy: "taskd vip why console" },
+      { ...vips[0], state: "down", holder: null, trouble: "no node is eligible", remedy: "taskd vip why console" },
     ],
     schedules: schedules("succeeded").map((one, at) => (at === 1 ? { ...one, trouble: "its time zone Mars/Olympus is unknown to the leader" } : at === 2 ? { ...one, paused: true, next_ms: [] } : one)),
-    status: () => status("degraded", `DEGRADED: n2 leads (epoch 5), 4 members; but service iscsi: ${blocked}; n1 cannot write below /var/lib/taskd/runner: No space left on device`, {
-      remedy: "find the machine with 52:54:00:12:34:56 and take the address off it",
+    status: () => status("degraded", `DEGRADED: n2 is the leader (epoch 5), 4 members; service iscsi: ${blocked}; n1 cannot write to /var/lib/taskd/runner: No space left on device`, {
+      remedy: "find the machine with 52:54:00:12:34:56 and remove the address from it",
       findings: [
-        { problem: `service iscsi: ${blocked}`, remedy: "find the machine with 52:54:00:12:34:56 and take the address off it" },
-        { problem: "n1 cannot write below /var/lib/taskd/runner: No space left on device", remedy: "on n1: df shows the free space", command: { on: "n1", line: "df" } },
+        { problem: `service iscsi: ${blocked}`, remedy: "find the machine with 52:54:00:12:34:56 and remove the address from it" },
+        { problem: "n1 cannot write to /var/lib/taskd/runner: No space left on device", remedy: "on n1: run df to check the free space", command: { on: "n1", line: "df" } },
       ],
-      notes: ["DRY RUN on n4: no address is put on an interface there", "n1 and n2 run 0.2.0, n3 runs 0.1.0: upgrade n3, then `taskd cluster finish-upgrade`"],
+      notes: ["DRY RUN on n4: addresses are not added to any interface", "n1 and n2 run 0.2.0, n3 runs 0.1.0: upgrade n3, then `taskd cluster finish-upgrade`"],
       tasks: counts(tasks),
       paused: said,
     }),

@@ -9,7 +9,7 @@ test("the page shows the cluster and a failed task, and retries the task", { ski
   context.after(() => browser.close());
   const url = browser.at("calm");
   const page = await browser.page(url);
-  await page.locator("#sentence", { hasText: "n1 leads" }).waitFor();
+  await page.locator("#sentence", { hasText: "n1 is the leader" }).waitFor();
   await page.locator(".nodes tbody th", { hasText: "n1" }).waitFor();
 
   await submit(page, url, [["smoke", ["false"]]]);
@@ -18,7 +18,7 @@ test("the page shows the cluster and a failed task, and retries the task", { ski
   const id = await page.locator("article").getAttribute("data-id");
 
   await page.locator("article").getByRole("button", { name: "Retry", exact: true }).click();
-  await page.locator(".notice", { hasText: "smoke is queued again" }).waitFor();
+  await page.locator(".notice", { hasText: "smoke was requeued" }).waitFor();
   const task = await (await page.context().request.get(new URL(`v1/tasks/${id}`, url).href)).json();
   assert.ok(task.state !== "failed" || task.attempts.length > 1, `the node has not retried the task: ${JSON.stringify(task)}`);
   assert.deepEqual([...page.wrong, ...page.consoleErrors], []);

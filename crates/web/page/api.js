@@ -11,7 +11,7 @@ export const now = () => Date.now() + ahead;
 /** An error in words for people: what failed, and what to do. */
 export class Problem extends Error {
   constructor(status, { detail, kind, code } = {}) {
-    super(detail ?? `the node answered with status ${status}`);
+    super(detail ?? `the node responded with status ${status}`);
     this.status = status;
     this.kind = kind;
     this.code = code;
@@ -26,7 +26,7 @@ async function ask(path, options, patience) {
     response = await fetch(`v1/${path}`, { ...rest, signal: AbortSignal.any(limits) });
   } catch (error) {
     if (signal?.aborted) throw error;
-    throw new Problem(0, { detail: "this node does not answer; what was ordered may have happened: look before you repeat it" });
+    throw new Problem(0, { detail: "no response from this node; the request may have been executed, so check the result before retrying" });
   }
   const apart = Date.parse(response.headers.get("Date")) - Date.now();
   if (apart) ahead = Math.abs(apart) > SKEW ? apart : 0;

@@ -20,8 +20,8 @@ export function events() {
   if (all.length === 0 && !s.known.past) return nothing;
   const newer = s.held ? s.changes.findIndex((change) => change === s.held[0]) : 0;
   return html`<section class="events">
-    <h2>Events <button class="quiet" data-do="hold" aria-pressed=${s.held ? "true" : "false"}>${newer > 0 ? `Held, ${newer} newer` : "Hold"}</button></h2>
-    ${all.length === 0 ? html`<p class="dim">Nothing has happened in the last hours.</p>` : nothing}
+    <h2>Events <button class="quiet" data-do="hold" aria-pressed=${s.held ? "true" : "false"}>${newer > 0 ? `Paused (${newer} new)` : "Pause"}</button></h2>
+    ${all.length === 0 ? html`<p class="dim">No recent events.</p>` : nothing}
     <ol>${repeat(all.slice(0, SHOWN), ({ id }) => id, (change) => {
       const sort = mark(change);
       return html`<li>

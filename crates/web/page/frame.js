@@ -9,31 +9,31 @@ import { html, nothing } from "./vendor/lit-html.js";
 export const top = () => html`
   <a class="name" href="#">taskd</a>
   ${s.me?.cluster ? html`<span class="cluster wide" title=${s.me.cluster}>cluster ${s.me.cluster.slice(0, 8)}</span>` : nothing}
-  <nav aria-label="Pages">
+  <nav aria-label="Main">
     <a href="#" aria-current=${s.view ? "false" : "page"}>Overview</a>
     <a href="#tasks" aria-current=${s.view.startsWith("task") ? "page" : "false"}>Tasks</a>
   </nav>
-  ${s.status ? html`<span class="wide">${s.status.answered_by} answers</span>` : nothing}
+  ${s.status ? html`<span class="wide">served by ${s.status.answered_by}</span>` : nothing}
   <time class="wide">${clock(now())} ${zone}</time>
   ${s.me ? html`<button class="quiet" data-do="login">${s.me.who.replace(/^\w+:/, "")}<span class="wide"> (${s.me.role})</span></button>` : nothing}
-  <button class="quiet" data-do="keys" aria-label="Keys">?</button>`;
+  <button class="quiet" data-do="keys" aria-label="Keyboard shortcuts">?</button>`;
 
 /** The sentence, its remedy and the command in it are the cluster's own words; only "no answer" is the page's. */
 export function status() {
   if (s.refused && (!s.status || s.lost)) return html`<div class="sentence warn">
-    <p id="sentence">${state("no_answer", "NO ACCESS")}: ${named(s.refused)}</p><p class="remedy"><button data-do="login">Log in</button></p></div>`;
-  if (!s.status && !s.lost) return html`<div class="sentence"><p>Asking this node…</p></div>`;
+    <p id="sentence">${state("no_answer", "ACCESS DENIED")}: ${named(s.refused)}</p><p class="remedy"><button data-do="login">Log in</button></p></div>`;
+  if (!s.status && !s.lost) return html`<div class="sentence"><p>Loading…</p></div>`;
   const { health, summary, remedy, command, findings = [] } = s.lost ? noAnswer() : s.status;
   const known = s.status && staleSince();
   const [, word, rest] = /^([A-Z ]*[A-Z])\b(.*)$/s.exec(summary) ?? [null, health.replace("_", " "), `: ${summary}`];
   return html`<div class="sentence ${tone(health)} ${s.view ? "brief" : ""}">
     <p id="sentence">${state(health, word)}${named(rest)}</p>
     ${findings.length > 1 ? findings.map(finding) : remedy ? html`<p class="remedy">${fix(remedy, command)}</p>` : nothing}
-    ${known ? html`<p class="known">What is grey was known at ${clock(known)}</p>` : nothing}
+    ${known ? html`<p class="known">Data shown in gray was last updated at ${clock(known)}</p>` : nothing}
   </div>`;
 }
 
-const fix = (remedy, command) => html`<b>What to do:</b> ${command ? typed(remedy, command.line) : named(remedy)}`;
+const fix = (remedy, command) => html`<b>Hint:</b> ${command ? typed(remedy, command.line) : named(remedy)}`;
 
 /** One of several problems, with its own remedy. */
 const finding = ({ problem, remedy, command }) => html`<p class="remedy">${named(problem)}${remedy ? html`. ${fix(remedy, command)}` : nothing}</p>`;
@@ -46,8 +46,8 @@ function typed(remedy, line) {
 
 const noAnswer = () => ({
   health: "no_answer",
-  summary: `NO ANSWER from ${s.status?.answered_by ?? "this node"} for ${span(Date.now() - s.lost)}; the page goes on asking`,
-  remedy: "wait; if it lasts, open this page on another node",
+  summary: `NO RESPONSE from ${s.status?.answered_by ?? "this node"} for ${span(Date.now() - s.lost)}; retrying`,
+  remedy: "if the problem persists, open the web UI on another node",
 });
 
 /** What became of an order, until it is closed or the next one is given. */
@@ -57,8 +57,8 @@ export function notice() {
   const stayed = refused.length + others;
   return html`<div class="notice ${bad ? "bad" : ""}">
     <p>${bad ? state("failed", "") : nothing}${named(words)}</p>
-    ${refused.length > 0 ? html`<details><summary>${plural(stayed, "task")} stayed as ${stayed > 1 ? "they are" : "it is"}</summary>
-      <ul>${refused.slice(0, 200).map(({ id, message }) => html`<li><a href=${toTask(id)}><code>${id.slice(0, 12)}</code></a> ${named(message)}</li>`)}${others > 0 ? html`<li>and ${plural(others, "other")}</li>` : nothing}</ul></details>` : nothing}
+    ${refused.length > 0 ? html`<details><summary>${plural(stayed, "task")} ${stayed > 1 ? "were" : "was"} not changed</summary>
+      <ul>${refused.slice(0, 200).map(({ id, message }) => html`<li><a href=${toTask(id)}><code>${id.slice(0, 12)}</code></a> ${named(message)}</li>`)}${others > 0 ? html`<li>and ${plural(others, "more task")}</li>` : nothing}</ul></details>` : nothing}
     ${offer ? html`<button data-do=${offer.action} value=${offer.id}>${offer.label}</button>` : nothing}
     <button class="quiet" data-do="close">Close</button>
   </div>`;

@@ -10,7 +10,7 @@ import { html, nothing, render } from "./vendor/lit-html.js";
 
 const NEWS_MS = 8_000;
 const AT_ONCE = 4; // single orders on their way
-const DONE = { retry: "queued again", cancel: "cancelled" };
+const DONE = { retry: "requeued", cancel: "cancelled" };
 
 const $ = (id) => document.getElementById(id);
 
@@ -47,8 +47,8 @@ function agreed(question, words, yes, bad) {
 }
 
 const WORDS = {
-  cancel: "What runs is ended: SIGTERM, a grace, SIGKILL. What waits does not begin.",
-  retry: "Each of them is queued again, with all of its tries.",
+  cancel: "Running tasks receive SIGTERM, followed by SIGKILL after a grace period. Waiting tasks will not start.",
+  retry: "Each task is requeued with its full number of retries.",
 };
 
 const sure = (what, tasks) => {
@@ -70,7 +70,7 @@ async function change(what, id) {
     for (let task = left.pop(); task; task = left.pop()) {
       const answer = post(`tasks/${task.id}/${what}`).then(({ state }) => (task.state = state));
       await answer.catch(({ message }) => refused.push({ id: task.id, message }));
-      tell(`${count(chosen.length - left.length)} of ${plural(chosen.length, "task")}…`);
+      tell(`Processing ${count(chosen.length - left.length)} of ${plural(chosen.length, "task")}…`);
     }
   };
   await Promise.all(Array.from({ length: ordered ? 1 : AT_ONCE }, worker));
@@ -93,7 +93,7 @@ function dependenciesLast(tasks) {
 
 async function one(what, id, options = {}) {
   const known = [s.task?.view, found.ids.get(id), ...(s.failed ?? [])].filter((task) => task?.id === id);
-  if (known[0] && !CAN[what].includes(known[0].state)) return tell(`This task is ${known[0].state.replace("_", " ")}: there is nothing to ${what}`);
+  if (known[0] && !CAN[what].includes(known[0].state)) return tell(`Cannot ${what} this task: its state is ${known[0].state.replace("_", " ")}`);
   if (what === "cancel" && !(await sure(what, "this task"))) return;
   let changed;
   try {
@@ -103,27 +103,27 @@ async function one(what, id, options = {}) {
     return tell(error.message, { bad: true, offer: { action: "retryAnyway", id, label: "Retry anyway" } });
   }
   for (const task of known) task.state = changed.state;
-  const words = `${title(changed.spec, id)} is ${changed.state === "cancelling" ? "being cancelled" : DONE[what]}`;
+  const words = `${title(changed.spec, id)} ${changed.state === "cancelling" ? "is being cancelled" : `was ${DONE[what]}`}`;
   tell(words);
   const { cancelled_dependents: dependents } = what === "retry" ? await get(`tasks/${id}/why`).catch(() => ({})) : {};
   if (!dependents) return;
   const offer = { action: "retryDependents", id, label: "Retry dependents" };
-  tell(`${words}. Still cancelled: ${plural(dependents, "dependent task")}`, { offer });
+  tell(`${words}. ${plural(dependents, "dependent task remains", "dependent tasks remain")} cancelled`, { offer });
 }
 
 async function all(what) {
   const order = { action: what, filter: filter() };
   const { matched, as_of_ms } = await post("tasks/bulk", order);
-  if (matched === 0) return tell(`None of them can be ${what === "retry" ? "retried" : "cancelled"}`);
+  if (matched === 0) return tell(`No matching tasks can be ${what === "retry" ? "retried" : "cancelled"}`);
   if (!(await sure(what, plural(matched, "task")))) return;
-  tell(`${plural(matched, "task")}…`);
+  tell(`Processing ${plural(matched, "task")}…`);
   const { done, refused, refused_more, with_cancelled_dependents = [] } = await post("tasks/bulk", { ...order, expect: matched, as_of_ms });
   became(what, done, refused, refused_more, with_cancelled_dependents.length > 0);
 }
 
 function became(what, done, refused, others = 0, dependents = false) {
   unmark();
-  const hint = dependents ? ". Their dependent tasks remain cancelled: retry those too if they should run" : "";
+  const hint = dependents ? ". Dependent tasks remain cancelled and must be retried separately" : "";
   tell(`${plural(done, "task")} ${DONE[what]}${hint}`, { refused, others, bad: done === 0 });
 }
 
@@ -145,15 +145,15 @@ export function login(why = "") {
     enter(dialog);
   };
   const show = (problem) => render(html`<h2 id="login-title">Log in</h2>
-    ${s.me ? html`<p>You are <b>${s.me.who}</b> (${s.me.role}).${s.me.who === "user:root" ? " Root is a reader here, since proxies run as root." : ""}</p>` : nothing}
+    ${s.me ? html`<p>Authenticated as <b>${s.me.who}</b> (${s.me.role}).${s.me.who === "user:root" ? " Root has read-only access over HTTP because proxies often run as root." : ""}</p>` : nothing}
     ${why ? html`<p>${why[0].toUpperCase()}${why.slice(1)}.</p>` : nothing}
     <form @submit=${submit}>
       <input name="username" autocomplete="username" value="taskd" hidden />
       <label>Token <input type="password" name="token" autocomplete="current-password" required autofocus /></label>
       <p class="bad" role="alert">${problem}</p>
-      <p class="dim"><code>taskd token new NAME</code> makes one, and prints the lines for the access file.</p>
+      <p class="dim">To create a token, run <code>taskd token new NAME</code> and add the printed lines to the access file.</p>
       <div class="buttons">${known ? html`<button type="button" @click=${leave}>Log out</button>` : nothing}
-      <button type="button" @click=${() => dialog.close()}>Go back</button> <button>Log in</button></div>
+      <button type="button" @click=${() => dialog.close()}>Cancel</button> <button>Log in</button></div>
     </form>`, dialog);
   show("");
   dialog.querySelector("[name=token]").value = "";
@@ -182,7 +182,7 @@ async function copy(text, button) {
 
 const onSchedule = (verb, words) => (name) => attempt(async () => {
   await post(`schedules/${part(name)}/${verb}`);
-  tell(`${name} ${words}`);
+  tell(`Schedule ${name} ${words}`);
 });
 
 /** What `data-do` names, with the button's value. */
@@ -191,25 +191,25 @@ export const orders = {
   login: () => login(),
   retry: (id) => attempt(() => change("retry", id)),
   retryAnyway: (id) => attempt(async () => {
-    const words = "The task will run although the condition of one of its dependencies is not met.";
+    const words = "The task will run even though one of its dependency conditions is not met.";
     if (await agreed("Ignore dependencies?", words, "Retry anyway", true)) await one("retry", id, { ignore_dependencies: true });
   }),
   retryDependents: (id) => attempt(async () => {
     await post(`tasks/${id}/retry`, { with_dependents: true });
-    tell("The dependent tasks are queued again");
+    tell("Dependent tasks requeued");
   }),
   cancel: (id) => attempt(() => change("cancel", id)),
   resume: () => attempt(async () => {
     await post("cluster/resume");
-    tell("The cluster goes on");
+    tell("Cluster resumed");
   }),
   move: (name) => attempt(async () => {
-    if (!(await agreed(`Move ${name}?`, "Its addresses are gone for a moment; connections to them may break.", "Move it", true))) return;
+    if (!(await agreed(`Move ${name}?`, "The addresses will be briefly unavailable, and open connections may be dropped.", "Move", true))) return;
     const { done } = await post(`vips/${part(name)}/move`);
-    tell(done ?? `${name} moves`);
+    tell(done ?? `Moving ${name}`);
   }),
-  pause: onSchedule("pause", "is paused"),
-  start: onSchedule("resume", "runs again at its next tick"),
+  pause: onSchedule("pause", "paused"),
+  start: onSchedule("resume", "resumed"),
   trigger: (name) => attempt(async () => {
     const { task } = await post(`schedules/${part(name)}/trigger`);
     location.hash = toTask(task);

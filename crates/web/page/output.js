@@ -27,9 +27,9 @@ async function read(element, id, attempt, signal) {
     const text = await stream(`tasks/${id}/output`, { attempt, tail: TAIL, follow: 1 }, signal);
     const reader = text.getReader();
     for (let { done, value } = await reader.read(); !done; { done, value } = await reader.read()) writer.add(value);
-    writer.end(writer.any ? "" : "Nothing was written.");
+    writer.end(writer.any ? "" : "No output.");
   } catch (error) {
-    if (!signal.aborted) writer.end(`${writer.any ? "The output broke off" : "The output cannot be read"}: ${error.message}`);
+    if (!signal.aborted) writer.end(`${writer.any ? "The output stream was interrupted" : "Cannot read the output"}: ${error.message}`);
   }
 }
 

@@ -30,9 +30,9 @@ const problems = () => {
   const yours = [...orders(), ...troubles(), ...failures()];
   const itself = [...fences(), ...moves(), ...waits()];
   return html`<section class="wrong">
-    ${list("Waits for you", yours, html`<a href=${toTasks({ state: BAD.join() })}>All ${count(sum(...BAD))} tasks that failed</a>`)}
-    ${list("Goes on by itself", itself, `and ${count(itself.length - SHOWN)} more`)}
-    ${s.status.notes.length > 0 ? html`<h2>Good to know</h2><ul class="problems">${s.status.notes.map((note) => html`<li class="note">${named(note)}</li>`)}</ul>` : nothing}
+    ${list("Needs attention", yours, html`<a href=${toTasks({ state: BAD.join() })}>View all ${count(sum(...BAD))} failed tasks</a>`)}
+    ${list("In progress", itself, `and ${count(itself.length - SHOWN)} more`)}
+    ${s.status.notes.length > 0 ? html`<h2>Notes</h2><ul class="problems">${s.status.notes.map((note) => html`<li class="note">${named(note)}</li>`)}</ul>` : nothing}
   </section>`;
 };
 
@@ -41,7 +41,7 @@ const orders = () => {
   const { paused } = s.status;
   if (!paused) return [];
   const words = `paused${paused.by ? ` by ${paused.by}` : ""}${paused.reason ? ` (${paused.reason})` : ""}`;
-  return [{ id: "paused", sign: "paused", subject: "The cluster", what: html`is ${named(words)}; no new task starts`, at: when(paused.at_ms, now()), act: order("resume", "", "Resume") }];
+  return [{ id: "paused", sign: "paused", subject: "The cluster", what: html`is ${named(words)}; no new tasks will start`, at: when(paused.at_ms, now()), act: order("resume", "", "Resume") }];
 };
 
 /** Troubles of services, nodes and schedules, each with its own sentence and remedy. Without a leader the cluster's sentence says why
@@ -68,7 +68,7 @@ const failures = () => {
     task: task.id,
     sign: task.state,
     subject: html`<a class="open" href=${toTask(task.id)}>${named(title(task.spec, task.id))}</a>`,
-    what: BAD.includes(task.state) ? html`<span class="bad">${task.state.replace("_", " ")}</span>${ended(task, at < SHOWN && lastLine(task))}` : `is ${task.state} again`,
+    what: BAD.includes(task.state) ? html`<span class="bad">${task.state.replace("_", " ")}</span>${ended(task, at < SHOWN && lastLine(task))}` : `was retried (${task.state})`,
     at: when(task.finished_ms, now()),
     act: BAD.includes(task.state) && order("retry", task.id, "Retry", task.spec.owner),
   }));
@@ -79,23 +79,23 @@ const fences = () => s.status.fences.map(({ node, attempts, run_again, over_in_m
   id: `fence-${node}`,
   sign: "retrying",
   subject: plural(attempts, "task"),
-  what: `of ${node} ${attempts > 1 ? (run_again > 0 ? "run again" : "are given up") : run_again > 0 ? "runs again" : "is given up"} once ${attempts > 1 ? "they have" : "it has"} surely ended there`,
+  what: `on ${node} will be ${run_again > 0 ? "rescheduled" : "abandoned"} when the node's fence expires`,
   at: `in ${span(over_in_ms - (now() - s.known.status))}`,
 }));
 
-const MOVING = { taking: "is being taken by" };
+const MOVING = { taking: "is being acquired by" };
 
 const moves = () => [
   ...(s.vips ?? []).filter((vip) => !vip.trouble && MOVING[vip.state]).map(({ service, state, holder, since_ms }) => (
     { id: `vip-${service}`, sign: state, subject: service, what: `${MOVING[state]} ${holder ?? "a node"}`, at: since_ms && when(since_ms, now()) })),
   ...(s.nodes ?? []).filter((node) => node.state === "draining").map(({ node, attempts, drain }) => (
-    { id: `node-${node}`, sign: "draining", subject: node, what: html`drains: ${plural(attempts, "task")} still ${attempts === 1 ? "runs" : "run"} there${drain?.said.reason ? html`; ${named(drain.said.reason)}` : nothing}`, at: drain?.deadline_ms && when(drain.deadline_ms, now()) })),
+    { id: `node-${node}`, sign: "draining", subject: node, what: html`is draining: ${plural(attempts, "task")} still running${drain?.said.reason ? html`; ${named(drain.said.reason)}` : nothing}`, at: drain?.deadline_ms && when(drain.deadline_ms, now()) })),
 ];
 
 const waits = () => {
   const { retrying } = s.status.tasks;
   if (!retrying) return [];
-  return [{ id: "retrying", sign: "retrying", subject: html`<a class="open" href=${toTasks({ state: "retrying" })}>${plural(retrying, "task")}</a>`, what: `failed, and ${retrying > 1 ? "are" : "is"} tried again after a pause` }];
+  return [{ id: "retrying", sign: "retrying", subject: html`<a class="open" href=${toTasks({ state: "retrying" })}>${plural(retrying, "task")}</a>`, what: "failed and will be retried after a delay" }];
 };
 
 function list(name, items, all) {
@@ -122,8 +122,8 @@ function figures() {
   return html`<ul class="figures" aria-label="Tasks">
     ${figure(sum("running", "cancelling"), "running", "running,cancelling", ready.length > 0 && `${count(slots("used"))} of ${count(slots("slots"))} slots`)}
     ${figure(sum("queued"), "queued", "queued", waiting > 0 && `${count(waiting)} waiting`)}
-    ${figure(failed, "failed", BAD.join(), failed > 0 && latest > 0 && `last ${when(latest, now())}`, "bad")}
-    ${figure(sum("succeeded"), "succeeded", "succeeded", log && `log ${Math.round((100 * log.live_bytes) / log.budget_bytes)} % full`)}
+    ${figure(failed, "failed", BAD.join(), failed > 0 && latest > 0 && `latest ${when(latest, now())}`, "bad")}
+    ${figure(sum("succeeded"), "succeeded", "succeeded", log && `task log ${Math.round((100 * log.live_bytes) / log.budget_bytes)}% full`)}
   </ul>`;
 }
 

@@ -13,7 +13,7 @@ export const toSchedule = (name) => `#schedule?${new URLSearchParams({ name })}`
 /** What people named: it cannot turn the words around it, whatever direction it is written in. */
 export const named = (text) => html`<bdi>${text}</bdi>`;
 
-/** Column heads: `["Heard", "wide number"]` is a name and its classes. */
+/** Column heads: `["Last seen", "wide number"]` is a name and its classes. */
 export const head = (...columns) =>
   html`<thead><tr>${columns.map(([name, kind = ""]) => html`<th scope="col" class=${kind}>${name}</th>`)}</tr></thead>`;
 
@@ -38,22 +38,22 @@ export const bar = (from, to, bad, waited = from) => html`<svg width="100%" heig
 export const progress = ({ percent, message }) => html`${percent === undefined || percent === null ? none : html`
   <svg class="progress" width="80" height="6" aria-hidden="true">
     <rect class="free" width="80" height="6" rx="1" /><rect width="${percent}%" height="6" rx="1" />
-  </svg>${percent} %`} <span class="dim">${message ? named(message) : none}</span>`;
+  </svg>${percent}%`} <span class="dim">${message ? named(message) : none}</span>`;
 
-/** How a task ended, behind its state: " after 3 tries with exit 1: No space left on device". */
+/** How a task ended, behind its state: " after 3 attempts with exit 1: No space left on device". */
 export function ended({ attempts, attempt_count, note }, tail) {
-  const tries = attempt_count > 1 ? ` after ${count(attempt_count)} tries` : "";
+  const tries = attempt_count > 1 ? ` after ${count(attempt_count)} attempts` : "";
   const how = end(attempts.findLast((attempt) => attempt.end)?.end) || note || "";
   const exit = /^(exit|signal) /.test(how);
-  const more = exit ? tail : how.replace(/^failed: |^timed out$/, "");
+  const more = exit ? tail : how.replace(/^failed(?: permanently)?: |^timed out$/, "");
   return named(`${tries}${exit ? ` with ${how}` : ""}${more ? `: ${more}` : ""}`);
 }
 
 /** Begins a sentence, unless it begins with a name. */
-const begun = (text) => text.replace(/^(its?|the|an?|all|no|every) /, ([first, ...rest]) => first.toUpperCase() + rest.join(""));
+const begun = (text) => text.replace(/^(its?|the|an?|all|no|every|attempt|task|node|lock|limit|quota|per-node|dependency|waiting|scheduled|checking|cancellation|held|acquired|placement|removed|disabled|state|cannot) /, ([first, ...rest]) => first.toUpperCase() + rest.join(""));
 
 /** A reason and its remedy, which is a command or words. */
-export const advice = (reason, remedy) => html`${named(begun(reason))}${!remedy ? none : html`. <b>What to do:</b> ${/^taskd /.test(remedy) ? copy(remedy) : named(remedy)}`}`;
+export const advice = (reason, remedy) => html`${named(begun(reason))}${!remedy ? none : html`. <b>Hint:</b> ${/^taskd /.test(remedy) ? copy(remedy) : named(remedy)}`}`;
 
 const ROWS_MAX = 12;
 
@@ -69,4 +69,4 @@ export function some(name, all, urgent) {
 export const nothing = (why, more) => html`<div class="empty"><p>${why}</p><p>${more}</p></div>`;
 
 export const noTask = () =>
-  nothing("No task yet. Submit the first one:", copy("taskd task submit --wait -- sha256sum /etc/os-release"));
+  nothing("No tasks yet. To submit one, run:", copy("taskd task submit --wait -- sha256sum /etc/os-release"));

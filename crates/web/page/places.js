@@ -1,5 +1,5 @@
 // Where everything is: the nodes with their slots, and which of them holds which virtual IP.
-import { count, plural, span } from "./format.js";
+import { plural, span } from "./format.js";
 import { now } from "./api.js";
 import { head, named, some, toTasks, toVip } from "./parts.js";
 import { ofVip, state } from "./states.js";
@@ -29,9 +29,9 @@ export function nodes() {
   return html`<section class=${s.nodes ? "" : "fresh"}>
   <h2>Nodes</h2>
   <table class="nodes">
-    ${head(["Node"], ["State"], ["Slots"], ["Labels", "wide"], ["Heard", "wide number"])}
+    ${head(["Node"], ["State"], ["Slots"], ["Labels", "wide"], ["Last seen", "wide number"])}
     <tbody>${repeat(shown, ({ node }) => node, (node) => html`<tr>
-      <th scope="row"><a class="open" href=${toTasks({ node: node.node })}>${node.node}</a> <small>${s.status.leader?.node === node.node ? (led() ? "leads" : "led") : nothing}</small></th>
+      <th scope="row"><a class="open" href=${toTasks({ node: node.node })}>${node.node}</a> <small>${s.status.leader?.node === node.node ? (led() ? "leader" : "former leader") : nothing}</small></th>
       <td>${state(node.state)}</td>
       <td>${node.state === "gone" ? gone(node) : slots(node)}</td>
       <td class="wide dim"><span class="clamp">${says(node) ?? Object.entries(node.labels).filter(([key]) => key !== "node").map((pair) => html`${named(pair.join("="))} `)}</span></td>
@@ -50,7 +50,7 @@ function says({ note, fault, drain }) {
   return named(`drained${by ? ` by ${by}` : ""}${reason ? `: ${reason}` : ""}`);
 }
 
-const gone = ({ attempts }) => (attempts > 0 ? `${plural(attempts, "task")} to run again` : "–");
+const gone = ({ attempts }) => (attempts > 0 ? `${plural(attempts, "task")} to reschedule` : "–");
 
 /** At most eight cells, each for its share of the slots; the figure beside them is exact. */
 function slots({ slots, used }) {
@@ -71,7 +71,7 @@ export function vips() {
   const tall = brief && columns.some((node) => node.length > 3);
   const [shown, more] = some("vips", s.vips, (vip) => vip.state !== "held" || vip.trouble);
   const gone = new Map(everyNode().map(({ node, state }) => [node, state]));
-  const heading = (node) => (gone.get(node) === "gone" && !brief ? `${node} gone` : node);
+  const heading = (node) => (gone.get(node) === "gone" && !brief ? `${node} (gone)` : node);
   return html`<section class="fresh">
     <h2>Virtual IPs</h2>
     <div class="scrolls" tabindex=${brief ? 0 : nothing} role=${brief ? "group" : nothing} aria-label=${brief ? "Virtual IPs" : nothing}>
@@ -86,7 +86,7 @@ export function vips() {
     </table>
     </div>
     ${more}
-    ${names.length > columns.length ? html`<p class="dim">${count(names.length - columns.length)} more nodes can hold none of them</p>` : nothing}
+    ${names.length > columns.length ? html`<p class="dim">Not shown: ${plural(names.length - columns.length, "ineligible node")}</p>` : nothing}
   </section>`;
 }
 
@@ -95,12 +95,12 @@ function stands(vip, node, brief) {
   const here = vip.nodes[node];
   const word = (text) => (brief ? html`<span class="unseen">${text}</span>` : text);
   const recent = now() - vip.since_ms < 600_000;
-  if (vip.holder === node && ["down", "unknown"].includes(vip.state)) return state("unknown", word("was here"));
-  if (vip.holder === node) return state(recent ? "moved" : "held", word("here"));
-  const why = here ? here.unfit : "it has not reported";
-  return why ? html`<span title=${why}>${state("unfit", html`<span class="unseen">${why}</span>`)}</span>` : state("able", word("able"));
+  if (vip.holder === node && ["down", "unknown"].includes(vip.state)) return state("unknown", word("last holder"));
+  if (vip.holder === node) return state(recent ? "moved" : "held", word("holder"));
+  const why = here ? here.unfit : "no status reported";
+  return why ? html`<span title=${why}>${state("unfit", html`<span class="unseen">${why}</span>`)}</span>` : state("able", word("eligible"));
 }
 
 /** Who would have it after its holder. */
 const next = (vip) =>
-  vip.order.find((node) => node !== vip.holder && vip.nodes[node] && !vip.nodes[node].unfit) ?? state("nobody");
+  vip.order.find((node) => node !== vip.holder && vip.nodes[node] && !vip.nodes[node].unfit) ?? state("nobody", "none");

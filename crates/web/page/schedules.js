@@ -21,9 +21,9 @@ function stands(schedule) {
   if (paused) return state("paused");
   if (schedule.trouble) return state("conflict", "stalled");
   if (after(schedule)) return state(became(schedule));
-  if (!last) return state("never", "not yet");
+  if (!last) return state("never", "never run");
   if (last.end === "missed") return state("missed");
-  return last_state ? state(last_state) : state("never", last.end.overlapped ? "skipped" : "forgotten");
+  return last_state ? state(last_state) : state("never", last.end.overlapped ? "skipped" : "purged");
 }
 
 export function schedules() {
@@ -32,7 +32,7 @@ export function schedules() {
   return html`<section>
     <h2>Schedules</h2>
     <table>
-      ${head(["Schedule"], ["Last"], ["At", "wide"], ["Runs", "wide"], ["Cron", "wide"], ["Next", "number"])}
+      ${head(["Schedule"], ["Result"], ["Last run", "wide"], ["History", "wide"], ["Cron", "wide"], ["Next run", "number"])}
       <tbody>${repeat(shown, ({ name }) => name, row)}</tbody>
     </table>
     ${more}
@@ -72,8 +72,8 @@ reads("schedule", async () => {
 });
 
 export function schedule() {
-  if (!s.schedule) return html`<p class="empty dim">${led() ? "Asking…" : "Only a leader can tell. It is asked as soon as there is one."}</p>`;
-  if (s.schedule.missing) return empty(`No schedule has the name ${s.filter.name}.`, html`<a href="#">All schedules</a>`);
+  if (!s.schedule) return html`<p class="empty dim">${led() ? "Loading…" : "Waiting for a leader. This schedule will load when one is available."}</p>`;
+  if (s.schedule.missing) return empty(`Schedule ${s.filter.name} not found.`, html`<a href="#">All schedules</a>`);
   const { name, spec, paused, trouble, next_ms, runs = [], counts, created_ms } = s.schedule;
   const longest = Math.max(1, ...runs.map(took));
   const run = command(spec.task);
@@ -82,11 +82,11 @@ export function schedule() {
       <h1 tabindex="-1"><small>Schedule</small> ${name}</h1> ${stands(s.schedule)}
       <span class="acts">${order("trigger", name, "Run now", spec.task.owner)} ${order(paused ? "start" : "pause", name, paused ? "Resume" : "Pause", spec.task.owner)}</span>
     </header>
-    <p class="why">${trouble ? named(trouble) : next_ms[0] ? `Runs next at ${when(next_ms[0], now())}, in ${span(next_ms[0] - now())}` : "Does not run until it is resumed"}</p>
+    <p class="why">${trouble ? named(trouble) : next_ms[0] ? `Next run: ${when(next_ms[0], now())} (in ${span(next_ms[0] - now())})` : "This schedule will not run until it is resumed"}</p>
     <div class="columns">
       <section>
-        ${runs.length === 0 ? html`<p class="dim">None of its runs has ended yet.</p>` : html`<table class="bars">
-          ${head(["Run"], ["Became"], ["How"], ["Took", "number"], [html`<span>0</span><span>${span(longest)}</span>`, "bar"])}
+        ${runs.length === 0 ? html`<p class="dim">No runs have finished yet.</p>` : html`<table class="bars">
+          ${head(["Run"], ["State"], ["Details"], ["Duration", "number"], [html`<span>0</span><span>${span(longest)}</span>`, "bar"])}
           <tbody>${runs.map((run) => html`<tr>
             <td><a class="open" href=${toTask(run.task)}>${when(run.tick_ms, now())}</a></td>
             <td>${state(run.state)}</td>
@@ -95,15 +95,15 @@ export function schedule() {
             <td class="bar">${bar(0, (100 * took(run)) / longest, BAD.includes(run.state))}</td>
           </tr>`)}</tbody>
         </table>`}
-        <p><a class="all" href=${toTasks({ schedule: name })}>All its tasks</a></p>
+        <p><a class="all" href=${toTasks({ schedule: name })}>All tasks from this schedule</a></p>
       </section>
       <dl class="facts">
         ${run ? html`<dt>Command</dt><dd><code>${quote(run.argv)}</code></dd>` : nothing}
         <dt>Cron</dt><dd><code>${spec.cron}</code> in ${spec.zone}</dd>
-        <dt>Then</dt><dd>${next_ms.slice(1, 4).map((ms) => when(ms, now())).join(", ") || "–"}</dd>
-        <dt>Overlap</dt><dd>${spec.overlap}</dd>
-        <dt>Missed ticks</dt><dd>${spec.misfire}${counts.missed ? `; ${count(counts.missed)} so far` : ""}</dd>
-        <dt>Added</dt><dd>${when(created_ms, now())}${spec.task.owner ? html` by ${named(spec.task.owner)}` : nothing}</dd>
+        <dt>Later runs</dt><dd>${next_ms.slice(1, 4).map((ms) => when(ms, now())).join(", ") || "–"}</dd>
+        <dt>Overlap policy</dt><dd>${spec.overlap}</dd>
+        <dt>Misfire policy</dt><dd>${spec.misfire}${counts.missed ? ` (${count(counts.missed)} missed)` : ""}</dd>
+        <dt>Created</dt><dd>${when(created_ms, now())}${spec.task.owner ? html` by ${named(spec.task.owner)}` : nothing}</dd>
       </dl>
     </div>
   </article>`;

@@ -35,10 +35,10 @@ export function staleSince() {
 
 /** Why the reader cannot give this order now; empty if it can be given. The node has the last word. */
 export function may(owner) {
-  if (!led()) return "the cluster has no leader that answers: nothing can be ordered now";
+  if (!led()) return "cannot make changes while no leader is reachable";
   const { who, role } = s.me ?? {};
-  if (role === "reader" || role === "denied") return "readers may look and not change anything: log in with a token";
-  if (role === "submitter" && owner && owner !== who) return `it is ${owner}'s: only an operator may change it`;
+  if (role === "reader" || role === "denied") return "you do not have permission to make changes; log in with a token";
+  if (role === "submitter" && owner && owner !== who) return `only the owner (${owner}) or an operator can make this change`;
   return "";
 }
 

@@ -18,7 +18,7 @@ reads("task", async () => {
 });
 
 export function task() {
-  if (!s.task) return html`<p class="empty dim">${led() ? "Asking…" : "Only a leader can tell. It is asked as soon as there is one."}</p>`;
+  if (!s.task) return html`<p class="empty dim">${led() ? "Loading…" : "Waiting for a leader. This task will load when one is available."}</p>`;
   const { view, why } = s.task;
   if (view.error) return empty(named(view.error.message), html`<a href="#tasks">All tasks</a>`);
   const { id, spec, attempts, attempt_count } = view;
@@ -34,7 +34,7 @@ export function task() {
       <div>
         ${view.progress && !view.finished_ms ? html`<section>${progress(view.progress)}</section>` : nothing}
         ${attempts.length > 0 ? html`<section>${tries(view)}</section> ${output(view)}` : nothing}
-        ${attempt_count > attempts.length ? html`<p class="dim">${plural(attempt_count - attempts.length, "earlier try", "earlier tries")} ${attempt_count - attempts.length > 1 ? "are" : "is"} not kept.</p>` : nothing}
+        ${attempt_count > attempts.length ? html`<p class="dim">${plural(attempt_count - attempts.length, "earlier attempt")} ${attempt_count - attempts.length > 1 ? "are" : "is"} no longer retained.</p>` : nothing}
       </div>
       <div>${facts(view)} ${story()}</div>
     </div>
@@ -68,7 +68,7 @@ function tries({ submitted_ms, finished_ms, attempts }) {
   const from = Math.min(submitted_ms, attempts[0].assigned_ms);
   const at = (ms) => Math.min(100, Math.max(0, (100 * (ms - from)) / Math.max(1, till - from)));
   return html`<table class="bars">
-    ${head(["Try"], ["Node"], ["End"], ["Took", "number"], [html`<span>${clock(from)}</span><span>${clock(till)}</span>`, "bar"])}
+    ${head(["Attempt"], ["Node"], ["Result"], ["Duration", "number"], [html`<span>${clock(from)}</span><span>${clock(till)}</span>`, "bar"])}
     <tbody>${attempts.map(({ number, node, assigned_ms, started_ms, ended_ms, end: how, leftovers }, index) => {
       const began = started_ms ?? assigned_ms;
       const ended = ended_ms ?? till;
@@ -76,7 +76,7 @@ function tries({ submitted_ms, finished_ms, attempts }) {
       return html`<tr>
         <td>${number}</td>
         <td>${node}</td>
-        <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${how ? named(end(how)) : "runs"}${killed(leftovers)}</td>
+        <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${how ? named(end(how)) : "running"}${killed(leftovers)}</td>
         <td class="number">${span(ended - began)}</td>
         <td class="bar">${bar(at(began), at(ended), bad, at(attempts[index - 1]?.ended_ms ?? from))}</td>
       </tr>`;
@@ -86,38 +86,38 @@ function tries({ submitted_ms, finished_ms, attempts }) {
 
 const output = ({ id, attempts }) => html`<section>
   <h2>Output ${attempts.slice(-9).map(({ number }) => html`<button class="quiet" data-do="try" value=${number}
-    aria-pressed=${number === chosen(attempts) ? "true" : "false"}>try ${number}</button>`)}
-    <a class="raw" href="v1/tasks/${id}/output?attempt=${chosen(attempts)}" target="_blank">All of it, as text</a></h2>
-  <pre id="output" tabindex="0" role="region" aria-label="Output of try ${chosen(attempts)}"></pre>
+    aria-pressed=${number === chosen(attempts) ? "true" : "false"}>attempt ${number}</button>`)}
+    <a class="raw" href="v1/tasks/${id}/output?attempt=${chosen(attempts)}" target="_blank">View raw output</a></h2>
+  <pre id="output" tabindex="0" role="region" aria-label="Output of attempt ${chosen(attempts)}"></pre>
 </section>`;
 
 function facts({ id, spec, submitted_ms, not_before_ms, waits_for, state: now_ }) {
   const run = command(spec);
   const { retries, origin, labels, rules } = spec;
-  const rest = [spec.run_timeout_ms && `${span(spec.run_timeout_ms)} a try`, spec.priority && `priority ${spec.priority}`, ...(rules?.limits ?? []).map(({ key, max }) => `${key} ≤ ${max}`)];
+  const rest = [spec.run_timeout_ms && `${span(spec.run_timeout_ms)} per attempt`, spec.priority && `priority ${spec.priority}`, ...(rules?.limits ?? []).map(({ key, max }) => `${key} ≤ ${max}`)];
   const payload = !run && typeof spec.payload === "string" && spec.payload;
   const all = [
     ["Command", run && html`<code>${quote(run.argv)}</code>`],
     ["Payload", payload && html`<code>${payload.slice(0, 2_000)}</code>`],
-    ["Kind", `${spec.kind}, ${retries.max ? `up to ${retries.max + 1} tries` : "one try"}`],
-    ["Schedule", origin && html`<a href=${toSchedule(origin.schedule)}>${origin.schedule}</a>${origin.triggered ? ", by hand" : ""}`],
+    ["Kind", `${spec.kind}, ${retries.max ? `up to ${retries.max + 1} attempts` : "no retries"}`],
+    ["Schedule", origin && html`<a href=${toSchedule(origin.schedule)}>${origin.schedule}</a>${origin.triggered ? ", triggered manually" : ""}`],
     ["Submitted", html`${when(submitted_ms, now())}, ${span(now() - submitted_ms)} ago${spec.owner ? html` by ${named(spec.owner)}` : nothing}`],
     ["Not before", ["scheduled", "retrying"].includes(now_) && not_before_ms && `${clock(not_before_ms)}, in ${span(not_before_ms - now())}`],
-    ["Waits for", waits_for.length > 0 && waits_for.slice(0, 20).map(({ task }) => html`<a href=${toTask(task)}><code>${task.slice(0, 12)}</code></a> `)],
-    ["Runs on", Object.keys(labels).length > 0 && named(Object.entries(labels).map((pair) => pair.join("=")).join(" "))],
+    ["Waiting for", waits_for.length > 0 && waits_for.slice(0, 20).map(({ task }) => html`<a href=${toTask(task)}><code>${task.slice(0, 12)}</code></a> `)],
+    ["Node labels", Object.keys(labels).length > 0 && named(Object.entries(labels).map((pair) => pair.join("=")).join(" "))],
     ["Limits", rest.filter(Boolean).join(", ")],
     ["Environment", run && Object.keys(run.env ?? {}).length > 0 && html`<code>${quote(Object.entries(run.env).map((pair) => pair.join("=")))}</code>`],
-    ["Id", html`<code>${id}</code>`],
+    ["ID", html`<code>${id}</code>`],
   ];
   return html`<dl class="facts">${all.map(([name, fact]) => (fact ? html`<dt>${name}</dt><dd>${fact}</dd>` : nothing))}</dl>`;
 }
 
 const WHAT = {
-  scheduled: "waits for its time",
-  blocked: "waits for other tasks",
-  attempt_ended: "ended",
-  backing_off: "waits for its retry",
-  cancel_asked: "cancel asked for",
+  blocked: "waiting for dependencies",
+  attempt_ended: "finished",
+  ended: "finished",
+  backing_off: "waiting to retry",
+  cancel_asked: "cancellation requested",
 };
 
 /** Everything that happened to it, with who asked for it. */
@@ -125,11 +125,11 @@ function story() {
   const { timeline, gaps } = s.task;
   if (timeline.length === 0) return nothing;
   return html`<section class="events">
-    <h2>What happened</h2>
+    <h2>Timeline</h2>
     <ol>${timeline.slice(-60).map(({ at_ms, what, attempt, node, detail, by, through }) => html`<li>
       <time>${clock(at_ms)}</time>
-      <span class=${by ? "" : "dim"}>${attempt ? `try ${attempt} ` : ""}${WHAT[what] ?? what}${node ? ` on ${node}` : ""}${detail ? html`: ${named(detail)}` : nothing}${by ? html` by ${named(by)}` : nothing}${through ? ` through ${through}` : ""}</span>
+      <span class=${by ? "" : "dim"}>${attempt ? `attempt ${attempt} ` : ""}${WHAT[what] ?? what}${node ? ` on ${node}` : ""}${detail ? html`: ${named(detail)}` : nothing}${by ? html` by ${named(by)}` : nothing}${through ? ` via ${through}` : ""}</span>
     </li>`)}</ol>
-    ${gaps.map((gap) => html`<p class="dim">Not kept: ${gap}</p>`)}
+    ${gaps.map((gap) => html`<p class="dim">Not retained: ${gap}</p>`)}
   </section>`;
 }

@@ -41,12 +41,12 @@ function filters() {
   </select>` : nothing;
   return html`<form class="filters" role="search">
     <span class="search">
-      <input id="search" type="search" name="q" .value=${s.filter.q ?? ""} placeholder="Name or id" aria-label="Search tasks" autocomplete="off" spellcheck="false" /><kbd class="wide">/</kbd>
+      <input id="search" type="search" name="q" .value=${s.filter.q ?? ""} placeholder="Name or ID" aria-label="Search tasks" autocomplete="off" spellcheck="false" /><kbd class="wide">/</kbd>
     </span>
     <nav aria-label="State">${FILTERS.map(choice)}</nav>
-    <span class="selects">${select("node", "all nodes", (s.nodes ?? []).map(({ node }) => node))}
-    ${select("kind", "all kinds", kinds)}
-    ${select("schedule", "all schedules", (s.schedules ?? []).map(({ name }) => name))}</span>
+    <span class="selects">${select("node", "All nodes", (s.nodes ?? []).map(({ node }) => node))}
+    ${select("kind", "All kinds", kinds)}
+    ${select("schedule", "All schedules", (s.schedules ?? []).map(({ name }) => name))}</span>
   </form>`;
 }
 
@@ -56,7 +56,7 @@ function selection() {
   if (!every && marked.size === 0) {
     const known = total ?? (next ? `${count(rows.length)} or more` : rows.length);
     const words = typeof known === "string" ? `${known} tasks` : plural(known, "task");
-    return html`<p class="selection dim" role="status">${found.problem ? named(found.problem) : (busy && !found.fresh) || (rows.length === 0 && next) ? "Searching…" : rows.length > 0 ? `${words}, newest first${found.waits ? "; newer ones wait" : ""}` : nothing}</p>`;
+    return html`<p class="selection dim" role="status">${found.problem ? named(found.problem) : (busy && !found.fresh) || (rows.length === 0 && next) ? "Searching…" : rows.length > 0 ? `${words}, newest first${found.waits ? "; updates paused" : ""}` : nothing}</p>`;
   }
   const act = (what, name) => {
     const number = every ? every[what] : able(what).length;
@@ -64,9 +64,9 @@ function selection() {
   };
   const more = every || (total !== null && marked.size >= total) || (total === null && !next && marked.size >= rows.length);
   return html`<p class="selection">
-    <b>${every && total === null ? "All that match" : count(every ? total : marked.size)} selected</b> ${act("retry", "Retry")} ${act("cancel", "Cancel")}
-    ${more ? nothing : html`<button class="quiet" data-do="every">Select all${total === null ? "" : ` ${count(total)}`}<span class="wide"> that match</span></button>`}
-    <button class="quiet" data-do="none"><span class="wide">Select </span>none</button>
+    <b>${every && total === null ? "All matching tasks" : count(every ? total : marked.size)} selected</b> ${act("retry", "Retry")} ${act("cancel", "Cancel")}
+    ${more ? nothing : html`<button class="quiet" data-do="every">Select all${total === null ? "" : ` ${count(total)}`}<span class="wide"> matching</span></button>`}
+    <button class="quiet" data-do="none">Clear<span class="wide"> selection</span></button>
   </p>`;
 }
 
@@ -97,12 +97,12 @@ function table(first, till) {
   return html`<table aria-rowcount=${found.next ? -1 : found.rows.length + 1}>
     <thead><tr>
       <th scope="col"><span class="unseen">Selected</span></th><th scope="col">State</th><th scope="col">Task</th>
-      <th scope="col" class="wide">Node</th><th scope="col" class="wide number">Tries</th><th scope="col" class="number">Submitted</th>
-      <th scope="col" class="wide number">Took</th><th scope="col" class="wide">How it stands</th>
+      <th scope="col" class="wide">Node</th><th scope="col" class="wide number">Attempts</th><th scope="col" class="number">Submitted</th>
+      <th scope="col" class="wide number">Duration</th><th scope="col" class="wide">Details</th>
     </tr></thead>
     <tbody>${gap(first)}${repeat(found.rows.slice(first, till), ({ id }) => id, row(first))}${gap(found.rows.length - till)}</tbody>
   </table>
-  <p class="dim more">${found.next && !found.problem ? "More are on their way…" : nothing}</p>`;
+  <p class="dim more">${found.next && !found.problem ? "Loading more…" : nothing}</p>`;
 }
 
 const row = (first) => (task, at) => {
@@ -122,6 +122,6 @@ const row = (first) => (task, at) => {
 
 function none() {
   if (found.busy || !found.fresh || found.next) return nothing;
-  if (Object.values(s.filter).some(Boolean)) return empty("No task matches.", html`<a href="#tasks">Show all</a>`);
+  if (Object.values(s.filter).some(Boolean)) return empty("No matching tasks.", html`<a href="#tasks">Show all</a>`);
   return noTask();
 }

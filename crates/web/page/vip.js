@@ -16,7 +16,7 @@ reads("vip", async () => {
 
 export function vip() {
   const found = s.vips?.find(({ service }) => service === s.filter.name);
-  if (!found) return s.vips ? empty(`No virtual IP has the name ${s.filter.name}.`, html`<a href="#">All virtual IPs</a>`) : html`<p class="empty dim">Asking…</p>`;
+  if (!found) return s.vips ? empty(`Service ${s.filter.name} not found.`, html`<a href="#">All virtual IPs</a>`) : html`<p class="empty dim">Loading…</p>`;
   const { service, holder, since_ms, vips, order: ranks, nodes } = found;
   const reasons = s.vip?.reasons ?? [];
   const able = ranks.some((node) => node !== holder && nodes[node] && !nodes[node].unfit);
@@ -30,12 +30,12 @@ export function vip() {
     <div class="columns">
       <section class="fresh">
         <table class="ranks">
-          ${head(["Node"], ["Stands"], ["Since", "number"])}
+          ${head(["Node"], ["Status"], ["Since", "number"])}
           <tbody>${[...new Set([...ranks, ...Object.keys(nodes)])].map((node) => {
             const here = nodes[node];
             return html`<tr>
               <th scope="row">${node}</th>
-              <td>${node === holder ? state("held", "has it") : here && !here.unfit ? state("able", "could have it") : state("unfit", named(here?.unfit ?? "it has not reported"))}
+              <td>${node === holder ? state("held", "holder") : here && !here.unfit ? state("able", "eligible") : state("unfit", named(here?.unfit ?? "no status reported"))}
                 ${here?.note ? html`<span class="dim">${named(here.note)}</span>` : nothing}</td>
               <td class="number dim">${here ? when(here.since_ms, now()) : nothing}</td>
             </tr>`;
@@ -44,8 +44,8 @@ export function vip() {
       </section>
       <dl class="facts">
         ${vips.map(({ address, interface: on }) => html`<dt>Address</dt><dd><code>${address}</code> on ${named(on)}</dd>`)}
-        <dt>Holder</dt><dd>${holder ?? "nobody"}${since_ms ? `, since ${now() - since_ms < 3_600_000 ? clock(since_ms) : when(since_ms, now())}` : ""}</dd>
-        <dt>Order</dt><dd>${ranks.join(", ")}</dd>
+        <dt>Holder</dt><dd>${holder ?? "none"}${since_ms ? `, since ${now() - since_ms < 3_600_000 ? clock(since_ms) : when(since_ms, now())}` : ""}</dd>
+        <dt>Failover order</dt><dd>${ranks.join(", ")}</dd>
       </dl>
     </div>
   </article>`;
