@@ -1,4 +1,4 @@
-//! Histories written by hand, a nanosecond to either side of every rule; generated ones are in `generated`.
+//! Fixed histories, a nanosecond to either side of every rule; generated ones are in `generated`.
 
 mod generated;
 
