@@ -59,7 +59,7 @@ pub fn diff(present: &PresentWorkload, new: &Workload) -> Vec<String> {
 }
 
 /// Said of what was added by hand, and is in the file too.
-const ADOPTED: &str = "was added by hand, and belongs to the configuration then";
+const ADOPTED: &str = "was added manually and will be managed by the configuration";
 
 /// Describes each setting that differs. Those of something `new` need no value before.
 fn compare(before: &[Entry], after: &[Entry], new: bool) -> Vec<String> {
@@ -89,7 +89,7 @@ fn compare(before: &[Entry], after: &[Entry], new: bool) -> Vec<String> {
         };
         lines.push(match (old, now) {
             (_, Some(_)) if new => format!("{title} {}", value(now)),
-            (Some(old), Some(_)) if old.is_private() => format!("{title} changes"),
+            (Some(old), Some(_)) if old.is_private() => format!("{title} changed"),
             _ => format!("{title} {} → {}", value(old), value(now)),
         });
     }

@@ -39,13 +39,13 @@ impl<'a, 'i> Keys<'_, 'a, 'i, '_> {
         let wanted = format!("one of {}", all.join(", "));
         self.parsed(name, &wanted, |text| {
             let found = words.iter().find(|(word, _)| *word == text).map(|(_, value)| *value);
-            found.ok_or_else(|| format!("{text:?} is none of them: write {wanted}"))
+            found.ok_or_else(|| format!("invalid value {text:?}: expected {wanted}"))
         })
     }
 
     /// Returns the duration of a key in milliseconds.
     pub(crate) fn ms(&mut self, name: &'static str) -> Option<u64> {
-        self.parsed(name, "a duration in quotes, such as \"90s\"", milliseconds)
+        self.parsed(name, "a quoted duration, such as \"90s\"", milliseconds)
     }
 
     /// Returns the number of a key, which is between `from` and `to`.

@@ -43,7 +43,7 @@ impl ClusterConfig {
     /// Returns the feature level at which every node can read the workload's text, and a description of the feature that needs it.
     pub const fn workload_level(&self) -> (u32, &'static str) {
         if self.has_new_spellings {
-            let feature = "the keys label, lock, limit and secret (unlike their plurals), and task_cpu_quota as a number";
+            let feature = "the singular keys label, lock, limit and secret, and a numeric task_cpu_quota";
             (level::THIRD, feature)
         } else {
             (level::WORKLOAD, level::WORKLOAD_ARE)

@@ -7,7 +7,7 @@ use sections::{Problems, Section};
 
 use crate::keys::Keys;
 
-const WANTED: &str = "a table as [quota.exec]";
+const WANTED: &str = "a table such as [quota.exec]";
 
 pub(crate) fn take(root: &mut Section<'_, '_>, problems: &mut Problems<'_>) -> BTreeMap<String, Quota> {
     let all = root.take("quota").and_then(|field| field.table(problems, WANTED));
@@ -27,7 +27,7 @@ pub(crate) fn take(root: &mut Section<'_, '_>, problems: &mut Problems<'_>) -> B
         };
         section.end(problems);
         if quota == Quota::default() && problems.count() == before {
-            let what = "limits nothing: write running, per_node, queued or bytes, or remove the section";
+            let what = "no limit is set: set running, per_node, queued or bytes, or remove the section";
             problems.add(&span, field.key.clone(), what);
         }
         quotas.insert(kind.to_owned(), quota);

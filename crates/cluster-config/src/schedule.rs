@@ -11,7 +11,7 @@ use sections::{Problems, Section};
 use crate::keys::Keys;
 use crate::task;
 
-const WANTED: &str = "a table as [schedule.nightly]";
+const WANTED: &str = "a table such as [schedule.nightly]";
 const CRON: &str = "a cron expression, such as \"30 3 * * *\"";
 const ZONE: &str = "a time zone, such as \"Europe/Vilnius\"";
 
@@ -52,7 +52,7 @@ fn schedule(keys: &mut Keys<'_, '_, '_, '_>, now_ms: u64, has_new_spellings: &mu
     let expression = cron.as_ref().and_then(|field| field.text(keys.problems, CRON));
     let named = zone.as_ref().and_then(|field| field.text(keys.problems, ZONE));
     if cron.is_none() {
-        keys.refuse(format!("has no cron: write {CRON}"));
+        keys.refuse(format!("missing key cron: expected {CRON}"));
     }
     let tz = if zone.is_some() { named } else { Some(&*defaults.zone) };
     if let (Some(expression), Some(tz), Some(cron)) = (expression, tz, &cron)
@@ -87,8 +87,8 @@ fn check(spec: &ScheduleSpec) -> Result<(), String> {
     let (bytes, max) = (spec.task.payload.len(), ScheduleSpec::PAYLOAD_BYTES_MAX);
     if bytes > max {
         return Err(format!(
-            "its command or payload has {bytes} bytes, and a schedule keeps at most {max}: put the data on shared storage and \
-             pass its path"
+            "the command or payload is {bytes} bytes long, but the limit for a schedule is {max}: put \
+             the data on shared storage and pass its path"
         ));
     }
     Ok(())

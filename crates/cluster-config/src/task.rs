@@ -12,7 +12,7 @@ use crate::keys::Keys;
 /// Upper bound on the entries of a list. The cluster's own limits are lower, except that of arguments.
 const ENTRIES_MAX: usize = 4_096;
 
-const ARGV: &str = "a program and its arguments, as [\"backup\", \"--all\"]";
+const ARGV: &str = "a program and its arguments, such as [\"backup\", \"--all\"]";
 
 /// Reads a schedule's task. Sets `has_new_spellings` if release 0.2.0 would reject a spelling.
 pub(crate) fn take(keys: &mut Keys<'_, '_, '_, '_>, has_new_spellings: &mut bool) -> TaskSpec {
@@ -34,13 +34,11 @@ pub(crate) fn take(keys: &mut Keys<'_, '_, '_, '_>, has_new_spellings: &mut bool
         let (name, message) = match &problem {
             Invalid::NoCommand => (
                 "",
-                "has no command: write command = [\"backup\", \"--all\"], or another kind than exec".into(),
+                "missing command: set command = [\"backup\", \"--all\"], or a kind other than exec".into(),
             ),
-            Invalid::PayloadForExec => {
-                ("payload", "is for other kinds than exec, which has a command".into())
-            }
+            Invalid::PayloadForExec => ("payload", "not valid for kind exec: use command instead".into()),
             Invalid::NeedsExec { spelling, kind } => {
-                (spelling.as_str(), format!("is for commands: give the kind {kind:?} a payload"))
+                (spelling.as_str(), format!("applies only to kind exec: use a payload for kind {kind:?}"))
             }
             // Reported with the value.
             Invalid::EmptyCommand => continue,
@@ -62,12 +60,14 @@ fn read(document: &mut Document, option: &TaskOption, field: &Field<'_, '_>, pro
         Shape::One => vec![("", field.clone())],
         Shape::Arguments => unkeyed(arguments(field, problems)),
         Shape::List => {
-            let wanted = format!("a list, with each item {}", option.form.expected());
+            let wanted = format!("an array in which each item is {}", option.form.expected());
             unkeyed(field.list(problems, ENTRIES_MAX, &wanted))
         }
         Shape::Table | Shape::Dependencies => {
-            let table = field
-                .table(problems, &format!("a table, as {{ {} }}", option.placeholder.replace('=', " = ")));
+            let table = field.table(
+                problems,
+                &format!("a table such as {{ {} }}", option.placeholder.replace('=', " = ")),
+            );
             let entries = table.iter().flat_map(|table| table.entries()).map(|(key, _, field)| (key, field));
             entries.collect::<BTreeMap<_, _>>().into_iter().collect()
         }
@@ -108,7 +108,10 @@ fn arguments<'a, 'i>(field: &Field<'a, 'i>, problems: &mut Problems<'_>) -> Vec<
         let (words, line) = (words.join(", "), format!("{line:?}"));
         field.refuse(
             problems,
-            format!("is a text, and no shell reads it: write [{words}], or [\"sh\", \"-c\", {line}]"),
+            format!(
+                "expected an array, because commands are not run by a shell: use [{words}], or [\"sh\", \
+                 \"-c\", {line}]"
+            ),
         );
         return Vec::new();
     }
@@ -116,7 +119,7 @@ fn arguments<'a, 'i>(field: &Field<'a, 'i>, problems: &mut Problems<'_>) -> Vec<
     if let Some(all) = field.value.get_ref().as_array()
         && all.first().is_none_or(|program| program.get_ref().as_str().is_some_and(is_blank))
     {
-        field.refuse(problems, format!("names no program: write {ARGV}"));
+        field.refuse(problems, format!("missing program: expected {ARGV}"));
     }
     field.list(problems, ENTRIES_MAX, ARGV)
 }
@@ -131,7 +134,7 @@ fn payload(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Vec<u8> {
 
 /// Converts a value to JSON.
 fn json(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<serde_json::Value> {
-    const WANTED: &str = "a text, or what JSON has too";
+    const WANTED: &str = "a string or a value that JSON can represent";
     Some(match field.value.get_ref() {
         DeValue::String(text) => text.as_ref().into(),
         DeValue::Boolean(flag) => (*flag).into(),
@@ -142,7 +145,7 @@ fn json(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<serde_json
                 None => {
                     field.refuse(
                         problems,
-                        format!("{} is no number in JSON: write {WANTED}", number.as_str()),
+                        format!("{} is not a valid JSON number: expected {WANTED}", number.as_str()),
                     );
                     return None;
                 }

@@ -50,13 +50,16 @@ impl Expression {
         let text = match NICKNAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)) {
             Some((_, fields)) => (*fields).to_owned(),
             None if text.contains('@') => {
-                return Err(format!("of the names there are {}", NICKNAMES.map(|(name, _)| name).join(", ")));
+                return Err(format!(
+                    "the supported shortcuts are {}",
+                    NICKNAMES.map(|(name, _)| name).join(", ")
+                ));
             }
             None => one_sunday(text),
         };
         let fields: Vec<&str> = text.split_whitespace().collect();
         let [time_of_day @ .., day, _, weekday] = &fields[..] else {
-            return Err("it has fewer than five fields".to_owned());
+            return Err("fewer than five fields".to_owned());
         };
         // `?` means the same as `*`.
         let begins_with_star = |field: &&str| field.starts_with(['*', '?']);

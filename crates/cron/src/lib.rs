@@ -44,8 +44,9 @@ const PUT_BACK_S: std::ops::RangeInclusive<i64> = -3 * 60 * 60 + 1..=3 * 60 * 60
 pub enum Invalid {
     /// The text is not a cron expression.
     #[error(
-        "{expression:?} is no cron expression: {reason}. Use MINUTE HOUR DAY MONTH WEEKDAY, with seconds in front if you \
-         like, for example \"30 3 * * *\", \"*/15 * * * MON-FRI\" or @hourly"
+        "invalid cron expression {expression:?}: {}; expected [SECOND] MINUTE HOUR DAY MONTH WEEKDAY, \
+         for example \"30 3 * * *\", \"*/15 * * * MON-FRI\" or @hourly",
+        .reason.trim_end_matches('.')
     )]
     Expression {
         /// The refused text.
@@ -54,10 +55,10 @@ pub enum Invalid {
         reason: String,
     },
     /// The time zone is not in the IANA database.
-    #[error("{0:?} is no time zone: use a name of the IANA database, for example UTC or Europe/Vilnius")]
+    #[error("unknown time zone {0:?}: use an IANA name, such as UTC or Europe/Vilnius")]
     Zone(String),
     /// The time zone is spelled with other capitals than in the IANA database.
-    #[error("{given:?} is no time zone: the IANA database writes it {known}")]
+    #[error("unknown time zone {given:?}: did you mean {known}?")]
     ZoneCase {
         /// The refused name.
         given: String,
@@ -65,7 +66,7 @@ pub enum Invalid {
         known: &'static str,
     },
     /// No future day matches the expression, for example 30 February.
-    #[error("{0:?} never comes: no day is like that")]
+    #[error("cron expression {0:?} never matches any date")]
     Never(String),
 }
 
@@ -102,7 +103,7 @@ impl Ticks {
             reason,
         };
         if expression.len() > EXPRESSION_BYTES_MAX {
-            return Err(wrong(format!("it is longer than {EXPRESSION_BYTES_MAX} bytes")));
+            return Err(wrong(format!("longer than {EXPRESSION_BYTES_MAX} bytes")));
         }
         let trimmed = expression.trim();
         let parsed = Expression::parse(trimmed).map_err(wrong)?;

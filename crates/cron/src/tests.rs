@@ -280,13 +280,13 @@ fn what_makes_no_sense_says_what_to_do() {
         ["", "* * * *", "61 * * * *", "* * * * * * *", "@reboot", "x @daily", "a b c d e", &"1,".repeat(200)]
     {
         let said = said(expression, "UTC");
-        assert!(said.contains("no cron expression") && said.contains("for example"), "{said}");
+        assert!(said.contains("invalid cron expression") && said.contains("for example"), "{said}");
     }
     assert!(said("* * * * *", "Mars/Base").contains("Europe/Vilnius"));
-    assert!(said("* * * * *", "europe/vilnius").contains("writes it Europe/Vilnius"));
+    assert!(said("* * * * *", "europe/vilnius").contains("did you mean Europe/Vilnius"));
     // The last one: the hour does not exist on any of those days.
     for never in ["0 0 30 2 *", "0 0 31 4,6 *", "0 0 31 * +MON#1", "*/30 3 * MAR 0L"] {
-        assert!(said(never, "Europe/Vilnius").contains("never comes"), "{never}");
+        assert!(said(never, "Europe/Vilnius").contains("never matches"), "{never}");
     }
 }
 

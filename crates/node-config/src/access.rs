@@ -1,16 +1,16 @@
-//! Settings of who may use the node.
+//! Access control settings.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Settings of who may use the node.
+/// Access control settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
-    /// File with the access rules, the same on every node. Read again on SIGHUP.
+    /// Path of the access rules file, which should be identical on every node. Reloaded on SIGHUP.
     pub file: Option<PathBuf>,
-    /// Without `file`: `true` lets everybody who reaches the node do everything; `false` lets root and the node's own user do
-    /// everything, and other users of the machine look. `None` is `true`, unless the data directory was created by a node that had
-    /// `false`.
+    /// Applies when `file` is not set. `true` grants full access to every client that can reach the node. `false` grants full
+    /// access to root and the node's user, and read-only access to other local users. `None` means `true`, unless the data
+    /// directory was created with `false`.
     pub open: Option<bool>,
 }

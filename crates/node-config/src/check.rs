@@ -11,11 +11,11 @@ use proto::task;
 use crate::{Config, Coordination, Problem, TlsPeers, directives, http_certificate, tls_credentials};
 
 impl Config {
-    /// Checks every value, alone and in combination with others. Needed only for a configuration that was built in code, because
-    /// [`load`](crate::load()) has checked its result.
+    /// Validates every value, individually and in combination. Only a configuration built in code needs this, because
+    /// [`load`](crate::load()) validates its result.
     ///
     /// # Errors
-    /// Every problem found, each with its key and a remedy.
+    /// Returns every problem found, each with its key and a hint.
     pub fn check(&self) -> Result<(), Vec<Problem>> {
         let mut problems = exposed_ports(self);
         let mut unless = |ok: bool, key: &str, message: String| {
@@ -32,7 +32,7 @@ impl Config {
                 !node.listen.ip().is_unspecified(),
                 "node.advertise",
                 format!(
-                    "not set, and {} is not an address that others can connect to: set it to this node's HOST:PORT",
+                    "not set, and other nodes cannot connect to {}: set it to this node's HOST:PORT",
                     node.listen
                 ),
             ),
@@ -45,10 +45,13 @@ impl Config {
         match self.access.file.as_deref().map(Rules::load) {
             Some(Err(error)) => unless(false, "access.file", text::with_causes(&error)),
             Some(Ok(rules)) => unless(
-                !(rules.has_submitters() && self.exec.allow && self.exec.user.is_none() && geteuid().is_root()),
+                !(rules.has_submitters()
+                    && self.exec.allow
+                    && self.exec.user.is_none()
+                    && geteuid().is_root()),
                 "exec.user",
-                "not set, so that the submitters in access.file would run their commands as root: name a user who owns \
-                 nothing else"
+                "not set, so the submitters in access.file would run commands as root: set it to a \
+                 dedicated unprivileged user"
                     .to_owned(),
             ),
             None => {}
@@ -57,12 +60,12 @@ impl Config {
             unless(
                 SocketAddr::from_pathname(path).is_ok(),
                 "node.socket",
-                format!("{} is too long for a socket: use at most 107 bytes", path.display()),
+                format!("socket path {} is too long: use at most 107 bytes", path.display()),
             );
             unless(
                 !path.starts_with("unix:"),
                 "node.socket",
-                format!("{} is an address for clients: write the path alone", path.display()),
+                format!("{} is a client address: specify only the path", path.display()),
             );
         }
         if let Err(problem) = self.http.address() {
@@ -71,8 +74,8 @@ impl Config {
         if let Err(problem) = http_certificate(&self.http) {
             unless(false, &problem.key, problem.message);
         }
-        unless(node.slots != Some(0), "node.slots", "0 would run nothing: use 1 or more".to_owned());
-        unless(node.connections_max >= 8, "node.connections_max", "use 8 or more".to_owned());
+        unless(node.slots != Some(0), "node.slots", "must be at least 1".to_owned());
+        unless(node.connections_max >= 8, "node.connections_max", "must be at least 8".to_owned());
         match (&coordination.hosts, coordination.embedded) {
             (Some(hosts), false) => {
                 if let Err(error) = coordination.check_hosts(hosts) {
@@ -84,29 +87,31 @@ impl Config {
                 false,
                 "coordination.embedded",
                 format!(
-                    "the node cannot both run its own coordination service and use {hosts}: leave out \
-                     coordination.hosts, or embedded"
+                    "cannot be combined with coordination.hosts ({hosts}): remove coordination.hosts \
+                     or coordination.embedded"
                 ),
             ),
             (None, false) => unless(
                 false,
                 "coordination.hosts",
-                "not set: name ZooKeeper's servers, in the file (hosts = \"zk1:2181,zk2:2181,zk3:2181\") or with \
-                 --coordination zk1:2181,zk2:2181,zk3:2181; or let this node run its own coordination service, on \
-                 one machine, with --embedded"
+                "not set: list the ZooKeeper servers in the file (hosts = \
+                 \"zk1:2181,zk2:2181,zk3:2181\") or with --coordination zk1:2181,zk2:2181,zk3:2181, \
+                 or use --embedded to run a single-machine coordination service in this node"
                     .to_owned(),
             ),
         }
         unless(
             !coordination.tls || (self.tls.cert.is_some() && coordination.hosts.is_some()),
             "coordination.tls",
-            "it needs this node's certificate, tls.cert, and the secure ports of ZooKeeper's servers in coordination.hosts".to_owned(),
+            "requires a node certificate in tls.cert and the secure ports of the ZooKeeper servers in \
+             coordination.hosts"
+                .to_owned(),
         );
         let root = &coordination.root;
         unless(
             root.len() > 1 && root.starts_with('/') && !root.ends_with('/') && !root.contains("//"),
             "coordination.root",
-            format!("{root:?} is not the path of a node: use something like \"/taskd\""),
+            format!("invalid ZooKeeper path {root:?}: expected a path such as \"/taskd\""),
         );
         let margin = coordination.margin();
         unless(
@@ -121,12 +126,13 @@ impl Config {
         unless(
             self.election.eligible_max >= 1,
             "election.eligible_max",
-            "0 would leave the cluster without a leader: use 1 or more".to_owned(),
+            "must be at least 1, or no leader can be elected".to_owned(),
         );
         unless(
             self.exec.user.as_deref().is_none_or(|user| !user.trim().is_empty()),
             "exec.user",
-            "it is empty: name a user, or leave the key out to run commands as taskd's own user".to_owned(),
+            "must not be empty: specify a user, or remove the key to run commands as the daemon's user"
+                .to_owned(),
         );
         unless(
             tasks.kill_grace <= Duration::from_secs(2),
@@ -151,7 +157,8 @@ impl Config {
             tasks.restart_extension <= Duration::from_secs(600),
             "tasks.restart_extension",
             format!(
-                "{:?} is too long, since tasks of a node that does not come back wait for it: use 10m or less",
+                "{:?} is too long, because it delays requeuing the tasks of a node that does not \
+                 restart: use 10m or less",
                 tasks.restart_extension
             ),
         );
@@ -159,7 +166,8 @@ impl Config {
             tasks.clock_offset_max >= Duration::from_secs(1),
             "tasks.clock_offset_max",
             format!(
-                "{:?} is too short, since synchronized clocks may differ by that much: use 1s or more",
+                "{:?} is too short, because even synchronized clocks can differ by that much: use 1s \
+                 or more",
                 tasks.clock_offset_max
             ),
         );
@@ -168,20 +176,21 @@ impl Config {
             on_failure <= task::Rules::ON_FAILURE_BYTES_MAX,
             "tasks.on_failure",
             format!(
-                "{on_failure} bytes are too many: put them into a script on every node, and name that (at most {})",
+                "the command is too long ({on_failure} bytes; the limit is {}): move it to a script \
+                 that is installed on every node",
                 task::Rules::ON_FAILURE_BYTES_MAX
             ),
         );
         unless(
             tasks.on_failure_retries <= 1_000,
             "tasks.on_failure_retries",
-            format!("{} is too many: use 1000 or less", tasks.on_failure_retries),
+            format!("{} is too large: use 1000 or less", tasks.on_failure_retries),
         );
         unless(
             self.stop.deadline >= tasks.kill_grace + Duration::from_secs(1),
             "stop.deadline",
             format!(
-                "{:?} is too short to end the tasks: use at least tasks.kill_grace + 1s ({:?})",
+                "{:?} is too short to terminate running tasks: use at least tasks.kill_grace + 1s ({:?})",
                 self.stop.deadline,
                 tasks.kill_grace + Duration::from_secs(1)
             ),
@@ -194,7 +203,7 @@ impl Config {
     }
 }
 
-/// Returns a problem for each port that other machines reach without encryption, unless `node.insecure` permits that.
+/// Returns a problem for each unencrypted port that is reachable from other machines, unless `node.insecure` is set.
 pub fn exposed_ports(config: &Config) -> Vec<Problem> {
     let node = &config.node;
     if node.insecure {
@@ -205,13 +214,14 @@ pub fn exposed_ports(config: &Config) -> Vec<Problem> {
     if !node.listen.ip().is_loopback() && step != Some(TlsPeers::Require) {
         let message = match step {
             None => format!(
-                "{} is reachable from other machines: give the node a certificate (taskd cert node, then tls.cert), or set \
-                 node.insecure = true if the network is trusted",
+                "{} is reachable from other machines without encryption: create a certificate with \
+                 taskd cert node and set tls.cert, or set node.insecure = true if the network is \
+                 trusted",
                 node.listen
             ),
             Some(step) => format!(
-                "with tls.peers = {:?}, other machines reach {} without encryption too: set node.insecure = true until it is \
-                 \"require\"",
+                "with tls.peers = {:?}, {} still accepts unencrypted connections from other machines: \
+                 set node.insecure = true until tls.peers is \"require\"",
                 step.name(),
                 node.listen
             ),
@@ -220,8 +230,8 @@ pub fn exposed_ports(config: &Config) -> Vec<Problem> {
     }
     let http = config.http.address().ok().flatten();
     if http.is_some_and(|address| !address.ip().is_loopback()) && config.http.cert.is_none() {
-        let message = "it is reachable from other machines, and nothing is encrypted, bearer tokens neither: give it a \
-            certificate, http.cert, or listen on 127.0.0.1, behind a proxy that speaks TLS";
+        let message = "the address is reachable from other machines, and all traffic, including bearer tokens, is \
+             unencrypted: set http.cert, or listen on 127.0.0.1 behind a TLS-terminating proxy";
         problems.push(Problem::at("http.listen", message));
     }
     problems
@@ -234,8 +244,8 @@ fn embedded(coordination: &Coordination, insecure: bool, unless: &mut impl FnMut
         listen.ip().is_loopback() || insecure,
         "coordination.embedded_listen",
         format!(
-            "{listen} is reachable from other machines, and nothing there is encrypted: listen on 127.0.0.1, or set \
-             node.insecure = true if the network is trusted"
+            "{listen} is reachable from other machines without encryption: listen on 127.0.0.1, or \
+             set node.insecure = true if the network is trusted"
         ),
     );
     let (tick, timeout) = (coordination.tick, coordination.session_timeout);

@@ -13,76 +13,76 @@ use crate::{Access, Coordination, Http, Log, LogFormat, Node, Tls, Vip, VipBacke
 /// Data directory of a system service.
 pub(crate) const DATA_DIR: &str = "/var/lib/taskd";
 
-/// The whole configuration of a node.
+/// The complete configuration of a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Config {
-    /// Settings of this node.
+    /// Identity, addresses and capacity of this node.
     pub node: Node,
-    /// Settings of who may use the node.
+    /// Access control settings.
     pub access: Access,
-    /// Settings of the encryption between machines.
+    /// TLS settings for connections between machines.
     pub tls: Tls,
-    /// Settings of health checks, metrics, the API as JSON, and the page.
+    /// HTTP settings for health checks, metrics, the JSON API and the web UI.
     pub http: Http,
-    /// The coordination service.
+    /// Coordination service settings.
     pub coordination: Coordination,
-    /// Settings of the leader election.
+    /// Leader election settings.
     pub election: Election,
-    /// Settings of tasks that run commands.
+    /// Settings for tasks that run commands.
     pub exec: Exec,
-    /// Settings of the task database and of running tasks.
+    /// Task execution and storage settings.
     pub tasks: Tasks,
-    /// Settings of virtual IPs.
+    /// Virtual IP settings.
     pub vip: Vip,
-    /// Settings of stopping.
+    /// Shutdown settings.
     pub stop: Stop,
-    /// Settings of the log. Only the `taskd` program uses them.
+    /// Logging settings. Used only by the `taskd` binary.
     pub log: Log,
 }
 
-/// Settings of the leader election.
+/// Leader election settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Election {
-    /// Upper bound on the number of nodes that are candidates for the leadership at the same time.
+    /// Maximum number of nodes that are candidates for leadership at the same time.
     pub eligible_max: usize,
-    /// Time that the first candidate has to claim the leadership. After it, the next candidate may claim it.
+    /// Time that the first candidate has to claim leadership before the next candidate may claim it.
     #[serde(with = "humantime_serde")]
     pub claim_grace: Duration,
-    /// Time within which a newly elected leader has to start serving. Otherwise it resigns. It counts anew while the leader makes
-    /// progress with reading the task log, within a bound.
+    /// Time within which a newly elected leader must start serving, or resign. The deadline is extended, up to a limit, while
+    /// the leader makes progress loading the task log.
     #[serde(with = "humantime_serde")]
     pub serve_deadline: Duration,
-    /// Time that a node stays out of the election after it failed as the leader. Doubles with each further failure.
+    /// Time that a node is excluded from elections after it fails as leader. Doubles with each further failure.
     #[serde(with = "humantime_serde")]
     pub hold_down: Duration,
-    /// Upper bound on the time that a node stays out of the election after failures.
+    /// Maximum time that a node is excluded from elections after failures.
     #[serde(with = "humantime_serde")]
     pub hold_down_max: Duration,
-    /// Lets the next leader read the task log before the present leader hands over, which shortens the handover.
+    /// Whether the next leader preloads the task log before a handover, to shorten the handover.
     pub head_start: bool,
 }
 
-/// Settings of tasks that run commands.
+/// Settings for tasks that run commands.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Exec {
-    /// Permits tasks of the kind `exec`.
+    /// Whether this node runs tasks of kind `exec`.
     pub allow: bool,
-    /// User as whom commands run that name nobody, by name or number. Requires a node that runs as root, or as that user.
-    /// Default: the node's own user.
+    /// Name or ID of the user that runs commands that do not specify one. The node must run as root or as that user. Defaults to
+    /// the node's user.
     pub user: Option<String>,
-    /// Names of further users as whom tasks may ask to run. Requires a node that runs as root.
+    /// Names of additional users that tasks may run as. The node must run as root.
     pub users: Vec<String>,
-    /// Gives a command that runs as `user`, or as one of `users`, that user's supplementary groups.
+    /// Whether a command that runs as `user`, or as one of `users`, gets that user's supplementary groups.
     pub supplementary_groups: bool,
-    /// Directory with a file for each secret that commands can get. Default: commands get no secrets.
+    /// Directory that contains one file per secret. By default, no secrets are available to commands.
     pub secrets: Option<PathBuf>,
-    /// Gives each task a PID namespace, so that all processes of the task end together with its supervisor.
+    /// Whether each task runs in a PID namespace, so that all of its processes terminate with its supervisor.
     pub pid_namespace: PidNamespace,
-    /// Permits tasks to run without a PID namespace. Such tasks can see and signal all processes of the machine.
+    /// Whether tasks may opt out of the PID namespace. Such tasks can see and signal all processes on the machine.
     pub machine_processes: bool,
 }
 
-/// Use of PID namespaces for tasks.
+/// Whether tasks run in PID namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PidNamespace {
@@ -92,116 +92,114 @@ pub enum PidNamespace {
     Never,
 }
 
-/// Settings of the task database and of running tasks.
+/// Task execution and storage settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Tasks {
-    /// Time for which a node keeps running tasks without contact to the leader. After it, the node ends these tasks, and they run
+    /// How long a node keeps running tasks without contact with the leader. The node then terminates the tasks, and they run
     /// again on other nodes.
     #[serde(with = "humantime_serde")]
     pub fence_after: Duration,
-    /// Upper bound on how far the clocks of two machines drift apart within `fence_after`.
+    /// Maximum clock drift between two machines over `fence_after`.
     #[serde(with = "humantime_serde")]
     pub drift: Duration,
-    /// Interval of a node's heartbeats to the leader.
+    /// Interval between a node's heartbeats to the leader.
     #[serde(with = "humantime_serde")]
     pub heartbeat: Duration,
-    /// Time between SIGTERM and SIGKILL when a running task has to end.
+    /// Time between SIGTERM and SIGKILL when a task is terminated.
     #[serde(with = "humantime_serde")]
     pub kill_grace: Duration,
-    /// Upper bound on the stored output of one attempt, in bytes.
+    /// Maximum output stored per attempt, in bytes.
     pub output_bytes_max: u64,
-    /// Time for which a node keeps the output of an ended attempt.
+    /// How long a node retains the output of a finished attempt.
     #[serde(with = "humantime_serde")]
     pub output_retention_age: Duration,
-    /// Upper bound on the output of ended attempts that a node keeps, in bytes altogether.
+    /// Maximum total size of the output of finished attempts that a node retains, in bytes.
     pub output_retention_bytes: u64,
-    /// Number of ended attempts whose output a node keeps.
+    /// Maximum number of finished attempts whose output a node retains.
     pub output_retention_count: usize,
-    /// Number of tasks that may be waiting or running at a time.
+    /// Maximum number of waiting and running tasks.
     pub queue_tasks_max: usize,
-    /// Waiting time after which a task's priority counts as one point higher, so that tasks with a low priority get their turn.
-    /// Zero switches this off.
+    /// Waiting time that raises a task's effective priority by one point, to prevent starvation. Zero disables aging.
     #[serde(with = "humantime_serde")]
     pub priority_ageing: Duration,
-    /// Largest accepted difference between this node's wall clock and the coordination service's clock. A node with a larger
-    /// difference leads only if no other node can, because the leader's clock drives the schedules.
+    /// Maximum offset between this node's wall clock and the coordination service's clock. A node with a larger offset becomes
+    /// leader only if no other node can, because schedules use the leader's clock.
     #[serde(with = "humantime_serde")]
     pub clock_offset_max: Duration,
-    /// Number of finished tasks that are kept.
+    /// Maximum number of finished tasks to retain.
     pub retention_count: usize,
-    /// Time that a finished task is kept.
+    /// How long a finished task is retained.
     #[serde(with = "humantime_serde")]
     pub retention_age: Duration,
-    /// Upper bound on the space that finished tasks use in the task log, in bytes, including large payloads. Values above half of
-    /// `log_bytes_budget` have no further effect.
+    /// Maximum size of finished tasks in the task log, in bytes, including large payloads. Capped at half of `log_bytes_budget`.
     pub retention_bytes: u64,
-    /// Number of failed tasks that are kept although `retention_count` or `retention_age` would remove them. Together with the
-    /// kept runs of schedules, they use at most half of `retention_bytes`.
+    /// Number of failed tasks retained beyond `retention_count` and `retention_age`. Together with the retained runs of
+    /// schedules, they use at most half of `retention_bytes`.
     pub failed_retention_count: usize,
-    /// Time for which a failed task is kept, even if `retention_count` or `retention_age` would remove it.
+    /// How long a failed task is retained, regardless of `retention_count` and `retention_age`.
     #[serde(with = "humantime_serde")]
     pub failed_retention_age: Duration,
-    /// Number of finished runs that are kept for each schedule, whatever their age.
+    /// Number of finished runs retained per schedule, regardless of age.
     pub schedule_retention_count: usize,
-    /// Time after a task's end in which its idempotency key still returns that task instead of creating a new one.
+    /// How long after a task finishes its idempotency key still returns that task instead of creating a new one.
     #[serde(with = "humantime_serde")]
     pub idempotency_retention: Duration,
-    /// Number of idempotency keys that are kept after their tasks were removed.
+    /// Maximum number of idempotency keys retained for purged tasks.
     pub idempotency_count: usize,
-    /// Number of purged tasks whose id and final state are retained. They use at most a sixteenth of `log_bytes_budget`.
+    /// Maximum number of purged tasks whose ID and final state are retained. They use at most one sixteenth of
+    /// `log_bytes_budget`.
     pub state_retention_count: usize,
-    /// Time after a task has finished for which its id and final state are retained.
+    /// How long after a task finishes its ID and final state are retained.
     #[serde(with = "humantime_serde")]
     pub state_retention_age: Duration,
-    /// Shell command that runs as a task when a task fails that has no `on_failure` command of its own. Only the leader's setting
-    /// counts.
+    /// Shell command that runs as a task when a task without its own `on_failure` command fails. Only the leader's setting
+    /// applies.
     pub on_failure: Option<String>,
-    /// Number of retries of an `on_failure` command, whether it is set here or in the task.
+    /// Number of retries for an `on_failure` command, whether it is set here or on the task.
     pub on_failure_retries: u32,
-    /// Treatment of running tasks when this node stops.
+    /// What happens to running tasks when this node stops.
     pub on_stop: OnStop,
-    /// Extra time beyond `fence_after` for which tasks keep running while the daemon restarts, with [`OnStop::Leave`]. At most 10
+    /// Time in addition to `fence_after` that tasks keep running while the daemon restarts, with [`OnStop::Leave`]. At most 10
     /// minutes.
     #[serde(with = "humantime_serde")]
     pub restart_extension: Duration,
-    /// Upper bound on the time that a stop waits for running tasks, with [`OnStop::Drain`].
+    /// Maximum time that shutdown waits for running tasks, with [`OnStop::Drain`].
     #[serde(with = "humantime_serde")]
     pub drain_deadline: Duration,
-    /// Upper bound on the size of the task log in the coordination service, in bytes. Outdated entries do not count. When the log
-    /// is full, new tasks are refused.
+    /// Maximum size of the task log in the coordination service, in bytes, excluding obsolete entries. New tasks are rejected
+    /// when the log is full.
     pub log_bytes_budget: u64,
-    /// Space for the task log beyond `log_bytes_budget`, in bytes, that is reserved for recording the results of tasks.
+    /// Space beyond `log_bytes_budget`, in bytes, that is reserved for recording task results.
     pub log_bytes_reserve: u64,
 }
 
-/// Treatment of running tasks when their node stops.
+/// What happens to running tasks when their node stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnStop {
-    /// Commands keep running while the daemon restarts, and the new daemon takes them over. Tasks inside of the node's process
-    /// end, and run again on other nodes.
+    /// Commands keep running while the daemon restarts, and the new daemon adopts them. In-process tasks are terminated and run
+    /// again on other nodes.
     Leave,
-    /// The node accepts no new tasks, and stops when its running tasks have ended or `tasks.drain_deadline` is over.
+    /// The node accepts no new tasks, and stops when its running tasks have finished or `tasks.drain_deadline` expires.
     Drain,
-    /// Running tasks are ended at once, and run again on other nodes.
+    /// Running tasks are terminated immediately and run again on other nodes.
     Kill,
 }
 
-/// Settings for stopping the node.
+/// Shutdown settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Stop {
-    /// Upper bound on the duration of a stop. After it, the process ends even if parts of the node still run.
+    /// Maximum duration of a shutdown. The process then exits even if some components are still running.
     #[serde(with = "humantime_serde")]
     pub deadline: Duration,
 }
 
 impl Config {
-    /// Returns the configuration of node `id` in the cluster behind `hosts` (`HOST:PORT,HOST:PORT[/ROOT]`), with defaults
-    /// for everything else.
+    /// Returns the default configuration for node `id` with the ZooKeeper servers `hosts` (`HOST:PORT,HOST:PORT[/ROOT]`).
     ///
-    /// Virtual IPs are off, unlike in the result of [`load`](crate::load()), where they are [`VipBackend::Auto`]: a process that embeds a
-    /// node must not change its machine's addresses unasked. To switch them on, set [`vip`](Self::vip) and pass the guard's
-    /// program to `Builder::vip_guard`. For the same reason there is no Unix socket and no HTTP port.
+    /// Virtual IPs are disabled, whereas [`load`](crate::load()) defaults to [`VipBackend::Auto`], because an application that
+    /// embeds a node must opt in to changing the machine's addresses. To enable them, set [`vip`](Self::vip) and pass the guard
+    /// executable to `Builder::vip_guard`. The Unix socket and the HTTP port are also disabled.
     pub fn new(id: NodeId, hosts: impl Into<String>) -> Self {
         Self {
             node: Node {
@@ -275,7 +273,7 @@ impl Config {
         }
     }
 
-    /// Returns the configuration of node `id` with an embedded coordination service and defaults for everything else.
+    /// Returns the default configuration for node `id` with an embedded coordination service.
     pub fn embedded(id: NodeId) -> Self {
         let mut config = Self::new(id, "");
         (config.coordination.hosts, config.coordination.embedded) = (None, true);

@@ -14,43 +14,42 @@ pub const COORDINATION_PORT: u16 = coord::DEFAULT_PORT;
 /// Upper bound on the credentials file, in bytes.
 const AUTH_BYTES_MAX: usize = 64 * 1024;
 
-/// Settings of the coordination service.
+/// Coordination service settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Coordination {
     /// Addresses of the ZooKeeper servers, `HOST:PORT,HOST:PORT,…`. A path after the last address sets [`root`](Self::root).
     /// `None` if the coordination service is embedded.
     pub hosts: Option<String>,
-    /// Runs the coordination service inside this node: for one machine, not highly available.
+    /// Whether to run the coordination service inside this node. This is a single-machine setup and is not highly available.
     pub embedded: bool,
-    /// Address at which the embedded service listens.
+    /// Address that the embedded service listens on.
     #[serde(with = "socket_address")]
     pub embedded_listen: SocketAddr,
-    /// Path of the ZooKeeper node under which the cluster keeps its data.
+    /// ZooKeeper path under which the cluster stores its data.
     pub root: String,
     /// Session timeout that this node requests. The coordination service may grant a different timeout.
     #[serde(with = "humantime_serde")]
     pub session_timeout: Duration,
-    /// `tickTime` of the ZooKeeper servers, repeated here because a client cannot query it. An embedded service uses this value
-    /// as its own.
+    /// `tickTime` of the ZooKeeper servers, which clients cannot query. An embedded service uses this value as its tick.
     #[serde(with = "humantime_serde")]
     pub tick: Duration,
-    /// Safety margin between the end of a lease and the earliest expiry of the ZooKeeper session behind it, so that the holder
-    /// stops before another node takes over. Default: `tick` + 100 ms.
+    /// Safety margin between the expiry of a lease and the earliest expiry of its ZooKeeper session, so that the holder stops
+    /// before another node takes over. Defaults to `tick` + 100 ms.
     #[serde(with = "humantime_serde")]
     pub margin: Option<Duration>,
-    /// Timeout of one call to the coordination service.
+    /// Timeout for a request to the coordination service.
     #[serde(with = "humantime_serde")]
     pub call_deadline: Duration,
-    /// Timeout of joining the cluster.
+    /// Timeout for joining the cluster.
     #[serde(with = "humantime_serde")]
     pub join_deadline: Duration,
-    /// File with the credentials for ZooKeeper on one line, as `SCHEME:CREDENTIALS`, for example `digest:user:password`. If set,
-    /// only clients with these credentials can access the cluster's data, as soon as every node has them.
+    /// File that contains the ZooKeeper credentials on one line, as `SCHEME:CREDENTIALS`, for example `digest:user:password`.
+    /// Once every node has the credentials, only clients that present them can access the cluster's data.
     pub auth_file: Option<PathBuf>,
-    /// Encrypts the connections to ZooKeeper, with the node's certificate (`tls.cert`). [`hosts`](Self::hosts) then names the servers'
-    /// secure ports.
+    /// Whether to encrypt connections to ZooKeeper with the node's certificate (`tls.cert`). [`hosts`](Self::hosts) must then
+    /// list the servers' secure ports.
     pub tls: bool,
-    /// Set to keep the cluster's data open to every client of ZooKeeper although there is an [`auth_file`](Self::auth_file).
+    /// Keeps the cluster's data accessible to every ZooKeeper client even if [`auth_file`](Self::auth_file) is set.
     pub acl: Option<Acl>,
 }
 
@@ -58,12 +57,12 @@ pub struct Coordination {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Acl {
-    /// Every client of the ensemble may use the data.
+    /// Every ZooKeeper client can access the data.
     Open,
 }
 
 impl Default for Coordination {
-    /// Returns the defaults. They are incomplete: `hosts` or `embedded` has to be set.
+    /// Returns the defaults. Either `hosts` or `embedded` must be set before use.
     fn default() -> Self {
         Self {
             hosts: None,
@@ -83,12 +82,12 @@ impl Default for Coordination {
 }
 
 impl Coordination {
-    /// Returns the safety margin between the end of a lease and the earliest expiry of the ZooKeeper session behind it.
+    /// Returns the safety margin between the expiry of a lease and the earliest expiry of its ZooKeeper session.
     pub fn margin(&self) -> Duration {
         self.margin.unwrap_or(self.tick + Duration::from_millis(100))
     }
 
-    /// Returns the options of a ZooKeeper session with `hosts`, without credentials.
+    /// Returns the options for a ZooKeeper session with `hosts`, without credentials.
     #[doc(hidden)]
     pub fn options(&self, hosts: String, root: String) -> coord::Options {
         coord::Options {
@@ -101,10 +100,10 @@ impl Coordination {
         }
     }
 
-    /// Reads scheme and credentials from [`auth_file`](Self::auth_file).
+    /// Reads the scheme and credentials from [`auth_file`](Self::auth_file).
     ///
     /// # Errors
-    /// The file cannot be read or does not say `SCHEME:CREDENTIALS`.
+    /// Fails if the file cannot be read or does not contain `SCHEME:CREDENTIALS`.
     pub fn auth(&self) -> Result<Option<(String, Vec<u8>)>, Problem> {
         let key = "coordination.auth_file";
         let Some(path) = &self.auth_file else { return Ok(None) };
@@ -121,7 +120,7 @@ impl Coordination {
         Ok(Some((scheme.to_owned(), credentials.as_bytes().to_vec())))
     }
 
-    /// Returns the addresses of the coordination service as `HOST:PORT,HOST:PORT`, with every port written out.
+    /// Returns the addresses of the coordination service as `HOST:PORT,HOST:PORT`, with explicit ports.
     pub fn servers(&self) -> String {
         match &self.hosts {
             // `check` has refused hosts that cannot be parsed.
@@ -154,8 +153,8 @@ impl Coordination {
         match hosts.parse::<coord::Hosts>() {
             Err(error) => Err(error.to_string()),
             Ok(coord::Hosts { path: Some(path), .. }) if path != *root => Err(format!(
-                "it ends with {path}, and coordination.root is {root}: both set the path of the cluster's data. Leave \
-                 the path out of one of them; for nodes below {path}, leave it out here and set root = \
+                "the path {path} conflicts with coordination.root ({root}): set the path in only one \
+                 place; to store the data under {path}, remove the path here and set root = \
                  \"{path}{root}\""
             )),
             Ok(_) => Ok(()),

@@ -1,4 +1,4 @@
-//! Errors of a configuration, each with the key, the source of its value and a remedy.
+//! Configuration errors, each with the key, the source of its value and a hint.
 
 use std::fmt;
 
@@ -10,14 +10,14 @@ const MESSAGE_BYTES_MAX: usize = 1_000;
 pub struct Problem {
     /// Full name of the setting, such as `node.listen`.
     pub key: String,
-    /// Place where the value was set: file and line, environment variable or flag. Empty if the value is missing.
+    /// Where the value was set: a file and line, an environment variable or a flag. Empty if the value is missing.
     pub origin: String,
-    /// Description of the problem, and how to solve it.
+    /// Description of the problem and how to fix it.
     pub message: String,
 }
 
 impl Problem {
-    /// Creates a problem with the setting `key`, whose `origin` is still empty.
+    /// Creates a problem for the setting `key`, with an empty `origin`.
     pub fn at(key: &str, message: impl Into<String>) -> Self {
         Self { key: key.to_owned(), origin: String::new(), message: message.into() }
     }
@@ -33,7 +33,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Error for a configuration that cannot be used, with every problem found.
+/// An invalid configuration, with every problem found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError(pub Vec<Problem>);
 
@@ -42,9 +42,9 @@ impl std::error::Error for ConfigError {}
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.as_slice() {
-            [problem] => write!(f, "the configuration cannot be used: {problem}"),
+            [problem] => write!(f, "invalid configuration: {problem}"),
             problems => {
-                f.write_str("the configuration cannot be used:")?;
+                f.write_str("invalid configuration:")?;
                 problems.iter().try_for_each(|problem| write!(f, "\n  {problem}"))
             }
         }

@@ -68,7 +68,9 @@ fn unknown(layers: &Layers, path: &str, found: &Dict, known: &Dict, problems: &m
         match (known.get(key), value) {
             (None, _) if path.is_empty() && key == "service" => {
                 let message =
-                    "this is the cluster's configuration, not a node's: taskd config apply FILE".to_owned();
+                    "this section belongs in the cluster configuration, not the node configuration \
+                     file: apply it with taskd config apply FILE"
+                        .to_owned();
                 let origin = layers.origin_of(first_leaf(value).tag(), &full);
                 problems.push(Problem { key: full, origin, message });
             }
@@ -82,14 +84,14 @@ fn unknown(layers: &Layers, path: &str, found: &Dict, known: &Dict, problems: &m
                 let message = match text::nearest(key, known.keys().map(String::as_str)) {
                     _ if section.is_some() => {
                         format!(
-                            "it is outside of any section: put it below [{}]",
+                            "the key is outside any section: move it to [{}]",
                             section.unwrap_or_default()
                         )
                     }
-                    Some(near) => format!("there is no such {what}: did you mean {near:?}?"),
+                    Some(near) => format!("unknown {what}: did you mean {near:?}?"),
                     None => {
                         let names: Vec<_> = known.keys().map(String::as_str).collect();
-                        format!("there is no such {what}: use one of {}", names.join(", "))
+                        format!("unknown {what}: expected one of {}", names.join(", "))
                     }
                 };
                 let origin = layers.origin_of(first_leaf(value).tag(), &full);
@@ -172,7 +174,7 @@ fn leaves(path: &mut Vec<String>, found: &Dict, known: &Dict, leaves_found: &mut
 
 /// Describes why a value is invalid and, for common mistakes, how to correct it.
 fn said(kind: &Kind) -> String {
-    let unit = |number: &str| format!("{number} of what? Give the unit too, for example \"{number}s\"");
+    let unit = |number: &str| format!("missing unit in duration {number}: add one, such as \"{number}s\"");
     if let Kind::InvalidValue(Actual::Str(text), expected) = kind
         && expected.contains("duration")
         && text.trim().parse::<f64>().is_ok()
@@ -187,20 +189,22 @@ fn said(kind: &Kind) -> String {
         Actual::Str(text)
             if text.trim().parse::<f64>().is_ok() || matches!(text.as_str(), "true" | "false") =>
         {
-            return format!("{text:?} is text: leave out the quotes");
+            return format!("{text:?} must not be a string: remove the quotes");
         }
         Actual::Str(text) if expected.contains("sequence") => {
-            return format!("{text:?} has to be a list: write [{text:?}]");
+            return format!("{text:?} must be an array: use [{text:?}]");
         }
         Actual::Str(text) if ["u64", "u32", "usize", "i32"].contains(&expected.as_str()) => {
-            return format!("{text:?} is not a whole number; sizes are in bytes: 64 MiB are 67108864");
+            return format!(
+                "{text:?} is not an integer; sizes are in bytes, for example 67108864 for 64 MiB"
+            );
         }
         _ => return kind.to_string().trim_end().to_owned(),
     };
     match expected.as_str() {
         wanted if wanted.contains("duration") => unit(&number),
         wanted if wanted.contains("string") => {
-            format!("{number} has to be text: put it in quotes")
+            format!("{number} must be a string: enclose it in quotes")
         }
         _ => kind.to_string().trim_end().to_owned(),
     }
@@ -219,8 +223,8 @@ fn explain(layers: &Layers, errors: Error) -> ConfigError {
         key.push_str(field);
         let message = match key.as_str() {
             "node.id" => {
-                "not set, and the machine's host name is no node id: name this node, in the file (id = \"n1\") or with \
-                 --node-id n1"
+                "not set, and the host name is not a valid node ID: set it in the file (id = \"n1\") \
+                 or with --node-id n1"
             }
             _ => "not set",
         };

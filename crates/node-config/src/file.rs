@@ -43,9 +43,9 @@ impl File {
         let text = text::read_utf8(path, BYTES_MAX).map_err(|error| {
             let said = match error {
                 Unreadable::Io(error) if error.kind() == ErrorKind::NotFound => {
-                    format!("there is no file {}", path.display())
+                    format!("file {} not found", path.display())
                 }
-                error => format!("{} cannot be read: {error}", path.display()),
+                error => format!("cannot read {}: {error}", path.display()),
             };
             ConfigError(vec![Problem::at("--config", said)])
         })?;
@@ -71,12 +71,12 @@ impl File {
         errors.dedup_by_key(|(at, _)| index.number(*at));
         let described = errors.iter().take(DESCRIBED_MAX).map(|&(at, message)| {
             let hint = text::toml_slip(index.at(at)).map(|hint| format!(" ({hint})")).unwrap_or_default();
-            problem(at, format!("is not TOML: {message}{hint}"))
+            problem(at, format!("invalid TOML: {message}{hint}"))
         });
         let mut problems: Vec<_> = described.collect();
         if let Some((at, _)) = errors.get(DESCRIBED_MAX) {
             let more = errors.len() - DESCRIBED_MAX;
-            problems.push(problem(*at, format!("has {more} more errors: correct those above first")));
+            problems.push(problem(*at, format!("{more} more errors not shown: fix the errors above first")));
         }
         if !problems.is_empty() {
             return Err(ConfigError(problems));
@@ -109,10 +109,7 @@ impl Provider for File {
 fn check_size(table: &DeTable<'_>, count: &mut usize) -> Result<(), (usize, String)> {
     table.iter().try_for_each(|(key, value)| {
         if key.get_ref().len() > KEY_BYTES_MAX {
-            return Err((
-                key.span().start,
-                format!("has a key of more than {KEY_BYTES_MAX} bytes, which is the limit"),
-            ));
+            return Err((key.span().start, format!("a key exceeds the limit of {KEY_BYTES_MAX} bytes")));
         }
         check_value(value, count)
     })
@@ -122,7 +119,7 @@ fn check_value(value: &Spanned<DeValue<'_>>, count: &mut usize) -> Result<(), (u
     *count += 1;
     match value.get_ref() {
         _ if *count > VALUES_MAX => {
-            Err((value.span().start, format!("has more than {VALUES_MAX} values, which is the limit")))
+            Err((value.span().start, format!("too many values; the limit is {VALUES_MAX}")))
         }
         DeValue::Table(table) => check_size(table, count),
         DeValue::Array(items) => items.iter().try_for_each(|item| check_value(item, count)),
@@ -152,13 +149,13 @@ mod tests {
         let path = directory.path().join("node.toml");
         let key = ["a"; 20].join(".");
         for (text, expected) in [
-            ("=\n".repeat(20_000), "line 101): has 19900 more errors"),
-            ("=\n".repeat(40_000), "cannot be used: the file"),
-            (format!("a = {}", "x".repeat(100_000)), "text stands in quotes"),
-            (format!("a = [{}]", "1,".repeat(1_000)), "line 1): has more than 1000 values"),
-            (format!("\n[{}]", "a".repeat(257)), "line 2): has a key of more than 256 bytes"),
+            ("=\n".repeat(20_000), "line 101): 19900 more errors"),
+            ("=\n".repeat(40_000), "invalid configuration: the file"),
+            (format!("a = {}", "x".repeat(100_000)), "strings must be quoted"),
+            (format!("a = [{}]", "1,".repeat(1_000)), "line 1): too many values; the limit is 1000"),
+            (format!("\n[{}]", "a".repeat(257)), "line 2): a key exceeds the limit of 256 bytes"),
             (format!("a = {}1{}", format!("{{ {key} = ").repeat(78), "}".repeat(78)), "nested more than 32"),
-            ("#".repeat(BYTES_MAX + 1), "more than 1048576 bytes"),
+            ("#".repeat(BYTES_MAX + 1), "limit of 1048576 bytes"),
         ] {
             std::fs::write(&path, text).unwrap();
             let said = File::read(&path).unwrap_err().to_string();

@@ -7,22 +7,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::Problem;
 
-/// Port on which a node that was started by flags alone serves HTTP.
+/// Default HTTP port of a node started without a configuration file.
 pub const HTTP_PORT: u16 = 10680;
 
-/// Settings of health checks, metrics, the API as JSON, and the page.
+/// HTTP settings for health checks, metrics, the JSON API and the web UI.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Http {
-    /// Address on which the node serves HTTP, `IP:PORT`. `None` or empty: no port, only the Unix socket if the node has one.
+    /// Address to serve HTTP on, as `IP:PORT`. If `None` or empty, HTTP is served only on the Unix socket, if there is one.
     pub listen: Option<String>,
-    /// File with the server's certificate and those between it and the CA. With it, connections are encrypted, but for those from
-    /// loopback addresses. Clients need no certificate.
+    /// File that contains the server certificate and any intermediate certificates. If set, connections are encrypted, except
+    /// those from loopback addresses. Client certificates are not required.
     pub cert: Option<PathBuf>,
-    /// File with the private key. `None`: it is in `cert`.
+    /// Private key file. If `None`, the key is read from `cert`.
     pub key: Option<PathBuf>,
-    /// Names by which browsers may reach the node, besides its addresses and `localhost`.
+    /// Host names that clients may use to reach the node, in addition to its addresses and `localhost`.
     pub names: Vec<String>,
-    /// Does without the listener if its address is taken, instead of refusing to start. No key of the file.
+    /// Whether to start without the listener if its address is in use, instead of failing. Cannot be set in the file.
     #[serde(skip)]
     pub optional: bool,
 }
@@ -31,13 +31,13 @@ impl Http {
     /// Returns the address to listen on.
     ///
     /// # Errors
-    /// The text is no address.
+    /// Fails if `listen` is not a valid address.
     pub fn address(&self) -> Result<Option<SocketAddr>, Problem> {
         let text = self.listen.as_deref().map(str::trim).filter(|text| !text.is_empty());
         let address = text.map(|text| {
             text.parse().map_err(|_| {
                 let message = format!(
-                    "{text:?} is not an address to listen on: use IP:PORT, for example 127.0.0.1:{HTTP_PORT}"
+                    "invalid listen address {text:?}: use IP:PORT, for example 127.0.0.1:{HTTP_PORT}"
                 );
                 Problem::at("http.listen", message)
             })
@@ -46,13 +46,13 @@ impl Http {
     }
 }
 
-/// Reads the HTTP server's certificate. `None` if there is none.
+/// Reads the HTTP server's certificate. Returns `None` if none is configured.
 ///
 /// # Errors
-/// A file cannot be used.
+/// Fails if a file is unreadable or invalid.
 pub fn http_certificate(http: &Http) -> Result<Option<tls::Site>, Problem> {
     let Some(cert) = &http.cert else {
-        let message = "it has no effect without http.cert";
+        let message = "requires http.cert";
         return if http.key.is_some() { Err(Problem::at("http.key", message)) } else { Ok(None) };
     };
     let loaded = tls::Site::load(cert, http.key.as_deref());

@@ -30,20 +30,19 @@ pub struct Flags {
     pub on_stop: Option<String>,
 }
 
-/// Loads the configuration from the defaults, `file`, the environment and `flags`, each overriding those before it. Without a
-/// `file`, no configuration file is read.
+/// Loads the configuration from the defaults, `file`, the environment and `flags`, in increasing order of precedence. If `file`
+/// is `None`, no configuration file is read.
 ///
 /// # Errors
-/// Every problem, each with its key, the source of its value, and a remedy.
+/// Returns every problem, each with its key, the source of its value and a hint.
 pub fn load(file: Option<&Path>, flags: &Flags) -> Result<Config, ConfigError> {
     load_for(file, flags, None)
 }
 
-/// Loads the configuration like [`load`]. Commands run as `exec_user` if they would be root otherwise, because this process is and no
-/// source has `exec.user`.
+/// Loads the configuration like [`load`]. If this process runs as root and `exec.user` is not set, commands run as `exec_user`.
 ///
 /// # Errors
-/// Every problem, each with its key, the source of its value, and a remedy.
+/// Returns every problem, each with its key, the source of its value and a hint.
 pub fn load_for(file: Option<&Path>, flags: &Flags, exec_user: Option<&str>) -> Result<Config, ConfigError> {
     let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let id = host_name.trim().split('.').next().unwrap_or_default().to_ascii_lowercase();
@@ -64,8 +63,8 @@ pub fn load_for(file: Option<&Path>, flags: &Flags, exec_user: Option<&str>) -> 
     extract(&layers, std::env::home_dir().as_deref())
 }
 
-/// Returns the default data directory: `/var/lib/taskd` if this user can write there, otherwise a directory under their
-/// home. So trying taskd needs no root, and a service keeps its data in the usual place.
+/// Returns the default data directory: `/var/lib/taskd` if the current user can write to it, otherwise a directory under the
+/// user's home directory.
 pub fn data_dir() -> PathBuf {
     let system = Path::new(DATA_DIR);
     let theirs = nix::unistd::Uid::effective().is_root()

@@ -3,12 +3,12 @@
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::EnvFilter;
 
-/// Settings of the log.
+/// Logging settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Log {
     /// Format of log lines.
     pub format: LogFormat,
-    /// Levels to log: `error`, `warn`, `info`, `debug` or `trace`, or a list such as `info,quorum=debug` with a level per crate.
+    /// Log level: `error`, `warn`, `info`, `debug` or `trace`, or per-crate directives such as `info,quorum=debug`.
     pub level: String,
 }
 
@@ -16,7 +16,7 @@ pub struct Log {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogFormat {
-    /// Text for people.
+    /// Human-readable text.
     Human,
     /// One JSON object per line.
     Json,
@@ -28,7 +28,7 @@ const QUIET: &str = "tarpc=off,zookeeper_client=error";
 /// Parses `level` into a filter.
 ///
 /// # Errors
-/// Says what is wrong with `level`, and a valid alternative.
+/// Returns a message that describes the problem and suggests a valid value.
 pub fn directives(level: &str) -> Result<EnvFilter, String> {
     // `EnvFilter` takes an unknown word as a module name, and would log nothing.
     const ELSEWHERE: [(&str, &str); 9] = [
@@ -44,11 +44,12 @@ pub fn directives(level: &str) -> Result<EnvFilter, String> {
     ];
     let words = || level.split(',').map(|word| word.trim().to_ascii_lowercase());
     if let Some((word, here)) = ELSEWHERE.iter().find(|(word, _)| words().any(|given| given == *word)) {
-        return Err(format!("{word:?} is not a level: use {here}"));
+        return Err(format!("invalid log level {word:?}: use {here}"));
     }
     EnvFilter::try_new(format!("{QUIET},{}", with_todays_crates(level))).map_err(|error| {
         format!(
-            "{level:?} is not a level ({error}): use error, warn, info, debug, trace, or info,quorum=debug"
+            "invalid log level {level:?} ({error}): use error, warn, info, debug, trace, or \
+             directives such as info,quorum=debug"
         )
     })
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::socket_address;
 
-/// Settings of one node.
+/// Identity, addresses and capacity of a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Node {
     /// The node's name, unique in the cluster.
@@ -19,36 +19,36 @@ pub struct Node {
     /// Address on which the node listens for RPC.
     #[serde(with = "socket_address")]
     pub listen: SocketAddr,
-    /// `HOST:PORT` at which other nodes reach this one. Default: the listening address.
+    /// `HOST:PORT` that other nodes use to reach this node. Defaults to the listen address.
     pub advertise: Option<String>,
-    /// Path of a Unix socket on which the node listens as well, for clients on its machine. Empty for none. `None`, the default
-    /// of a node's file, means [`client::net::DEFAULT_SOCKET`] if the node runs as root and listens on the default port,
-    /// otherwise none.
+    /// Path of an additional Unix socket for local clients. An empty path disables the socket. `None`, the default in a
+    /// configuration file, means [`client::net::DEFAULT_SOCKET`] if the node runs as root and listens on the default port, and
+    /// no socket otherwise.
     pub socket: Option<PathBuf>,
-    /// Directory for the node's identity, the output of tasks, and results that the leader has not received yet.
+    /// Directory for the node's identity, task output, and results not yet delivered to the leader.
     pub data_dir: PathBuf,
     /// Labels that tasks can require.
     pub labels: BTreeMap<String, String>,
-    /// Number of tasks that this node runs at the same time. Default: one per processor.
+    /// Number of tasks that this node runs concurrently. Defaults to the number of CPUs.
     pub slots: Option<u32>,
-    /// Permits unencrypted connections with other machines. Whoever can open one can pose as a node.
+    /// Whether to allow unencrypted connections with other machines. Anyone who can connect can then impersonate a node.
     pub insecure: bool,
-    /// Permits this node to lead.
+    /// Whether this node can become leader.
     pub eligible: bool,
-    /// Priority in the leader election, set when the node first joins the cluster. The candidate with the highest priority leads.
-    /// `None` keeps the priority that is stored in the cluster.
+    /// Leader election priority, set when the node first joins the cluster. The candidate with the highest priority becomes
+    /// leader. `None` keeps the priority stored in the cluster.
     pub priority: Option<i32>,
-    /// Number of connections that other processes may open to the node at a time, through its port and through its socket each.
+    /// Maximum number of concurrent incoming connections, counted separately for the port and the Unix socket.
     pub connections_max: usize,
 }
 
 impl Node {
-    /// `HOST:PORT` at which other nodes reach this one.
+    /// Returns the `HOST:PORT` that other nodes use to reach this node.
     pub fn address(&self) -> String {
         self.advertise.clone().unwrap_or_else(|| self.listen.to_string())
     }
 
-    /// Returns the number of tasks that this node runs at the same time.
+    /// Returns the number of tasks that this node runs concurrently.
     pub fn slots(&self) -> u32 {
         self.slots.unwrap_or_else(|| {
             let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
@@ -57,8 +57,8 @@ impl Node {
     }
 }
 
-/// Returns the labels that decide which tasks and virtual IPs `node` may get: those of the configuration file, and
-/// `node=ID`, which the file cannot override.
+/// Returns the labels used to place tasks and virtual IPs on `node`: the configured labels and `node=ID`, which cannot be
+/// overridden.
 pub fn all_labels(node: &Node) -> BTreeMap<String, String> {
     let mut labels = node.labels.clone();
     labels.insert(NODE_LABEL.to_owned(), node.id.to_string());

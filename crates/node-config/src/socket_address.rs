@@ -12,7 +12,7 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<SocketAd
     let text = String::deserialize(from)?;
     text.parse().map_err(|_| {
         de::Error::custom(format!(
-            "{text:?} is not an address to listen on: use IP:PORT, for example 127.0.0.1:10601"
+            "invalid listen address {text:?}: use IP:PORT, for example 127.0.0.1:10601"
         ))
     })
 }

@@ -1,4 +1,4 @@
-//! Settings of the encryption between machines.
+//! TLS settings for connections between machines.
 
 use std::path::PathBuf;
 
@@ -7,36 +7,36 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Node, Problem};
 
-/// Settings of the encryption between machines. Read again on SIGHUP, and the files once a minute.
+/// TLS settings for connections between machines. The settings are reloaded on SIGHUP, and the files once a minute.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tls {
-    /// File with this node's certificate, mostly a bundle by `taskd cert node`, which has the key and the CA too. `None`: nothing is
-    /// encrypted.
+    /// File that contains this node's certificate, typically a bundle from `taskd cert node` that also contains the key and the
+    /// CA certificate. `None` disables TLS.
     pub cert: Option<PathBuf>,
-    /// File with the private key. `None`: it is in `cert`.
+    /// Private key file. If `None`, the key is read from `cert`.
     pub key: Option<PathBuf>,
-    /// File with the certificates of every accepted CA. `None`: they are in `cert`.
+    /// File that contains the trusted CA certificates. If `None`, they are read from `cert`.
     pub ca: Option<PathBuf>,
-    /// Whether connections between nodes have to be encrypted. `None`: they have to, unless `node.insecure` is set.
+    /// Whether connections between nodes must be encrypted. If `None`, they must be unless `node.insecure` is set.
     pub peers: Option<TlsPeers>,
-    /// DNS name that the certificates of all nodes have in common. `None`: [`tls::NODE_NAME`].
+    /// DNS name shared by all node certificates. Defaults to [`tls::NODE_NAME`].
     pub name: Option<String>,
 }
 
-/// Steps by which a living cluster comes to encrypted connections. Each one has to be taken on every node before the next.
+/// Stages of enabling TLS on a running cluster. Complete each stage on every node before starting the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TlsPeers {
-    /// The node accepts both kinds of connections, and opens unencrypted ones.
+    /// The node accepts encrypted and unencrypted connections, and opens unencrypted ones.
     Accept,
-    /// The node accepts both kinds, and encrypts the connections that it opens, unless the other node cannot.
+    /// The node accepts encrypted and unencrypted connections, and opens encrypted ones if the peer supports them.
     Dial,
-    /// Connections with other machines are encrypted.
+    /// All connections with other machines are encrypted.
     Require,
 }
 
 impl TlsPeers {
-    /// Returns the step as the configuration names it.
+    /// Returns the name of this stage in the configuration file.
     pub fn name(self) -> &'static str {
         match self {
             Self::Accept => "accept",
@@ -47,29 +47,29 @@ impl TlsPeers {
 }
 
 impl Tls {
-    /// Returns the step that this node has taken. `None` if it encrypts nothing.
+    /// Returns this node's stage, or `None` if TLS is disabled.
     pub fn step(&self, node: &Node) -> Option<TlsPeers> {
         self.cert.as_ref()?;
         Some(self.peers.unwrap_or(if node.insecure { TlsPeers::Accept } else { TlsPeers::Require }))
     }
 }
 
-/// Returns the name that the certificates of all nodes have in common.
+/// Returns the DNS name shared by all node certificates.
 pub fn tls_name(settings: &Tls) -> &str {
     settings.name.as_deref().unwrap_or(tls::NODE_NAME)
 }
 
-/// Reads the certificate, the key and the CA of `node`. `None` if the node has none.
+/// Reads the certificate, key and CA certificates of `node`. Returns `None` if no certificate is configured.
 ///
 /// # Errors
-/// A file cannot be used, or the certificate is that of another node or of a client.
+/// Fails if a file is unreadable or invalid, or if the certificate belongs to another node or to a client.
 pub fn tls_credentials(settings: &Tls, node: &NodeId) -> Result<Option<tls::Credentials>, Problem> {
     let Some(cert) = settings.cert.clone() else {
         let without = [("tls.key", settings.key.is_some()), ("tls.ca", settings.ca.is_some())];
         return match without.iter().find(|(_, is_set)| *is_set) {
-            Some((key, _)) => Err(Problem::at(key, "it has no effect without tls.cert")),
+            Some((key, _)) => Err(Problem::at(key, "requires tls.cert")),
             None if settings.peers.is_some() => {
-                let message = "it needs a certificate, tls.cert: make one with taskd cert node";
+                let message = "requires tls.cert: create a certificate with taskd cert node";
                 Err(Problem::at("tls.peers", message))
             }
             None => Ok(None),
@@ -88,7 +88,8 @@ pub fn tls_credentials(settings: &Tls, node: &NodeId) -> Result<Option<tls::Cred
         return Err(Problem::at(
             "tls.cert",
             format!(
-                "{} is not the certificate of a node, because it lacks the name {}: make one with taskd cert node",
+                "{} is not a node certificate because it lacks the name {}: create one with taskd \
+                 cert node",
                 files.cert.display(),
                 tls_name(settings)
             ),
@@ -98,7 +99,8 @@ pub fn tls_credentials(settings: &Tls, node: &NodeId) -> Result<Option<tls::Cred
         return Err(Problem::at(
             "tls.cert",
             format!(
-                "{} is the certificate of {}, and this node is {node}: make one with taskd cert node {node}",
+                "{} was issued for {}, but this node is {node}: create a certificate with taskd cert \
+                 node {node}",
                 files.cert.display(),
                 text::and(credentials.own().names())
             ),

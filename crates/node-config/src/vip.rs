@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 /// Maximum length of a network interface's name in Linux, in bytes.
 const INTERFACE_BYTES_MAX: usize = 15;
 
-/// This node's settings for virtual IPs. The virtual IPs themselves are configured for the whole cluster, with `taskd config
+/// This node's virtual IP settings. The virtual IPs themselves are defined in the cluster configuration, with `taskd config
 /// apply`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vip {
-    /// Way in which the node adds and removes addresses.
+    /// How the node adds and removes addresses.
     pub backend: VipBackend,
     /// Names of this node's network interfaces by role. The cluster's configuration refers to an interface by its role, because
     /// names differ between machines.
@@ -22,36 +22,36 @@ pub struct Vip {
     pub on_take: Option<PathBuf>,
     /// Program that runs after this node has removed addresses, with the arguments `release SERVICE ADDRESS…`.
     pub on_release: Option<PathBuf>,
-    /// Permits health checks that run a script from the cluster's configuration, as taskd's user. Without it, such checks fail on
+    /// Whether health checks may run scripts from the cluster configuration, as `exec.user`. If `false`, script checks fail on
     /// this node.
     pub scripts: bool,
-    /// Number of times that the node asks the network whether an address is in use, before it takes the address.
+    /// Number of probes sent to detect an address conflict before the node acquires an address.
     pub probe_count: u32,
-    /// Time that the node waits for an answer, each time that it asks whether an address is in use.
+    /// Time to wait for a response to each probe.
     #[serde(with = "humantime_serde")]
     pub probe_interval: Duration,
-    /// Interval at which the node announces its virtual IPs to the network again.
+    /// Interval between repeated announcements of the node's virtual IPs.
     #[serde(with = "humantime_serde")]
     pub announce_refresh: Duration,
 }
 
-/// Ways in which a node adds and removes virtual IPs.
+/// How a node adds and removes virtual IPs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VipBackend {
-    /// Changes addresses in the kernel if the process may (`CAP_NET_ADMIN` and `CAP_NET_RAW`). Otherwise behaves like `DryRun`
+    /// Configures addresses in the kernel if the process has `CAP_NET_ADMIN` and `CAP_NET_RAW`. Otherwise behaves like `DryRun`
     /// and logs a warning.
     Auto,
-    /// Changes addresses in the kernel. A node without the necessary capabilities does not start.
+    /// Configures addresses in the kernel. The node fails to start without the required capabilities.
     Netlink,
-    /// Changes no addresses. The node takes part as usual and reports the changes that it would make.
+    /// Does not change addresses. The node participates in placement and reports the changes that it would make.
     DryRun,
     /// The node does not manage virtual IPs.
     Off,
 }
 
 impl VipBackend {
-    /// Returns the value that stands for this backend in the configuration file.
+    /// Returns the name of this backend in the configuration file.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Auto => "auto",
@@ -87,9 +87,7 @@ pub(crate) fn check(vip: &Vip, unless: &mut impl FnMut(bool, &str, String)) {
         unless(
             named && !role.is_empty(),
             &format!("vip.interfaces.{role}"),
-            format!(
-                "{interface:?} is not the name of an interface: use one that `ip link` shows, such as \"eth1\""
-            ),
+            format!("invalid interface name {interface:?}: use a name listed by `ip link`, such as \"eth1\""),
         );
     }
     for (key, program) in [("vip.on_take", &vip.on_take), ("vip.on_release", &vip.on_release)] {
@@ -97,7 +95,7 @@ pub(crate) fn check(vip: &Vip, unless: &mut impl FnMut(bool, &str, String)) {
         unless(
             program.is_absolute() && program.is_file(),
             key,
-            format!("there is no program {}: give the whole path of a file", program.display()),
+            format!("program {} not found: specify the absolute path of an existing file", program.display()),
         );
     }
     unless(
@@ -109,7 +107,7 @@ pub(crate) fn check(vip: &Vip, unless: &mut impl FnMut(bool, &str, String)) {
     unless(
         intervals.contains(&vip.probe_interval),
         "vip.probe_interval",
-        format!("{:?} is not a valid pause between probes: use 10ms to 1s", vip.probe_interval),
+        format!("{:?} is not a valid probe interval: use 10ms to 1s", vip.probe_interval),
     );
     unless(
         vip.announce_refresh >= Duration::from_secs(1),

@@ -30,21 +30,21 @@ impl<'a, 'i> Field<'a, 'i> {
     /// Adds the problem that the value has the wrong type. `wanted` describes what to write.
     pub fn mistyped(&self, problems: &mut Problems<'_>, wanted: &str) {
         let kind = match self.value.get_ref() {
-            DeValue::String(_) => "a text",
+            DeValue::String(_) => "a string",
             DeValue::Integer(_) | DeValue::Float(_) => "a number",
             DeValue::Boolean(_) => "a boolean",
             DeValue::Datetime(_) => "a date",
-            DeValue::Array(_) => "a list",
+            DeValue::Array(_) => "an array",
             DeValue::Table(_) => "a table",
         };
-        self.refuse(problems, format!("is {kind}: write {wanted}"));
+        self.refuse(problems, format!("found {kind}, expected {wanted}"));
     }
 
     /// Returns the value if it is a text that is not empty. Otherwise adds a problem that tells the operator to write `wanted`.
     pub fn text(&self, problems: &mut Problems<'_>, wanted: &str) -> Option<&'a str> {
         match self.value.get_ref() {
             DeValue::String(text) if text.trim().is_empty() => {
-                self.refuse(problems, format!("is empty: write {wanted}"));
+                self.refuse(problems, format!("must not be empty: expected {wanted}"));
                 None
             }
             DeValue::String(text) => Some(text),
@@ -80,7 +80,7 @@ impl<'a, 'i> Field<'a, 'i> {
     /// Returns the value if it is a whole number within the range.
     pub fn number(&self, problems: &mut Problems<'_>, range: std::ops::RangeInclusive<i64>) -> Option<i64> {
         let wanted = match (*range.start(), *range.end()) {
-            (from, i64::MAX) => format!("a number from {from}"),
+            (from, i64::MAX) => format!("a number of at least {from}"),
             (from, to) => format!("a number from {from} to {to}"),
         };
         let DeValue::Integer(number) = self.value.get_ref() else {
@@ -90,7 +90,7 @@ impl<'a, 'i> Field<'a, 'i> {
         match i64::from_str_radix(number.as_str(), number.radix()) {
             Ok(number) if range.contains(&number) => Some(number),
             _ => {
-                self.refuse(problems, format!("{} is out of range: write {wanted}", number.as_str()));
+                self.refuse(problems, format!("{} is out of range: expected {wanted}", number.as_str()));
                 None
             }
         }
@@ -103,7 +103,7 @@ impl<'a, 'i> Field<'a, 'i> {
             return Vec::new();
         };
         if list.len() > max {
-            self.refuse(problems, format!("has {} entries, but at most {max} are allowed", list.len()));
+            self.refuse(problems, format!("too many entries ({}); the limit is {max}", list.len()));
         }
         let numbered = list.iter().take(max).enumerate();
         numbered.map(|(n, value)| Field { key: format!("{}[{n}]", self.key), value }).collect()

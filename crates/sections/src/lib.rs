@@ -34,7 +34,7 @@ pub fn read<T>(
 ) -> Result<T, ConfigErrors> {
     let mut problems = Problems::of(text);
     if text.len() > bytes_max {
-        let what = format!("the text has {} bytes, but at most {bytes_max} are allowed", text.len());
+        let what = format!("the file is {} bytes long; the limit is {bytes_max}", text.len());
         problems.add(&(0..0), "", what);
         return Err(problems.into_errors());
     }
@@ -61,14 +61,14 @@ pub fn read<T>(
             let is_section = at.trim_start().starts_with('[');
             if is_section || !repeated {
                 let name = if is_section { at } else { at.split('=').next().unwrap_or_default() };
-                let what = format!("{} stands twice: remove one, or give it another name", name.trim());
+                let what = format!("{} is defined twice: remove or rename one definition", name.trim());
                 problems.add(&span, "", what);
             }
             repeated |= is_section;
             continue;
         }
         let hint = text::toml_slip(at).map(|hint| format!(" ({hint})")).unwrap_or_default();
-        problems.add(&span, "", format!("is no TOML: {}{hint}", error.message()));
+        problems.add(&span, "", format!("invalid TOML: {}{hint}", error.message()));
     }
     if !broken.is_empty() {
         return Err(problems.into_errors());

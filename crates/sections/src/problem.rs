@@ -106,7 +106,7 @@ impl<'t> Problems<'t> {
     pub(crate) fn into_errors(mut self) -> ConfigErrors {
         self.found.sort_by_key(|problem| problem.line);
         if let Some((line, count)) = self.more {
-            let what = format!("here and elsewhere are {count} more mistakes: correct those above first");
+            let what = format!("{count} more errors not shown: fix the errors above first");
             self.found.push(Problem { line, key: String::new(), what });
         }
         ConfigErrors(self.found)

@@ -92,18 +92,18 @@ impl<'a, 'i> Section<'a, 'i> {
         let (from, to) =
             (humantime::format_duration(*range.start()), humantime::format_duration(*range.end()));
         let wanted = format!(
-            "a duration from {from} to {to} in quotes, such as \"{}\"",
+            "a quoted duration from {from} to {to}, such as \"{}\"",
             humantime::format_duration(default)
         );
         let Some(text) = field.text(problems, &wanted) else { return default };
         match humantime::parse_duration(text) {
             Ok(duration) if range.contains(&duration) => duration,
             Ok(_) => {
-                field.refuse(problems, format!("{text} is out of range: write {wanted}"));
+                field.refuse(problems, format!("{text} is out of range: expected {wanted}"));
                 default
             }
             Err(_) => {
-                field.refuse(problems, format!("{text:?} is no duration: write {wanted}"));
+                field.refuse(problems, format!("invalid duration {text:?}: expected {wanted}"));
                 default
             }
         }
@@ -116,8 +116,8 @@ impl<'a, 'i> Section<'a, 'i> {
                 continue;
             }
             let what = match text::nearest(name, self.known.iter().copied()) {
-                Some(near) => format!("is not known here: write {near}"),
-                None => format!("is not known here; known are {}", self.known.join(", ")),
+                Some(near) => format!("unknown key: did you mean {near}?"),
+                None => format!("unknown key: expected one of {}", self.known.join(", ")),
             };
             problems.add(&span, field.key, what);
         }

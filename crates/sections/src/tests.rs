@@ -18,22 +18,22 @@ fn every_mistake_has_its_line_and_its_remedy() {
         ("name = \"a\"\r\ncount = 0x2\r\n", "a 2"),
         (
             "count = 10\nnaem = 1\nother = 2\n",
-            "line 1: count: 10 is out of range: write a number from 1 to 9\nline 2: naem: is not known here: write name\nline 3: other: is not known here; known are name, count",
+            "line 1: count: 10 is out of range: expected a number from 1 to 9\nline 2: naem: unknown key: did you mean name?\nline 3: other: unknown key: expected one of name, count",
         ),
         (
             "name = 7\ncount = \"7\"",
-            "line 1: name: is a number: write a name\nline 2: count: is a text: write a number from 1 to 9",
+            "line 1: name: found a number, expected a name\nline 2: count: found a string, expected a number from 1 to 9",
         ),
         (
             "name = a\nname = \"b\"",
-            "line 1: is no TOML: string values must be quoted, expected literal string (text stands in quotes: name = \"a\")\nline 2: name stands twice: remove one, or give it another name",
+            "line 1: invalid TOML: string values must be quoted, expected literal string (strings must be quoted: name = \"a\")\nline 2: name is defined twice: remove or rename one definition",
         ),
-        ("[a]\nx = 1\n[a]\nx = 2\ny = 3", "line 3: [a] stands twice: remove one, or give it another name"),
+        ("[a]\nx = 1\n[a]\nx = 2\ny = 3", "line 3: [a] is defined twice: remove or rename one definition"),
     ];
     for (text, expected) in rows {
         assert_eq!(said(text), expected, "{text}");
     }
-    assert_eq!(said(&"#".repeat(101)), "line 1: the text has 101 bytes, but at most 100 are allowed");
+    assert_eq!(said(&"#".repeat(101)), "line 1: the file is 101 bytes long; the limit is 100");
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_file_that_is_wrong_in_each_line_is_refused_in_a_short_text_and_time() {
         assert!(errors.0.len() <= 101, "{}", errors.0.len());
         assert!(errors.0.iter().all(|problem| problem.line > 0));
         let last = errors.to_string().lines().last().unwrap().to_owned();
-        assert!(last.contains("more mistakes") || errors.0.len() < 101, "{last}");
+        assert!(last.contains("more errors") || errors.0.len() < 101, "{last}");
     }
 }
 
@@ -53,9 +53,9 @@ fn a_file_that_is_wrong_in_each_line_is_refused_in_a_short_text_and_time() {
 fn long_names_and_deep_nesting_are_rejected_with_a_short_message() {
     let (long, key) = ("x".repeat(100_000), ["a"; 79].join("."));
     for (text, expected) in [
-        (format!("{long} = 1"), "is not known here"),
-        (format!("name = {long}"), "text stands in quotes"),
-        (format!("name = [{}]", "= ".repeat(50_000)), "is no TOML"),
+        (format!("{long} = 1"), "unknown key"),
+        (format!("name = {long}"), "strings must be quoted"),
+        (format!("name = [{}]", "= ".repeat(50_000)), "invalid TOML"),
         (format!("name = {}1{}", format!("{{ {key} = ").repeat(78), "}".repeat(78)), "nested more than 32"),
     ] {
         let said = read(&text, usize::MAX, |_, _| ()).unwrap_err().to_string();

@@ -22,18 +22,16 @@ pub enum Invalid {
     #[error("`{0}` and `{1}` set the same option: remove one of them")]
     TwoSpellings(String, String),
     /// A task of kind `exec` has no command.
-    #[error(
-        "there is no command: write \"command\": [\"uname\", \"-a\"], or a \"kind\" with its \"payload\""
-    )]
+    #[error("missing command: set \"command\": [\"uname\", \"-a\"], or a \"kind\" and its \"payload\"")]
     NoCommand,
     /// The command is an empty list.
-    #[error("the command is empty: name a program")]
+    #[error("the command is empty: specify a program")]
     EmptyCommand,
     /// A task of kind `exec` has a payload.
-    #[error("a task of kind exec has a command instead of a payload")]
+    #[error("a task of kind exec requires a command, not a payload")]
     PayloadForExec,
     /// A task of another kind has an option of commands.
-    #[error("`{spelling}` is for the command of kind exec: give kind {kind:?} a payload")]
+    #[error("`{spelling}` applies only to kind exec: use a payload for kind {kind:?}")]
     NeedsExec {
         /// The option as it is written in the input.
         spelling: String,
@@ -41,7 +39,7 @@ pub enum Invalid {
         kind: String,
     },
     /// The user is blank, which usually comes from an unset shell variable.
-    #[error("the user is empty (a variable that is not set?): leave it out to run as the node does")]
+    #[error("the user is empty (is a shell variable unset?): omit it to use the node's default user")]
     EmptyUser,
     /// The idempotency key is empty.
     #[error("{}", TaskSpec::EMPTY_KEY)]

@@ -61,11 +61,11 @@ impl Source {
         };
         *total += more;
         if more > AFTER_MAX {
-            Err(format!("it waits for {more} tasks; the limit is {AFTER_MAX}"))
+            Err(format!("the task has {more} dependencies; the limit is {AFTER_MAX}"))
         } else if *total > total_max {
             Err(format!(
-                "the tasks up to here have more than {total_max} dependencies, which is the limit: let one task of kind noop \
-                 wait for a group, and the others for that task"
+                "the total number of dependencies exceeds the limit of {total_max}: make one task of \
+                 kind noop depend on a group, and make the other tasks depend on that task"
             ))
         } else {
             Ok(())
@@ -162,7 +162,7 @@ pub fn without_joins<T>(
 /// A name is not a task id.
 pub fn add_by_id(spec: &mut TaskSpec, after: Vec<(String, Condition)>) -> Result<(), String> {
     for (name, on) in after {
-        let task = name.parse().map_err(|_| format!("\"after\" {name:?} is not a whole task id"))?;
+        let task = name.parse().map_err(|_| format!("\"after\" {name:?} is not a full task ID"))?;
         spec.rules.get_or_insert_default().after.push(Dependency { task, on });
     }
     Ok(())
@@ -190,7 +190,7 @@ fn resolve(entries: Vec<Entry>, source: Source) -> Result<Vec<Node>, String> {
             && let Some(other) = by_name.insert(name, index)
         {
             let (place, other) = (source.place(*position), source.place(entries[other].position));
-            return Err(format!("{place}: \"ref\" {name:?} is {other}'s already"));
+            return Err(format!("{place}: \"ref\" {name:?} is already used by {other}"));
         }
     }
     let mut names = Names {
@@ -230,7 +230,7 @@ impl Names<'_> {
         let (mut after, noun) = (Vec::new(), self.source.noun());
         let mut earlier = BTreeSet::new();
         for (name, condition) in &entry.after {
-            let twice = || format!("\"after\" names the same task twice, the second time by {name:?}");
+            let twice = || format!("\"after\" lists the same task twice, the second time as {name:?}");
             let from = |first: &str| &self.sorted[self.sorted.partition_point(|(other, _)| *other < first)..];
             let (found, except) = match (from(name), name.strip_suffix('*')) {
                 (rest @ [(exact, _), ..], _) if exact == name => (&rest[..1], None),
@@ -240,7 +240,7 @@ impl Names<'_> {
                 }
                 (_, None) => {
                     let id = name.parse().map_err(|_| {
-                        format!("\"after\" {name:?} is neither a \"ref\" of this {noun} nor a whole task id")
+                        format!("\"after\" {name:?} is neither a \"ref\" in this {noun} nor a full task ID")
                     })?;
                     let here = self.by_id.get(&id).copied();
                     let is_named =
@@ -260,7 +260,7 @@ impl Names<'_> {
                 after.push((On::Here(other), *condition));
             }
             if after.len() == before {
-                return Err(format!("\"after\" {name:?}: no \"ref\" of this {noun} begins like that"));
+                return Err(format!("\"after\" {name:?} does not match any \"ref\" in this {noun}"));
             }
         }
         after.shrink_to_fit();
@@ -362,11 +362,11 @@ fn in_order(nodes: &[Node], source: Source) -> Result<Vec<usize>, String> {
     let shown = positions.iter().take(10);
     let more = if positions.len() > shown.len() { " and more" } else { "" };
     let places = match (positions.as_slice(), source) {
-        ([position], _) => return Err(format!("{}: it waits for itself", source.place(*position))),
+        ([position], _) => return Err(format!("{}: the task depends on itself", source.place(*position))),
         (_, Source::File) => format!("lines {}", shown.map(usize::to_string).collect::<Vec<_>>().join(", ")),
         (_, Source::Request) => shown.map(|index| source.place(*index)).collect::<Vec<_>>().join(", "),
     };
-    Err(format!("{places}{more} wait for one another"))
+    Err(format!("{places}{more} form a dependency cycle"))
 }
 
 #[cfg(test)]

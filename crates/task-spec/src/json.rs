@@ -92,10 +92,10 @@ impl Dialect {
             names.chain([REF]).map(|name| name as &str).chain(others.iter().copied()),
         ) {
             Some(near) => format!("did you mean `{near}`?"),
-            None if self.is_batch() => "`taskd task submit --help` names them all".to_owned(),
-            None => "/openapi.json names them all".to_owned(),
+            None if self.is_batch() => "see `taskd task submit --help` for the valid fields".to_owned(),
+            None => "see /openapi.json for the valid fields".to_owned(),
         };
-        format!("there is no field `{name}`: {hint}")
+        format!("unknown field `{name}`: {hint}")
     }
 
     /// Reads the values of one option. After an error, `path` names the invalid item.
@@ -132,14 +132,14 @@ impl Dialect {
             }
             (Shape::List | Shape::Dependencies, _) if self.is_batch() => self.item(document, option, json)?,
             (Shape::Arguments, _) => {
-                return Err(format!("a command is an array, for example [\"sh\", \"-c\", {}]", json.get()));
+                return Err(format!("expected an array, such as [\"sh\", \"-c\", {}]", json.get()));
             }
             (Shape::List, _) => return Err(invalid_type(json, "an array")),
             (Shape::Table, _) => return Err(invalid_type(json, "an object")),
             (Shape::Dependencies, _) => {
                 return Err(invalid_type(
                     json,
-                    "an object like {\"copy\": \"success\"}, or an array of names",
+                    "an object such as {\"copy\": \"success\"}, or an array of names",
                 ));
             }
         }
@@ -185,7 +185,7 @@ impl Dialect {
                 let bytes =
                     (!json.get().contains('"')).then(|| serde_json::from_str(json.get()).ok()).flatten();
                 bytes.ok_or_else(|| {
-                    "a list has to consist of bytes, 0 to 255: put other JSON into an object".into()
+                    "an array must contain only bytes (0 to 255): wrap other JSON in an object".into()
                 })
             }
             (Self::Http, _) => self.text(Form::Content, json).map(String::into_bytes),
@@ -243,8 +243,8 @@ mod tests {
             ("priority", "\"5\"", "5"),
             ("priority", "-3", "-3"),
             ("retries", "1e3", "1000"),
-            ("retries", "-1", "retries: -1 is out of range: use a number from 0 to 1000"),
-            ("retries", "1.5", "retries: \"1.5\" is not a whole number"),
+            ("retries", "-1", "retries: -1 is out of range: expected a number from 0 to 1000"),
+            ("retries", "1.5", "retries: \"1.5\" is not an integer"),
             ("name", "\"a\\nb\"", "a\nb"),
             ("name", "1.10", "1.10"),
             ("name", "true", "true"),
@@ -255,14 +255,10 @@ mod tests {
             ("umask", "27", "027"),
             ("delay", "\"1m 30s\"", "1m 30s"),
             ("delay", "\"1M\"", "1month"),
-            ("delay", "30", "delay: 30 of what? Give the unit too, for example 30s"),
-            ("delay", "\"soon\"", "delay: expected number at 0: use for example 90s, 5m or 2h"),
+            ("delay", "30", "delay: missing unit in duration 30: add one, such as 30s"),
+            ("delay", "\"soon\"", "delay: expected number at 0: use a duration such as 90s, 5m or 2h"),
             ("command", "[\"sleep\", 5]", "sleep 5"),
-            (
-                "command",
-                "\"echo hi\"",
-                "command: a command is an array, for example [\"sh\", \"-c\", \"echo hi\"]",
-            ),
+            ("command", "\"echo hi\"", "command: expected an array, such as [\"sh\", \"-c\", \"echo hi\"]"),
             ("payload", "[1.10, 1e400]", "[1.10, 1e400]"),
         ] {
             assert_eq!(values(BATCH, field, value).trim_end(), expected, "{field}: {value}");
@@ -278,10 +274,10 @@ mod tests {
             ("command", "[\"sleep\", 5]", "command[1]: invalid type: number, expected a string"),
             ("env", "{\"A\": null}", "env.A: invalid type: null, expected a string"),
             ("lock", "\"a\"", "lock: invalid type: string, expected an array"),
-            ("open_files", "2", "open_files: 2 is out of range: use a number from 3"),
-            ("delay", "\"1M\"", "delay: 1M means months: write \"1m\" for minutes, or \"1months\""),
+            ("open_files", "2", "open_files: 2 is out of range: expected a number of at least 3"),
+            ("delay", "\"1M\"", "delay: 1M means months: use \"1m\" for minutes, or \"1months\""),
             ("lock", "[], \"locks\": []", "`lock` and `locks` set the same option: remove one of them"),
-            ("comand", "null", "there is no field `comand`: did you mean `command`?"),
+            ("comand", "null", "unknown field `comand`: did you mean `command`?"),
         ] {
             assert_eq!(values(Dialect::Http, field, value).trim_end(), expected, "{field}: {value}");
         }

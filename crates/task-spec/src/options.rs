@@ -36,12 +36,12 @@ pub fn option(name: &str) -> Option<&'static TaskOption> {
 declare! {
     TASK_OPTIONS, task_methods, Scope::Task, spec: TaskSpec;
 
-    /// Name, shown in lists and messages
+    /// Task name, shown in lists and messages
     name(name: impl Into<String>): One(TEXT, "NAME") {
         set: |task| task.name = Some(name.into()),
         get: |task| task.name.as_ref(),
     }
-    /// Priority, -100 to 100; the highest runs first
+    /// Priority from -100 to 100; higher priorities run first
     priority(priority: i32): One(range::<i32>(-100, 100), "PRIORITY") {
         set: |task| task.priority = priority,
         get: |task| [task.priority],
@@ -51,48 +51,49 @@ declare! {
         set: |task| task.labels.insert(key.into(), value.into()),
         get: |task| task.labels.iter(),
     }
-    /// Number of retries after failed attempts. Attempts lost with their node are repeated up to max(N, 3) times
+    /// Number of times to retry a failed attempt. Attempts lost to a node failure are retried up to this many times, or 3 times
+    /// if that is more
     retries(retries: u32): One(range::<u32>(0, 1_000), "N") {
         set: |task| task.retries.max = retries,
         get: |task| [task.retries.max],
     }
-    /// Pause before the first retry; doubles with each further retry
+    /// Delay before the first retry; doubles with each retry
     retry_backoff(pause: Duration): One(DURATION, "DURATION") {
         set: |task| task.retries.backoff_ms = millis(pause),
         get: |task| [Duration::from_millis(task.retries.backoff_ms)],
     }
-    /// Longest pause before a retry
+    /// Maximum delay before a retry
     retry_backoff_max(pause: Duration): One(DURATION, "DURATION") {
         set: |task| task.retries.backoff_ms_max = millis(pause),
         get: |task| [Duration::from_millis(task.retries.backoff_ms_max)],
     }
-    /// Time limit of one attempt, for example 90s or 2h; unlimited by default
+    /// Time limit for each attempt, for example 90s or 2h; unlimited by default
     run_timeout(timeout: Duration): One(DURATION, "DURATION") {
         set: |task| task.run_timeout_ms = Some(millis(timeout)),
         get: |task| task.run_timeout_ms.map(Duration::from_millis),
     }
-    /// Policy for an attempt whose node is lost: `requeue` runs the task elsewhere once the old processes have certainly
-    /// exited, `requeue-now` immediately (for work that may run twice), `fail` does not run it again
+    /// What to do when the task's node is lost: `requeue` runs the task on another node once the old processes are guaranteed
+    /// to have exited, `requeue-now` does so immediately (for work that is safe to run twice), and `fail` does not run it again
     on_lost(policy: LostPolicy): One(LOST_POLICY, "POLICY") {
         set: |task| task.on_lost = policy,
         get: |task| [task.on_lost],
     }
-    /// Time between the submission and the earliest start
+    /// Minimum delay between submission and start
     delay(delay: Duration): One(DURATION, "DURATION") {
         set: |task| rules(task).delay_ms = Some(millis(delay)),
         get: |task| task.rules().delay_ms.map(Duration::from_millis),
     }
-    /// Longest wait for a free slot, after which the task is `timed_out`; unlimited by default
+    /// Maximum time to wait for a free slot before the task becomes `timed_out`; unlimited by default
     queue_timeout(timeout: Duration): One(DURATION, "DURATION") {
         set: |task| rules(task).queue_timeout_ms = Some(millis(timeout)),
         get: |task| task.rules().queue_timeout_ms.map(Duration::from_millis),
     }
-    /// Longest time that an attempt may run without reporting progress, after which it is `timed_out`; unlimited by default
+    /// Maximum time that an attempt may run without reporting progress before it becomes `timed_out`; unlimited by default
     progress_timeout(timeout: Duration): One(DURATION, "DURATION") {
         set: |task| rules(task).progress_timeout_ms = Some(millis(timeout)),
         get: |task| task.rules().progress_timeout_ms.map(Duration::from_millis),
     }
-    /// Keys to lock: tasks with the same key never run at the same time, on any node
+    /// Lock keys: tasks with the same key never run concurrently anywhere in the cluster
     lock(key: impl Into<String>): List(TEXT, "KEY") {
         set: |task| rules(task).limits.push(Limit { key: key.into(), max: 1 }),
         get: |task| task.rules().limits.iter().filter(|limit| limit.max == 1).map(|limit| &limit.key),
@@ -112,36 +113,36 @@ declare! {
         set: |task| placement_mut(task).require.push(term),
         get: |task| placement(task).map_or(&[][..], |placement| &placement.require).iter(),
     }
-    /// Conditions on labels that select the preferred nodes, if one has a free slot
+    /// Label conditions for preferred nodes; a matching node is used if it has a free slot
     prefer(term: Term): List(TERM, "TERM") {
         set: |task| placement_mut(task).prefer.push(term),
         get: |task| placement(task).map_or(&[][..], |placement| &placement.prefer).iter(),
     }
-    /// Conditions on labels that select the nodes to avoid, if another one has a free slot
+    /// Label conditions for nodes to avoid; a matching node is used only if no other node has a free slot
     avoid(term: Term): List(TERM, "TERM") {
         set: |task| placement_mut(task).prefer.push(term.negated()),
         // Exported as `prefer`.
         get: |_task| None::<Term>,
     }
-    /// Key to spread by: the node that runs the fewest tasks with the same key is preferred
+    /// Spread key: prefer the node that is running the fewest tasks with the same key
     spread(key: impl Into<String>): One(TEXT, "KEY") {
         set: |task| placement_mut(task).spread = Some(key.into()),
         get: |task| placement(task).and_then(|placement| placement.spread.as_ref()),
     }
-    /// Number of the node's slots that the task occupies
+    /// Number of slots that the task occupies on its node
     slots(slots: u32): One(range::<u32>(1, Placing::SLOTS_MAX as i64), "N") {
         // The default alone creates no placement rules.
         set: |task| if slots != 1 || placement(task).is_some() { placement_mut(task).slots = slots },
         get: |task| [placement(task).map_or(1, |placement| placement.slots)],
     }
-    /// Shell command that runs as a separate task if this one fails permanently; empty for none. Its environment has
-    /// `FAILED_TASK_ID`, `_NAME`, `_STATE`, `_REASON`, `_NODE` and more. Replaces `tasks.on_failure` of the leader's
+    /// Shell command that runs as a separate task if this one fails permanently; empty for none. Its environment includes
+    /// `FAILED_TASK_ID`, `_NAME`, `_STATE`, `_REASON`, `_NODE` and others. Overrides `tasks.on_failure` in the leader's
     /// configuration
     on_failure(command: impl Into<String>): One(SCRIPT, "CMD") {
         set: |task| rules(task).on_failure = Some(command.into()),
         get: |task| task.rules().on_failure.as_ref(),
     }
-    /// Earliest start by the leader's clock, for example 2026-12-01T03:00:00Z or 2026-12-01T05:00+02:00
+    /// Earliest start time according to the leader's clock, for example 2026-12-01T03:00:00Z or 2026-12-01T05:00+02:00
     at(time: SystemTime): One(TIME, "TIME").not_in_schedules() {
         set: |task| rules(task).start_at_ms = Some(millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())),
         get: |task| task.rules().start_at_ms.map(|ms| UNIX_EPOCH + Duration::from_millis(ms.min(Rules::START_MS_MAX))),
@@ -156,13 +157,13 @@ declare! {
 declare! {
     COMMAND_OPTIONS, command_methods, Scope::Command, command: ExecPayload;
 
-    /// Environment variables of the command
+    /// Environment variables for the command
     env[name](value: impl Into<String>): Table(TEXT, "NAME=VALUE").confidential() {
         set: |command| command.env.insert(name.into(), value.into()),
         get: |command| command.env.iter(),
     }
-    /// Environment variables that get the content of a file in the directory `exec.secrets` of the node that runs the
-    /// command. The cluster stores only the file's name
+    /// Environment variables whose values are read from files in the `exec.secrets` directory of the node that runs the
+    /// command. The cluster stores only the file names
     secret[name](file: impl Into<String>): Table(TEXT, "NAME=FILE") {
         set: |command| command.secrets.insert(name.into(), file.into()),
         get: |command| command.secrets.iter(),
@@ -177,7 +178,7 @@ declare! {
         set: |command| command.stdin = Some(text.into()),
         get: |command| command.stdin.as_ref(),
     }
-    /// User that runs the command, instead of the node's `exec.user`. The node must run as root and permit the user in
+    /// User to run the command as, instead of the node's `exec.user`. The node must run as root and list the user in
     /// `exec.users`
     user(user: impl Into<String>): One(TEXT, "NAME|UID") {
         set: |command| command.user = Some(user.into()),
@@ -188,42 +189,42 @@ declare! {
         set: |command| command.umask = Some(mask),
         get: |command| command.umask,
     }
-    /// Memory (address space) of each of the command's processes, for example 512M or 2G
+    /// Memory (address space) limit per process, for example 512M or 2G
     memory(bytes: u64): One(SIZE, "BYTES") {
         set: |command| command.resources.memory_bytes = Some(bytes),
         get: |command| command.resources.memory_bytes,
     }
-    /// CPU time of each of the command's processes, in seconds; then SIGXCPU
+    /// CPU time limit per process, in seconds; a process that exceeds it receives SIGXCPU
     cpu_seconds(seconds: u64): One(at_least(1), "SECONDS") {
         set: |command| command.resources.cpu_seconds = Some(seconds),
         get: |command| command.resources.cpu_seconds,
     }
-    /// Number of files that each of the command's processes may have open
+    /// Maximum number of open files per process
     open_files(count: u64): One(at_least(3), "N") {
         set: |command| command.resources.open_files = Some(count),
         get: |command| command.resources.open_files,
     }
-    /// Number of processes that the command's user may have when it forks; does not limit root
+    /// Maximum number of processes for the command's user, checked when the command forks; does not apply to root
     processes(count: u64): One(at_least(1), "N") {
         set: |command| command.resources.processes = Some(count),
         get: |command| command.resources.processes,
     }
-    /// Size of each file that the command writes, for example 10G; then SIGXFSZ
+    /// Maximum size of each file that the command writes, for example 10G; a process that exceeds it receives SIGXFSZ
     file_size(bytes: u64): One(SIZE, "BYTES") {
         set: |command| command.resources.file_bytes = Some(bytes),
         get: |command| command.resources.file_bytes,
     }
-    /// Memory of all of the task's processes together, for example 2G; beyond it the kernel kills them
+    /// Total memory limit for the task's processes, for example 2G; the kernel kills them if they exceed it
     task_memory_max(bytes: u64): One(SIZE, "BYTES") {
         set: |command| command.task_limits.memory_bytes = Some(bytes),
         get: |command| command.task_limits.memory_bytes,
     }
-    /// CPU time of all of the task's processes together, in percent of one CPU, for example 150%
+    /// Total CPU limit for the task's processes, as a percentage of one CPU, for example 150%
     task_cpu_quota(percent: u64): One(PERCENT, "PERCENT") {
         set: |command| command.task_limits.cpu_percent = Some(percent),
         get: |command| command.task_limits.cpu_percent,
     }
-    /// Number of processes and threads of the whole task
+    /// Maximum total number of processes and threads in the task
     task_processes_max(count: u64): One(at_least(1), "N") {
         set: |command| command.task_limits.processes = Some(count),
         get: |command| command.task_limits.processes,
@@ -240,7 +241,7 @@ declare! {
 
 static KIND: TaskOption = TaskOption {
     name: "kind",
-    description: "Kind of task: `exec`, `sleep`, `noop`, or one that the nodes register",
+    description: "Task kind: `exec`, `sleep`, `noop`, or a custom kind registered on the nodes",
     shape: Shape::One,
     form: Form::Text,
     scope: Scope::Task,
@@ -255,7 +256,7 @@ static KIND: TaskOption = TaskOption {
 
 pub(crate) static PAYLOAD: TaskOption = TaskOption {
     name: "payload",
-    description: "Input for a kind other than `exec`: text or JSON",
+    description: "Input for a kind other than `exec`, as text or JSON",
     shape: Shape::Payload,
     form: Form::Content,
     placeholder: "JSON|@FILE|-",
@@ -273,7 +274,7 @@ pub(crate) static PAYLOAD: TaskOption = TaskOption {
 
 pub(crate) static COMMAND: TaskOption = TaskOption {
     name: "command",
-    description: "Program and its arguments; not interpreted by a shell",
+    description: "Program to run and its arguments; not interpreted by a shell",
     shape: Shape::Arguments,
     scope: Scope::Command,
     placeholder: "CMD",
@@ -287,8 +288,8 @@ pub(crate) static COMMAND: TaskOption = TaskOption {
 
 static AFTER: TaskOption = TaskOption {
     name: "after",
-    description: "Tasks that must finish first, each with the required result: `success` (the default), `failure` or \
-                  `always`. The task is cancelled if a condition can no longer be met",
+    description: "Tasks that must finish first, each with the required result: `success` (the default), `failure` \
+         or `always`. The task is canceled if a condition can no longer be met",
     shape: Shape::Dependencies,
     form: CONDITION.form,
     scope: Scope::Submission,

@@ -39,7 +39,7 @@ pub fn fields(json: &RawValue) -> Result<Fields<'_>, String> {
 
 pub(crate) fn entries(json: &RawValue) -> Result<Entries<'_>, String> {
     if !json.get().starts_with('{') {
-        return Err("this has to be an object with named fields".to_owned());
+        return Err("expected an object".to_owned());
     }
     Deserializer::from_str(json.get()).deserialize_map(Object).map_err(|error| message(&error))
 }
@@ -50,7 +50,7 @@ pub(crate) fn entries(json: &RawValue) -> Result<Entries<'_>, String> {
 /// The value is not a list, or has too many items.
 pub fn items(json: &RawValue) -> Result<Vec<&RawValue>, String> {
     if !json.get().starts_with('[') {
-        return Err("this has to be a list".to_owned());
+        return Err("expected an array".to_owned());
     }
     Deserializer::from_str(json.get()).deserialize_seq(List).map_err(|error| message(&error))
 }
@@ -62,7 +62,7 @@ pub fn items(json: &RawValue) -> Result<Vec<&RawValue>, String> {
 pub fn check_scalar(json: &RawValue) -> Result<(), String> {
     match json.get().len() {
         ..=SCALAR_BYTES_MAX => Ok(()),
-        bytes => Err(format!("the value has {bytes} bytes, the limit is {SCALAR_BYTES_MAX}")),
+        bytes => Err(format!("the value is {bytes} bytes long; the limit is {SCALAR_BYTES_MAX}")),
     }
 }
 
@@ -128,13 +128,11 @@ impl<'de> Visitor<'de> for Object {
         for _ in 0..=ENTRIES_MAX {
             let Some((name, value)) = entries.next_entry::<String, _>()? else { return Ok(fields) };
             if name.len() > proto::PAYLOAD_BYTES_MAX {
-                return Err(A::Error::custom(format_args!("a field's name has {} bytes", name.len())));
+                return Err(A::Error::custom(format_args!("field name is too long ({} bytes)", name.len())));
             }
             fields.push((name, value));
         }
-        Err(A::Error::custom(format_args!(
-            "the object has more than {ENTRIES_MAX} fields, which is the limit"
-        )))
+        Err(A::Error::custom(format_args!("the object exceeds the limit of {ENTRIES_MAX} fields")))
     }
 }
 
@@ -144,7 +142,7 @@ impl<'de> Visitor<'de> for List {
     type Value = Vec<&'de RawValue>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a list")
+        f.write_str("an array")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
@@ -153,6 +151,6 @@ impl<'de> Visitor<'de> for List {
             let Some(item) = entries.next_element()? else { return Ok(items) };
             items.push(item);
         }
-        Err(A::Error::custom(format_args!("the list has more than {ENTRIES_MAX} items, which is the limit")))
+        Err(A::Error::custom(format_args!("the array exceeds the limit of {ENTRIES_MAX} items")))
     }
 }

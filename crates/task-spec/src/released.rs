@@ -135,10 +135,10 @@ fn limits<T: DeserializeOwned + Default>(
             let percent = || value.trim().strip_suffix('%')?.parse().ok();
             match name.rsplit('_').next() {
                 Some("bytes") => number.map_or_else(|| text::parse_bytes(&value), Ok),
-                Some("percent") => {
-                    number.or_else(percent).ok_or_else(|| format!("{value:?} is not a percentage: use 150"))
-                }
-                _ => number.ok_or_else(|| format!("{value:?} is not a whole number")),
+                Some("percent") => number
+                    .or_else(percent)
+                    .ok_or_else(|| format!("invalid percentage {value:?}: expected a number such as 150")),
+                _ => number.ok_or_else(|| format!("{value:?} is not an integer")),
             }
         });
         numbers.insert(name.clone(), number.map_err(|error| invalid(format!("{name}: {error}")))?);
@@ -188,7 +188,7 @@ mod tests {
             ResourceLimits { memory_bytes: Some(2 << 30), open_files: Some(0), ..Default::default() };
         assert_eq!(batch(json).unwrap().command.resources, limits);
         let unknown = batch(r#"{"resources": {"memory": 5}}"#).unwrap_err();
-        assert!(unknown.starts_with("resources: there is no field `memory`"), "{unknown}");
+        assert!(unknown.starts_with("resources: unknown field `memory`"), "{unknown}");
         assert_eq!(
             batch(r#"{"memory": 5, "resources": {"memory_bytes": 5}}"#).unwrap_err(),
             "`resources.memory_bytes` and `memory` set the same option: remove one of them"

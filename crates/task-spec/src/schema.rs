@@ -17,7 +17,7 @@ pub fn schema() -> Value {
             properties.insert(plural.to_owned(), alias);
         }
     }
-    let reference = "Name by which other tasks of the same file or request refer to this one in `after`.";
+    let reference = "Name that other tasks in the same file or request use to refer to this task in `after`.";
     properties.insert(REF.to_owned(), json!({ "type": "string", "description": reference }));
     json!({
         "$schema": "https://json-schema.org/draft/2020-12/schema",
@@ -52,8 +52,8 @@ fn property(option: &TaskOption) -> Value {
 fn description(option: &TaskOption) -> String {
     let scope = match option.scope {
         Scope::Task => "",
-        Scope::Command => " Only for kind `exec`.",
-        Scope::Submission => " Not in schedules.",
+        Scope::Command => " Applies only to kind `exec`.",
+        Scope::Submission => " Not available in schedules.",
     };
     format!("{}.{scope}", option.description)
 }
@@ -79,10 +79,10 @@ mod tests {
 
     use super::*;
 
-    /// Variable with which the tests write the documents instead of comparing them, as for `docs/openapi.json`.
-    const WRITE: &str = "TASKD_WRITE_OPENAPI";
+    /// Environment variable that makes the tests write the documents instead of comparing them.
+    const WRITE: &str = "TASKD_WRITE_DOCS";
 
-    const HEADER: &str = "| option | value | default | description |\n|---|---|---|---|\n";
+    const HEADER: &str = "| Option | Type | Default | Description |\n|---|---|---|---|\n";
 
     /// Compares a file in `docs/` with the text that `update` derives from it.
     fn check(name: &str, update: impl FnOnce(&str) -> String) {
@@ -94,7 +94,7 @@ mod tests {
         }
         assert!(
             written == committed,
-            "docs/{name} is out of date: {WRITE}=1 cargo test -p task-spec -p web committed"
+            "docs/{name} is out of date: run {WRITE}=1 cargo test -p task-spec committed"
         );
     }
 

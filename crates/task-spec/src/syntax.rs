@@ -53,13 +53,13 @@ impl Form {
             Self::Text | Self::Content => "a string",
             Self::Script => "a shell command, or \"\" for none",
             Self::Range(min, max) => return format!("a number from {min} to {max}"),
-            Self::AtLeast(min) => return format!("a number from {min}"),
-            Self::Duration => "a duration in quotes, such as \"90s\"",
-            Self::Time => "a time in quotes, such as \"2026-12-01T03:00:00Z\"",
+            Self::AtLeast(min) => return format!("a number of at least {min}"),
+            Self::Duration => "a quoted duration, such as \"90s\"",
+            Self::Time => "a quoted timestamp, such as \"2026-12-01T03:00:00Z\"",
             Self::Size => "a size, such as \"64MiB\"",
             Self::Percent => "a percentage, such as \"150%\"",
-            Self::Mode => "an octal mode in quotes, such as \"027\"",
-            Self::Term => "a condition on labels, such as \"disk=ssd\"",
+            Self::Mode => "a quoted octal mode, such as \"027\"",
+            Self::Term => "a label condition, such as \"disk=ssd\"",
             Self::Word(words) => return format!("one of \"{}\"", words.join("\", \"")),
         }
         .to_owned()
@@ -114,8 +114,9 @@ pub(crate) const PERCENT: Syntax<u64> = Syntax {
     form: Form::Percent,
     parse: |_, text| {
         let percent = text.strip_suffix('%').unwrap_or(text).parse().ok().filter(|percent| *percent > 0);
-        percent
-            .ok_or_else(|| format!("{text:?} is not a share of a CPU: use for example \"50%\" or \"150%\""))
+        percent.ok_or_else(|| {
+            format!("invalid CPU quota {text:?}: expected a percentage, such as \"50%\" or \"150%\"")
+        })
     },
     print: |percent| format!("{percent}%"),
 };
@@ -124,7 +125,9 @@ pub(crate) const MODE: Syntax<u32> = Syntax {
     form: Form::Mode,
     parse: |_, text| {
         let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
-        mode.ok_or_else(|| format!("{text:?} is not a file mode: use 0 to 777, octal, for example \"027\""))
+        mode.ok_or_else(|| {
+            format!("invalid file mode {text:?}: expected an octal number from 0 to 777, such as \"027\"")
+        })
     },
     print: |mode| format!("{mode:03o}"),
 };
@@ -161,10 +164,10 @@ const fn words<T: serde::Serialize + serde::de::DeserializeOwned>(
 }
 
 fn parse_number<T: TryFrom<i128>>(form: Form, text: &str) -> Result<T, String> {
-    let number: i128 = text.parse().map_err(|_| format!("{text:?} is not a whole number"))?;
+    let number: i128 = text.parse().map_err(|_| format!("{text:?} is not an integer"))?;
     let too_small = matches!(form, Form::AtLeast(min) if number < i128::from(min));
     let value = T::try_from(number).ok().filter(|_| !too_small);
-    value.ok_or_else(|| format!("{number} is out of range: use {}", form.expected()))
+    value.ok_or_else(|| format!("{number} is out of range: expected {}", form.expected()))
 }
 
 /// Parses a size above zero.
@@ -173,7 +176,7 @@ fn parse_number<T: TryFrom<i128>>(form: Form, text: &str) -> Result<T, String> {
 /// The text is not such a size.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     match text::parse_bytes(text)? {
-        0 => Err(format!("{text:?} is too small: use a size above 0")),
+        0 => Err(format!("invalid size {text:?}: must be greater than 0")),
         bytes => Ok(bytes),
     }
 }
@@ -185,8 +188,8 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     humantime::parse_duration(text).map_err(|error| match text.parse::<f64>() {
-        Ok(_) => format!("{text} of what? Give the unit too, for example {text}s"),
-        Err(_) => format!("{error}: use for example 90s, 5m or 2h"),
+        Ok(_) => format!("missing unit in duration {text}: add one, such as {text}s"),
+        Err(_) => format!("{error}: use a duration such as 90s, 5m or 2h"),
     })
 }
 
@@ -197,7 +200,7 @@ pub fn months_warning(text: &str) -> Option<String> {
     let (count, rest) = text.split_once('M')?;
     let has_months = count.trim_end().ends_with(|c: char| c.is_ascii_digit());
     has_months.then(|| {
-        format!("{text} means months: write \"{count}m{rest}\" for minutes, or \"{count}months{rest}\"")
+        format!("{text} means months: use \"{count}m{rest}\" for minutes, or \"{count}months{rest}\"")
     })
 }
 
@@ -213,8 +216,8 @@ mod tests {
     #[test]
     fn durations_have_units() {
         assert_eq!(parse_duration(" 1m 30s"), Ok(Duration::from_secs(90)));
-        assert_eq!(parse_duration("30").unwrap_err(), "30 of what? Give the unit too, for example 30s");
-        assert!(parse_duration("90S").unwrap_err().ends_with("use for example 90s, 5m or 2h"));
+        assert_eq!(parse_duration("30").unwrap_err(), "missing unit in duration 30: add one, such as 30s");
+        assert!(parse_duration("90S").unwrap_err().ends_with("use a duration such as 90s, 5m or 2h"));
         assert!(months_warning("10M").unwrap().contains("\"10m\" for minutes"));
         assert_eq!(["10m", "1month", "2h"].map(months_warning), [None, None, None]);
     }
@@ -228,6 +231,6 @@ mod tests {
         }
         assert_eq!(MODE.parse("027"), Ok(0o27));
         assert!(MODE.parse("1777").is_err() && MODE.parse("8").is_err());
-        assert_eq!(at_least(3).parse("2").unwrap_err(), "2 is out of range: use a number from 3");
+        assert_eq!(at_least(3).parse("2").unwrap_err(), "2 is out of range: expected a number of at least 3");
     }
 }

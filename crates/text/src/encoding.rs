@@ -38,8 +38,8 @@ pub struct Decoded {
 pub enum NotText {
     /// The bytes are in a single-byte encoding, such as Windows-1252. The bytes do not tell which of these encodings it is.
     #[error(
-        "line {line} is not UTF-8 but a code page of Windows or DOS (byte 0x{byte:02X}{}): save the file as UTF-8, or \
-         convert it: iconv -f WINDOWS-1252 -t UTF-8", western(*byte)
+        "line {line} is not UTF-8 and appears to use a Windows or DOS code page (byte \
+         0x{byte:02X}{}): save the file as UTF-8, or convert it with iconv -f WINDOWS-1252 -t UTF-8", western(*byte)
     )]
     CodePage {
         /// Line of the first byte that is not UTF-8, counted from 1.
@@ -48,16 +48,16 @@ pub enum NotText {
         byte: u8,
     },
     /// The bytes are UTF-16 with incomplete characters, or an odd number of bytes.
-    #[error("line {line} is broken UTF-16: was the file cut, or put together from files of two encodings?")]
+    #[error("line {line} is invalid UTF-16: the file may be truncated or may mix two encodings")]
     Utf16 {
         /// Line of the first error, counted from 1.
         line: usize,
     },
     /// The bytes are UTF-32, which is not supported because hardly any program writes it.
-    #[error("the file is UTF-32: save it as UTF-8")]
+    #[error("the file is encoded as UTF-32: save it as UTF-8")]
     Utf32,
     /// The file contains bytes that no text has. It may be compressed, for example.
-    #[error("this is no text file (is it packed?): line {line} has bytes that no text has")]
+    #[error("not a text file (is it compressed?): line {line} contains binary data")]
     Binary {
         /// Line of the first byte that no text contains, counted from 1.
         line: usize,
@@ -66,7 +66,7 @@ pub enum NotText {
 
 /// Returns a hint for the error message: the character for which `byte` stands in the Western European encoding.
 fn western(byte: u8) -> String {
-    if byte >= 0xA0 { format!(", there {:?}", char::from(byte)) } else { String::new() }
+    if byte >= 0xA0 { format!(", probably {:?}", char::from(byte)) } else { String::new() }
 }
 
 /// Decodes the contents of a text file: UTF-8, or UTF-16 with a byte order mark or recognisable without one.
@@ -169,6 +169,6 @@ mod tests {
             assert_eq!(decode(bytes), Err(expected));
         }
         let said = NotText::CodePage { line: 2, byte: 0xE9 }.to_string();
-        assert!(said.contains("line 2 is not UTF-8") && said.contains("0xE9, there 'é'"), "{said}");
+        assert!(said.contains("line 2 is not UTF-8") && said.contains("0xE9, probably 'é'"), "{said}");
     }
 }

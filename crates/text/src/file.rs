@@ -15,14 +15,14 @@ pub enum Unreadable {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// The file is larger than this limit, in bytes.
-    #[error("it has more than {0} bytes, which is the limit")]
+    #[error("the file exceeds the limit of {0} bytes")]
     TooLarge(usize),
     /// The file is not text, or its encoding cannot be determined with certainty.
     #[error(transparent)]
     NotText(#[from] NotText),
     /// The file is text in this encoding instead of UTF-8. It has to be converted, because other programs that read the file
     /// expect UTF-8.
-    #[error("it is saved as {0}: save it as UTF-8, or convert it: iconv -f UTF-16 -t UTF-8")]
+    #[error("the file is encoded as {0}: save it as UTF-8, or convert it with iconv -f UTF-16 -t UTF-8")]
     Encoding(Encoding),
 }
 
@@ -69,8 +69,8 @@ mod tests {
         assert_eq!(read(b"\xef\xbb\xbfa = 1\r\n").as_deref(), Ok("a = 1\r\n"));
         assert_eq!(read(b"a = 1\rb = 2\r").as_deref(), Ok("a = 1\nb = 2\n"));
         assert_eq!(read(&[b'a'; 16]).map(|text| text.len()), Ok(16));
-        assert!(read(&[b'a'; 17]).unwrap_err().contains("more than 16 bytes"));
-        assert!(read(b"\xff\xfea\0").unwrap_err().contains("saved as UTF-16: save it as UTF-8"));
+        assert!(read(&[b'a'; 17]).unwrap_err().contains("limit of 16 bytes"));
+        assert!(read(b"\xff\xfea\0").unwrap_err().contains("encoded as UTF-16: save it as UTF-8"));
         assert!(read(b"a\n\xe9").unwrap_err().contains("line 2 is not UTF-8"));
         assert!(matches!(read_utf8(directory.path(), 16), Err(Unreadable::Io(_))));
     }

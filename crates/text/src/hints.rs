@@ -4,19 +4,21 @@
 /// `line` has no such character.
 fn lookalike(line: &str) -> Option<String> {
     if line.trim_start().starts_with("```") {
-        return Some("``` frames the text on a web page: remove this line".to_owned());
+        return Some("``` is a Markdown code fence: remove this line".to_owned());
     }
     line.chars().find_map(|c| {
         let code = u32::from(c);
         match c {
-            '“' | '”' | '„' | '«' | '»' => Some(format!("{c} is a typographic quote: type \"")),
-            '‘' | '’' | '‚' => Some(format!("{c} is a typographic quote: type '")),
-            '–' | '—' | '−' => Some(format!("{c} is a dash: type -")),
-            _ if c.is_whitespace() && !c.is_ascii() => {
-                Some(format!("there is a special space in it (U+{code:04X}): type a plain one"))
+            '“' | '”' | '„' | '«' | '»' => {
+                Some(format!("{c} is a typographic quote: replace it with \""))
             }
+            '‘' | '’' | '‚' => Some(format!("{c} is a typographic quote: replace it with '")),
+            '–' | '—' | '−' => Some(format!("{c} is a typographic dash: replace it with -")),
+            _ if c.is_whitespace() && !c.is_ascii() => Some(format!(
+                "the line contains a non-ASCII space (U+{code:04X}): replace it with a regular space"
+            )),
             '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => {
-                Some(format!("there is an invisible character in it (U+{code:04X}): type the line anew"))
+                Some(format!("the line contains an invisible character (U+{code:04X}): retype the line"))
             }
             _ => None,
         }
@@ -31,14 +33,14 @@ pub fn toml_slip(line: &str) -> Option<String> {
         let value = value.split(" #").next().unwrap_or_default().trim();
         let lower = value.to_ascii_lowercase();
         match lower.as_str() {
-            "true" | "yes" | "on" if value != "true" => return Some("write true".to_owned()),
-            "false" | "no" | "off" if value != "false" => return Some("write false".to_owned()),
+            "true" | "yes" | "on" if value != "true" => return Some("use true".to_owned()),
+            "false" | "no" | "off" if value != "false" => return Some("use false".to_owned()),
             "true" | "false" => return None,
             _ => {}
         }
         let word = value.starts_with(|c: char| c.is_alphanumeric() || "/~.-".contains(c))
             && !value.contains(['"', '\'']);
-        let hint = format!("text stands in quotes: {} = \"{value}\"", key.trim());
+        let hint = format!("strings must be quoted: {} = \"{value}\"", key.trim());
         // What it quotes may reach a terminal.
         (word && !hint.contains(char::is_control)).then_some(hint)
     })
@@ -51,10 +53,13 @@ mod tests {
     #[test]
     fn what_toml_wants_otherwise() {
         let rows = [
-            ("id = n1", Some("text stands in quotes: id = \"n1\"")),
-            ("listen = 127.0.0.1:10601  # here", Some("text stands in quotes: listen = \"127.0.0.1:10601\"")),
-            ("allow = True", Some("write true")),
-            ("allow = no", Some("write false")),
+            ("id = n1", Some("strings must be quoted: id = \"n1\"")),
+            (
+                "listen = 127.0.0.1:10601  # here",
+                Some("strings must be quoted: listen = \"127.0.0.1:10601\""),
+            ),
+            ("allow = True", Some("use true")),
+            ("allow = no", Some("use false")),
             ("allow = true", None),
             ("labels = { a = \"b\"", None),
             ("[node", None),

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 /// Error for a `~` that cannot be expanded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{} begins with ~, which means nothing here: give the whole path", .0.display())]
+#[error("cannot expand ~ in {}: use an absolute path", .0.display())]
 pub struct NoHome(PathBuf);
 
 /// Replaces `~` at the beginning of `path` by the user's `home` directory. A path that exists already is returned unchanged,

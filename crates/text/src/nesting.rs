@@ -12,7 +12,7 @@ const DEPTH_MAX: usize = 32;
 
 /// Error for TOML that is nested too deeply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("tables and lists are nested more than {DEPTH_MAX} levels deep: check for missing closing brackets")]
+#[error("tables and arrays are nested more than {DEPTH_MAX} levels deep: check for missing closing brackets")]
 pub struct TooDeep {
     /// Position at which the limit is exceeded, in bytes.
     pub offset: usize,

@@ -5,7 +5,7 @@
 /// # Errors
 /// The text is no size, or its unit could mean powers of 1000 too.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is no size: use for example 65536, 512M or 2GiB");
+    let wrong = || format!("invalid size {text:?}: expected a value such as 65536, 512M or 2GiB");
     let text = text.trim();
     let (number, unit) =
         text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
@@ -17,7 +17,9 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
         "t" | "tib" => 40,
         "kb" | "mb" | "gb" | "tb" => {
             let letter = unit.trim().chars().next().unwrap_or_default().to_ascii_uppercase();
-            return Err(format!("{text:?} could mean powers of 1000 or of 1024: write {letter}iB for 1024"));
+            return Err(format!(
+                "ambiguous size {text:?} (powers of 1000 or 1024): use {letter}iB for powers of 1024"
+            ));
         }
         _ => return Err(wrong()),
     };
@@ -55,8 +57,8 @@ mod tests {
             assert_eq!(parse_bytes(text), Ok(bytes), "{text}");
         }
         for bad in ["", "KiB", "x", "5Q", "-1", "1.5", "1.5.5G", ".G", "99999999999GiB", "1e3"] {
-            assert!(parse_bytes(bad).unwrap_err().contains("no size"), "{bad:?}");
+            assert!(parse_bytes(bad).unwrap_err().contains("invalid size"), "{bad:?}");
         }
-        assert!(parse_bytes("5MB").unwrap_err().contains("write MiB for 1024"));
+        assert!(parse_bytes("5MB").unwrap_err().contains("use MiB for powers of 1024"));
     }
 }

@@ -36,8 +36,8 @@ pub fn unknown_field(said: &str, help: &str) -> String {
     // A query's message has the field in front, too.
     let before = if before == format!("{wrong}: ") { "" } else { before };
     match nearest(wrong, names) {
-        Some(near) => format!("{before}there is no field `{wrong}`: did you mean `{near}`?{place}"),
-        None => format!("{before}there is no field `{wrong}`: {help}{place}"),
+        Some(near) => format!("{before}unknown field `{wrong}`: did you mean `{near}`?{place}"),
+        None => format!("{before}unknown field `{wrong}`: {help}{place}"),
     }
 }
 
@@ -55,15 +55,12 @@ mod tests {
         let rows = [
             (
                 "unknown field `nam`, expected one of `name`, `kind`",
-                "there is no field `nam`: did you mean `name`?",
+                "unknown field `nam`: did you mean `name`?",
             ),
-            (
-                "stat: unknown field `stat`, expected `state`",
-                "there is no field `stat`: did you mean `state`?",
-            ),
+            ("stat: unknown field `stat`, expected `state`", "unknown field `stat`: did you mean `state`?"),
             (
                 "rules: unknown field `zone`, expected `a` or `bcd` at line 1 column 7",
-                "rules: there is no field `zone`: see elsewhere at line 1 column 7",
+                "rules: unknown field `zone`: see elsewhere at line 1 column 7",
             ),
             ("missing field `kind`", "missing field `kind`"),
         ];

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 /// Error for a text that is not a time.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{0:?} is no time: use for example 2026-12-01T03:00:00Z or 2026-12-01 05:00:00+02:00")]
+#[error("invalid time {0:?}: expected a timestamp such as 2026-12-01T03:00:00Z or 2026-12-01 05:00:00+02:00")]
 pub struct NoTime(String);
 
 /// Parses a time in RFC 3339 from 1970 on. Without an offset it is in UTC, and without a time of day it is midnight.

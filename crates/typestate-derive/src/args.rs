@@ -32,9 +32,9 @@ impl Parse for MachineArgs {
         }
         let help = "write `#[machine(initial = FirstPhase, terminal = [LastPhase])]`";
         match initial {
-            None => Err(syn::Error::new(whole, format!("a machine starts somewhere: {help}"))),
+            None => Err(syn::Error::new(whole, format!("missing initial phase: {help}"))),
             Some(_) if terminal.is_empty() => {
-                Err(syn::Error::new(whole, format!("a machine ends somewhere: {help}")))
+                Err(syn::Error::new(whole, format!("missing terminal phase: {help}")))
             }
             Some(initial) => Ok(Self { initial, terminal }),
         }
@@ -64,7 +64,7 @@ impl Parse for EdgeArgs {
         let to = to.ok_or_else(|| {
             syn::Error::new(
                 whole,
-                "an edge leads somewhere: write `#[edge(to = Phase)]` or `#[edge(to = Phase, fails = Type)]`",
+                "missing target phase: write `#[edge(to = Phase)]` or `#[edge(to = Phase, fails = Type)]`",
             )
         })?;
         Ok(Self { to, fails })

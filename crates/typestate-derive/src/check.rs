@@ -70,7 +70,7 @@ fn check_paths(machine: &Machine, findings: &mut Findings) {
             findings.push(
                 ident,
                 format!(
-                    "phase `{ident}` never ends: its edges lead to no terminal phase; \
+                    "phase `{ident}` never terminates: its edges lead to no terminal phase; \
                      add an edge towards one, or list a phase of the cycle in `terminal = [..]`"
                 ),
             );
@@ -95,7 +95,7 @@ fn check_names(machine: &Machine, findings: &mut Findings) {
             findings.push(
                 name,
                 format!(
-                    "`{}` already has an edge `{name}`; give one of the two another name ({})",
+                    "`{}` already has an edge `{name}`; rename one of them ({})",
                     machine.phase(edge.from).ident,
                     diagram::edges_out(machine, edge.from)
                 ),
@@ -105,12 +105,12 @@ fn check_names(machine: &Machine, findings: &mut Findings) {
     for (plain, phase) in &machine.plain {
         let clash = |edge: &&Edge| edge.name == *plain && phase.is_none_or(|phase| phase == edge.from);
         if machine.edges.iter().any(|edge| clash(&edge)) {
-            findings.push(plain, format!("`{plain}` is also an edge; give this function another name"));
+            findings.push(plain, format!("`{plain}` is also an edge; rename this function"));
         }
     }
     let taken = machine.plain.iter().map(|(name, _)| name).chain(machine.edges.iter().map(|edge| &edge.name));
     for name in taken.filter(|name| *name == "phase_id") {
-        findings.push(name, "`phase_id` is generated for every machine; give this function another name");
+        findings.push(name, "`phase_id` is generated for every machine; rename this function");
     }
 }
 
@@ -164,7 +164,7 @@ mod tests {
         for (terminal, edges, expect) in [
             (&["C"][..], &[("A", "go", "C"), ("B", "go", "C")][..], &["phase `B` is unreachable"][..]),
             (&["C"], &[("A", "go", "C"), ("A", "b", "B")], &["phase `B` is a dead end"]),
-            (&["C"], &[("A", "go", "C"), ("A", "b", "B"), ("B", "b", "B")], &["phase `B` never ends"]),
+            (&["C"], &[("A", "go", "C"), ("A", "b", "B"), ("B", "b", "B")], &["phase `B` never terminates"]),
             (&["B", "C"], &[("A", "b", "B"), ("B", "c", "C")], &["edge `c` leaves the terminal phase `B`"]),
             (
                 &["C"],

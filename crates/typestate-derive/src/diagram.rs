@@ -31,7 +31,7 @@ pub(crate) fn mermaid(machine: &Machine) -> String {
 pub(crate) fn edges_out(machine: &Machine, phase: PhaseIndex) -> String {
     let edges: Vec<String> =
         machine.edges_from(phase).map(|edge| format!("{} → {}", edge.name, target(machine, edge))).collect();
-    let edges = if edges.is_empty() { "none, it is terminal".to_owned() } else { edges.join(", ") };
+    let edges = if edges.is_empty() { "none (terminal phase)".to_owned() } else { edges.join(", ") };
     format!("edges out of {}: {edges}", machine.phase(phase).ident)
 }
 

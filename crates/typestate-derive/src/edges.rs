@@ -23,7 +23,7 @@ pub(crate) fn annotate(items: &mut [Item], machine: &Machine, edge: &Edge) {
     function.attrs.push(parse_quote!(#[doc = ""]));
     function.attrs.push(parse_quote!(#[doc = #line]));
     if !function.attrs.iter().any(|attr| attr.path().is_ident("must_use")) {
-        let message = format!("`{}` consumed the machine: this is its next phase", edge.name);
+        let message = format!("`{}` consumes the machine and returns it in its next phase", edge.name);
         function.attrs.push(parse_quote!(#[must_use = #message]));
     }
 }
@@ -66,7 +66,7 @@ fn bound(machine: &Machine, family: &Family<'_>, phase: PhaseIndex) -> TokenStre
     let trait_name = bound_name(family, from);
     let vis = nested(&machine.vis);
     let message = format!("`{ident}` cannot `{name}` from phase `{from}`");
-    let label = format!("`{name}` leaves only {}", diagram::sources(machine, family));
+    let label = format!("`{name}` is available only in {}", diagram::sources(machine, family));
     let others = (0..machine.phases.len()).filter(|other| *other != phase);
     let notes = std::iter::once(phase).chain(others).map(|phase| diagram::edges_out(machine, phase));
     quote! {

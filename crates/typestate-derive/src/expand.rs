@@ -13,13 +13,16 @@ pub(crate) fn typestate(args: TokenStream, item: TokenStream) -> TokenStream {
     let mut module: ItemMod = match syn::parse2(item) {
         Ok(module) => module,
         Err(error) => {
-            let help = syn::Error::new(error.span(), "`#[typestate]` goes on a module: `mod name { .. }`");
+            let help = syn::Error::new(
+                error.span(),
+                "`#[typestate]` must be applied to a module: `mod name { .. }`",
+            );
             return help.into_compile_error();
         }
     };
     if !args.is_empty() {
         let error =
-            syn::Error::new_spanned(args, "`#[typestate]` takes no arguments; they go on `#[machine(..)]`");
+            syn::Error::new_spanned(args, "`#[typestate]` takes no arguments; pass them to `#[machine(..)]`");
         let error = error.into_compile_error();
         return quote!(#error #module);
     }
@@ -83,9 +86,13 @@ fn phases(machine: &Machine) -> TokenStream {
         });
         quote!(#(#docs)* #fallback #name)
     });
-    let trait_doc = format!("A phase of [`{ident}`]. Sealed: the phases are those of this module.");
-    let enum_doc =
-        format!("The phases of [`{ident}`] as values, for logs, status and whoever cannot name the types.");
+    let trait_doc = format!(
+        "A phase of [`{ident}`]. This trait is sealed and implemented only by the phases of this module."
+    );
+    let enum_doc = format!(
+        "The phases of [`{ident}`] as values, for logs, status output and code that cannot name the \
+             types."
+    );
     quote! {
         mod __sealed {
             #nested trait Sealed {}

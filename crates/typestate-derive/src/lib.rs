@@ -120,11 +120,11 @@
 //! error[E0277]: `Runner` cannot `stop` from phase `Booting`
 //!    |
 //! 22 |             self.stop().await;
-//!    |                  ^^^^ `stop` leaves only `Running`
+//!    |                  ^^^^ `stop` is available only in `Running`
 //!    |
 //!    = note: edges out of Booting: boot → Running | BootFailure
 //!    = note: edges out of Running: stop → Stopped
-//!    = note: edges out of Stopped: none, it is terminal
+//!    = note: edges out of Stopped: none (terminal phase)
 //! ```
 //!
 //! A machine used after its transition is E0382, "use of moved value", which points at the edge that took it. A function that is

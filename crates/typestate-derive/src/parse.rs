@@ -62,7 +62,8 @@ fn phases(items: &mut [Item], findings: &mut Findings) -> Vec<Phase> {
             continue;
         }
         if !generics.params.is_empty() {
-            findings.push(generics, format!("phase `{ident}` cannot be generic; box or fix what varies"));
+            findings
+                .push(generics, format!("phase `{ident}` cannot be generic; use a concrete or boxed type"));
         }
         unconditional(attrs, findings);
         phases.push(Phase { ident: ident.clone(), terminal: false, docs: docs(attrs) });
@@ -80,7 +81,7 @@ fn head(module: &Ident, items: &mut [Item], findings: &mut Findings) -> Option<H
         if found {
             findings.push(
                 ident,
-                format!("`{ident}` is a second machine; give it a `#[typestate]` module of its own"),
+                format!("`{ident}` is a second machine; move it to a separate `#[typestate]` module"),
             );
             continue;
         }
@@ -90,7 +91,10 @@ fn head(module: &Ident, items: &mut [Item], findings: &mut Findings) -> Option<H
         if !matches!(params[..], [GenericParam::Type(_)]) {
             findings.push(
                 ident,
-                format!("a machine has exactly one type parameter, its phase: write `struct {ident}<P> {{ .., phase: P }}`"),
+                format!(
+                    "a machine must have exactly one type parameter, its phase: write `struct {ident}<P> \
+                     {{ .., phase: P }}`"
+                ),
             );
             continue;
         }
@@ -148,7 +152,7 @@ fn lookup(machine: &Machine, name: &Ident) -> syn::Result<PhaseIndex> {
         syn::Error::new_spanned(
             name,
             format!(
-                "unknown phase `{name}`; mark its type `#[phase]` in this module (phases so far: {known})"
+                "unknown phase `{name}`; mark its type `#[phase]` in this module (known phases: {known})"
             ),
         )
     })
@@ -187,7 +191,7 @@ fn block_of(machine: &mut Machine, at: usize, block: &ItemImpl, marks: &[Mark], 
         };
         let Some(from) = from else {
             let help = format!("move it to an `impl {}<Phase>` block", machine.ident);
-            findings.push(name, format!("edge `{name}` leaves no known phase; {help}"));
+            findings.push(name, format!("edge `{name}` has no source phase; {help}"));
             continue;
         };
         let Some(args) = &mark.args else { continue };
@@ -228,7 +232,10 @@ fn edge(
     receiver(sig, &mut findings);
     unconditional(&function.attrs, &mut findings);
     if sig.constness.is_some() || sig.unsafety.is_some() || sig.abi.is_some() {
-        findings.push(&sig.ident, "an edge is a plain or `async` function: no `const`, `unsafe` or `extern`");
+        findings.push(
+            &sig.ident,
+            "an edge must be a plain or `async` function, not `const`, `unsafe` or `extern`",
+        );
     }
     let phase = &machine.phase(from).ident;
     let substitute = |tokens: &dyn ToTokens| write_out_self(tokens.to_token_stream(), &machine.ident, phase);
@@ -268,7 +275,7 @@ fn receiver(sig: &syn::Signature, findings: &mut Findings) {
             let found = text(receiver);
             findings.push(
                 receiver,
-                format!("edge `{name}` takes `{found}`, which leaves the old phase behind; {help}"),
+                format!("edge `{name}` takes `{found}`, which does not consume the old phase; {help}"),
             );
         }
         Some(_) => {}
