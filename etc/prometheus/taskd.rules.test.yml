@@ -1,9 +1,9 @@
-# promtool test rules taskd.rules.test.yml: each alert fires when it should, and not before or otherwise. n1 and n2 are nodes of a
+# Run with `promtool test rules taskd.rules.test.yml`. Checks that each alert fires only when expected. n1 and n2 are nodes of a
 # cluster whose scrape job is taskd.
 rule_files: [taskd.rules.yml]
 evaluation_interval: 5s
 tests:
-# n1 leads and is killed at 35 s. n2 leads from 100 s on, and has the address from 55 s on.
+# The leader n1 is killed at 35 s. n2 acquires the address at 55 s and becomes leader at 100 s.
 - interval: 5s
   input_series:
   - {series: 'up{job="taskd",instance="n1"}', values: '1x6 0x34'}
@@ -20,10 +20,10 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, severity: critical}
       exp_annotations: &no_leader
-        summary: No node of taskd leads
+        summary: Cluster taskd has no leader
         description: >-
-          No task starts, and submitted ones are not accepted. Running tasks end when the right to run of their nodes does.
-          taskd cluster status names the reason.
+          Tasks are not being accepted or started. Running tasks are terminated when their nodes' grants expire.
+          Run taskd cluster status to find the cause.
         runbook: docs/guides/monitoring.md#taskdnoleader
   - {eval_time: 100s, alertname: TaskdNoLeader, exp_alerts: []}
   - {eval_time: 45s, alertname: TaskdVipNotOnOne, exp_alerts: []}
@@ -32,8 +32,8 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, service: iscsi, severity: critical}
       exp_annotations:
-        summary: The addresses of iscsi are on 0 nodes of taskd
-        description: &one_node They belong on one node. taskd vip why SERVICE tells why they are not.
+        summary: Service iscsi is held by 0 nodes in cluster taskd
+        description: &one_node Exactly one node should hold the service. Run taskd vip why SERVICE to find the cause.
         runbook: docs/guides/monitoring.md#taskdvipnotonone
   - {eval_time: 55s, alertname: TaskdVipNotOnOne, exp_alerts: []}
 
@@ -49,14 +49,14 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, severity: critical}
       exp_annotations:
-        summary: The stored state of taskd was rolled back
+        summary: The stored state of cluster taskd was rolled back
         description: >-
-          Acknowledged tasks may be lost, and no task starts. Restore the newest data of the coordination service, or run taskd
-          cluster accept-rollback.
+          Acknowledged tasks may have been lost, and no tasks are starting. Restore the most recent coordination service data, or
+          run taskd cluster accept-rollback.
         runbook: docs/guides/monitoring.md#taskdrollback
   - {eval_time: 60s, alertname: TaskdRollback, exp_alerts: []}
 
-# n1 stalls at 10 s and hands over to n2 at 20 s. From 60 s on, n2 stalls too and misses a member.
+# n1 stalls at 10 s and hands over to n2 at 20 s. At 60 s, n2 also stalls and loses contact with a member.
 - interval: 5s
   input_series:
   - {series: 'taskd_log_stalled_seconds{job="taskd",instance="n1"}', values: '0 0 5 10 stale'}
@@ -70,10 +70,10 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, severity: critical}
       exp_annotations:
-        summary: The leader of taskd cannot write to the coordination service
+        summary: The leader of cluster taskd cannot write to the coordination service
         description: >-
-          Tasks are not accepted or started, and no other node does better. Check the MTU and packet loss on the way to ZooKeeper,
-          and its disk and load.
+          Tasks are not being accepted or started, and a leader change has not helped. Check the MTU and packet loss on the path to
+          ZooKeeper, and ZooKeeper's disk and load.
         runbook: docs/guides/monitoring.md#taskdlogstalled
   - {eval_time: 115s, alertname: TaskdMemberUnreachable, exp_alerts: []}
   - eval_time: 120s
@@ -81,13 +81,13 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, severity: warning}
       exp_annotations:
-        summary: The leader of taskd cannot work with 1 of its members
+        summary: The leader of cluster taskd cannot communicate with 1 of its members
         description: >-
-          The members reach ZooKeeper, but connections between them and the leader fail. taskd cluster status names them. Check
+          The members can reach ZooKeeper, but connections between them and the leader fail. taskd cluster status lists them. Check
           firewalls, routes and MTU in both directions.
         runbook: docs/guides/monitoring.md#taskdmemberunreachable
 
-# No node answers at all, and two nodes say that they lead.
+# In one cluster no node responds; in another, two nodes report that they are the leader.
 - interval: 5s
   input_series:
   - {series: 'up{job="taskd",instance="n1"}', values: '1x2 0x40'}
@@ -106,21 +106,21 @@ tests:
       exp_annotations: *no_leader
     - exp_labels: {job: taskd-b, severity: critical}
       exp_annotations:
-        summary: No node of taskd-b leads
+        summary: Cluster taskd-b has no leader
         description: >-
-          No task starts, and submitted ones are not accepted. Running tasks end when the right to run of their nodes does.
-          taskd cluster status names the reason.
+          Tasks are not being accepted or started. Running tasks are terminated when their nodes' grants expire.
+          Run taskd cluster status to find the cause.
         runbook: docs/guides/monitoring.md#taskdnoleader
   - eval_time: 80s
     alertname: TaskdVipNotOnOne
     exp_alerts:
     - exp_labels: {job: taskd-b, service: nfs, severity: critical}
       exp_annotations:
-        summary: The addresses of nfs are on 2 nodes of taskd-b
+        summary: Service nfs is held by 2 nodes in cluster taskd-b
         description: *one_node
         runbook: docs/guides/monitoring.md#taskdvipnotonone
 
-# A node is silent from 30 s on, until it is back at 3 min. Stopped ones are none of these.
+# A node is silent from 30 s to 3 min. Stopped nodes do not count.
 - interval: 15s
   input_series:
   - {series: 'taskd_nodes{job="taskd",instance="n1",state="silent"}', values: '0x1 1x9 0x20'}
@@ -132,14 +132,14 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, severity: warning}
       exp_annotations:
-        summary: taskd misses 1 of its nodes
+        summary: Cluster taskd has lost 1 of its nodes
         description: >-
-          The nodes were not stopped, and do not answer. Their tasks run elsewhere once their fence has passed. Start taskd there
-          again.
+          The nodes are not responding and were not shut down. Their tasks are requeued on other nodes after the fence timeout.
+          Restart taskd on the affected nodes.
         runbook: docs/guides/monitoring.md#taskdnodelost
   - {eval_time: 3m, alertname: TaskdNodeLost, exp_alerts: []}
 
-# n2 is unfit for three minutes with one interruption, and n3 for a moment.
+# n2 is unhealthy for three minutes with one interruption, and n3 only briefly.
 - interval: 15s
   input_series:
   - {series: 'taskd_node_unfit{job="taskd",instance="n1",node="n2"}', values: '1 1 1 0 1x8 0x20'}
@@ -151,14 +151,14 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, node: n2, severity: warning}
       exp_annotations:
-        summary: Node n2 of taskd takes no tasks
+        summary: Node n2 in cluster taskd is not accepting tasks
         description: >-
           The node is running, but has a fault such as a full or hung disk, or the leader cannot reach it. Tasks that only this node can
           run are waiting. taskd cluster status shows the cause and the fix.
         runbook: docs/guides/monitoring.md#taskdnodeunfit
   - {eval_time: 5m, alertname: TaskdNodeUnfit, exp_alerts: []}
 
-# The same queue in a cluster that works, in one that was paused, and a shorter one. The last one's log is full to 80 %.
+# The same queue in an active and a paused cluster, and a shorter queue in a third cluster whose task log is 80% full.
 - interval: 1m
   input_series:
   - {series: 'taskd_queue_oldest_seconds{job="taskd",instance="n1"}', values: '0+60x30'}
@@ -177,7 +177,7 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, severity: warning}
       exp_annotations:
-        summary: Tasks of taskd have waited for a slot for 16m 0s
+        summary: Tasks in cluster taskd have been waiting for a slot for 16m 0s
         description: Slots are busy, or no available node meets their requirements. taskd task why ID shows the cause.
         runbook: docs/guides/monitoring.md#taskdqueuestands
   - {eval_time: 4m, alertname: TaskdLogFills, exp_alerts: []}
@@ -186,11 +186,11 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, severity: warning}
       exp_annotations:
-        summary: The task log of taskd is 81% full
-        description: When it is full, new tasks are refused. Accepted ones go on.
+        summary: The task log of cluster taskd is 81% full
+        description: New tasks are rejected when the log is full. Tasks that were already accepted continue.
         runbook: docs/guides/monitoring.md#taskdlogfills
 
-# Of the commands, a quarter fails; of the others, a tenth. A cancelled task is no failed one.
+# A quarter of the exec tasks fail, and a tenth of the others. Canceled tasks do not count as failed.
 - interval: 1m
   input_series:
   - {series: 'taskd_tasks_ended_total{job="taskd",instance="n1",kind="exec",state="succeeded"}', values: '0+6x60'}
@@ -206,11 +206,11 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, kind: exec, severity: warning}
       exp_annotations:
-        summary: More than a fifth of the exec tasks of taskd fail
-        description: They have no retry left. taskd task list --state failed,dead shows them.
+        summary: More than 20% of exec tasks in cluster taskd are failing
+        description: These tasks have no retries left. List them with taskd task list --state failed,dead.
         runbook: docs/guides/monitoring.md#taskdtasksfail
 
-# A nightly schedule fails twice, another one once.
+# The nightly schedule fails twice, and another schedule fails once.
 - interval: 12h
   input_series:
   - {series: 'taskd_schedule_ticks_since_success{job="taskd",instance="n1",schedule="nightly"}', values: '0 1 1 2 2 0 0'}
@@ -223,7 +223,7 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, schedule: nightly, severity: warning}
       exp_annotations:
-        summary: Schedule nightly of taskd has not succeeded for 2 ticks
+        summary: Schedule nightly in cluster taskd has not succeeded for 2 ticks
         description: Its runs fail or do not start, or its ticks are skipped because a run does not finish.
         runbook: docs/guides/monitoring.md#taskdschedulefails
   - {eval_time: 60h1m, alertname: TaskdScheduleFails, exp_alerts: []}
@@ -240,14 +240,14 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, schedule: backup, cause: no_node, severity: warning}
       exp_annotations:
-        summary: The runs of schedule backup of taskd do not start
+        summary: Runs of schedule backup in cluster taskd are not starting
         description: >-
           No available node meets its requirements. Start or undrain such a node, or correct the schedule. taskd schedule show
           backup prints the details.
         runbook: docs/guides/monitoring.md#taskdschedulestalled
   - {eval_time: 3m15s, alertname: TaskdScheduleStalled, exp_alerts: []}
 
-# Time begins at 0 here. The certificate ends after eight days. n2 has access rules, and n3 gets them within the hour.
+# Time starts at 0. The certificate expires after eight days. n2 has access rules, and n3 gets them within the hour.
 - interval: 1m
   input_series:
   - {series: 'taskd_certificate_expiry_timestamp_seconds{job="taskd",instance="n1",use="node"}', values: '691200x1500'}
@@ -261,8 +261,8 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, instance: n1, use: node, severity: warning}
       exp_annotations:
-        summary: The node certificate of n1 ends in 6d 23h 59m 0s
-        description: After that, connections to the node fail.
+        summary: The node certificate of n1 expires in 6d 23h 59m 0s
+        description: Connections to the node will fail once the certificate expires.
         runbook: docs/guides/monitoring.md#taskdcertificateends
   - {eval_time: 59m, alertname: TaskdOpen, exp_alerts: []}
   - eval_time: 61m
@@ -270,6 +270,6 @@ tests:
     exp_alerts:
     - exp_labels: {job: taskd, instance: n1, severity: warning}
       exp_annotations:
-        summary: Everybody who reaches n1 may run commands there
+        summary: Any client that can reach n1 can run commands on it
         description: The node has no access rules.
         runbook: docs/guides/monitoring.md#taskdopen

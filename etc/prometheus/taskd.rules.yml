@@ -1,5 +1,5 @@
-# Alerts of taskd. Prometheus finds them with `rule_files: [/etc/prometheus/taskd.rules.yml]`, if the scrape job of each cluster is
-# called taskd or taskd-SOMETHING. What each means, and what to do: docs/guides/operations.md, "Alerts".
+# Alerting rules for taskd. Load them with `rule_files: [/etc/prometheus/taskd.rules.yml]`, and name each cluster's scrape job
+# taskd or taskd-NAME. docs/guides/monitoring.md has a runbook for each alert.
 groups:
 - name: taskd
   rules:
@@ -8,10 +8,10 @@ groups:
     for: 30s
     labels: {severity: critical}
     annotations:
-      summary: No node of {{ $labels.job }} leads
+      summary: Cluster {{ $labels.job }} has no leader
       description: >-
-        No task starts, and submitted ones are not accepted. Running tasks end when the right to run of their nodes does.
-        taskd cluster status names the reason.
+        Tasks are not being accepted or started. Running tasks are terminated when their nodes' grants expire.
+        Run taskd cluster status to find the cause.
       runbook: docs/guides/monitoring.md#taskdnoleader
 
   - alert: TaskdRollback
@@ -19,10 +19,10 @@ groups:
     for: 10s
     labels: {severity: critical}
     annotations:
-      summary: The stored state of {{ $labels.job }} was rolled back
+      summary: The stored state of cluster {{ $labels.job }} was rolled back
       description: >-
-        Acknowledged tasks may be lost, and no task starts. Restore the newest data of the coordination service, or run taskd
-        cluster accept-rollback.
+        Acknowledged tasks may have been lost, and no tasks are starting. Restore the most recent coordination service data, or
+        run taskd cluster accept-rollback.
       runbook: docs/guides/monitoring.md#taskdrollback
 
   - alert: TaskdNodeLost
@@ -30,10 +30,10 @@ groups:
     for: 1m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.job }} misses {{ $value }} of its nodes"
+      summary: Cluster {{ $labels.job }} has lost {{ $value }} of its nodes
       description: >-
-        The nodes were not stopped, and do not answer. Their tasks run elsewhere once their fence has passed. Start taskd there
-        again.
+        The nodes are not responding and were not shut down. Their tasks are requeued on other nodes after the fence timeout.
+        Restart taskd on the affected nodes.
       runbook: docs/guides/monitoring.md#taskdnodelost
 
   - alert: TaskdLogStalled
@@ -41,10 +41,10 @@ groups:
     for: 30s
     labels: {severity: critical}
     annotations:
-      summary: The leader of {{ $labels.job }} cannot write to the coordination service
+      summary: The leader of cluster {{ $labels.job }} cannot write to the coordination service
       description: >-
-        Tasks are not accepted or started, and no other node does better. Check the MTU and packet loss on the way to ZooKeeper,
-        and its disk and load.
+        Tasks are not being accepted or started, and a leader change has not helped. Check the MTU and packet loss on the path to
+        ZooKeeper, and ZooKeeper's disk and load.
       runbook: docs/guides/monitoring.md#taskdlogstalled
 
   - alert: TaskdMemberUnreachable
@@ -52,9 +52,9 @@ groups:
     for: 1m
     labels: {severity: warning}
     annotations:
-      summary: The leader of {{ $labels.job }} cannot work with {{ $value }} of its members
+      summary: The leader of cluster {{ $labels.job }} cannot communicate with {{ $value }} of its members
       description: >-
-        The members reach ZooKeeper, but connections between them and the leader fail. taskd cluster status names them. Check
+        The members can reach ZooKeeper, but connections between them and the leader fail. taskd cluster status lists them. Check
         firewalls, routes and MTU in both directions.
       runbook: docs/guides/monitoring.md#taskdmemberunreachable
 
@@ -63,7 +63,7 @@ groups:
     for: 1m
     labels: {severity: warning}
     annotations:
-      summary: Node {{ $labels.node }} of {{ $labels.job }} takes no tasks
+      summary: Node {{ $labels.node }} in cluster {{ $labels.job }} is not accepting tasks
       description: >-
         The node is running, but has a fault such as a full or hung disk, or the leader cannot reach it. Tasks that only this node can
         run are waiting. taskd cluster status shows the cause and the fix.
@@ -76,7 +76,7 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: Tasks of {{ $labels.job }} have waited for a slot for {{ $value | humanizeDuration }}
+      summary: Tasks in cluster {{ $labels.job }} have been waiting for a slot for {{ $value | humanizeDuration }}
       description: Slots are busy, or no available node meets their requirements. taskd task why ID shows the cause.
       runbook: docs/guides/monitoring.md#taskdqueuestands
 
@@ -85,8 +85,8 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: The task log of {{ $labels.job }} is {{ $value | humanizePercentage }} full
-      description: When it is full, new tasks are refused. Accepted ones go on.
+      summary: The task log of cluster {{ $labels.job }} is {{ $value | humanizePercentage }} full
+      description: New tasks are rejected when the log is full. Tasks that were already accepted continue.
       runbook: docs/guides/monitoring.md#taskdlogfills
 
   - alert: TaskdTasksFail
@@ -96,8 +96,8 @@ groups:
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: More than a fifth of the {{ $labels.kind }} tasks of {{ $labels.job }} fail
-      description: They have no retry left. taskd task list --state failed,dead shows them.
+      summary: More than 20% of {{ $labels.kind }} tasks in cluster {{ $labels.job }} are failing
+      description: These tasks have no retries left. List them with taskd task list --state failed,dead.
       runbook: docs/guides/monitoring.md#taskdtasksfail
 
   - alert: TaskdScheduleFails
@@ -105,7 +105,7 @@ groups:
     for: 1m
     labels: {severity: warning}
     annotations:
-      summary: Schedule {{ $labels.schedule }} of {{ $labels.job }} has not succeeded for {{ $value }} ticks
+      summary: Schedule {{ $labels.schedule }} in cluster {{ $labels.job }} has not succeeded for {{ $value }} ticks
       description: Its runs fail or do not start, or its ticks are skipped because a run does not finish.
       runbook: docs/guides/monitoring.md#taskdschedulefails
 
@@ -114,12 +114,12 @@ groups:
     for: 1m
     labels: {severity: warning}
     annotations:
-      summary: The runs of schedule {{ $labels.schedule }} of {{ $labels.job }} do not start
+      summary: Runs of schedule {{ $labels.schedule }} in cluster {{ $labels.job }} are not starting
       description: >-
         {{ if eq $labels.cause "no_node" }}No available node meets its requirements. Start or undrain such a node, or correct the schedule.
         {{- else if eq $labels.cause "hung" }}Its ticks are skipped because a run does not finish. Cancel that run if it hangs.
-        {{- else if eq $labels.cause "no_task" }}Its ticks create no tasks. Make room in the queue, or correct the schedule.
-        {{- else }}Its runs get no slot, lock or quota. Cancel hung tasks, or add slots.{{ end }}
+        {{- else if eq $labels.cause "no_task" }}Its ticks are not creating tasks. Free up space in the queue, or correct the schedule.
+        {{- else }}Its runs are waiting for a slot, lock or quota. Cancel hung tasks, or add slots.{{ end }}
         taskd schedule show {{ $labels.schedule }} prints the details.
       runbook: docs/guides/monitoring.md#taskdschedulestalled
 
@@ -128,16 +128,16 @@ groups:
     for: 15s
     labels: {severity: critical}
     annotations:
-      summary: The addresses of {{ $labels.service }} are on {{ $value }} nodes of {{ $labels.job }}
-      description: They belong on one node. taskd vip why SERVICE tells why they are not.
+      summary: Service {{ $labels.service }} is held by {{ $value }} nodes in cluster {{ $labels.job }}
+      description: Exactly one node should hold the service. Run taskd vip why SERVICE to find the cause.
       runbook: docs/guides/monitoring.md#taskdvipnotonone
 
   - alert: TaskdCertificateEnds
     expr: taskd_certificate_expiry_timestamp_seconds - time() < 604800
     labels: {severity: warning}
     annotations:
-      summary: The {{ $labels.use }} certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}
-      description: After that, connections to the node fail.
+      summary: The {{ $labels.use }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
+      description: Connections to the node will fail once the certificate expires.
       runbook: docs/guides/monitoring.md#taskdcertificateends
 
   - alert: TaskdOpen
@@ -145,6 +145,6 @@ groups:
     for: 1h
     labels: {severity: warning}
     annotations:
-      summary: Everybody who reaches {{ $labels.instance }} may run commands there
+      summary: Any client that can reach {{ $labels.instance }} can run commands on it
       description: The node has no access rules.
       runbook: docs/guides/monitoring.md#taskdopen

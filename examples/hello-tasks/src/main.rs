@@ -1,4 +1,4 @@
-//! The smallest program with a node of its own: one kind of task, one task.
+//! A minimal application with an embedded node: it registers one task kind and runs one task.
 //!
 //! `cargo run -p hello-tasks`
 
@@ -28,7 +28,7 @@ impl Service for Greeter {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // A node that brings its own coordination service; ports 0 are any that are free. A real one keeps its directory.
+    // A node with an embedded coordination service. Port 0 picks a free port. In production, use a persistent data directory.
     let dir = tempfile::tempdir()?;
     let mut config = Config::embedded("n1".parse()?);
     config.node.data_dir = dir.path().to_owned();
@@ -40,12 +40,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let client = Client::connect(node.address().parse()?).await?;
     let greeting = client.submit(Task::new("greet", &Greet { name: "world".to_owned() })?).await?;
-    println!("task {} is committed", greeting.id());
+    println!("submitted task {}", greeting.id());
     let task = greeting.wait().await?;
-    println!("it has {}", task.state);
+    println!("task {}", task.state);
     println!("{}", greeting.result::<String>().await?);
 
     client.close().await;
     let report = node.stop().await;
-    if report.is_clean() { Ok(()) } else { Err(format!("the node left something behind: {report:?}").into()) }
+    if report.is_clean() {
+        Ok(())
+    } else {
+        Err(format!("the node did not shut down cleanly: {report:?}").into())
+    }
 }

@@ -1,4 +1,4 @@
-//! All of it in some seconds, on a volume of our own.
+//! A short demonstration of every feature on a temporary volume.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -20,7 +20,7 @@ use crate::volume::SNAPSHOTS;
 
 const FILES: usize = 32;
 const FILE_BYTES: usize = 64 * 1024;
-/// Generous: somebody may run this beside a build.
+/// Generous timeout, because the machine may be busy.
 const PATIENCE: Duration = Duration::from_secs(90);
 
 pub(crate) async fn run() -> Result<()> {
@@ -36,35 +36,33 @@ pub(crate) async fn run() -> Result<()> {
     config.node.listen = "127.0.0.1:0".parse()?;
     config.coordination.embedded_listen = "127.0.0.1:0".parse()?;
     let mut node = crate::start(config).await?;
-    timeout(PATIENCE, node.ready()).await.context("the node does not come up")?;
+    timeout(PATIENCE, node.ready()).await.context("timed out waiting for the node to start")?;
     let client = Client::connect(node.address().parse()?).await?;
-    println!("a node at {}, and a volume of {FILES} files", node.address());
+    println!("started a node at {} and created a volume with {FILES} files", node.address());
 
     let shown = show(&client, &volume).await;
     client.close().await;
     let report = node.stop().await;
     shown?;
-    ensure!(report.is_clean(), "the node left something behind: {report:?}");
+    ensure!(report.is_clean(), "the node did not shut down cleanly: {report:?}");
     println!("stopped after {:?}", report.took);
     Ok(())
 }
 
 async fn show(client: &Client, volume: &Path) -> Result<()> {
-    println!(
-        "\nA scrub that gets about a second at a time: each attempt goes on where the last one stopped."
-    );
+    println!("\nScrubbing with attempts of about one second. Each attempt resumes from the last checkpoint.");
     let found = scrubbed(client, volume, true).await?;
     ensure!(found.files == FILES as u64 && found.damaged.is_empty(), "{found:?}");
 
-    println!("\nA bit flips where nobody wrote. The next scrub finds it.");
+    println!("\nFlipping a bit to simulate silent corruption. The next scrub detects it.");
     flip_a_bit(&volume.join("block-17"))?;
     let found = scrubbed(client, volume, false).await?;
     ensure!(found.damaged == [Path::new("block-17")], "{found:?}");
 
-    println!("\nA snapshot every other second, of which two are kept.");
+    println!("\nTaking a snapshot every two seconds and keeping the last two.");
     rotated(client, volume).await?;
 
-    println!("\nWhoever comes back from the past is refused by the storage itself.");
+    println!("\nPresenting a stale fencing token. The storage rejects it.");
     let stale = refused(volume)?;
     println!("  {stale}");
     Ok(())
@@ -89,17 +87,17 @@ async fn scrubbed(client: &Client, volume: &Path, in_parts: bool) -> Result<Foun
             told = line;
         }
     });
-    let task = ended.await?.context("the scrub does not end")?;
+    let task = ended.await?.context("timed out waiting for the scrub")?;
     let found: Found = scrub.result().await?;
     println!(
         "  {} files, {} bytes in {} attempts; damaged: {:?}",
         found.files, found.bytes, task.attempt_count, found.damaged
     );
-    ensure!(!in_parts || task.attempt_count > 1, "it was to take several attempts");
+    ensure!(!in_parts || task.attempt_count > 1, "expected the scrub to need several attempts");
     Ok(found)
 }
 
-/// Changes a file's content, but not the time of its last change, as a disk does.
+/// Changes a file's content but not its modification time, like a failing disk.
 fn flip_a_bit(path: &Path) -> Result<()> {
     let modified = fs::metadata(path)?.modified()?;
     let mut bytes = fs::read(path)?;
@@ -128,13 +126,13 @@ async fn rotated(client: &Client, volume: &Path) -> Result<()> {
         }
         anyhow::Ok(())
     };
-    timeout(PATIENCE, rotations).await.context("no four snapshots")??;
+    timeout(PATIENCE, rotations).await.context("timed out waiting for four snapshots")??;
     let name = "rotate-v1".parse()?;
     client.schedule_order(taskd::proto::schedule::ScheduleOrder::Pause(name)).await?;
     Ok(())
 }
 
-/// What the storage says to an attempt of an earlier leader.
+/// Returns the error that the storage gives to an attempt started by an earlier leader.
 fn refused(volume: &Path) -> Result<String> {
     let text = fs::read(volume.join(crate::volume::OWN).join("token.json"))?;
     let last: serde_json::Value = serde_json::from_slice(&text)?;
@@ -142,6 +140,6 @@ fn refused(volume: &Path) -> Result<String> {
         leader: FencingToken { cluster: serde_json::from_value(last["cluster"].clone())?, epoch: Epoch(0) },
         attempt: AttemptId { task: serde_json::from_value(last["task"].clone())?, number: 1 },
     };
-    let refusal = Guard::show(volume, stale).err().context("a token of the past was let in")?;
+    let refusal = Guard::show(volume, stale).err().context("a stale token was accepted")?;
     Ok(refusal.to_string())
 }

@@ -1,9 +1,8 @@
-//! The token file of a volume: whoever writes to it shows a token, and whoever shows a lower one than the file has is
-//! refused.
+//! A volume's token file. Every writer presents a fencing token, and a token lower than the stored one is rejected.
 //!
-//! taskd sees to it that no two attempts of a task, and no two tasks with the same lock, run at a time. One case is beyond
-//! it: a whole machine that is paused, given up, and resumed. What it had begun goes on as if nothing had happened, beside its
-//! successor. Only the storage itself can tell them apart.
+//! taskd ensures that two attempts of a task, or two tasks with the same lock, never run concurrently. The exception is a
+//! machine that is suspended, declared lost and then resumed: its attempt continues alongside the replacement. Only the storage
+//! can tell the two apart.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -16,17 +15,17 @@ use taskd::service::{Context, TaskError, Token};
 
 use crate::volume::OWN;
 
-/// How long the file's lock may be taken: it is held for moments.
+/// Maximum wait for the file lock, which is normally held only briefly.
 const LOCKED_MAX: Duration = Duration::from_secs(5);
 
-/// The right to write to a volume, as long as nobody with a higher token has taken it.
+/// Permission to write to a volume, valid until a writer with a higher token acquires the volume.
 #[derive(Debug)]
 pub(crate) struct Guard {
     dir: PathBuf,
     shown: Shown,
 }
 
-/// What the file has.
+/// Contents of the token file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Shown {
     cluster: ClusterId,
@@ -36,20 +35,21 @@ struct Shown {
 }
 
 impl Shown {
-    /// Whether `self` may take a volume that `last` has taken.
+    /// Checks whether `self` may acquire a volume that `last` acquired.
     fn may_follow(&self, last: &Shown) -> Result<(), TaskError> {
         if self.cluster != last.cluster {
             return Err(TaskError::permanent(format!(
-                "the volume belongs to cluster {}: remove its {OWN}/token.json if that is no more",
+                "the volume belongs to cluster {}: remove its {OWN}/token.json if that cluster no \
+                 longer exists",
                 last.cluster
             )));
         }
-        // Between tasks under one epoch their lock is the order: that one of them begins means that the other has ended.
+        // Within one epoch, the lock orders tasks: one starts only after the other has finished.
         let stale = self.epoch < last.epoch
             || self.epoch == last.epoch && self.task == last.task && self.attempt < last.attempt;
         if stale {
             return Err(TaskError::retryable(format!(
-                "a higher token has been shown: epoch {}, attempt {} of {}",
+                "the volume has a higher token: epoch {}, attempt {} of {}",
                 last.epoch.0, last.attempt, last.task
             )));
         }
@@ -58,15 +58,15 @@ impl Shown {
 }
 
 impl Guard {
-    /// Takes the volume for an attempt that has the right to run.
+    /// Acquires the volume for an attempt whose grant is still valid.
     pub(crate) fn take(volume: &Path, context: &Context) -> Result<Self, TaskError> {
         if context.right_left().is_zero() {
-            return Err(TaskError::retryable("this node has lost the right to run the attempt"));
+            return Err(TaskError::retryable("this node's grant to run the attempt has expired"));
         }
         Self::show(volume, context.token())
     }
 
-    /// Shows a token, and takes the volume if it is not a lower one.
+    /// Presents a token and acquires the volume unless the token is stale.
     pub(crate) fn show(volume: &Path, token: Token) -> Result<Self, TaskError> {
         let dir = volume.join(OWN);
         fs::create_dir_all(&dir)?;
@@ -85,12 +85,12 @@ impl Guard {
         Ok(guard)
     }
 
-    /// Does what others will see, if the volume is still ours. Short: those who want to take it wait meanwhile.
+    /// Makes a change visible if this guard still holds the volume. Keep `work` short, because it blocks other writers.
     pub(crate) fn publish<T>(&self, work: impl FnOnce() -> std::io::Result<T>) -> Result<T, TaskError> {
         let _locked = self.lock()?;
         match self.last()? {
             Some(last) if last == self.shown => Ok(work()?),
-            last => Err(TaskError::retryable(format!("the volume was taken by somebody else: {last:?}"))),
+            last => Err(TaskError::retryable(format!("the volume was acquired by another writer: {last:?}"))),
         }
     }
 
@@ -102,7 +102,7 @@ impl Guard {
         }
     }
 
-    /// Blocks: call it where that is allowed. The lock is the operating system's, and ends with the process.
+    /// Locks the token file. This call blocks. The operating system releases the lock when the process exits.
     fn lock(&self) -> Result<File, TaskError> {
         let file = File::create(self.dir.join("token.lock"))?;
         let give_up = Instant::now() + LOCKED_MAX;
@@ -111,7 +111,9 @@ impl Guard {
                 Ok(()) => return Ok(file),
                 Err(fs::TryLockError::Error(error)) => return Err(error.into()),
                 Err(fs::TryLockError::WouldBlock) if Instant::now() >= give_up => {
-                    return Err(TaskError::retryable("somebody keeps the volume's token locked"));
+                    return Err(TaskError::retryable(
+                        "timed out waiting for the lock on the volume's token file",
+                    ));
                 }
                 Err(fs::TryLockError::WouldBlock) => std::thread::sleep(Duration::from_millis(20)),
             }
@@ -119,7 +121,7 @@ impl Guard {
     }
 }
 
-/// Writes a file as JSON: others see the old content or the new.
+/// Atomically writes `value` to a file as JSON.
 pub(crate) fn write(path: &Path, value: &impl Serialize) -> std::io::Result<()> {
     let temporary = path.with_extension("tmp");
     let mut file = File::create(&temporary)?;
@@ -150,13 +152,13 @@ mod tests {
         first.publish(|| Ok(())).unwrap();
         let second = show(token(5, 1, 2)).unwrap();
         let gone = first.publish(|| Ok(())).unwrap_err();
-        assert!(gone.to_string().contains("taken by somebody else"), "{gone}");
+        assert!(gone.to_string().contains("acquired by another writer"), "{gone}");
         for stale in [token(5, 1, 1), token(4, 2, 9)] {
             let refused = show(stale).unwrap_err();
-            assert!(refused.to_string().contains("a higher token has been shown: epoch 5"), "{refused}");
+            assert!(refused.to_string().contains("the volume has a higher token: epoch 5"), "{refused}");
         }
         second.publish(|| Ok(())).unwrap();
-        // Another task under the same epoch had to wait for the lock; and a new leader's are above all.
+        // Another task in the same epoch has waited for the lock, and a new leader's tokens outrank all earlier ones.
         show(token(5, 2, 1)).unwrap();
         show(token(6, 1, 1)).unwrap();
         let mut foreign = token(7, 1, 1);

@@ -1,15 +1,15 @@
 //! A storage maintenance daemon: it scrubs volumes and rotates their snapshots.
 //!
 //! ```text
-//! cargo run -p storage-maintenance                                   shows all of it in some seconds, and ends
-//! cargo run -p storage-maintenance -- --serve /srv/v1 /srv/v2        a daemon, until SIGTERM or ctrl-c
+//! cargo run -p storage-maintenance                                   runs a short demonstration and exits
+//! cargo run -p storage-maintenance -- --serve /srv/v1 /srv/v2        runs as a daemon until SIGTERM or Ctrl-C
 //! ```
 //!
 //! | module | what it shows |
 //! |---|---|
-//! | [`guard`] | fencing tokens: the last line of defence of shared storage |
-//! | [`scrub`] | progress, checkpoints, blocking work that can be cancelled |
-//! | [`rotate`] | a schedule's task that survives a crash at any point |
+//! | [`guard`] | fencing tokens: the last line of defense for shared storage |
+//! | [`scrub`] | progress, checkpoints and cancelable blocking work |
+//! | [`rotate`] | a scheduled task that survives a crash at any point |
 //! | [`demo`] | the typed client |
 
 mod demo;
@@ -33,33 +33,33 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::rotate::{Rotate, Rotation};
 use crate::scrub::{Scrub, Scrubber};
 
-/// Scrubs volumes and rotates their snapshots. Without options: a demonstration that ends by itself.
+/// Scrubs volumes and rotates their snapshots. Without options, runs a short demonstration and exits.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Be a daemon, until SIGTERM or ctrl-c, that looks after the volumes
+    /// Maintain the volumes as a daemon until SIGTERM or Ctrl-C
     #[arg(long, requires = "volumes")]
     serve: bool,
-    /// Directories to look after; on many nodes, shared storage under the same path
+    /// Directories to maintain; with several nodes, use shared storage mounted at the same path
     volumes: Vec<PathBuf>,
-    /// The node's name, one for each machine
+    /// Node name, unique to each machine
     #[arg(long, default_value = "n1")]
     node: String,
-    /// Where the node listens; `taskd --addr` and other clients talk to it there
+    /// Address to listen on for `taskd --addr` and other clients
     #[arg(long, default_value = "127.0.0.1:10601")]
     listen: SocketAddr,
-    /// Where the node keeps its own files
+    /// Data directory of the node
     #[arg(long, default_value = "storage-maintenance.data")]
     data_dir: PathBuf,
-    /// The ZooKeeper ensemble that the nodes share [default: one node on its own]
+    /// ZooKeeper ensemble shared by the nodes [default: a single node with an embedded service]
     #[arg(long, value_name = "HOST:PORT,..")]
     zookeeper: Option<String>,
-    /// When snapshots are rotated, with seconds in front if need be
+    /// Cron expression for snapshot rotation, with an optional seconds field
     #[arg(long, default_value = "0 * * * *")]
     rotate: String,
-    /// When volumes are scrubbed
+    /// Cron expression for scrubbing
     #[arg(long, default_value = "30 3 * * SUN")]
     scrub: String,
-    /// How many snapshots are kept
+    /// Number of snapshots to keep
     #[arg(long, default_value_t = 24)]
     keep: usize,
 }
@@ -74,7 +74,7 @@ async fn main() -> Result<()> {
     serve(args).await
 }
 
-/// A node that knows both kinds of task.
+/// Starts a node with both task kinds registered.
 async fn start(config: Config) -> Result<NodeHandle> {
     let builder = Node::builder(config)
         .service(scrub::KIND, Scrubber)
@@ -84,7 +84,7 @@ async fn start(config: Config) -> Result<NodeHandle> {
 }
 
 async fn serve(args: Args) -> Result<()> {
-    // From here on they do not end the process.
+    // From here on, these signals no longer terminate the process.
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let id = args.node.parse()?;
     let mut config = match &args.zookeeper {
@@ -114,18 +114,21 @@ async fn serve(args: Args) -> Result<()> {
     println!("{signal}: stopping");
     let report = node.stop().await;
     if !report.is_clean() {
-        bail!("the node left something behind: {report:?}");
+        bail!("the node did not shut down cleanly: {report:?}");
     }
     println!("stopped after {:?}", report.took);
     Ok(())
 }
 
-/// Every node does this: schedules that are there already stay as they are.
+/// Adds the schedules. Every node calls this; existing schedules are left unchanged.
 async fn set_up(node: &mut NodeHandle, address: &str, args: &Args) -> Result<()> {
-    tokio::time::timeout(Duration::from_secs(60), node.ready()).await.context("no leader within a minute")?;
+    tokio::time::timeout(Duration::from_secs(60), node.ready())
+        .await
+        .context("timed out after 60s waiting for a leader")?;
     let client = Client::connect(address.parse()?).await?;
     for volume in &args.volumes {
-        let volume = volume.canonicalize().with_context(|| format!("no volume {}", volume.display()))?;
+        let volume =
+            volume.canonicalize().with_context(|| format!("cannot open volume {}", volume.display()))?;
         let name = name_of(&volume);
         let rotate = Task::new(rotate::KIND, &Rotate { volume: volume.clone(), keep: args.keep })?
             .name(format!("rotate {}", volume.display()))
@@ -138,10 +141,10 @@ async fn set_up(node: &mut NodeHandle, address: &str, args: &Args) -> Result<()>
             .lock(lock(&volume))
             .priority(-10)
             .retries(10)
-            // A disk that hangs is nobody's progress.
+            // Time out if the disk hangs.
             .progress_timeout(Duration::from_secs(600));
         let scrub = Schedule::new(format!("scrub-{name}").parse()?, &args.scrub, scrub);
-        // A week's scrub is not worth catching up with after a day.
+        // Skip a weekly scrub that is more than a day late.
         let scrub = scrub.overlap(Overlap::Forbid).misfire(Misfire::Skip, Duration::from_secs(24 * 3600));
         client.put_schedule(scrub).await?;
     }
@@ -149,12 +152,12 @@ async fn set_up(node: &mut NodeHandle, address: &str, args: &Args) -> Result<()>
     Ok(())
 }
 
-/// Everything that writes to a volume holds this.
+/// Returns the lock key held by every task that writes to a volume.
 fn lock(volume: &Path) -> String {
     format!("volume/{}", name_of(volume))
 }
 
-/// A name for a volume, in the letters that a schedule's name may have: the end of its path, and a hash of all of it.
+/// Returns a name for a volume that is valid in a schedule name: the last path component and a hash of the full path.
 fn name_of(volume: &Path) -> String {
     let hash = crc32fast::hash(volume.as_os_str().as_encoded_bytes());
     let last = volume.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
@@ -162,14 +165,13 @@ fn name_of(volume: &Path) -> String {
     format!("{last}-{hash:08x}").trim_start_matches('-').to_owned()
 }
 
-/// What is left when the node cannot be ended from inside: whatever it still does must not go on beside what another node
-/// has begun meanwhile.
+/// Terminates the process if the node hangs, so that its work cannot overlap with work that another node has taken over.
 #[derive(Debug)]
 struct EndProcess;
 
 impl HangPolicy for EndProcess {
     fn abandon(&self, wedge: &Wedge) {
-        eprintln!("ending the process: {wedge}");
+        eprintln!("terminating the process: {wedge}");
         std::process::abort();
     }
 }

@@ -1,4 +1,4 @@
-//! Snapshots: a copy of the volume with the next number, and the oldest ones removed.
+//! Snapshot rotation: copies the volume to the next numbered snapshot and removes the oldest snapshots.
 
 use std::fs;
 use std::io;
@@ -10,19 +10,19 @@ use taskd::service::{Context, Service, TaskError};
 use crate::guard::Guard;
 use crate::volume::{self, SNAPSHOTS};
 
-/// The kind of task.
+/// The task kind.
 pub(crate) const KIND: &str = "rotate";
 
-/// What a task carries.
+/// The task payload.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Rotate {
     pub(crate) volume: PathBuf,
-    /// How many snapshots are kept, at least one.
+    /// Number of snapshots to keep; at least one.
     pub(crate) keep: usize,
 }
 
-/// What it has done.
+/// The task result.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Rotated {
     pub(crate) created: String,
@@ -39,9 +39,7 @@ impl Service for Rotation {
 
     async fn run(&self, context: Context, Rotate { volume, keep }: Rotate) -> Result<Rotated, TaskError> {
         if keep == 0 {
-            return Err(TaskError::permanent(
-                "keep is 0: a rotation keeps at least the snapshot that it makes",
-            ));
+            return Err(TaskError::permanent("keep must be at least 1"));
         }
         let inside = context.clone();
         context.blocking(move || rotate(&inside, &volume, keep)).await
@@ -51,7 +49,7 @@ impl Service for Rotation {
 fn rotate(context: &Context, volume: &Path, keep: usize) -> Result<Rotated, TaskError> {
     let guard = Guard::take(volume, context)?;
     let dir = volume.join(SNAPSHOTS);
-    // What an attempt has left that did not come to its end; each has its own, so that none removes another's.
+    // Leftovers of interrupted attempts. Each attempt uses a separate directory, so that attempts do not interfere.
     let partial = dir.join(format!("partial-{}-{}", context.task(), context.attempt()));
     guard.publish(|| {
         fs::create_dir_all(&dir)?;
@@ -70,12 +68,12 @@ fn rotate(context: &Context, volume: &Path, keep: usize) -> Result<Rotated, Task
     }
     let mut snapshots = list(&dir)?;
     let created = name(snapshots.last().map_or(1, |last| last + 1));
-    // It appears whole, under a token that still holds, or not at all.
+    // Publish the snapshot atomically, and only if the token is still valid.
     guard.publish(|| fs::rename(&partial, dir.join(&created)))?;
     snapshots = list(&dir)?;
     let mut removed = Vec::new();
     for number in &snapshots[..snapshots.len().saturating_sub(keep)] {
-        // Out of sight first: nobody is to take half a snapshot for a whole one.
+        // Rename first, so that a partially deleted snapshot is never mistaken for a complete one.
         let doomed = dir.join(format!("partial-{}", name(*number)));
         guard.publish(|| fs::rename(dir.join(name(*number)), &doomed))?;
         #[expect(clippy::disallowed_methods, reason = "only this service writes below its snapshots")]
@@ -89,7 +87,7 @@ fn name(number: u64) -> String {
     format!("snapshot-{number:06}")
 }
 
-/// The numbers of the snapshots, in order.
+/// Returns the snapshot numbers in ascending order.
 pub(crate) fn list(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for entry in fs::read_dir(dir)? {

@@ -1,4 +1,4 @@
-//! Scrubbing: every file is read and compared with what it was, to find what rots before it is needed.
+//! Scrubbing: reads every file and compares it with its stored checksum to detect corruption early.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,39 +13,39 @@ use taskd::service::{Context, Service, TaskError};
 use crate::guard::{self, Guard};
 use crate::volume::{self, OWN};
 
-/// The kind of task.
+/// The task kind.
 pub(crate) const KIND: &str = "scrub";
 
-/// Files between two checkpoints.
+/// Number of files between checkpoints.
 const BATCH: usize = 4;
 
-/// What a task carries.
+/// The task payload.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Scrub {
     pub(crate) volume: PathBuf,
-    /// A pause after each file, in milliseconds: a scrub is to disturb nobody.
+    /// Pause after each file, in milliseconds, to limit the impact on other workloads.
     #[serde(default)]
     pub(crate) pause_ms: u64,
 }
 
-/// What it has found.
+/// The task result.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Found {
     pub(crate) files: u64,
     pub(crate) bytes: u64,
-    /// Files whose content changed though nobody wrote to them.
+    /// Files whose content changed without a write.
     pub(crate) damaged: Vec<PathBuf>,
 }
 
-/// How far attempts have come at least. It must stay small: what they have found is on the volume itself, with how far they
-/// have come exactly, since both change in one write.
+/// The checkpoint: a lower bound on progress. Checkpoints must be small, so the findings and the exact position are stored on
+/// the volume, where one write updates both.
 #[derive(Debug, Serialize, Deserialize)]
 struct Stopped {
     behind: PathBuf,
 }
 
-/// What is known of a file.
+/// The stored record of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Known {
     crc32: u32,
@@ -58,13 +58,13 @@ struct Known {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Checksums {
     files: BTreeMap<PathBuf, Known>,
-    /// The task whose scrub is under way, or was the last one.
+    /// The task that is scrubbing the volume, or that scrubbed it last.
     #[serde(default)]
     of: Option<TaskId>,
-    /// The last file that it has looked at.
+    /// The last file checked.
     #[serde(default)]
     behind: PathBuf,
-    /// What it has found up to there.
+    /// The findings so far.
     found: Found,
 }
 
@@ -78,7 +78,7 @@ impl Service for Scrubber {
 
     async fn run(&self, context: Context, scrub: Scrub) -> Result<Found, TaskError> {
         if !scrub.volume.is_dir() {
-            return Err(TaskError::permanent(format!("there is no volume {}", scrub.volume.display())));
+            return Err(TaskError::permanent(format!("volume {} not found", scrub.volume.display())));
         }
         let stopped = context.last_checkpoint::<Stopped>()?;
         let volume = Arc::new(scrub.volume);
@@ -92,7 +92,7 @@ impl Service for Scrubber {
         let (guard, files, mut sums) = context.blocking(begin).await?;
         let guard = Arc::new(guard);
         let first = match &stopped {
-            // An attempt may have ended between its write and its checkpoint: what was counted must not be counted again.
+            // An attempt may have stopped between its write and its checkpoint. Do not count those files twice.
             Some(_) if sums.of == Some(context.task()) => files.partition_point(|file| *file <= sums.behind),
             _ => {
                 (sums.of, sums.found) = (Some(context.task()), Found::default());
@@ -117,7 +117,7 @@ impl Service for Scrubber {
                 }
             };
             sums = context.blocking(work).await?;
-            // After what it stands for is on the volume, never before.
+            // Save the checkpoint only after the results are on the volume.
             if let Some(behind) = batch.last() {
                 context.checkpoint(&Stopped { behind: behind.clone() })?;
             }
@@ -138,7 +138,7 @@ fn read(volume: &Path) -> Result<Checksums, TaskError> {
     }
 }
 
-/// Compares a file with what is known of it.
+/// Compares a file with its stored record.
 fn look(volume: &Path, file: PathBuf, sums: &mut Checksums) -> Result<(), TaskError> {
     let path = volume.join(&file);
     let modified = fs::metadata(&path)?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
@@ -146,7 +146,7 @@ fn look(volume: &Path, file: PathBuf, sums: &mut Checksums) -> Result<(), TaskEr
     sums.found.files += 1;
     sums.found.bytes += bytes;
     match sums.files.get(&file) {
-        // What is known stays: it is what the file should be.
+        // Keep the stored checksum, which describes the correct content.
         Some(known) if known.modified == modified && (known.crc32, known.bytes) != (crc32, bytes) => {
             sums.found.damaged.push(file);
         }

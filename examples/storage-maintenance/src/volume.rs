@@ -1,15 +1,15 @@
-//! A volume: a directory with files, and with two of our own that are not looked into.
+//! A volume: a directory of files, plus two reserved subdirectories that are skipped.
 
 use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// Snapshots lie here.
+/// Directory for snapshots.
 pub(crate) const SNAPSHOTS: &str = ".snapshots";
-/// Checksums and the token lie here.
+/// Directory for the checksums and the token.
 pub(crate) const OWN: &str = ".maintenance";
 
-/// The files of a volume, relative to it, in order.
+/// Returns the sorted relative paths of a volume's files.
 pub(crate) fn files(volume: &Path) -> io::Result<Vec<PathBuf>> {
     let (mut found, mut open) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(dir) = open.pop() {

@@ -25,7 +25,7 @@ fn the_demonstration_shows_everything_and_ends() {
     let run = Command::new(env!("CARGO_BIN_EXE_storage-maintenance")).output().unwrap();
     let (out, err) = (String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
     assert!(run.status.success(), "{out}{err}");
-    for says in ["damaged: []", r#"damaged: ["block-17"]"#, "a higher token has been shown", "stopped after"]
+    for says in ["damaged: []", r#"damaged: ["block-17"]"#, "the volume has a higher token", "stopped after"]
     {
         assert!(out.contains(says), "{out} should say {says:?}");
     }
