@@ -27,6 +27,8 @@ mod node_file;
 mod output;
 mod own_certificate;
 mod own_unit;
+#[cfg(test)]
+mod reference;
 mod rollback;
 mod schedule;
 mod serve;

@@ -1,3 +1,5 @@
+mod reference;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -150,7 +152,7 @@ fn errors_name_the_key_the_source_and_the_remedy() {
     let rows: [Row<'_>; 22] = [
         ("[exec]\nalow = true", &[], &["exec.alow", "taskd.toml", "did you mean \"allow\"?"]),
         ("[taks]\nheartbeat = '1s'", &[], &["taks", "taskd.toml", "did you mean \"tasks\"?"]),
-        ("[stop]\nzzz = 1", &[], &["stop.zzz", "use one of deadline"]),
+        ("[stop]\nzzz = 1", &[], &["stop.zzz", "expected one of deadline"]),
         (
             "",
             &[("TASKD_COORDINATION__HOST", "x:1")],
@@ -164,17 +166,17 @@ fn errors_name_the_key_the_source_and_the_remedy() {
         ("[stop]\ndeadline = '5 parsecs'", &[], &["stop.deadline", "in ", "taskd.toml", "parsecs"]),
         ("[exec]\nallow = 'perhaps'", &[], &["exec.allow", "taskd.toml", "bool"]),
         ("[vip]\nbackend = 'kernel'", &[], &["vip.backend", "taskd.toml", "auto", "dry-run"]),
-        ("", &[("TASKD_NODE__SOCKET", "unix:/run/t.sock")], &["node.socket (from", "write the path alone"]),
+        ("", &[("TASKD_NODE__SOCKET", "unix:/run/t.sock")], &["node.socket (from", "specify only the path"]),
         ("[vip]\nprobe_count = 0", &[], &["vip.probe_count (in ", "use 1 to 10"]),
         (
             "[vip.interfaces]\nstorage = 'a/b'",
             &[],
-            &["vip.interfaces.storage (in ", "\"a/b\" is not the name of an interface", "ip link"],
+            &["vip.interfaces.storage (in ", "invalid interface name \"a/b\"", "ip link"],
         ),
         (
             "",
             &[("TASKD_VIP__ON_TAKE", "hook")],
-            &["vip.on_take (from the environment variable TASKD_VIP__ON_TAKE)", "there is no program hook"],
+            &["vip.on_take (from the environment variable TASKD_VIP__ON_TAKE)", "program hook not found"],
         ),
         ("[log]\nformat = 'xml'", &[], &["log.format", "human", "json"]),
         ("[log]\nlevel = 'loud=loud=loud'", &[], &["log.level", "taskd.toml"]),
@@ -198,7 +200,7 @@ fn errors_name_the_key_the_source_and_the_remedy() {
         (
             "embedded = true",
             &[],
-            &["coordination.embedded (in ", "taskd.toml", "zk:2181", "leave out coordination.hosts"],
+            &["coordination.embedded (in ", "taskd.toml", "zk:2181", "remove coordination.hosts"],
         ),
         (
             "",
@@ -234,8 +236,8 @@ fn connect_strings() {
         ("A:1/apps,B:1/apps", None, Ok(("A:1,B:1", "/apps"))),
         ("A:1,B:1", Some("/apps/taskd"), Ok(("A:1,B:1", "/apps/taskd"))),
         ("A:1/apps", Some("/apps"), Ok(("A:1", "/apps"))),
-        ("A:1/apps,B:1/other", None, Err("do not say the same path")),
-        ("A:1/apps,B:1", None, Err("do not say the same path")),
+        ("A:1/apps,B:1/other", None, Err("have different paths")),
+        ("A:1/apps,B:1", None, Err("have different paths")),
         ("::1", None, Err("without brackets")),
     ];
     for (hosts, root, expected) in rows {
@@ -301,15 +303,15 @@ fn what_must_be_given_is_asked_for() {
         .to_string();
     assert_eq!(
         error,
-        "the configuration cannot be used: coordination.hosts: not set: name ZooKeeper's servers, in the file \
-         (hosts = \"zk1:2181,zk2:2181,zk3:2181\") or with --coordination zk1:2181,zk2:2181,zk3:2181; or let this node run \
-         its own coordination service, on one machine, with --embedded"
+        "invalid configuration: coordination.hosts: not set: list the ZooKeeper servers in the file \
+         (hosts = \"zk1:2181,zk2:2181,zk3:2181\") or with --coordination zk1:2181,zk2:2181,zk3:2181, or use --embedded to run \
+         a single-machine coordination service in this node"
     );
     let error = load_alone(None, &flags("N_1", "zk:2181")).unwrap_err().to_string();
-    assert!(error.contains("node.id (from the flag --node-id): \"N_1\" is not a node id"), "{error}");
+    assert!(error.contains("node.id (from the flag --node-id): invalid node ID \"N_1\""), "{error}");
     let error =
         load_alone(Some(Path::new("/nowhere/taskd.toml")), &Flags::default()).unwrap_err().to_string();
-    assert!(error.contains("there is no file /nowhere/taskd.toml"), "{error}");
+    assert!(error.contains("file /nowhere/taskd.toml not found"), "{error}");
 }
 
 #[test]
@@ -378,11 +380,11 @@ fn everything_that_is_wrong_is_said_at_once_with_its_line() {
         let error = load(Some(Path::new("taskd.toml")), &Flags::default()).unwrap_err();
         let said: Vec<_> = error.0.iter().map(ToString::to_string).collect();
         let expected = [
-            "node.id (in taskd.toml, line 2): 7 has to be text: put it in quotes",
-            "node.slots (in taskd.toml, line 3): \"four\" is not a whole number",
-            "coordination.tick (in taskd.toml, line 7): 2 of what? Give the unit too, for example \"2s\"",
-            "tasks.heartbeats (in taskd.toml, line 10): there is no such key: did you mean \"heartbeat\"?",
-            "tasks.retention_count (in taskd.toml, line 11): \"5000\" is text: leave out the quotes",
+            "node.id (in taskd.toml, line 2): 7 must be a string: enclose it in quotes",
+            "node.slots (in taskd.toml, line 3): \"four\" is not an integer",
+            "coordination.tick (in taskd.toml, line 7): missing unit in duration 2: add one, such as \"2s\"",
+            "tasks.heartbeats (in taskd.toml, line 10): unknown key: did you mean \"heartbeat\"?",
+            "tasks.retention_count (in taskd.toml, line 11): \"5000\" must not be a string: remove the quotes",
             "tasks.kill_grace (in taskd.toml, line 12): 9s is too long: use 2s or less",
             "exec.allow (from the environment variable TASKD_EXEC__ALLOW): invalid type",
         ];
@@ -439,9 +441,9 @@ fn the_file_as_editors_save_it() {
         let wide: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
         let latin: Vec<u8> = text.chars().map(|c| u8::try_from(u32::from(c)).unwrap()).collect();
         let rows = [
-            (wide, "saved as UTF-16: save it as UTF-8"),
+            (wide, "encoded as UTF-16: save it as UTF-8"),
             (latin, "line 1 is not UTF-8"),
-            (text.replace("\"n1\"", "“n1”").into_bytes(), "line 3): is not TOML"),
+            (text.replace("\"n1\"", "“n1”").into_bytes(), "line 3): invalid TOML"),
             (text.replace("\"n1\"", "“n1”").into_bytes(), "“ is a typographic quote"),
         ];
         for (bytes, expected) in rows {
