@@ -45,7 +45,7 @@ pub(super) async fn accept(
             ));
             let within = Duration::from_millis(accepted.resumes_in_ms) + ELECTION_WITHIN;
             let LeaderStatus { node, epoch, .. } = leader.insert(resumed(client, within).await?);
-            format!("the cluster has resumed: {node} is the leader (epoch {epoch})")
+            format!("the cluster has resumed: {node} leads (epoch {epoch})")
         }
     };
     let structured = || {

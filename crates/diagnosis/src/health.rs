@@ -32,7 +32,7 @@ pub fn is_ready(input: &StatusInput) -> Result<String, String> {
 pub fn leads(input: &StatusInput) -> Result<String, String> {
     match &input.own.term {
         Some(term) if matches!(term.state, TermState::Serving) => {
-            Ok(format!("{} is the leader (epoch {})", input.node, term.epoch))
+            Ok(format!("{} leads (epoch {})", input.node, term.epoch))
         }
         _ => Err(match &input.leader {
             Some(leader) if leader.node != input.node => {

@@ -74,7 +74,7 @@ pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
         return Diagnosis { health: Health::NoLeader, summary, remedy, notes: notes(input, settings) };
     };
     let count = input.members.len();
-    let base = format!("{leader} is the leader (epoch {epoch}), {count} member{}", plural(count));
+    let base = format!("{leader} leads (epoch {epoch}), {count} member{}", plural(count));
     let mut findings = findings(input).into_iter();
     let Some(first) = findings.next() else {
         // Otherwise whoever wonders why nothing starts reads only that all is well.

@@ -46,7 +46,7 @@ async fn followers_are_woken_by_what_has_committed_and_see_no_arguments() {
     let handle = &term.handle;
     assert!(runners[0].beat(handle).await);
     let first = handle.changes(None, SOON).await.expect("it leads");
-    assert_eq!((words(&first), first.next.as_str()), (vec!["leader is the leader (epoch 7)"], "7.1"));
+    assert_eq!((words(&first), first.next.as_str()), (vec!["leader leads (epoch 7)"], "7.1"));
     let began = tokio::time::Instant::now();
     let none = handle.changes(Some(first.next.clone()), Duration::from_secs(2)).await.expect("it leads");
     assert_eq!((none.changes.len(), none.next.as_str(), none.reset), (0, "7.1", false));
@@ -116,7 +116,7 @@ async fn a_new_leader_begins_with_what_ended_last_and_says_that_it_is_another() 
     assert!(changes.reset);
     let told = words(&changes);
     assert!(told[0].starts_with("nightly failed on n") && told[0].ends_with(": exit 3"), "{told:?}");
-    assert_eq!(told[1], "leader is the leader (epoch 2)");
+    assert_eq!(told[1], "leader leads (epoch 2)");
     assert_eq!((changes.changes[1].what, changes.next.as_str()), (Subject::Leader, "2.2"));
 
     // A node falls silent, comes back, and another one leaves.

@@ -30,10 +30,7 @@ impl Core {
         match &entry.news {
             News::Leads => Change {
                 node: Some(leader.clone()),
-                ..new(
-                    Subject::Leader,
-                    format!("{leader} is the leader (epoch {})", self.settings.token.epoch),
-                )
+                ..new(Subject::Leader, format!("{leader} leads (epoch {})", self.settings.token.epoch))
             },
             News::Moved(moved) if moved.count > 1 => {
                 Change { state: Some(moved.to.to_string()), ..new(Subject::Task, self.many(moved)) }
