@@ -10,6 +10,9 @@ use crate::support::run_release;
 /// What a flag is, beside its name: `VALUE` if it takes one, `-o`, `value=json`, `default=table`, `env=TASKD_ADDR`.
 type Facts = BTreeSet<String>;
 
+/// Recorded by mistake: single words that line wrapping cut off a description such as `[default: X, or Y]`.
+const NOT_DEFAULTS: [&str; 2] = ["default=or", "default=no"];
+
 /// Flags by their command, such as `task submit`.
 pub(crate) type Commands = BTreeMap<String, BTreeMap<String, Facts>>;
 
@@ -98,7 +101,9 @@ fn parse(text: &str) -> Commands {
     for line in text.lines() {
         if let Some(flag) = line.strip_prefix("  ") {
             let mut words = flag.split(' ').map(str::to_owned);
-            commands.get_mut(&command).unwrap().insert(words.next().unwrap(), words.collect());
+            let name = words.next().unwrap();
+            let facts = words.filter(|fact| !NOT_DEFAULTS.contains(&fact.as_str()));
+            commands.get_mut(&command).unwrap().insert(name, facts.collect());
         } else {
             command = line.strip_prefix("taskd").unwrap().trim().to_owned();
             commands.insert(command.clone(), BTreeMap::new());
