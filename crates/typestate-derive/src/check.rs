@@ -174,7 +174,7 @@ mod tests {
             (&["C"], &[("A", "phase_id", "B"), ("B", "go", "C")], &["`phase_id` is generated"]),
             (&["C"], &[("A", "go", "X")], &["unknown phase `X`"]),
             (&["X"], &[], &["unknown phase `X`"]),
-            (&[], &[], &["a machine ends somewhere"]),
+            (&[], &[], &["missing terminal phase"]),
             (
                 &["C"],
                 &[],

@@ -120,11 +120,11 @@ impl Rollout {
         for n in 2..=3 {
             self.restart(n, Release::This, Some(RIGHT))?;
         }
-        self.named("n2 and n3 have them", "n1 runs a release that does not tell")?;
+        self.named("n2 and n3 have them", "n1 runs a release that does not report")?;
         self.restart(1, Release::This, None)?;
-        self.named("n1 is upgraded and was forgotten", "n1 has no credentials")?;
+        self.named("n1 is upgraded and was forgotten", "n1 has no ZooKeeper credentials")?;
         self.restart(1, Release::This, Some(WRONG))?;
-        self.named("n1 has a wrong password", "the credentials of n1 are not those of n2 and n3")?;
+        self.named("n1 has a wrong password", "the credentials of n1 differ from those of n2 and n3")?;
         self.restart(1, Release::This, Some(RIGHT))?;
         self.status("nobody is named any more", |summary, members| {
             members == 3 && summary.starts_with("HEALTHY")
@@ -137,7 +137,7 @@ impl Rollout {
         let log = self.cluster.nodes[1].process.log().to_owned();
         self.cluster.interrupt.poll("the refusal of n2", SOON, || {
             Ok(fs::read_to_string(&log)?
-                .contains("set coordination.auth_file as on the other nodes")
+                .contains("set coordination.auth_file to match the other nodes")
                 .then_some(()))
         })?;
         self.say("n2 came back without credentials: it is refused, and told why");
@@ -147,11 +147,11 @@ impl Rollout {
         self.say(&format!("the way back: {}", self.db(&["--open"])?));
         ensure!(!process::succeeds(&mut strangers), "the data are still protected");
         self.restart(1, Release::Older, None)?;
-        self.named("release 0.1.0 is back on n1", "n1 runs a release that does not tell")?;
+        self.named("release 0.1.0 is back on n1", "n1 runs a release that does not report")?;
         let refused = self.db(&[]).err().context("taskd db protect locked n1 out")?;
         self.say(&format!("{refused:#}"));
         self.restart(1, Release::This, Some(RIGHT))?;
-        self.named("n1 is upgraded again", "an operator has opened them")?;
+        self.named("n1 is upgraded again", "an operator removed the protection")?;
         self.say(&self.db(&[])?);
         self.protected(&mut strangers)
     }

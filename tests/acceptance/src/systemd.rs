@@ -243,7 +243,7 @@ fn judge(console: &[String]) -> (usize, Vec<String>) {
 
 /// Messages of a daemon that ends its tasks, and of one that leaves them to its successor.
 const ENDED: &str = "stopping signal=\"SIGINT\"";
-const LEFT: &str = "tasks are left running";
+const LEFT: &str = "leaving tasks running";
 
 #[cfg(test)]
 mod tests {

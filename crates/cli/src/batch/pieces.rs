@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn endless_input_is_rejected() {
         let error = Pieces::of(io::repeat(0), 40).err().unwrap();
-        assert!(error.contains("no text file"), "{error}");
+        assert!(error.contains("not a text file"), "{error}");
         let mut spaces = Bounded { from: io::repeat(b' '), bytes: FILE_BYTES_MAX - 1 };
         assert_eq!(spaces.read(&mut [0]).unwrap(), 1);
         assert!(spaces.read(&mut [0]).unwrap_err().to_string().contains("limit of 256 MiB"));

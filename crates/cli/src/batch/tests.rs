@@ -36,48 +36,51 @@ fn a_graph_in_any_order_is_put_in_order() {
 fn what_is_wrong_is_said_with_its_line() {
     let rows = [
         ("", "the file contains no tasks"),
-        ("{\"kind\": \"noop\"}\n{\"kinds\": 1}", "line 2: there is no field `kinds`: did you mean `kind`?"),
-        ("{}", "line 1: there is no command: write \"command\""),
-        ("{\"kind\": \"noop\", \"after\": {\"x\": \"success\"}}", "neither a \"ref\" of this file nor"),
+        ("{\"kind\": \"noop\"}\n{\"kinds\": 1}", "line 2: unknown field `kinds`: did you mean `kind`?"),
+        ("{}", "line 1: missing command: set \"command\""),
+        ("{\"kind\": \"noop\", \"after\": {\"x\": \"success\"}}", "neither a \"ref\" in this file nor"),
         (
             "{\"kind\": \"noop\", \"ref\": \"a\", \"after\": {\"a\": \"always\"}}",
-            "line 1: it waits for itself",
+            "line 1: the task depends on itself",
         ),
         (
             r#"{"ref": "report", "kind": "noop", "after": {"a": "success"}}
                {"ref": "a", "kind": "noop", "after": {"b": "success"}}
                {"ref": "b", "kind": "noop", "after": {"a": "success"}}"#,
-            "lines 2, 3 wait for one another",
+            "lines 2, 3 form a dependency cycle",
         ),
         (
             r#"{"ref": "a", "kind": "noop"}
                {"kind": "noop", "after": {"a": "success", "a": "failure"}}"#,
-            "line 2: \"after\" names the same task twice",
+            "line 2: \"after\" lists the same task twice",
         ),
-        ("{\"kind\": \"noop\", \"after\": [\"copy-*\"]}", "no \"ref\" of this file begins like that"),
-        ("{\"kind\": \"noop\", \"ref\": \"a\"}\n{\"kind\": \"noop\", \"ref\": \"a\"}", "is line 1's already"),
+        ("{\"kind\": \"noop\", \"after\": [\"copy-*\"]}", "does not match any \"ref\" in this file"),
+        (
+            "{\"kind\": \"noop\", \"ref\": \"a\"}\n{\"kind\": \"noop\", \"ref\": \"a\"}",
+            "is already used by line 1",
+        ),
         ("{\"kind\": \"noop\", \"priority\": 500}", "line 1: priority 500"),
         (
             "{\"kind\": \"noop\", \"after\": {\"a\": \"maybe\"}}",
             "is not one of \"success\", \"failure\", \"always\"",
         ),
-        ("{\"kind\": \"noop\", \"at\": \"tomorrow\"}", "use for example 2026"),
+        ("{\"kind\": \"noop\", \"at\": \"tomorrow\"}", "expected a timestamp such as 2026"),
         (
             "{\"kind\": \"noop\"}\n\n{\"kind\": \"noop\", \"retrys\": 1}",
-            "line 3: there is no field `retrys`: did you mean `retries`?",
+            "line 3: unknown field `retrys`: did you mean `retries`?",
         ),
         ("{\"kind\": \"noop\"}\n{\"kind\" \"noop\"}", "line 2, column 9: expected `:`"),
         ("{\"kind\": \"noop\", \"kind\": \"noop\"}", "line 1: duplicate field `kind`"),
         ("{\"kind\": \"noop\"}\n  {\"kind\": noop}", "line 2, column 13: expected ident"),
         (
             "[\n {\"kind\": \"noop\",\n  \"delay\": 5\n }]",
-            "line 3: `delay`: 5 of what? Give the unit too, for example 5s (in the task starting on line 2)",
+            "line 3: `delay`: missing unit in duration 5: add one, such as 5s (in the task starting on line 2)",
         ),
         ("{“kind”: “noop”}", "line 1, column 2: key must be a string (“ is not a valid JSON quote; use \")"),
         ("{'kind': 'noop'}", "' is not a valid JSON quote"),
         (
             "{\"command\": [\"true\"], \"resources\": {\"memory\": 5}}",
-            "`resources`: there is no field `memory`: did you mean",
+            "`resources`: unknown field `memory`: did you mean",
         ),
         ("{\"kind\": \"noop\", \"idempotency_key\": \"\"}", "line 1: the idempotency key is empty"),
     ];
@@ -155,7 +158,7 @@ fn one_final_step_waits_for_thousands() {
     }
     let text: String = (0..10_001).map(|n| format!("{{\"ref\": \"c{n}\", \"kind\": \"noop\"}}\n")).collect();
     let said = read(&(text + "{\"kind\": \"noop\", \"after\": [\"c*\"]}")).unwrap_err();
-    assert_eq!(said, "line 10002: it waits for 10001 tasks; the limit is 10000");
+    assert_eq!(said, "line 10002: the task has 10001 dependencies; the limit is 10000");
 }
 
 #[test]
@@ -163,7 +166,7 @@ fn patterns_in_every_line_are_limited() {
     let first: String = (0..2_000).map(|n| format!("{{\"ref\": \"a{n}\", \"kind\": \"noop\"}}\n")).collect();
     let said = read(&(first + &"{\"kind\": \"noop\", \"after\": [\"a*\"]}\n".repeat(2_000))).unwrap_err();
     assert!(
-        said.starts_with("line 3001: the tasks up to here have more than 2000000 dependencies"),
+        said.starts_with("line 3001: the total number of dependencies exceeds the limit of 2000000"),
         "{said}"
     );
 }
@@ -172,6 +175,6 @@ fn patterns_in_every_line_are_limited() {
 fn an_error_quotes_only_the_ends_of_a_long_value() {
     let said =
         read(&format!("{{\"kind\": \"noop\", \"retries\": \"{}\"}}", "x".repeat(100_000))).unwrap_err();
-    assert!(said.starts_with("line 1: `retries`") && said.ends_with("is not a whole number"), "{said}");
+    assert!(said.starts_with("line 1: `retries`") && said.ends_with("is not an integer"), "{said}");
     assert!(said.len() < 1_100, "{}", said.len());
 }

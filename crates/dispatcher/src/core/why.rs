@@ -81,7 +81,7 @@ impl Core {
     fn why_scheduled(&self, now: Now, task: &Task) -> Reason {
         let left = self.waiting.delayed_until(task.id()).map_or(Duration::ZERO, |until| until.since(now.at));
         (
-            format!("scheduled to start in {} at the earliest", seconds(left)),
+            format!("the task will start in {} at the earliest", seconds(left)),
             Some(format!("taskd task cancel {0} && taskd task retry {0}", task.id())),
         )
     }

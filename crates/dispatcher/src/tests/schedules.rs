@@ -385,8 +385,8 @@ async fn what_cannot_be_is_refused_and_what_has_no_room_comes_later() {
         spec
     };
     let rows: [(ScheduleSpec, &str); 5] = [
-        (with(&|spec| spec.cron = "* * *".to_owned()), "\"* * *\" is no cron expression"),
-        (with(&|spec| spec.zone = "Mars".to_owned()), "\"Mars\" is no time zone"),
+        (with(&|spec| spec.cron = "* * *".to_owned()), "invalid cron expression \"* * *\""),
+        (with(&|spec| spec.zone = "Mars".to_owned()), "unknown time zone \"Mars\""),
         (
             with(&|spec| spec.task.payload = vec![0; 65]),
             "the payload is 65 bytes, but a schedule allows at most 64",
@@ -396,7 +396,7 @@ async fn what_cannot_be_is_refused_and_what_has_no_room_comes_later() {
             with(&|spec| {
                 spec.task.rules = Some(Box::new(Rules { start_at_ms: Some(1), ..Rules::default() }))
             }),
-            "every tick is a task of its own",
+            "each run is a separate task",
         ),
     ];
     for (spec, expected) in rows {

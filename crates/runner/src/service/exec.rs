@@ -162,7 +162,11 @@ mod tests {
                 "invalid environment variable name",
             ),
             (ExecPolicy::Any, r#"{"argv": ["a\u0000b"]}"#, "NUL"),
-            (ExecPolicy::Any, r#"{"argv": ["a"], "secrets": {"P": "../shadow"}}"#, "begins with a dot"),
+            (
+                ExecPolicy::Any,
+                r#"{"argv": ["a"], "secrets": {"P": "../shadow"}}"#,
+                "must not start with a dot",
+            ),
             (ExecPolicy::Any, r#"{"argv": ["a"], "user": "nobody"}"#, "nobody\""),
             (ExecPolicy::Any, r#"{"argv": ["a"], "umask": 512}"#, "invalid umask 1000"),
         ] {

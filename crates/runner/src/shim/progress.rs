@@ -270,7 +270,7 @@ mod tests {
         let large = "x".repeat(CHECKPOINT_BYTES_MAX + 1);
         let latest = merged(&format!("{{\"checkpoint\": \"old\"}}\n{{\"checkpoint\": \"{large}\"}}\n"));
         assert_eq!(latest.checkpoint.map(Checkpoint::into_bytes), Some(b"old".to_vec()));
-        assert!(latest.progress.message.unwrap().contains("the limit is 4096"));
+        assert!(latest.progress.message.unwrap().contains("maximum 4096"));
         let endless = format!("{}\n{{\"percent\": 7}}\n", "x".repeat(3 * LINE_BYTES_MAX));
         let latest = merged(&endless);
         assert_eq!((latest.count, latest.progress.percent), (2, Some(7)));

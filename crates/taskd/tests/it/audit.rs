@@ -67,7 +67,7 @@ async fn every_node_tells_who_gave_an_order_through_any_of_them() {
     audit(&first, &["--on", "scrub", "--who", "somebody-else"], 0).await;
 
     let timeline = cluster.cli(&["task", "show", &id, "--timeline"]).await.stdout;
-    for event in [format!("by {me} through n1"), format!("cancel asked for  by {me} through n2")] {
+    for event in [format!("by {me} through n1"), format!("cancellation requested  by {me} through n2")] {
         assert!(timeline.contains(&event), "should say {event:?}: {timeline}");
     }
 
@@ -80,7 +80,7 @@ async fn every_node_tells_who_gave_an_order_through_any_of_them() {
     assert_eq!(page["missing"][0]["node"], "n2", "{page:#}");
     cluster.healthy_without("n2", 1).await;
     let ran = run_at(&first, &["audit", "--on", &id]).await;
-    assert!(ran.stderr.contains("entries of n2 are missing: it does not run"), "{ran:?}");
+    assert!(ran.stderr.contains("entries are missing: node n2 is not running"), "{ran:?}");
 }
 
 #[tokio::test]
@@ -104,7 +104,10 @@ async fn who_was_refused_is_recorded_without_what_they_asked_for() {
 
     let page = audit(&address, &["--refused", "--who", "nobody"], 1).await;
     assert_eq!(told(&page), [["user:nobody", "n1", "submit", "refused"]]);
-    assert!(page["entries"][0]["message"].as_str().unwrap().contains("nobody may only look"), "{page:#}");
+    assert!(
+        page["entries"][0]["message"].as_str().unwrap().contains("nobody has read-only access"),
+        "{page:#}"
+    );
     assert!(!page.to_string().contains("hunter2"), "{page:#}");
 }
 
@@ -123,8 +126,8 @@ async fn a_node_that_cannot_write_its_audit_log_is_named_until_it_can() {
         status.starts_with("DEGRADED").then_some(status)
     })
     .await;
-    assert!(status.contains("n2 does not write its audit log: failed to create "), "{status}");
-    assert!(status.contains("on n2: free space"), "{status}");
+    assert!(status.contains("n2 cannot write its audit log: failed to create "), "{status}");
+    assert!(status.contains("on n2: free up space"), "{status}");
 
     fs::remove_file(&directory).unwrap();
     cluster.healthy(2).await;

@@ -40,7 +40,7 @@ async fn a_node_that_cannot_start_says_why() {
         (written(outside), 78, vec!["192.0.2.1", "insecure"]),
         (written(config("n2", &there, "n1")), 69, vec!["another taskd", "--data-dir"]),
         (written(config("n3", &here, "n3")), 69, vec![&here, "--listen", "in use"]),
-        (written(below_file), 69, vec!["data directory", "taskd may write there"]),
+        (written(below_file), 69, vec!["data directory", "is writable by taskd"]),
     ];
     for (path, code, says) in rows {
         let ran = run(&["serve", "--config", path.to_str().unwrap()]).await;
@@ -71,11 +71,11 @@ async fn requests_out_of_bounds(cluster: &Cluster) {
         spec
     };
     let rows: [(TaskSpec, &str); 5] = [
-        (spec(|spec| spec.payload = vec![b'x'; PAYLOAD_BYTES_MAX + 1]), "the limit is 262144"),
+        (spec(|spec| spec.payload = vec![b'x'; PAYLOAD_BYTES_MAX + 1]), "maximum 262144"),
         (spec(|spec| spec.priority = 101), "-100 to 100"),
-        (spec(|spec| spec.kind = "no such kind!".into()), "is not a kind"),
-        (spec(|spec| spec.retries.max = u32::MAX), "the limit is 1000"),
-        (spec(|spec| spec.run_timeout_ms = Some(0)), "leave it out"),
+        (spec(|spec| spec.kind = "no such kind!".into()), "invalid task kind"),
+        (spec(|spec| spec.retries.max = u32::MAX), "maximum 1000"),
+        (spec(|spec| spec.run_timeout_ms = Some(0)), "omit it"),
     ];
     for node in &cluster.nodes {
         let client = Client::connect(node.address.parse().unwrap()).await.unwrap();
@@ -109,7 +109,7 @@ async fn nodes_that_are_not_there(cluster: &Cluster) {
         at(&["cluster", "priority", "n9", "5"]).await.refused(4, &["n9 is not a member", "n1, n2"]);
         at(&["cluster", "handover", "--to", "n9"]).await.refused(4, &["n9 is not a member"]);
         at(&["cluster", "priority", "n1", "101"]).await.refused(2, &["-100 to 100"]);
-        at(&["cluster", "handover", "--to", &leader]).await.refused(1, &["leads already"]);
+        at(&["cluster", "handover", "--to", &leader]).await.refused(1, &["is already the leader"]);
     }
     assert_eq!(cluster.leader(&cluster.nodes[0]).await, (leader, epoch));
 }
@@ -118,7 +118,7 @@ async fn payloads_that_no_service_understands(cluster: &Cluster) {
     for (kind, payload) in [("sleep", "a while"), ("sleep", r#"{"ms": -1}"#)] {
         let ran = cluster.cli(&["task", "submit", "--wait", "--kind", kind, "--payload", payload]).await;
         assert_eq!(ran.code, 125, "{ran:?}");
-        assert!(ran.stderr.contains("failed") && !ran.stderr.contains("cannot be read"), "{ran:?}");
+        assert!(ran.stderr.contains("failed") && !ran.stderr.contains("cannot read"), "{ran:?}");
         assert!(ran.took < Duration::from_secs(4), "there is no output to wait for: {ran:?}");
     }
     let client = Client::connect(cluster.nodes[0].address.parse().unwrap()).await.unwrap();

@@ -108,7 +108,7 @@ async fn all_that_match_are_changed_and_no_more_than_were_counted() {
     assert!(counted.code == 0 && counted.stdout.starts_with("1,500 tasks match"), "{counted:?}");
     let unasked = cluster.cli(&cancel).await;
     let line = format!("taskd task --addr {} {} --yes", cluster.addresses(), cancel[1..].join(" "));
-    unasked.refused(2, &["1,500 tasks", "nothing was done", &line]);
+    unasked.refused(2, &["1,500 tasks", "no changes were made", &line]);
 
     // A number that is no longer true changes nothing.
     let client = client::Client::new(cluster.addresses().parse().unwrap());
@@ -130,9 +130,9 @@ async fn all_that_match_are_changed_and_no_more_than_were_counted() {
     assert_eq!((done.code, &done.json()["done"]), (0, &1_500.into()), "{done:?}");
     assert_eq!(cluster.task(&kept).await["state"], "queued");
     let ran = cluster.cli(&["task", "retry", "--state", "cancelled", "--name", "scrub-1", "--yes"]).await;
-    assert!(ran.code == 0 && ran.stdout.contains("tasks are queued again"), "{ran:?}");
+    assert!(ran.code == 0 && ran.stdout.starts_with("requeued ") && ran.stdout.contains(" tasks"), "{ran:?}");
     let never = cluster.cli(&["task", "retry", "--state", "succeeded", "--yes"]).await;
-    never.refused(2, &["retry is for tasks that ended without success, so none is succeeded"]);
+    never.refused(2, &["retry applies only to tasks that finished unsuccessfully; remove state succeeded"]);
     cluster.cli(&["task", "cancel"]).await.refused(2, &["<ID>"]);
     let log = cluster.cli(&["audit", "-o", "json"]).await.stdout;
     assert!(log.contains("cancel: state queued, name prefix scrub; 1500 tasks"), "{log}");

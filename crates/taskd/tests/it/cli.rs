@@ -16,19 +16,19 @@ const NOBODY: &str = "127.0.0.1:1";
 fn help_is_there_for_every_command() {
     let rows: [(&[&str], &str); 26] = [
         (&["--help"], "Exit codes:"),
-        (&["-h"], "`taskd --help` explains the exit codes"),
+        (&["-h"], "Run `taskd --help` for exit codes"),
         (&["serve", "--help"], "TASKD_<SECTION>__<KEY>"),
         (&["task", "--help"], "With -o json"),
         (&["task", "submit", "--help"], "Examples:"),
         (&["task", "list", "--help"], "timed_out"),
-        (&["task", "show", "--help"], "first 4 or more digits"),
-        (&["task", "why", "--help"], "what would change that"),
+        (&["task", "show", "--help"], "unique prefix of at least 4 digits"),
+        (&["task", "why", "--help"], "how to change it"),
         (&["task", "logs", "--help"], "--follow"),
-        (&["task", "cancel", "--help"], "its processes have ended"),
+        (&["task", "cancel", "--help"], "its processes have exited"),
         (&["task", "wait", "--help"], "--timeout"),
-        (&["task", "retry", "--help"], "with all of its retries"),
+        (&["task", "retry", "--help"], "reset the retry count"),
         (&["cluster", "--help"], "\"health\": \"healthy\"|\"degraded\"|\"no_leader\""),
-        (&["cluster", "status", "--help"], "exit code 3"),
+        (&["cluster", "status", "--help"], "exits with code 3"),
         (&["cluster", "handover", "--help"], "--to"),
         (&["cluster", "switchover", "--help"], "--to"),
         (&["cluster", "priority", "--help"], "<NODE> <N>"),
@@ -38,7 +38,7 @@ fn help_is_there_for_every_command() {
         (&["vip", "move", "--help"], "--to"),
         (&["vip", "drain", "--help"], "taskd vip undrain n1"),
         (&["config", "--help"], "takeover_grace = \"2s\""),
-        (&["config", "-h"], "Example of a file"),
+        (&["config", "-h"], "Example file"),
         (&["config", "apply", "--help"], "--expect"),
         (&["config", "history", "--help"], "--show"),
     ];
@@ -61,24 +61,24 @@ fn bad_input_is_refused_before_anything_is_sent() {
     let big = format!("@{}", big.display());
     let rows: [(&[&str], &str); 19] = [
         (&["cluster", "status", "--addr", "nonsense"], "use HOST:PORT"),
-        (&["cluster", "status", "--addr", "127.0.0.1:99999"], "no usable port"),
+        (&["cluster", "status", "--addr", "127.0.0.1:99999"], "has an invalid port"),
         (&["cluster", "status", "--addr", "127.0.0.1:1,"], "use HOST:PORT"),
         (&["cluster", "status", "-o", "xml"], "table, json"),
         (&["cluster", "priority", "n1", "high"], "invalid digit"),
-        (&["cluster", "priority", "N_1", "3"], "is not a node id"),
-        (&["cluster", "handover", "--to", "-"], "is not a node id"),
-        (&["task", "list", "--state", "done"], "\"done\" is not a task state: use one of scheduled"),
+        (&["cluster", "priority", "N_1", "3"], "invalid node ID"),
+        (&["cluster", "handover", "--to", "-"], "invalid node ID"),
+        (&["task", "list", "--state", "done"], "invalid task state \"done\": expected one of scheduled"),
         (&["task", "list", "--limit", "0"], "1..=10000"),
         (&["task", "show", "xyz"], "32 hexadecimal digits"),
         (&["task", "wait"], "<ID>"),
         (&["task", "submit"], "put it after --"),
         (&["task", "submit", "--priority", "101", "--", "x"], "-100..=100"),
         (&["task", "submit", "--retries", "1001", "--", "x"], "0..=1000"),
-        (&["task", "submit", "--run-timeout", "0s", "--", "x"], "leave it out"),
-        (&["task", "submit", "--label", "zone", "--", "x"], "use KEY=VALUE"),
-        (&["task", "submit", "--kind", "noop", "--payload", &big], "262145 bytes, the limit is 262144"),
+        (&["task", "submit", "--run-timeout", "0s", "--", "x"], "omit it"),
+        (&["task", "submit", "--label", "zone", "--", "x"], "expected KEY=VALUE"),
+        (&["task", "submit", "--kind", "noop", "--payload", &big], "262145 bytes, maximum 262144"),
         (&["task", "submit", "--kind", "sleep", "--payload", "@/nowhere"], "/nowhere"),
-        (&["task", "submit", "--wait", "-o", "json", "--", "x"], "no JSON form"),
+        (&["task", "submit", "--wait", "-o", "json", "--", "x"], "cannot be combined with -o json"),
     ];
     for (args, text) in rows {
         let (code, stdout, stderr) = run(args);
@@ -124,7 +124,7 @@ fn something_else_there() {
         });
         let (code, stdout, stderr) = run(&["cluster", "status", "--addr", &address]);
         assert_eq!((code, stdout.as_str()), (5, ""), "{stderr}");
-        assert!(stderr.contains(&format!("what listens at {address} is not taskd")), "{stderr}");
+        assert!(stderr.contains(&format!("the server at {address} is not a taskd node")), "{stderr}");
     });
 }
 
@@ -137,7 +137,7 @@ fn the_configuration_is_judged_before_anything_starts() {
     let given = ["--node-id", "n1", "--coordination", "zk1:2181"];
     let rows: [(&[&str], &str); 5] = [
         (&["--config", file, given[0], given[1]], "exec.alow"),
-        (&["--config", "/nowhere.toml"], "there is no file /nowhere.toml"),
+        (&["--config", "/nowhere.toml"], "file /nowhere.toml not found"),
         (&["--node-id", "n1"], "coordination.hosts: not set"),
         (&[given[0], given[1], given[2], given[3], "--listen", "0.0.0.0:1"], "node.insecure = true"),
         (&["--node-id", "n1", "--coordination", "zk1:x"], "(from the flag --coordination)"),
@@ -196,7 +196,7 @@ fn submitting_prints_the_id_alone_and_other_commands_find_it() {
     let (code, stdout, _) = node.run(&["task", "logs", &id]);
     assert_eq!((code, stdout.as_str()), (0, "ran exit 0\n"));
     let (code, stdout, _) = node.run(&["task", "why", &id]);
-    assert_eq!((code, stdout), (0, format!("succeeded: n1 runs it\nto change it: taskd task cancel {id}\n")));
+    assert_eq!((code, stdout), (0, format!("succeeded: n1 runs it\nhint: taskd task cancel {id}\n")));
     let (code, stdout, _) = node.run(&["task", "cancel", &id]);
     assert_eq!((code, stdout), (0, format!("{id}  cancelling\n")));
     let (code, stdout, stderr) = node.run(&["task", "retry", &id]);
@@ -228,7 +228,7 @@ fn waiting_ends_as_the_task_did() {
     assert!(code == 1 && stdout.contains(&format!("{bad}  failed  exit 1")), "{stdout}");
     let running = node.submit(&["hang"]);
     let (code, _, stderr) = node.run(&["task", "wait", "--timeout", "100ms", &running]);
-    assert_eq!((code, stderr.as_str()), (1, "taskd: 1 of 1 tasks have not ended\n"));
+    assert_eq!((code, stderr.as_str()), (1, "taskd: timed out: 1 of 1 tasks have not finished\n"));
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn ctrl_c_leaves_the_task_alone_and_says_so() {
     let done = waiting.wait_with_output().unwrap();
     let stderr = String::from_utf8(done.stderr).unwrap();
     assert_eq!(done.status.code(), Some(130), "{stderr}");
-    assert!(stderr.contains("goes on; to end it: taskd task cancel"), "{stderr}");
+    assert!(stderr.contains("is still active\nhint: to cancel it, run taskd task cancel"), "{stderr}");
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn the_cluster_in_one_sentence_and_a_table() {
     assert_eq!(code, 3, "degraded is not healthy");
     assert_eq!(lines[0], "DEGRADED: n1 leads (epoch 3), 1 member; but n2 is unreachable");
     let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert_eq!(lines[1..4], ["what to do: look at n2", "note: n2 has joined again 3 times", ""]);
+    assert_eq!(lines[1..4], ["hint: look at n2", "note: n2 has joined again 3 times", ""]);
     assert_eq!(words(lines[4]), "# SEQUENCE NODE ADDRESS ROLE PHASE PRIORITY SLOTS LEASE VERSION NOTE");
     assert_eq!(words(lines[5]), "1 7 n1 127.0.0.1:10601 leader running -5 1/4 1.5s 0.2.0");
     for text in ["connected for 1m01s (zk1:2181/taskd)", "session timeout  4.0s", "2.0 KiB live", "1 running"]
@@ -283,9 +283,9 @@ fn the_cluster_in_one_sentence_and_a_table() {
     assert_eq!((code, status["health"].as_str()), (3, Some("degraded")));
 
     let (code, stdout, _) = node.run(&["cluster", "switchover", "--to", "n2"]);
-    assert_eq!((code, stdout.as_str()), (0, "n2 leads\n"));
+    assert_eq!((code, stdout.as_str()), (0, "n2 is the leader\n"));
     assert_eq!(node.run(&["cluster", "handover"]).0, 1);
-    assert_eq!(node.run(&["cluster", "priority", "n1", "-5"]).1, "n1 has priority -5\n");
+    assert_eq!(node.run(&["cluster", "priority", "n1", "-5"]).1, "set the priority of n1 to -5\n");
     let (code, _, stderr) = node.run(&["cluster", "priority", "n9", "5"]);
     assert_eq!((code, stderr.as_str()), (4, "taskd: there is no node n9\n"));
 }

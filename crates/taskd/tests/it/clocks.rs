@@ -64,7 +64,7 @@ async fn a_node_whose_clock_is_wrong_leads_only_if_no_other_can() {
     assert!(status["remedy"].as_str().unwrap().contains("chronyc"), "{status:#}");
     assert!(off_ms(&status, "n1").unwrap().abs_diff(HOUR_MS) < 10_000, "{status:#}");
     let refused = clocks.0.cli(&["cluster", "handover", "--to", "n1"]).await;
-    assert!(refused.code != 0 && refused.stderr.contains("its clock is off"), "{refused:?}");
+    assert!(refused.code != 0 && refused.stderr.contains("its clock is skewed"), "{refused:?}");
 
     for id in ["n2", "n3"] {
         clocks.0.node_mut(id).stop().await;
@@ -89,10 +89,10 @@ async fn a_leader_whose_clock_jumps_is_replaced_and_its_schedules_can_be_resumed
             status["schedules_ahead"]["count"] == 1 && off_ms(status, &leader).is_none()
         })
         .await;
-    assert!(summary(&status).contains("schedule beat waits until"), "{status:#}");
+    assert!(summary(&status).contains("schedule beat is suspended until"), "{status:#}");
     assert_eq!(status["remedy"], "taskd schedule resume beat");
     let shown = clocks.schedule(&["show", "beat"]).await;
-    assert!(shown["trouble"].as_str().unwrap().contains("a node led whose clock was ahead"), "{shown:#}");
+    assert!(shown["trouble"].as_str().unwrap().contains("a former leader's clock was ahead"), "{shown:#}");
 
     let resumed = clocks.schedule(&["resume", "beat"]).await;
     assert_eq!((&resumed["changed"], &resumed["schedule"]["trouble"]), (&true.into(), &Value::Null));
@@ -114,7 +114,7 @@ async fn where_all_clocks_are_off_alike_the_services_is_named_and_somebody_leads
             told && status["leader"]["serving"] == true
         })
         .await;
-    assert!(summary(&status).contains("clock is 2 h ahead of those of all nodes"), "{status:#}");
+    assert!(summary(&status).contains("clock is 2 h ahead of the clocks of all nodes"), "{status:#}");
     let (leader, _) = clocks.0.leader(&clocks.0.nodes[0]).await;
     let other = if leader == "n1" { "n2" } else { "n1" };
     let moved = clocks.0.cli(&["cluster", "handover", "--to", other]).await;

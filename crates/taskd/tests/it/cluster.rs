@@ -162,7 +162,7 @@ async fn one_key_is_one_task(cluster: &Cluster) {
     let first = cluster.submit(&submit).await;
     let again = cluster.cli(&[&["task", "submit"], &submit[..]].concat()).await;
     assert_eq!((again.code, again.stdout.trim()), (0, &*first), "{again:?}");
-    assert!(again.stderr.contains("submitted before"), "{again:?}");
+    assert!(again.stderr.contains("key was already used"), "{again:?}");
 }
 
 async fn lists_and_json(cluster: &Cluster) {
@@ -183,7 +183,7 @@ async fn lists_and_json(cluster: &Cluster) {
     assert!(shown.stdout.contains("a name") && !shown.stdout.contains('\x1b'), "{shown:?}");
     let waited = cluster.cli(&["task", "wait", &id, "-o", "json"]).await;
     assert_eq!((waited.code, &waited.json()[0]["id"]), (0, &id.into()));
-    cluster.cli(&["task", "show", "ffffffffffff"]).await.refused(4, &["there is no task"]);
+    cluster.cli(&["task", "show", "ffffffffffff"]).await.refused(4, &["task ffffffffffff not found"]);
 
     let status = cluster.nodes[1].status().await.unwrap();
     assert_eq!(status["coordination"]["session_timeout_ms"], 2000, "{status:#}");
@@ -218,7 +218,7 @@ async fn leadership_moves_on_request(cluster: &Cluster) {
     let target = cluster.nodes.iter().find(|node| node.id != old).unwrap();
     let asked = std::time::Instant::now();
     let ran = cluster.cli(&["cluster", "handover", "--to", &target.id]).await;
-    assert_eq!((ran.code, ran.stdout), (0, format!("{} leads\n", target.id)), "{}", ran.stderr);
+    assert_eq!((ran.code, ran.stdout), (0, format!("{} is the leader\n", target.id)), "{}", ran.stderr);
     let (new, epoch) = cluster.leader(witness).await;
     assert!(
         new == target.id && epoch > old_epoch,
@@ -232,7 +232,7 @@ async fn leadership_moves_on_request(cluster: &Cluster) {
     let ran = cluster.cli(&["cluster", "priority", &preferred.id, "10"]).await;
     assert_eq!(ran.code, 0, "{ran:?}");
     let ran = cluster.cli(&["cluster", "handover"]).await;
-    assert_eq!((ran.code, ran.stdout), (0, format!("{} leads\n", preferred.id)), "{}", ran.stderr);
+    assert_eq!((ran.code, ran.stdout), (0, format!("{} is the leader\n", preferred.id)), "{}", ran.stderr);
     let status = cluster.healthy(3).await;
     assert_eq!(status["leader"]["node"], *preferred.id);
     assert!(status["members"].as_array().unwrap().iter().any(|m| m["priority"] == 10), "{status:#}");
@@ -262,7 +262,7 @@ async fn a_stopped_leader_passes_its_tasks_on(cluster: &mut Cluster) {
     // The next one had read the log while this one still dispatched.
     let next = cluster.leader(cluster.nodes.iter().find(|node| node.runs()).unwrap()).await.0;
     let log = cluster.node(&next).log();
-    let replayed = log.lines().rfind(|line| line.contains("the task log is replayed"));
+    let replayed = log.lines().rfind(|line| line.contains("task log replayed"));
     assert!(replayed.is_some_and(|line| line.contains("warm=true")), "{next}: {replayed:?}");
     for id in &ids {
         until("the task runs on another node", Duration::from_secs(5), async || {

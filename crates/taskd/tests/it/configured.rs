@@ -97,7 +97,7 @@ async fn a_team_applies_a_file_and_goes_back() {
 
     // What the file lacks goes only if that is said.
     let refused = cluster.config("apply", SECOND, &[]).await;
-    assert!(refused.code == 1 && refused.stderr.contains("would go: nightly, exec"), "{refused:?}");
+    assert!(refused.code == 1 && refused.stderr.contains("would be removed: nightly, exec"), "{refused:?}");
     assert_eq!(cluster.config("apply", SECOND, &["--remove"]).await.code, 0);
     assert_eq!(cluster.state().await, "mine nap weekly sleep 242");
 
@@ -195,8 +195,13 @@ async fn without_a_leader_the_revision_holds_and_the_next_leader_does_the_rest()
     })
     .await;
     let applied = run_at(&n2, &["config", "apply", path.to_str().unwrap()]).await;
-    assert!(applied.code == 0 && applied.stdout.contains("revision 1 holds"), "{applied:?}");
-    assert!(applied.stderr.contains("no node leads: its schedules and quotas follow"), "{applied:?}");
+    assert!(applied.code == 0 && applied.stdout.contains("revision 1 applied"), "{applied:?}");
+    assert!(
+        applied
+            .stderr
+            .contains("the cluster has no leader; schedules and quotas will be applied automatically"),
+        "{applied:?}"
+    );
     cluster.node_mut("n1").spawn();
     until("the leader does the rest", SOON, async || {
         let ran = run_at(&n2, &["schedule", "list"]).await;

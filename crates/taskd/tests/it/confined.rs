@@ -70,7 +70,7 @@ async fn commands_that_name_nobody_run_as_the_configured_user() {
     assert_eq!(output(&cluster, &["--user", "daemon"], WHO).await, shown("daemon"));
     let root = cluster.submit(&["--user", "root", "--", "true"]).await;
     let ended = cluster.reaches(&root, &["failed", "succeeded"]).await;
-    assert!(ended["note"].as_str().unwrap().contains("exec.users does not name it"), "{ended:#}");
+    assert!(ended["note"].as_str().unwrap().contains("the user is not listed in exec.users"), "{ended:#}");
 
     let write = r#"echo x > "$PWD/file"; cat "$PWD/file""#;
     for options in [&[][..], &["--user", "daemon"]] {
@@ -117,10 +117,10 @@ async fn a_node_that_cannot_run_commands_as_its_user_takes_none_and_says_so() {
         assert!(remedy.contains("exec.user"), "{status:#}");
     };
     let mut unknown = prepared(|config| config.set("exec.user", "\"no-such-user\""));
-    unfit(&mut unknown, "user \"no-such-user\" (exec.user): this machine has none of that name").await;
+    unfit(&mut unknown, "user \"no-such-user\" (exec.user): no such user").await;
     let mut ordinary = prepared(|config| config.set("exec.user", "\"daemon\""));
     demote(&mut ordinary, "nobody");
-    unfit(&mut ordinary, "user \"daemon\" (exec.user): taskd does not run as root").await;
+    unfit(&mut ordinary, "user \"daemon\" (exec.user): taskd is not running as root").await;
 
     let mut same = prepared(|config| config.set("exec.user", "\"nobody\""));
     demote(&mut same, "nobody");
@@ -165,7 +165,7 @@ async fn what_a_task_sets_has_no_effect_before_its_user_has_changed() {
     let named = ["--user", "mail", "--cwd", open.to_str().unwrap()];
     fs::write(open.join("file"), "here\n").unwrap();
     assert_eq!(output(&cluster, &named, "cat file").await, "here\n");
-    let says = format!("cannot enter its working directory {}: Permission denied", open.display());
+    let says = format!("cannot change to working directory {}: Permission denied", open.display());
     assert!(ended.to_string().contains(&says), "{ended:#}");
     set_mode(&closed, 0o711);
     assert_eq!(
@@ -373,7 +373,12 @@ async fn a_secret_reaches_its_command_and_nothing_else() {
     let missing = cluster.submit(&[&secret[..], &["--", "true"]].concat()).await;
     let ended = cluster.reaches(&missing, &["failed", "succeeded"]).await;
     let note = ended["note"].as_str().unwrap();
-    for says in ["--secret vault-db (n1: ", secrets.to_str().unwrap(), "has no such file: put it there"] {
+    for says in [
+        "--secret vault-db (n1: ",
+        secrets.to_str().unwrap(),
+        "file not found in",
+        "add it to that directory",
+    ] {
         assert!(note.contains(says), "{note}");
     }
 
@@ -391,7 +396,7 @@ async fn a_secret_reaches_its_command_and_nothing_else() {
     fs::write(secrets.join("shared"), "known").unwrap();
     set_mode(&secrets.join("shared"), 0o644);
     assert_eq!(output(&cluster, &["--secret", "P=shared"], "echo $P").await, "known\n");
-    let warning = "every user of this machine can read these secrets";
+    let warning = "are world-readable";
     cluster.nodes[0].logged(warning, 1, SOON).await;
 
     let kept = cluster.dir.path().join("kept");
@@ -415,7 +420,11 @@ async fn a_secret_reaches_its_command_and_nothing_else() {
     let shown = cluster.cli(&["schedule", "show", "it"]).await;
     assert!(shown.stdout.contains("DB_PASSWORD=vault-db"), "{shown:?}");
 
-    let warnings = cluster.nodes[0].log().lines().filter(|line| line.contains("shared; chmod 600")).count();
+    let warnings = cluster.nodes[0]
+        .log()
+        .lines()
+        .filter(|line| line.contains("shared; restrict them with chmod 600"))
+        .count();
     assert_eq!(warnings, 1, "once");
 
     // While a command has it, and afterwards.
@@ -453,14 +462,14 @@ async fn a_secret_that_cannot_be_used_is_named_with_what_to_do() {
     let id = cluster.submit(&["--secret", "P=vault-db", "--", "true"]).await;
     let ended = cluster.reaches(&id, &["failed", "succeeded"]).await;
     let note = ended["note"].as_str().unwrap();
-    assert!(note.contains("(n1: exec.secrets is not set: name a directory there"), "{note}");
+    assert!(note.contains("(n1: exec.secrets is not set: set it to a directory"), "{note}");
     for (given, says) in
-        [("P=../shadow", "begins with a dot"), ("P=/etc/shadow", "slash"), ("P", "NAME=FILE")]
+        [("P=../shadow", "must not start with a dot"), ("P=/etc/shadow", "slash"), ("P", "NAME=FILE")]
     {
         cluster.cli(&["task", "submit", "--secret", given, "--", "true"]).await.refused(2, &[says]);
     }
     let twice = ["task", "submit", "--secret", "P=f", "--env", "P=x", "--", "true"];
-    cluster.cli(&twice).await.refused(2, &["P is set twice"]);
+    cluster.cli(&twice).await.refused(2, &["P is set to both a value and a secret"]);
     let kind = ["task", "submit", "--kind", "noop", "--secret", "P=f"];
-    cluster.cli(&kind).await.refused(2, &["for the command of kind exec"]);
+    cluster.cli(&kind).await.refused(2, &["applies only to kind exec"]);
 }

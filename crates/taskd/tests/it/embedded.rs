@@ -22,7 +22,7 @@ async fn one_node_is_enough_and_kill_9_costs_no_task() {
     let words = cluster.cli(&["cluster", "status"]).await;
     assert!(words.code == 0 && words.stdout.starts_with("HEALTHY: n1 leads"), "{words:?}");
     assert!(
-        words.stdout.contains("embedded keeper (one machine, not highly available; for more, ZooKeeper)"),
+        words.stdout.contains("embedded keeper (one machine, not highly available; use a ZooKeeper ensemble for high availability)"),
         "{words:?}"
     );
     let status = cluster.nodes[0].status().await.unwrap();
@@ -59,7 +59,7 @@ async fn one_node_is_enough_and_kill_9_costs_no_task() {
     let log = cluster.nodes[0].log();
     assert!(
         log.contains(
-            "coordination: embedded keeper (one machine, not highly available; for more, ZooKeeper)"
+            "coordination: embedded keeper (one machine, not highly available; use a ZooKeeper ensemble for high availability)"
         ),
         "{log}"
     );
@@ -98,7 +98,7 @@ async fn a_failing_disk_ends_the_node_in_time() {
     let log = cluster.nodes[0].log();
     assert_eq!(status.code(), Some(69), "after {took:?}: {log}");
     assert!(
-        log.contains("the node has ended: the embedded keeper failed: the keeper's disk failed"),
+        log.contains("the node failed: the embedded keeper failed: the keeper cannot continue after failing to write its log"),
         "{log}"
     );
 }
@@ -186,7 +186,8 @@ async fn a_keeper_by_itself_serves_nodes_and_keeps_what_they_wrote() {
     let config = NodeConfig::new("n1", &address, &keeper_address, &dir.path().join("n1"));
     let mut node = Node::new(config, dir.path());
     node.spawn();
-    let one_machine = "keeper (one machine, not highly available; for more, ZooKeeper)";
+    let one_machine =
+        "keeper (one machine, not highly available; use a ZooKeeper ensemble for high availability)";
     let words = until("the node says what it is connected to", SOON, async || {
         let ran = crate::support::run_at(&address, &["cluster", "status"]).await;
         (ran.code == 0 && ran.stdout.contains(one_machine)).then_some(ran.stdout)
@@ -202,7 +203,7 @@ async fn a_keeper_by_itself_serves_nodes_and_keeps_what_they_wrote() {
     keeper.ended().await;
     until("the node says what to do", SOON, async || {
         let ran = crate::support::run_at(&address, &["cluster", "status"]).await;
-        format!("{}{}", ran.stdout, ran.stderr).contains("see that the keeper runs at").then_some(())
+        format!("{}{}", ran.stdout, ran.stderr).contains("check that the keeper is running at").then_some(())
     })
     .await;
     let keeper = Keeper::spawn(&data, &keeper_address);
@@ -216,7 +217,7 @@ async fn a_keeper_by_itself_serves_nodes_and_keeps_what_they_wrote() {
     assert!(code == Some(0) && asked.elapsed() < Duration::from_secs(5), "{:?}: {log}", asked.elapsed());
     assert!(log.contains("one machine, not highly available"), "{log}");
     let (code, log) = Keeper::spawn(dir.path(), &keeper_address).ended().await;
-    let hint = format!("use --data-dir {}", data.display());
+    let hint = format!("pass --data-dir {}", data.display());
     assert!(code == Some(69) && log.contains(&hint), "the directory around its data is not its own: {log}");
     let limit = largest_file(&data) / 1024 + 512;
     let keeper = Keeper::spawn_by(&data, &keeper_address, |taskd| with_files_of(limit, &taskd));
@@ -237,7 +238,10 @@ async fn a_keeper_by_itself_serves_nodes_and_keeps_what_they_wrote() {
         ended = keeper.ended() => ended,
     };
     assert_eq!(code, Some(69), "{log}");
-    assert!(log.contains("the keeper has ended: the keeper's disk failed"), "{log}");
+    assert!(
+        log.contains("the keeper failed: the keeper cannot continue after failing to write its log"),
+        "{log}"
+    );
     assert_eq!(node.stop().await.0.code(), Some(0));
 }
 
@@ -253,7 +257,7 @@ async fn a_keeper_that_cannot_start_says_why() {
     };
     start(&dir.path().join("another"), &address, &[])
         .await
-        .refused(69, &["failed to listen on", &address, "choose another --listen"]);
+        .refused(69, &["cannot listen on", &address, "choose another --listen"]);
     start(&data, &other, &[]).await.refused(69, &[data.to_str().unwrap(), "--data-dir"]);
     let file = dir.path().join("file");
     std::fs::write(&file, "").unwrap();

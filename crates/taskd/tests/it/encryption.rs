@@ -265,11 +265,11 @@ async fn a_node_does_not_start_with_a_certificate_that_is_not_its_own() {
     assert_eq!(tried("n1", &n1).await.code, 0);
     tried("n2", &n1)
         .await
-        .refused(78, &["tls.cert", "certificate of node.taskd and n1", "taskd cert node n2"]);
+        .refused(78, &["tls.cert", "was issued for node.taskd and n1", "taskd cert node n2"]);
     let ada = dir.path().join("ada.pem");
     let issued = ca.issue(&Participant::Client("ada".parse().unwrap()), 30, now_ms()).unwrap();
     std::fs::write(&ada, issued.bundle).unwrap();
-    tried("n1", &ada).await.refused(78, &["not the certificate of a node", "taskd cert node"]);
+    tried("n1", &ada).await.refused(78, &["not a node certificate", "taskd cert node"]);
     tried("n1", &dir.path().join("none.pem")).await.refused(78, &["none.pem", "No such file"]);
 }
 

@@ -27,7 +27,7 @@ async fn status(address: &str) -> Said {
     let ran = run_at(address, &["cluster", "status"]).await;
     let mut lines = ran.stdout.lines();
     let raw = lines.next().unwrap_or_default().to_owned();
-    let remedy = lines.next().and_then(|line| line.strip_prefix("what to do: ")).unwrap_or_default();
+    let remedy = lines.next().and_then(|line| line.strip_prefix("hint: ")).unwrap_or_default();
     Said { code: ran.code, summary: mask(&raw), remedy: mask(remedy), raw }
 }
 
@@ -88,28 +88,32 @@ async fn a_node_that_reaches_no_zookeeper_says_what_each_server_does() {
 
     let said = says(&address, "has been joining the cluster for # s").await;
     assert_eq!(said.code, 3, "{said:?}");
-    let servers = format!("{refuses} refuses connections; {silent} takes connections and stays silent");
-    assert!(said.summary.starts_with("NO LEADER known here: n1 "), "{said:?}");
+    let servers = format!("{refuses} refuses connections; {silent} accepts connections but does not respond");
+    assert!(said.summary.starts_with("NO LEADER known to this node: n1 "), "{said:?}");
     assert!(said.summary.contains(&servers), "{said:?}");
+    assert!(said.summary.ends_with("it will keep retrying; the other nodes may have a leader"), "{said:?}");
     assert!(
-        said.summary.ends_with("it goes on trying by itself; the other nodes may have a leader"),
-        "{said:?}"
-    );
-    assert!(
-        said.remedy.starts_with("ask another node: taskd cluster status --addr HOST:PORT; here, "),
+        said.remedy.starts_with("query another node: taskd cluster status --addr HOST:PORT; on this node, "),
         "{said:?}"
     );
     assert!(said.remedy.contains("echo srvr | nc "), "{said:?}");
 
     for read in [&["task", "list"][..], &["task", "show", "abcdef"], &["task", "logs", "abcdef"]] {
         let ran = run_at(&address, read).await;
-        ran.refused(5, &["NO LEADER known here", "only the leader knows the tasks", "taskd cluster status"]);
+        ran.refused(
+            5,
+            &[
+                "NO LEADER known to this node",
+                "tasks cannot be shown until a leader is available",
+                "taskd cluster status",
+            ],
+        );
         assert!(!ran.stderr.contains("queued"), "words for writes: {ran:?}");
         // Two seconds of patience; the rest is this machine's.
         assert!(ran.took < Duration::from_secs(4) + NOISE, "{ran:?}");
     }
     let write = run_at(&address, &["task", "submit", "--submit-timeout", "300ms", "--", "true"]).await;
-    write.refused(5, &["NO LEADER known here", "nothing was queued"]);
+    write.refused(5, &["NO LEADER known to this node", "nothing was queued"]);
 }
 
 #[tokio::test]
@@ -117,18 +121,18 @@ async fn a_boot_and_a_recovery_that_take_their_time_are_named() {
     let mut cluster = Cluster::prepare(2, |config| config.set("election.serve_deadline", LONG)).await;
     cluster.nodes[0].spawn_with_failpoints("hold:runner.boot");
     let address = cluster.nodes[0].address.clone();
-    let said = says(&address, "n1's runner has been booting for # s").await;
+    let said = says(&address, "n1's runner has been starting for # s").await;
     assert_eq!(
         said.summary,
-        "NO LEADER known here: n1's runner has been booting for # s; then it joins the cluster by itself"
+        "NO LEADER known to this node: n1's runner has been starting for # s; it will then join the cluster"
     );
-    assert!(said.code == 3 && said.remedy.starts_with("wait, or look at its log"), "{said:?}");
+    assert!(said.code == 3 && said.remedy.starts_with("wait, or check the node's log"), "{said:?}");
     cluster.nodes[0].kill();
 
     cluster.nodes[0].spawn_with_failpoints("hold:dispatcher.recover");
     let said = says(&address, "has been recovering the task database for # s").await;
     assert!(
-        said.summary.starts_with("NO LEADER: n1 was elected (epoch #), has been recovering the task database for # s, and resigns if it gets no further for # s"),
+        said.summary.starts_with("NO LEADER: n1 was elected (epoch #) and has been recovering the task database for # s; it will resign if it makes no progress for # s"),
         "{said:?}"
     );
     cluster.nodes[1].spawn();
@@ -154,15 +158,16 @@ async fn a_silent_coordination_service_suspends_the_leader_and_then_it_gives_up(
     };
 
     cluster.coordinator().pause();
-    let said = says(&at, "has suspended its work for # s").await;
-    let begins = format!("NO LEADER: {leader} leads (epoch #), but has suspended its work for # s: ");
+    let said = says(&at, "has been suspended for # s").await;
+    let begins = format!("NO LEADER: {leader} is the leader (epoch #) but has been suspended for # s: ");
     assert!(said.code == 3 && said.summary.starts_with(&begins), "{said:?}");
+    assert!(said.summary.contains("it will resign in # s unless it recovers; n"), "{said:?}");
     assert!(
-        said.summary.contains("it goes on if that comes back, and resigns in # s otherwise; n"),
+        said.summary.ends_with(" is the next candidate")
+            || said.summary.contains(" is the next candidate, but "),
         "{said:?}"
     );
-    assert!(said.summary.ends_with(" is next") || said.summary.contains(" is next, but "), "{said:?}");
-    let said = says(&other, "has had no connection to").await;
+    let said = says(&other, "has been disconnected from").await;
     assert!(said.code == 3 && said.summary.starts_with("NO LEADER"), "{said:?}");
     // Nobody is left who believes to lead, and the rows say so.
     let ran = until("the leader was one", SOON, async || {
@@ -170,7 +175,11 @@ async fn a_silent_coordination_service_suspends_the_leader_and_then_it_gives_up(
         ran.stdout.contains("was leader").then_some(ran)
     })
     .await;
-    assert!(ran.stdout.contains("lease gone") && ran.stdout.contains("stays silent"), "{ran:?}");
+    assert!(
+        ran.stdout.contains("lease expired")
+            && ran.stdout.contains("accepts connections but does not respond"),
+        "{ran:?}"
+    );
 
     cluster.coordinator_mut().resume();
     cluster.healthy(3).await;
@@ -183,16 +192,23 @@ async fn a_paused_leader_is_waited_for_and_the_named_one_takes_over() {
     let witness = cluster.nodes.iter().find(|node| node.id != leader).unwrap();
 
     cluster.node(&leader).signal(Signal::SIGSTOP);
-    let said = says(&witness.address, "; in # s at the latest, ").await;
+    let said = says(&witness.address, "; within # s, ").await;
     let heard = Instant::now();
     assert!(
         said.code == 3 && said.summary.starts_with(&format!("NO LEADER: {leader} (epoch #) ")),
         "{said:?}"
     );
-    assert!(said.remedy.starts_with(&format!("wait; then see what became of {leader} at ")), "{said:?}");
-    let next =
-        said.summary.strip_suffix(" takes over").and_then(|text| text.rsplit(' ').next()).unwrap().to_owned();
-    let left = said.raw.split("in ").last().and_then(|text| text.split(' ').next()).unwrap().to_owned();
+    assert!(
+        said.remedy.starts_with(&format!("wait for failover, then investigate {leader} at ")),
+        "{said:?}"
+    );
+    let next = said
+        .summary
+        .strip_suffix(" will take over")
+        .and_then(|text| text.rsplit(' ').next())
+        .unwrap()
+        .to_owned();
+    let left = said.raw.split("; within ").last().and_then(|text| text.split(' ').next()).unwrap().to_owned();
     let left = Duration::from_secs_f64(left.parse().unwrap());
 
     let new = until("another one leads", SOON, async || {
@@ -233,17 +249,17 @@ async fn attempts_of_a_lost_leader_wait_for_their_fence_and_the_status_says_so()
     cluster.node_mut(&leader).kill();
     let witness = cluster.nodes.iter().find(|node| node.id != leader).unwrap();
     let words = if theirs == 1 {
-        format!("1 task of {leader} waits until it has surely ended there; it runs again in # s")
+        format!("1 task on {leader} is waiting for the node's fence to expire; it will be rescheduled in # s")
     } else {
         format!(
-            "{theirs} tasks of {leader} wait until they have surely ended there; the first runs again in # s"
+            "{theirs} tasks on {leader} are waiting for the node's fence to expire; the first will be rescheduled in # s"
         )
     };
     let said = says(&witness.address, &words).await;
     assert!(said.code == 3 && said.summary.starts_with("DEGRADED: n"), "{said:?}");
-    assert!(said.remedy.contains(&format!("start taskd on {leader} again")), "{said:?}");
+    assert!(said.remedy.contains(&format!("start taskd on {leader}")), "{said:?}");
     // They run again, and the node alone is missing.
-    let missing = format!("; but {leader} has been missing for # s");
+    let missing = format!("; {leader} has been missing for # s");
     until("no attempt waits for its fence", SOON, async || {
         status(&witness.address).await.summary.ends_with(&missing).then_some(())
     })

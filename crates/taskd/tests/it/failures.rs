@@ -32,9 +32,9 @@ async fn a_failure_is_named_in_the_log_and_runs_a_command() {
     let submit = async |args: &[&str]| cluster.submit(&[args, &fails].concat()).await;
     let id = submit(&["--name", "nightly", "--retries", "1", "--retry-backoff", "1ms"]).await;
     assert_eq!(grows_to(&general, 1).await, [format!("{id} nightly dead n1 2 ")]);
-    cluster.nodes[0].logged("a task has failed", 1, SOON).await;
+    cluster.nodes[0].logged("task failed", 1, SOON).await;
     let log = cluster.nodes[0].log();
-    let line = log.lines().find(|line| line.contains("a task has failed")).unwrap();
+    let line = log.lines().find(|line| line.contains("task failed")).unwrap();
     for said in [id.as_str(), "nightly", "n1", "dead", "exit 3", "hook="] {
         assert!(line.contains(said), "{said:?} in {line}");
     }
@@ -67,8 +67,8 @@ async fn a_failure_is_named_in_the_log_and_runs_a_command() {
     cluster.submit(&["--batch", batch.to_str().unwrap()]).await;
     assert!(grows_to(&own, 3).await[2].contains(" batched failed "));
     assert_eq!(lines(&general).len(), 1, "{:?}", lines(&general));
-    cluster.nodes[0].logged("a task has failed", 5, SOON).await;
-    assert_eq!(cluster.nodes[0].log().matches("a task has failed").count(), 5);
+    cluster.nodes[0].logged("task failed", 5, SOON).await;
+    assert_eq!(cluster.nodes[0].log().matches("task failed").count(), 5);
 }
 
 #[tokio::test]

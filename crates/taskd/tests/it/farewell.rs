@@ -87,10 +87,6 @@ async fn tasks_stream_on_while_one_node_after_the_other_is_restarted() {
     eprintln!("{} tasks over {STOPS} stops", counts.iter().sum::<usize>());
     assert!(odd.is_empty(), "{odd:#?}");
     for node in &cluster.nodes {
-        assert!(
-            !node.log().contains("the node is lost"),
-            "{} gave a node up that was stopped in order",
-            node.id
-        );
+        assert!(!node.log().contains("node lost"), "{} gave a node up that was stopped in order", node.id);
     }
 }

@@ -88,7 +88,7 @@ async fn a_killed_leader_is_replaced_and_its_tasks_come_back() {
     let witness = cluster.node(&others[0]);
     let words = run_at(&witness.address, &["cluster", "status"]).await;
     assert!(words.code == 3 && words.stdout.starts_with("NO LEADER"), "{words:?}");
-    assert!(words.stdout.contains("takes over"), "{words:?}");
+    assert!(words.stdout.contains("will take over"), "{words:?}");
     let (new, epoch) = cluster.leader(witness).await;
     assert!(new != old && epoch > old_epoch, "{new} (epoch {epoch}) after {old} (epoch {old_epoch})");
     // Session timeout, tick, half a second; the rest is this machine's.

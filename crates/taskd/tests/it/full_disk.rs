@@ -35,7 +35,7 @@ async fn a_node_starts_on_a_full_disk() {
     cluster.nodes[0].stop().await;
     disk.fill().unwrap();
     cluster.nodes[0].spawn();
-    cluster.nodes[0].logged("releasing the space reserved for a start", 1, SOON).await;
+    cluster.nodes[0].logged("releasing the space reserved for startup", 1, SOON).await;
     let serves = async || (cluster.cli(&["task", "show", &id]).await.code == 0).then_some(());
     until("the node serves requests", SOON, serves).await;
 }

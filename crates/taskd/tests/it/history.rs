@@ -85,11 +85,11 @@ async fn thousands_of_tasks_are_listed_page_by_page() {
     for nothing in [["--node", "n9"], ["--until", "1h"], ["--ended-until", "1h"], ["--schedule", "nightly"]] {
         assert_eq!(names(&list(&cluster, &nothing).await), [""; 0], "{nothing:?}");
     }
-    cluster.cli(&["task", "list", "--after", "behind"]).await.refused(2, &["\"behind\" is no cursor"]);
+    cluster.cli(&["task", "list", "--after", "behind"]).await.refused(2, &["invalid cursor \"behind\""]);
     cluster
         .cli(&["task", "list", "--since", "yesterday"])
         .await
-        .refused(2, &["no time: use 2026-12-01T03:00:00Z"]);
+        .refused(2, &["expected a timestamp such as 2026-12-01T03:00:00Z"]);
     let text = cluster.cli(&["task", "list", "--limit", "2"]).await;
     assert!(text.stderr.contains("2 of 2504 tasks") && text.stderr.contains("--after s"), "{text:?}");
 }
@@ -150,7 +150,7 @@ async fn a_timeline_tells_what_happened_in_order() {
     assert_eq!(known, expected, "{events:#?}");
     let text = cluster.cli(&["task", "show", &slow, "--timeline"]).await;
     assert!(
-        text.stdout.contains("cancelled; it went on after that") && text.stdout.contains("now: running"),
+        text.stdout.contains("cancelled; requeued later") && text.stdout.contains("current state: running"),
         "{text:?}"
     );
 
@@ -180,7 +180,7 @@ async fn finished_tasks_are_forgotten_by_the_rules_and_their_keys_by_another() {
         (list(&cluster, &[]).await["total"].as_u64().unwrap() <= 20).then_some(())
     })
     .await;
-    cluster.cli(&["task", "show", &first]).await.refused(4, &["there is no task"]);
+    cluster.cli(&["task", "show", &first]).await.refused(4, &["purged", "tasks.retention_*"]);
     let again = cluster.cli(&[&["task", "submit", "-o", "json"], &keyed[..]].concat()).await.json();
     assert_eq!((&again["id"], &again["existing"]), (&first.clone().into(), &true.into()), "{again}");
     // And so for the leader after this one.
@@ -239,7 +239,7 @@ async fn failures_and_last_runs_outlive_successes_and_output_goes_with_its_task(
     assert_eq!(ids, runs[..2], "{shown:#}");
     assert_eq!((&listed[0]["state"], &listed[0]["detail"]), (&"failed".into(), &"exit 4".into()));
     let text = cluster.cli(&["schedule", "show", "monthly"]).await.stdout;
-    assert!(text.contains("RUN OF") && text.contains("exit 4") && text.contains(&runs[0][..8]), "{text}");
+    assert!(text.contains("SCHEDULED") && text.contains("exit 4") && text.contains(&runs[0][..8]), "{text}");
 }
 
 /// By what they take of the coordination service, and by age.
@@ -263,7 +263,7 @@ async fn finished_tasks_are_bounded_in_bytes_and_in_age() {
             (total <= if key.ends_with("age") { 1 } else { 17 }).then_some(total)
         })
         .await;
-        cluster.cli(&["task", "show", &ids[0]]).await.refused(4, &["there is no task"]);
+        cluster.cli(&["task", "show", &ids[0]]).await.refused(4, &["purged", "tasks.retention_*"]);
         assert_eq!(cluster.task(&open).await["state"], "scheduled");
         if key.ends_with("bytes") {
             assert!(total >= 10, "64 KiB hold fifteen of 4 KiB: {total}");

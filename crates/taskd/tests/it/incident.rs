@@ -43,8 +43,8 @@ const WEDGED: i32 = 70;
 
 /// What the node logs when its recovery has read the log, where a failpoints makes it hang, and when its boot fails.
 const HANGS: &str = "task log open";
-const BOOT_FAILED: &str = "the dispatcher could not recover epoch=";
-const RESIGNS: &str = "this node resigns";
+const BOOT_FAILED: &str = "dispatcher recovery failed epoch=";
+const RESIGNS: &str = "resigning leadership";
 
 /// How far the recovery gets, in bytes that ZooKeeper sends on its data session.
 const CONNECTING: u64 = 0;
@@ -52,28 +52,28 @@ const CONNECTING: u64 = 0;
 /// The session is there with the answers to the connect request and to the client's first ping (41 and 20 bytes).
 const READING: u64 = 60;
 
-/// Parts of log lines that tell the story, in the words of the seed's log.
+/// Parts of log lines that tell the story.
 const STORY: [&str; 22] = [
     "state change",
-    "Joined by creating",
+    "joined the cluster as",
     "leader is",
-    "MEMBER IDX",
+    "this node is member",
     "role change",
     "registered as",
-    "withdrawn as",
+    "withdrew as",
     "session",
     "lease",
     "data session",
     "task log",
-    "could not recover",
-    "cannot go on",
+    "recovery failed",
+    "cannot continue",
     "stopping",
-    "missed its deadline",
+    "missed its shutdown deadline",
     "runner",
     "left the cluster",
     "blocked",
-    "wedged",
-    "ending the process",
+    "is hung",
+    "terminating the process",
     "has ended",
     "removed",
 ];
@@ -272,7 +272,7 @@ impl Incident {
             self.leads_within(witness, BOUND, Instant::now(), suits).await
         };
         let (ran, opened_twice, leader) = tokio::join!(submitted, opened_twice, recovery);
-        opened_twice.refused(69, &["is in use by another taskd"]);
+        opened_twice.refused(69, &["is locked by another taskd"]);
         assert_eq!((ran.code, ran.stdout.as_str()), (0, "done\n"), "submitted meanwhile: {ran:?}");
         if self.session(&victim).await != session {
             eprintln!("{victim} has lost its session, unlike the seed's: {leader} leads");

@@ -48,7 +48,7 @@ async fn unfit(cluster: &Cluster, node: &str, why: &str) {
                 status = asked.status().await.unwrap_or_default();
                 let summary = status["summary"].as_str().unwrap_or_default();
                 if summary.starts_with("DEGRADED")
-                    && summary.contains(&format!("{node} takes no tasks"))
+                    && summary.contains(&format!("{node} is not accepting tasks"))
                     && summary.contains(why)
                 {
                     return;
@@ -79,7 +79,7 @@ async fn a_full_disk_costs_no_task_anything() {
     let id = cluster.submit(&["--require", "node=n2", "--", "true"]).await;
     let why = cluster.cli(&["task", "why", &id]).await;
     assert!(
-        why.stdout.contains("n2 cannot write below") && why.stdout.contains("df -h"),
+        why.stdout.contains("n2 cannot write to") && why.stdout.contains("df -h"),
         "it should name the disk: {why:?}"
     );
     disk.free().unwrap();
@@ -117,7 +117,7 @@ async fn a_thousand_tasks_succeed_beside_a_full_disk_and_a_clock_that_is_an_hour
     assert_eq!(states, BTreeMap::from([("succeeded".to_owned(), MANY_TASKS)]));
 
     // In the first lines: what is the matter, and what to do.
-    let says = ["n2 takes no tasks", "No space left on device", "n3's clock is 60 min ahead of"];
+    let says = ["n2 is not accepting tasks", "No space left on device", "n3's clock is 60 min ahead of"];
     for asked in &cluster.nodes {
         let mut told = String::new();
         let said = tokio::time::timeout(SOON, async {
@@ -243,6 +243,6 @@ async fn orderly_restarts_do_not_use_up_the_retries_of_a_long_task() {
     fs::write(end, "").unwrap();
     let task = cluster.reaches(&id, &["succeeded", "dead", "lost", "failed"]).await;
     assert_eq!(task["state"], "succeeded", "{task:#}");
-    let told = task["attempts"].to_string().matches("it does not count").count();
+    let told = task["attempts"].to_string().matches("does not count toward the attempt limit").count();
     assert_eq!(told, 4, "{task:#}");
 }

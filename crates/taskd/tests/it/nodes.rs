@@ -38,13 +38,13 @@ async fn a_node_that_died_is_missed_until_it_is_back_or_forgotten() {
     assert!(cluster.node_mut(&stopped).stop().await.0.success());
     cluster.healthy(2).await;
     let (_, text) = status(&cluster, &leader).await;
-    assert!(text.contains(&format!("{stopped} was stopped in order")), "{text}");
+    assert!(text.contains(&format!("{stopped} was stopped gracefully")), "{text}");
 
     cluster.node_mut(&lost).kill();
     missed(&cluster, &leader).await;
     let forget = async |node: &str| run_at(&cluster.node(&leader).address, &["node", "forget", node]).await;
     forget(&leader).await.refused(1, &["is a member of the cluster: stop it first"]);
-    forget("n9").await.refused(4, &["no node n9 is missing", &lost]);
+    forget("n9").await.refused(4, &["node n9 is not listed as missing", &lost]);
     assert_eq!(forget(&lost).await.code, 0);
     cluster.healthy(1).await;
 }
@@ -100,7 +100,7 @@ async fn a_copy_of_a_live_data_directory_ends_nothing_and_starts_once_the_origin
     let (ended, _) = cluster.nodes[1].ended(SOON).await;
     assert_eq!(ended.code(), Some(69), "its unit tries again");
     let log = cluster.nodes[1].log();
-    assert!(log.contains("is a copy, and the node that it was copied from still runs: n1 at"), "{log}");
+    assert!(log.contains("is a copy of the data directory of a running node (n1 at"), "{log}");
     let task = cluster.task(&running).await;
     assert_eq!((&task["state"], &task["attempt_count"]), (&"running".into(), &1.into()), "{task:#}");
     assert_eq!(cluster.leader(&cluster.nodes[0]).await.1, epoch, "n1 leads on");

@@ -48,7 +48,7 @@ async fn a_drained_node_loses_its_work_at_the_deadline_and_gets_none() {
     let refused = cluster.submit(&["--require", "node=n2", "--", "true"]).await;
     let why = cluster.cli(&["task", "why", &refused]).await;
     assert!(
-        why.stdout.contains("n2, the only node that could run it, is drained")
+        why.stdout.contains("n2, the only eligible node, was drained")
             && why.stdout.contains("new disks")
             && why.stdout.contains("taskd node undrain n2"),
         "{why:?}"
@@ -105,7 +105,7 @@ async fn a_paused_cluster_keeps_what_it_is_given() {
     assert_eq!(cluster.cli(&["cluster", "handover"]).await.code, 0);
     let why = cluster.cli(&["task", "why", &waiting]).await;
     assert!(
-        why.stdout.contains("the cluster is paused")
+        why.stdout.contains("the cluster was paused")
             && why.stdout.contains("storage maintenance")
             && why.stdout.contains("taskd cluster resume"),
         "{why:?}"
@@ -146,7 +146,7 @@ async fn quotas_limit_a_kind_by_number_and_by_bytes() {
     }
     let why = cluster.cli(&["task", "why", &waiting[0]]).await;
     assert!(
-        why.stdout.contains("2 tasks of kind \"exec\" run, and its quota is 2")
+        why.stdout.contains("quota reached: 2 tasks of kind \"exec\" are running (limit 2)")
             && why.stdout.contains("taskd quota set exec --running N"),
         "{why:?}"
     );
@@ -244,10 +244,10 @@ async fn tasks_are_placed_by_labels_spread_and_slots() {
     }
     let nowhere = cluster.submit(&["--require", "disk=nvme", "--", "true"]).await;
     let why = cluster.cli(&["task", "why", &nowhere]).await;
-    assert!(why.stdout.contains("carries disk=nvme") && why.stdout.contains("taskd node list"), "{why:?}");
+    assert!(why.stdout.contains("matches disk=nvme") && why.stdout.contains("taskd node list"), "{why:?}");
     let huge = cluster.submit(&["--slots", "3", "--", "true"]).await;
     let why = cluster.cli(&["task", "why", &huge]).await;
-    assert!(why.stdout.contains("3 slots of one node") && why.stdout.contains("more than 2"), "{why:?}");
+    assert!(why.stdout.contains("3 slots on one node") && why.stdout.contains("more than 2"), "{why:?}");
 
     // Three of a group on three nodes; each takes a node's both slots, and a fourth waits for one.
     let mut copies = Vec::new();
@@ -260,7 +260,7 @@ async fn tasks_are_placed_by_labels_spread_and_slots() {
     assert_eq!(nodes.len(), 3, "{nodes:?}");
     let fourth = cluster.submit(&["--slots", "2", "--", "true"]).await;
     let why = cluster.cli(&["task", "why", &fourth]).await;
-    assert!(why.stdout.contains("slots that could run it are busy"), "{why:?}");
+    assert!(why.stdout.contains("slots on eligible nodes are busy"), "{why:?}");
     for id in &copies {
         assert_eq!(cluster.cli(&["task", "cancel", id]).await.code, 0);
         cluster.reaches(id, &["cancelled"]).await;
@@ -296,7 +296,7 @@ async fn a_full_log_refuses_new_tasks_and_ends_those_that_it_has() {
         None
     })
     .await;
-    assert!(refused.stderr.contains("the task log's budget is used up"), "{refused:?}");
+    assert!(refused.stderr.contains("the task log budget is exhausted"), "{refused:?}");
     let status = cluster.cli(&["cluster", "status"]).await;
     assert!(
         status.stdout.contains("of its budget") && status.stdout.contains("tasks.log_bytes_budget"),

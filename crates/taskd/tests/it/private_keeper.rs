@@ -103,8 +103,8 @@ async fn only_root_and_its_own_user_get_a_byte() {
         let mntr = answer(command(&here, 0), "127.0.0.1", "mntr", 1 << 16);
         assert!(mntr.contains("zk_num_alive_connections\t1\n"), "{mntr}");
         let log = keeper.killed().await;
-        assert!(log.contains(&format!("user={NOBODY}")) && log.contains("refused a connection"), "{log}");
-        assert!(!log.contains("every user of this machine"), "{log}");
+        assert!(log.contains(&format!("user={NOBODY}")) && log.contains("rejected a connection"), "{log}");
+        assert!(!log.contains("any local user"), "{log}");
     }
 }
 

@@ -58,7 +58,7 @@ async fn a_quota_that_is_used_up_is_named_and_the_term_goes_on() {
     set_quota(&operator, 1_000).await;
     let status = until("the quota is named", SOON, async || {
         let status = cluster.nodes[0].status().await?;
-        status["summary"].as_str()?.contains("since a quota is used up").then_some(status)
+        status["summary"].as_str()?.contains("because a quota is exceeded").then_some(status)
     })
     .await;
     assert_eq!(status["health"], "degraded", "{status:#}");
@@ -69,7 +69,7 @@ async fn a_quota_that_is_used_up_is_named_and_the_term_goes_on() {
     assert_eq!(status["log"]["limit"], "quota_exceeded");
 
     let refused = cluster.cli(&["task", "submit", "--", "true"]).await;
-    refused.refused(refused.code, &["a quota is used up", "nothing was done"]);
+    refused.refused(refused.code, &["a quota is exceeded", "nothing was changed"]);
     assert!(refused.code != 0 && refused.took < Duration::from_secs(10), "{refused:?}");
     let listed = cluster.cli(&["task", "list"]).await;
     assert!(listed.code == 0 && listed.took < Duration::from_secs(10), "{listed:?}");
@@ -98,7 +98,8 @@ async fn a_quota_that_is_used_up_is_named_and_the_term_goes_on() {
     until("the other one says why it does not lead", SOON, async || {
         let status = cluster.node(other).status().await?;
         let summary = status["summary"].as_str()?;
-        (summary.starts_with("NO LEADER") && summary.contains("quota for it is used up")).then_some(())
+        (summary.starts_with("NO LEADER") && summary.contains("the ZooKeeper quota is exceeded"))
+            .then_some(())
     })
     .await;
     set_quota(&operator, 100 << 20).await;

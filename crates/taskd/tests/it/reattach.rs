@@ -104,7 +104,7 @@ async fn a_planned_restart_leaves_tasks_running() {
         assert!(status.success() && took < Duration::from_secs(5), "{id}: {status} after {took:?}");
         assert!(!cluster.node(id).shims().is_empty(), "{id} has left its task");
         let log = cluster.node(id).log();
-        assert!(log.contains("tasks are left running") && log.contains("extended=true"), "{log}");
+        assert!(log.contains("leaving tasks running") && log.contains("extended=true"), "{log}");
     }
     // Longer than the right to run without an extension, drift included.
     let away = Instant::now();
@@ -199,7 +199,7 @@ async fn nothing_is_left_when_the_end_of_all_of_it_is_asked_for_a_moment_later()
     let (status, _) = cluster.nodes[0].ended(SOON).await;
     assert!(status.success(), "{status}");
     assert_eq!(cluster.nodes[0].shims(), []);
-    assert!(!cluster.nodes[0].log().contains("tasks are left running"), "{}", cluster.nodes[0].log());
+    assert!(!cluster.nodes[0].log().contains("leaving tasks running"), "{}", cluster.nodes[0].log());
 }
 
 /// A drain waits for what runs and takes nothing new; a second signal ends the waiting.

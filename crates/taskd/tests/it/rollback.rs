@@ -123,13 +123,16 @@ async fn a_second_restore_during_the_wait_fails_the_command() {
 
     let restore_again = async {
         until("the rollback is accepted", SOON, async || {
-            node.status().await?["summary"].as_str()?.contains("the loss is accepted").then_some(())
+            node.status().await?["summary"].as_str()?.contains("the data loss was accepted").then_some(())
         })
         .await;
         keeper.restore(backup.path()).await;
     };
     let (ran, ()) = tokio::join!(cluster.cli(&["cluster", "accept-rollback"]), restore_again);
-    assert!(ran.code != 0 && ran.stderr.contains("restored again; repeat the command"), "{ran:?}");
+    assert!(
+        ran.code != 0 && ran.stderr.contains("another rollback was detected; run the command again"),
+        "{ran:?}"
+    );
 }
 
 /// Returns the newest log file of the embedded keeper.

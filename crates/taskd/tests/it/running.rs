@@ -105,7 +105,7 @@ async fn who_says_nothing_for_too_long_is_ended_and_tried_again() {
     }
     assert_eq!(ended["checkpoint"], "here", "for whoever retries it");
     let shown = cluster.cli(&["task", "show", &silent]).await;
-    assert!(shown.stdout.contains("timed out: it said nothing of its progress for 1.5s"), "{shown:?}");
+    assert!(shown.stdout.contains("timed out: no progress reported for 1.5s"), "{shown:?}");
     let ended = cluster.reaches(&speaks, &["succeeded", "timed_out", "failed"]).await;
     assert_eq!(ended["state"], "succeeded", "{ended:#}");
 }
@@ -147,7 +147,7 @@ async fn a_command_gets_what_it_was_promised_and_no_more() {
     let refused = cluster.submit(&["--user", "daemon", "--", "true"]).await;
     let ended = cluster.reaches(&refused, &["failed"]).await;
     let note = ended["note"].as_str().unwrap();
-    assert!(note.contains("exec.users does not name it"), "{note}");
+    assert!(note.contains("the user is not listed in exec.users"), "{note}");
 
     let large = file(&cluster, "large", &"x".repeat(proto::PAYLOAD_BYTES_MAX + 1));
     cluster
@@ -157,7 +157,7 @@ async fn a_command_gets_what_it_was_promised_and_no_more() {
     let no = cluster.cli(&["task", "submit", "--stdin", "/no/such", "--", "cat"]).await;
     no.refused(2, &["--stdin /no/such", "No such file"]);
     let kind = ["task", "submit", "--kind", "noop", "--memory", "1G"];
-    cluster.cli(&kind).await.refused(2, &["for the command of kind exec"]);
+    cluster.cli(&kind).await.refused(2, &["applies only to kind exec"]);
 }
 
 /// A tree that hides as well as it can: other sessions, no environment, deaf to SIGTERM, its parents gone.
@@ -267,7 +267,7 @@ async fn processes_of_another_user_are_named_and_do_not_count_as_gone() {
         || processes_with(&mark).into_iter().find(|(_, line)| line.trim() == sleep).map(|(pid, _)| pid);
     let pid = until("it runs", SOON, async || find()).await;
     assert_eq!(cluster.cli(&["task", "cancel", &id]).await.code, 0);
-    let named = format!("process {pid} (sleep, of user root)");
+    let named = format!("process {pid} (sleep, user root)");
     let why = until("it is named", SOON, async || {
         let why = cluster.cli(&["task", "why", &id]).await.stdout;
         why.contains(&named).then_some(why)
@@ -286,7 +286,7 @@ async fn limits_of_a_whole_task_are_refused_with_the_reason_where_they_cannot_be
     let id = cluster.submit(&["--task-memory-max", "64M", "--", "true"]).await;
     let ended = cluster.reaches(&id, &["failed", "succeeded"]).await;
     let note = ended["note"].as_str().unwrap_or_default();
-    assert!(note.starts_with("no node of the cluster can do --task-memory-max (n1: "), "{ended:#}");
+    assert!(note.starts_with("no node supports --task-memory-max (n1: "), "{ended:#}");
 }
 
 #[tokio::test]
@@ -302,7 +302,7 @@ async fn output_is_bounded_and_what_is_missing_is_said() {
     let ran = cluster.cli(&["task", "logs", &much]).await;
     assert_eq!(ran.code, 0, "{ran:?}");
     assert!(ran.stdout.starts_with("1\n2\n") && ran.stdout.ends_with("the end\n"), "{ran:?}");
-    assert!(ran.stdout.len() <= 4096 && ran.stderr.contains("of older output were dropped here"), "{ran:?}");
+    assert!(ran.stdout.len() <= 4096 && ran.stderr.contains("of older output was discarded"), "{ran:?}");
     for _ in 0..2 {
         output(&cluster, &[], "echo more").await;
     }

@@ -81,30 +81,27 @@ async fn a_schedule_from_its_beginning_to_its_end() {
     let nightly = ["schedule", "add", "nightly", "--cron", "30 3 * * *", "--tz", "Europe/Vilnius"];
     let with = |more: &[&'static str]| [&nightly[..], more].concat();
     let added = cluster.cli(&with(&["--", "echo", "done"])).await;
-    assert!(
-        added.code == 0 && added.stdout.contains("schedule nightly is added; its next tick: "),
-        "{added:?}"
-    );
+    assert!(added.code == 0 && added.stdout.contains("schedule nightly added; next run: "), "{added:?}");
     // The same again is fine; another is not, unless that is meant.
     let same = cluster.cli(&with(&["--", "echo", "done"])).await;
-    assert!(same.code == 0 && same.stdout.contains("is there already, with the same content"), "{same:?}");
+    assert!(same.code == 0 && same.stdout.contains("already exists with the same settings"), "{same:?}");
     let other = cluster.cli(&with(&["--overlap", "forbid", "--", "echo", "done"])).await;
-    other.refused(1, &["there is a schedule nightly already", "--replace"]);
+    other.refused(1, &["schedule nightly already exists with a different definition", "--replace"]);
     let options =
         ["--overlap", "forbid", "--replace", "--retries", "3", "--lock", "tape", "--require", "disk!=ssd"];
     let other = cluster.cli(&with(&[&options[..], &["--", "echo", "done"]].concat())).await;
     assert_eq!(other.code, 0, "{other:?}");
     let mut wrong = with(&["--", "true"]);
     wrong[4] = "30 25 * * *";
-    cluster.cli(&wrong).await.refused(2, &["is no cron expression", "for example"]);
+    cluster.cli(&wrong).await.refused(2, &["invalid cron expression", "for example"]);
     (wrong[4], wrong[6]) = ("30 3 * * *", "Mars");
-    cluster.cli(&wrong).await.refused(2, &["\"Mars\" is no time zone"]);
-    cluster.cli(&["schedule", "show", "weekly"]).await.refused(4, &["there is no schedule weekly"]);
+    cluster.cli(&wrong).await.refused(2, &["unknown time zone \"Mars\""]);
+    cluster.cli(&["schedule", "show", "weekly"]).await.refused(4, &["schedule weekly not found"]);
 
     let shown = cluster.cli(&["schedule", "show", "nightly"]).await.stdout;
-    for expected in ["30 3 * * * in Europe/Vilnius", "echo done", "once (late by more than 1m00s)", "forbid"]
+    for expected in ["30 3 * * * in Europe/Vilnius", "echo done", "once (grace period 1m00s)", "forbid"]
         .into_iter()
-        .chain(["time zones of ", "3, after 1.0s", "tape", "disk!=ssd"])
+        .chain(["tzdata version ", "3, after 1.0s", "tape", "disk!=ssd"])
     {
         assert!(shown.contains(expected), "{expected:?} in {shown}");
     }
@@ -163,7 +160,7 @@ async fn every_node_reports_a_schedule_that_no_node_can_run() {
     let cluster = Cluster::start(2).await;
     let add = ["schedule", "add", "backup", "--cron", "* * * * * *", "--require", "node=old", "--", "true"];
     assert_eq!(cluster.cli(&add).await.code, 0);
-    let names_cause = |text: &Value| text.as_str().is_some_and(|text| text.contains("carries node=old"));
+    let names_cause = |text: &Value| text.as_str().is_some_and(|text| text.contains("matches node=old"));
     for node in &cluster.nodes {
         // The cause has to last for 15 s.
         let status =
@@ -178,7 +175,7 @@ async fn every_node_reports_a_schedule_that_no_node_can_run() {
     }
     for command in [&["schedule", "list"][..], &["schedule", "show", "backup"]] {
         let text = cluster.cli(command).await.stdout;
-        assert!(text.contains("carries node=old") && text.contains("What to do"), "{text}");
+        assert!(text.contains("matches node=old") && text.contains("; hint: "), "{text}");
     }
     schedule(&cluster, &["pause", "backup"]).await;
     cluster.healthy(2).await;

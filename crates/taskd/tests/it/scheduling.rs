@@ -57,7 +57,7 @@ async fn graphs_locks_and_delays_survive_the_leader() {
     let ids = batch(&cluster, &file).await;
     until("the copy runs", SOON, async || lines(&record).contains(&"copy".to_owned()).then_some(())).await;
     let why = cluster.cli(&["task", "why", &ids[0]]).await;
-    assert!(why.stdout.contains(&format!("once task {} succeeds, which is running", ids[1])), "{why:?}");
+    assert!(why.stdout.contains(&format!("until task {} succeeds (currently running)", ids[1])), "{why:?}");
     assert_eq!(cluster.task(&ids[4]).await["state"], "scheduled");
 
     cluster.node_mut(&leader).kill();
@@ -80,7 +80,10 @@ async fn graphs_locks_and_delays_survive_the_leader() {
         assert_eq!(attempts, usize::from(index != 2), "{ended:#}");
     }
     let undo = cluster.task(&ids[2]).await;
-    assert!(undo["note"].as_str().unwrap().contains("fails, and that is succeeded"), "{undo:#}");
+    assert!(
+        undo["note"].as_str().unwrap().contains("succeeded; this task runs only if the dependency fails"),
+        "{undo:#}"
+    );
     let later = cluster.task(&ids[4]).await;
     let began = later["attempts"][0]["assigned_ms"].as_u64().unwrap();
     assert!(began >= submitted + 4_000, "{} ms after the submission", began - submitted);
@@ -103,12 +106,12 @@ async fn what_waits_says_why_and_ends_when_it_has_to() {
 
     let locked = cluster.submit(&["--lock", "disk", "--", "true"]).await;
     let why = cluster.cli(&["task", "why", &locked]).await;
-    assert!(why.stdout.contains(&format!("\"disk\" is locked by task {busy} on node n1")), "{why:?}");
+    assert!(why.stdout.contains(&format!("lock \"disk\" is held by task {busy} on node n1")), "{why:?}");
     let hurried = cluster.submit(&["--queue-timeout", "1s", "--", "true"]).await;
     let ended = cluster.reaches(&hurried, &["timed_out"]).await;
     assert_eq!(
         (&ended["attempt_count"], &ended["note"]),
-        (&0.into(), &"it waited for a slot for 1s, its queue timeout".into())
+        (&0.into(), &"queue timeout exceeded: no slot became available within 1s".into())
     );
 
     // By priority, then in order.
@@ -120,10 +123,10 @@ async fn what_waits_says_why_and_ends_when_it_has_to() {
     let at = humantime_at(Duration::from_secs(3_590));
     let later = cluster.submit(&["--at", &at, "--", "true"]).await;
     let why = cluster.cli(&["task", "why", &later]).await;
-    assert!(why.stdout.starts_with("scheduled: it is to start not before 35"), "{why:?}");
+    assert!(why.stdout.starts_with("scheduled: the task will start in 35"), "{why:?}");
     let behind = cluster.submit(&["--after", &later[..12], "--", "true"]).await;
     let shown = cluster.cli(&["task", "show", &behind]).await;
-    assert!(shown.stdout.contains(&format!("task {later} succeeds, which is awaited")), "{shown:?}");
+    assert!(shown.stdout.contains(&format!("task {later} succeeds (pending)")), "{shown:?}");
     assert_eq!(cluster.cli(&["task", "cancel", &later]).await.code, 0);
     cluster.reaches(&behind, &["cancelled"]).await;
 
@@ -138,11 +141,11 @@ async fn what_waits_says_why_and_ends_when_it_has_to() {
     let ended = cluster.submit(&tries).await;
     assert_eq!(cluster.reaches(&ended, &["failed"]).await["attempt_count"], 1);
     let nobody = ["task", "submit", "--after", "ffffffffffffffffffffffffffffffff", "--", "true"];
-    cluster.cli(&nobody).await.refused(4, &["there is no task"]);
+    cluster.cli(&nobody).await.refused(4, &["ffffffffffffffffffffffffffffffff not found"]);
     let file = cluster.dir.path().join("wrong.jsonl");
     std::fs::write(&file, "{\"kind\": \"noop\"}\n{\"kind\": \"noop\", \"prio\": 3}\n").unwrap();
     let wrong = cluster.cli(&["task", "submit", "--batch", file.to_str().unwrap()]).await;
-    wrong.refused(2, &["line 2", "there is no field `prio`"]);
+    wrong.refused(2, &["line 2", "unknown field `prio`"]);
     let page = cluster.cli(&["task", "list", "-o", "json", "--state", "queued"]).await.json();
     assert_eq!(page["total"], 0, "nothing of it was sent: {page:#}");
 }
@@ -187,7 +190,7 @@ async fn a_graph_that_broke_comes_back_as_a_whole() {
     }
     assert_eq!(lines(&trace), ["copy", "clean", "copy", "check", "report"]);
     let again = cluster.cli(&["task", "retry", "--with-dependents", &ids[0]]).await;
-    again.refused(1, &["no task was cancelled because of it"]);
+    again.refused(1, &["has no cancelled dependents"]);
 }
 
 #[tokio::test]
@@ -234,6 +237,6 @@ async fn a_submission_that_waits_says_why() {
     let waiting =
         ["task", "submit", "--wait", "--require", "disk=nvme", "--queue-timeout", "5s", "--", "true"];
     let ran = cluster.cli(&waiting).await;
-    ran.refused(125, &["waits: ", "disk=nvme"]);
-    assert_eq!(ran.stderr.matches("waits: ").count(), 1, "{ran:?}");
+    ran.refused(125, &["is waiting: ", "disk=nvme"]);
+    assert_eq!(ran.stderr.matches("is waiting: ").count(), 1, "{ran:?}");
 }

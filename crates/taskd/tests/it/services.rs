@@ -131,7 +131,7 @@ async fn what_no_attempt_can_do_is_tried_once_and_the_rest_again() {
     let task = ended(&misspelt).await;
     assert_eq!((task.state, task.attempt_count), (TaskState::Failed, 1), "{task:?}");
     let why = failure(&task);
-    assert!(why.contains("does not fit kind \"work\"") && why.contains("stepz"), "{why}");
+    assert!(why.contains("invalid payload for kind \"work\"") && why.contains("stepz"), "{why}");
     assert_eq!(fixture.worker.runs.load(Ordering::Relaxed), 0);
 
     let refused = fixture.submit(&Order::Refuse).await;

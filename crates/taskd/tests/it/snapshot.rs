@@ -217,5 +217,5 @@ async fn the_log_is_shown_to_people_whether_anybody_leads_or_not() {
     assert_eq!(verified.code, 0, "{verified:?}");
     let nothing =
         run(&["db", "stats", "--coordination", &format!("{}/nowhere", cluster.coordinator().hosts())]).await;
-    nothing.refused(4, &["there is no cluster under", "/nowhere"]);
+    nothing.refused(4, &["no cluster found under", "/nowhere"]);
 }

@@ -49,8 +49,11 @@ async fn a_socket_is_a_way_in_as_long_as_its_node_lives() {
     let (status, _) = other.ended(SOON).await;
     let log = other.log();
     assert_eq!(status.code(), Some(69), "{log}");
-    assert!(log.contains(&format!("{}: a running process answers there", path.display())), "{log}");
-    assert!(log.contains("choose another node.socket"), "{log}");
+    assert!(
+        log.contains(&format!("{}: another process is listening on the socket", path.display())),
+        "{log}"
+    );
+    assert!(log.contains("set node.socket to a different path"), "{log}");
     assert_eq!(run_at(&address, &["cluster", "status"]).await.code, 0);
 
     cluster.nodes[0].kill();
@@ -152,7 +155,7 @@ fn without_an_address_commands_find_the_node_of_their_machine() {
         assert_eq!(node.stop().await.0.code(), Some(0));
         node.environment.clear();
         node.spawn();
-        node.logged("through its Unix socket", 2, SOON).await;
+        node.logged("listening on Unix socket", 2, SOON).await;
         assert_eq!(node.stop().await.0.code(), Some(0));
         assert!(!socket.exists());
     });

@@ -13,7 +13,7 @@ async fn led_by_n1(count: usize, failpoints: &str) -> Cluster {
     })
     .await;
     cluster.nodes[0].spawn_with_failpoints(failpoints);
-    cluster.nodes[0].logged("the task log is replayed", 1, SOON).await;
+    cluster.nodes[0].logged("task log replayed", 1, SOON).await;
     cluster.nodes[1..].iter_mut().for_each(|node| node.spawn());
     cluster
 }
@@ -25,7 +25,7 @@ async fn a_stalled_leader_steps_down_and_a_forwarded_submission_reaches_its_succ
     let args = ["task", "submit", "--kind", "noop", "--wait"];
     let ran = crate::support::run_at(&cluster.addresses_from("n2"), &args).await;
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(cluster.nodes[0].log().contains("this node resigns: its task log did not commit"));
+    assert!(cluster.nodes[0].log().contains("resigning leadership: its task log did not commit"));
     assert_eq!(cluster.healthy(2).await["leader"]["node"], "n2");
 }
 

@@ -113,14 +113,17 @@ async fn a_service_is_applied_moved_drained_and_stopped() {
         .await;
     }
     // Nothing of this machine believes in addresses that are not there.
-    cluster.nodes[0].logged("dry run: would run the hook `/bin/false take iscsi 192.0.2.241`", 1, SOON).await;
-    cluster.nodes[0].logged("dry run: its addresses would be here now", 1, SOON).await;
+    cluster.nodes[0].logged("dry run: would run hook `/bin/false take iscsi 192.0.2.241`", 1, SOON).await;
+    cluster.nodes[0].logged("dry run: would add the addresses", 1, SOON).await;
     assert!(!cluster.nodes[0].log().contains("exited with"), "no hook was run");
     let status = cluster.cli(&["cluster", "status", "-o", "json"]).await;
     assert_eq!(status.code, 0, "a dry run that was asked for is no fault: {status:?}");
     assert!(status.json()["notes"].to_string().contains("DRY RUN on n1, n2 and n3"), "{status:?}");
     let why = cluster.orders(&["vip", "why", "iscsi"]).await;
-    assert!(why.contains("n1 would hold it") && why.contains("the order is n1, then n2"), "{why}");
+    assert!(
+        why.contains("held by n1 in dry-run mode") && why.contains("placement order is n1, then n2"),
+        "{why}"
+    );
 
     // Moves are for the leader, whoever is asked; what has moved stays.
     for node in ["n3", "n1", "n2"] {
@@ -200,13 +203,13 @@ async fn a_configuration_has_revisions_and_one_writer_at_a_time() {
         serde_json::json!({ "revision": 1, "changes": [], "warnings": [] })
     );
     let ran = cluster.cli(&["config", "diff", file]).await;
-    assert_eq!((ran.code, ran.stdout.as_str()), (0, "nothing differs from revision 1\n"));
+    assert_eq!((ran.code, ran.stdout.as_str()), (0, "no changes from revision 1\n"));
     assert_eq!(cluster.apply(&second).await["revision"], 2);
 
     let file = cluster.file("third.toml", &iscsi("enabled = false"));
     let file = file.to_str().unwrap();
     let ran = cluster.cli(&["config", "apply", file, "--expect", "1"]).await;
-    ran.refused(1, &["revision 1 was expected, but 2 holds"]);
+    ran.refused(1, &["expected revision 1, but the current revision is 2"]);
     let history = cluster.cli(&["config", "history", "-o", "json"]).await.json();
     let revisions: Vec<_> =
         history.as_array().unwrap().iter().map(|entry| entry["revision"].as_u64().unwrap()).collect();
@@ -217,17 +220,17 @@ async fn a_configuration_has_revisions_and_one_writer_at_a_time() {
     cluster
         .cli(&["config", "history", "--show", "9"])
         .await
-        .refused(4, &["no revision 9", "taskd config history"]);
+        .refused(4, &["revision 9 not found", "taskd config history"]);
 
     // Fences belong to services: an address does not go from one to another in one step, nor soon after.
     let renamed = first.replace("service.iscsi", "service.block");
     let file = cluster.file("renamed.toml", &renamed);
     let rename = ["config", "apply", file.to_str().unwrap(), "--remove"];
-    cluster.cli(&rename).await.refused(1, &["cannot move from service iscsi to block", "wait"]);
+    cluster.cli(&rename).await.refused(1, &["cannot move 192.0.2.241 from service iscsi to block", "wait"]);
     let file = cluster.file("empty.toml", "");
     let ran = cluster.cli(&["config", "apply", file.to_str().unwrap(), "--remove"]).await;
     assert_eq!(ran.code, 0, "{ran:?}");
-    cluster.cli(&rename).await.refused(1, &["cannot move from service iscsi to block", "wait"]);
+    cluster.cli(&rename).await.refused(1, &["cannot move 192.0.2.241 from service iscsi to block", "wait"]);
     let applied = until("nobody can have the address any more", SOON, async || {
         let ran = cluster.cli(&rename).await;
         (ran.code == 0).then_some(ran)
@@ -240,9 +243,9 @@ async fn a_configuration_has_revisions_and_one_writer_at_a_time() {
     ran.refused(2, &["service.iscsi.takeover_grace", "set takeover_grace to"]);
 
     // What only a node that takes part can do.
-    cluster.cli(&["vip", "list"]).await.refused(1, &["takes no part", "--addr"]);
+    cluster.cli(&["vip", "list"]).await.refused(1, &["virtual IPs are disabled", "--addr"]);
     assert_eq!(cluster.orders(&["vip", "drain", "n7"]).await, "n7 is drained");
-    assert_eq!(cluster.orders(&["vip", "undrain", "n7"]).await, "n7 may hold services again");
+    assert_eq!(cluster.orders(&["vip", "undrain", "n7"]).await, "n7 can hold services again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -259,7 +262,7 @@ async fn sighup_reads_the_facts_again() {
     // It is a fault that people see without looking for it.
     let status = cluster.cli(&["cluster", "status"]).await;
     assert_eq!(status.code, 3, "{status:?}");
-    assert!(status.stdout.contains("service iscsi: DOWN: no node can hold it"), "{status:?}");
+    assert!(status.stdout.contains("service iscsi: DOWN: no eligible node"), "{status:?}");
 
     let good = std::fs::read_to_string(node.config_path()).unwrap();
     let rewritten = |from: &str, to: &str| {
@@ -269,14 +272,19 @@ async fn sighup_reads_the_facts_again() {
     };
     rewritten("[vip]", "[vip]\nprobe_count = 0");
     node.logged(
-        "SIGHUP: nothing is changed, since the configuration cannot be used: vip.probe_count",
+        "SIGHUP: reload failed, keeping the current configuration: invalid configuration: vip.probe_count",
         1,
         SOON,
     )
     .await;
     rewritten("[node]", "[node]\nlabels = { zone = \"a\" }");
     node.logged("SIGHUP: node.labels.zone none → \"a\"", 1, SOON).await;
-    node.logged("for the placing of tasks holds only from the next start on", 1, SOON).await;
+    node.logged(
+        "SIGHUP: restart required to apply: node.labels.zone none → \"a\" (for task placement)",
+        1,
+        SOON,
+    )
+    .await;
     let why = cluster.orders(&["vip", "why", "iscsi"]).await;
     assert!(why.contains("nosuch0"), "{why}");
 
@@ -285,7 +293,7 @@ async fn sighup_reads_the_facts_again() {
         .unwrap();
     node.signal(Signal::SIGHUP);
     node.logged("SIGHUP: vip.interfaces.storage \"nosuch0\" → \"lo\"", 1, SOON).await;
-    node.logged("SIGHUP: node.slots 8 → 9 holds only from the next start on", 1, SOON).await;
+    node.logged("SIGHUP: restart required to apply: node.slots 8 → 9", 1, SOON).await;
     cluster.held_by(&["n1"]).await;
     let status = cluster.cli(&["cluster", "status"]).await;
     assert_eq!(status.code, 0, "{status:?}");
@@ -307,8 +315,10 @@ async fn one_that_takes_no_part_lets_the_leader_answer() {
     let ran = run_at(address, &["vip", "list", "-o", "json"]).await;
     assert_eq!((ran.code, &ran.json()["answered_by"]), (0, &"n1".into()), "{ran:?}");
     let ran = run_at(address, &["vip", "why", "iscsi"]).await;
-    assert!(ran.code == 0 && ran.stdout.contains("n1 would hold it"), "{ran:?}");
-    run_at(address, &["vip", "why", "ftp"]).await.refused(4, &["there is no service ftp; there are iscsi"]);
+    assert!(ran.code == 0 && ran.stdout.contains("held by n1 in dry-run mode"), "{ran:?}");
+    run_at(address, &["vip", "why", "ftp"])
+        .await
+        .refused(4, &["service ftp not found; configured services: iscsi"]);
 }
 
 /// "None is configured" would be taken for an answer.
@@ -325,13 +335,10 @@ async fn a_node_that_has_read_nothing_yet_says_so() {
         let ran = until("it answers", SOON, async || {
             let ran = run_at(&address, command).await;
             // At first nothing listens, and then its virtual IPs are not started yet.
-            ran.stderr.contains("does not know yet").then_some(ran)
+            ran.stderr.contains("has not loaded the virtual IP configuration").then_some(ran)
         })
         .await;
-        ran.refused(
-            5,
-            &["n1 does not know yet which virtual IPs there are", "--addr", "taskd cluster status"],
-        );
+        ran.refused(5, &["n1 has not loaded the virtual IP configuration", "--addr", "taskd cluster status"]);
     }
     node.stop().await;
 }

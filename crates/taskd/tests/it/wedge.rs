@@ -35,8 +35,8 @@ const WEDGED: i32 = 70;
 const STOP_LATE: i32 = 71;
 
 /// What the node logs when it gives its leadership up, and when it ends.
-const GAVE_UP: &str = "this node does not lead before that is over";
-const ENDING: &str = "ending the process";
+const GAVE_UP: &str = "this node cannot be leader until it recovers";
+const ENDING: &str = "terminating the process";
 
 /// Two healthy nodes and `n1`, the leader, with faults switched on.
 async fn led_by_n1(failpoints: &str) -> Cluster {
@@ -92,12 +92,12 @@ async fn lists_n1(cluster: &Cluster) -> Option<bool> {
     Some(status["members"].as_array()?.iter().any(|member| member["node"] == "n1"))
 }
 
-/// The line with which the process ended, checked: `the COMPONENT is wedged: WHAT has blocked a thread for S s in phase
+/// The line with which the process ended, checked: `the COMPONENT is hung: WHAT has blocked a thread for S s in phase
 /// PHASE (entered P s ago)`.
 fn last_words(log: &str, component: &str, what: &str, phase: &str) {
     let ended =
         log.lines().rfind(|line| line.contains(ENDING)).unwrap_or_else(|| panic!("no end in:\n{log}"));
-    let begins = format!("the {component} is wedged: {what} has blocked a thread for ");
+    let begins = format!("the {component} is hung: {what} has blocked a thread for ");
     let (_, rest) = ended.split_once(&begins).unwrap_or_else(|| panic!("should say {begins:?}: {ended}"));
     let (blocked, rest) = rest.split_once(' ').unwrap();
     let (named, rest) = rest.split_once("in phase ").unwrap().1.split_once(" (entered ").unwrap();
@@ -156,7 +156,7 @@ async fn the_runners_loop() {
     let mut cluster = led_by_n1("wedge:runner.run@150").await;
     driven(&cluster).await;
     the_leader_hangs(&mut cluster, true).await;
-    last_words(&cluster.node("n1").log(), "runner", "its loop", "Running");
+    last_words(&cluster.node("n1").log(), "runner", "main loop", "Running");
 }
 
 #[tokio::test]
@@ -164,7 +164,7 @@ async fn the_dispatchers_loop() {
     let mut cluster = led_by_n1("wedge:dispatcher.run@300").await;
     driven(&cluster).await;
     the_leader_hangs(&mut cluster, true).await;
-    last_words(&cluster.node("n1").log(), "dispatcher", "its loop", "Dispatching");
+    last_words(&cluster.node("n1").log(), "dispatcher", "main loop", "Dispatching");
 }
 
 /// Nobody can delete `leader` then, but the lease flag is down.
@@ -173,7 +173,7 @@ async fn the_quorums_loop() {
     let mut cluster = led_by_n1("wedge:quorum.run@400").await;
     driven(&cluster).await;
     the_leader_hangs(&mut cluster, false).await;
-    last_words(&cluster.node("n1").log(), "quorum", "its loop", "Running");
+    last_words(&cluster.node("n1").log(), "quorum", "main loop", "Running");
 }
 
 /// Its addresses go with it, and another node takes them. (That the guard removes those of a daemon that hangs or ends is
@@ -197,7 +197,7 @@ async fn the_virtual_ips_loop() {
     std::fs::write(&file, service).unwrap();
     let applied = cluster.cli(&["config", "apply", file.to_str().unwrap()]).await;
     assert_eq!(applied.code, 0, "{applied:?}");
-    cluster.nodes[0].logged("its addresses would be here now", 1, SOON).await;
+    cluster.nodes[0].logged("would add the addresses", 1, SOON).await;
     let holds = || async {
         let ran = run_at(&cluster.node("n2").address, &["vip", "list", "-o", "json"]).await;
         let page = (ran.code == 0).then(|| ran.json())?;
@@ -221,7 +221,7 @@ async fn the_virtual_ips_loop() {
     }
     let (status, _) = cluster.node_mut("n1").ended(SOON).await;
     assert_eq!(status.code(), Some(WEDGED), "{status}");
-    last_words(&cluster.node("n1").log(), "vip", "its loop", "Serving");
+    last_words(&cluster.node("n1").log(), "vip", "main loop", "Serving");
     let holds = || async {
         let ran = run_at(&cluster.node("n2").address, &["vip", "list", "-o", "json"]).await;
         let page = (ran.code == 0).then(|| ran.json())?;
@@ -245,7 +245,7 @@ async fn the_dispatchers_recovery() {
     assert_eq!(handed.stdout, "n1 leads\n", "{handed:?}");
     cluster.node("n1").logged(GAVE_UP, 1, SOON).await;
     the_leader_hangs(&mut cluster, true).await;
-    last_words(&cluster.node("n1").log(), "dispatcher", "its recovery", "Recovering");
+    last_words(&cluster.node("n1").log(), "dispatcher", "recovery", "Recovering");
 }
 
 #[tokio::test]
@@ -258,8 +258,8 @@ async fn the_boot_of_the_runner_and_of_the_quorum() {
         let (status, took) = cluster.node_mut(id).ended(SOON).await;
         assert_eq!(status.code(), Some(WEDGED), "{id}: {status} after {took:?}");
     }
-    last_words(&cluster.node("n1").log(), "runner", "its boot", "Booting");
-    last_words(&cluster.node("n2").log(), "quorum", "its boot", "Connected");
+    last_words(&cluster.node("n1").log(), "runner", "startup", "Booting");
+    last_words(&cluster.node("n2").log(), "quorum", "startup", "Connected");
     // Nobody waits for them.
     let task = cluster.submit(&["--label", "node=n3", "--", "true"]).await;
     cluster.reaches(&task, &["succeeded"]).await;
@@ -290,22 +290,22 @@ async fn stopped(point: &str, component: &str, what: &str, phase: &str) {
 
 #[tokio::test]
 async fn the_stop_of_the_dispatcher() {
-    stopped("dispatcher.stop", "dispatcher", "its stop", "Draining").await;
+    stopped("dispatcher.stop", "dispatcher", "shutdown", "Draining").await;
 }
 
 #[tokio::test]
 async fn the_stop_of_the_runner() {
-    stopped("runner.stop", "runner", "its stop", "Draining").await;
+    stopped("runner.stop", "runner", "shutdown", "Draining").await;
 }
 
 #[tokio::test]
 async fn the_release_of_the_virtual_ips() {
-    stopped("vip.stop", "vip", "its stop", "Serving").await;
+    stopped("vip.stop", "vip", "shutdown", "Serving").await;
 }
 
 #[tokio::test]
 async fn the_stop_of_the_quorum() {
-    stopped("quorum.stop", "quorum", "its stop", "Running").await;
+    stopped("quorum.stop", "quorum", "shutdown", "Running").await;
 }
 
 /// Tells a node to stop whose component's stop waits for ever, without blocking a thread: how it ended, and its log.
@@ -326,8 +326,9 @@ async fn waits_in_stop(failpoints: &str) -> (Option<i32>, String) {
 async fn a_stop_that_waits_for_ever_is_aborted_and_the_rest_goes_on() {
     for part in ["dispatcher", "runner"] {
         let (code, log) = waits_in_stop(&format!("hold:{part}.stop")).await;
-        let aborted = log.lines().any(|line| line.contains("missed its deadline") && line.contains(part));
-        assert!(code == Some(STOP_LATE) && aborted && !log.contains("is wedged"), "{part}: {code:?}\n{log}");
+        let aborted =
+            log.lines().any(|line| line.contains("missed its shutdown deadline") && line.contains(part));
+        assert!(code == Some(STOP_LATE) && aborted && !log.contains("is hung"), "{part}: {code:?}\n{log}");
     }
 }
 
@@ -336,8 +337,8 @@ async fn a_stop_that_waits_for_ever_is_aborted_and_the_rest_goes_on() {
 async fn an_owner_loop_that_waits_is_noticed() {
     let (code, log) = waits_in_stop("plant:inline-stop;hold:dispatcher.stop").await;
     assert_eq!(code, Some(WEDGED), "{log}");
-    assert!(!log.contains("missed its deadline"), "{log}");
-    assert!(log.contains("the node is wedged in \"stopping"), "{log}");
+    assert!(!log.contains("missed its shutdown deadline"), "{log}");
+    assert!(log.contains("the node is hung in \"stopping"), "{log}");
 }
 
 /// A thread that comes back in time: a warning, and the node leads again.
@@ -348,7 +349,7 @@ async fn a_block_that_ends_costs_the_term_and_nothing_else() {
     cluster.healthy(1).await;
     let (_, before) = cluster.leader(&cluster.nodes[0]).await;
     driven(&cluster).await;
-    cluster.nodes[0].logged("that is over, and the node is ready again", 1, SOON).await;
+    cluster.nodes[0].logged("node recovered and is ready again", 1, SOON).await;
     let n1 = &cluster.nodes[0];
     until("it leads again", SOON, async || {
         let status = n1.status().await?;
@@ -374,7 +375,7 @@ async fn a_stopped_process_is_not_taken_for_a_wedged_one() {
         cluster.healthy(1).await;
     }
     let log = cluster.nodes[0].log();
-    assert!(!log.contains("is wedged"), "{log}");
+    assert!(!log.contains("is hung"), "{log}");
     let (status, took) = cluster.nodes[0].stop().await;
     assert!(status.success(), "{status} after {took:?}");
 }
@@ -427,7 +428,7 @@ async fn start(config: Config, blocks: Blocks, on_hang: Tell) -> NodeHandle {
 /// Embedders get the same: a task service of theirs that blocks is named, as work or as the loop that it is called on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn an_embedders_service() {
-    for (in_prepare, expected) in [(true, "its loop"), (false, "the work of an attempt")] {
+    for (in_prepare, expected) in [(true, "main loop"), (false, "attempt execution")] {
         let dir = tempfile::tempdir().unwrap();
         let (release, released) = mpsc::channel();
         let (tell, told) = mpsc::channel();

@@ -35,14 +35,14 @@ async fn what_is_typed_means_what_it_says() {
 
     let started = cluster.cli(&["task", "submit", "--at", "2020-02-29 05:00:00+02:00", "--", "true"]).await;
     assert_eq!(started.code, 0, "{started:?}");
-    assert!(started.stderr.contains("--at was") && started.stderr.contains("ago"), "{started:?}");
+    assert!(started.stderr.contains("--at is in the past") && started.stderr.contains("ago"), "{started:?}");
     let task = cluster.reaches(started.stdout.trim(), &["succeeded"]).await;
     assert_eq!(task["spec"]["rules"]["start_at_ms"], 1_582_945_200_000_u64);
 
     // For a script that sets quotas before the nodes come that have the kind.
     let quota = cluster.cli(&["quota", "set", "exce", "--running", "3"]).await;
     assert_eq!(quota.code, 0, "{quota:?}");
-    assert!(quota.stderr.contains("no node runs the kind \"exce\"; there are: exec"), "{quota:?}");
+    assert!(quota.stderr.contains("no node supports task kind \"exce\"; available kinds: exec"), "{quota:?}");
 }
 
 #[tokio::test]
@@ -68,7 +68,7 @@ async fn output_that_a_full_disk_cut_says_so() {
     let cluster = cluster.started().await;
     let ran = script(&cluster, &[], "head -c 3000000 /dev/zero | tr '\\0' x; echo END").await;
     assert!(!ran.stdout.ends_with("END\n"), "the disk was to be too small");
-    assert!(ran.stderr.contains("the node's disk did not take the rest"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("output truncated: the node could not write the last"), "{}", ran.stderr);
 }
 
 #[tokio::test]
@@ -100,12 +100,14 @@ async fn the_file_of_a_node_is_known_where_the_cluster_s_is_expected() {
     let path = node.config_path().to_str().unwrap();
     let checked = run(&["config", "check", path]).await;
     assert_eq!(checked.code, 0, "{checked:?}");
-    assert!(checked.stdout.contains("fine: a node's own file"), "{checked:?}");
-    run(&["config", "apply", path]).await.refused(2, &["is a node's own file", "taskd serve --config"]);
+    assert!(checked.stdout.contains("valid node configuration file"), "{checked:?}");
+    run(&["config", "apply", path])
+        .await
+        .refused(2, &["is a node configuration file", "taskd serve --config"]);
 
     let wrong = dir.path().join("wrong.toml");
     fs::write(&wrong, "[node]\nslots = \"4\"\n[taks]\nheartbeat = \"1s\"\n").unwrap();
     let checked = run(&["config", "check", wrong.to_str().unwrap()]).await;
     checked
-        .refused(2, &["line 2): \"4\" is text: leave out the quotes", "line 3): there is no such section"]);
+        .refused(2, &["line 2): \"4\" must not be a string: remove the quotes", "line 3): unknown section"]);
 }

@@ -129,15 +129,17 @@ fn bounds() {
     let vip = |n: usize| format!("{{ address = \"10.0.0.{}/24\", interface = \"e\" }},", n + 1);
     let with = |count: usize| format!("[service.a]\nvips = [\n{}\n]", many(count, &vip));
     assert!(parse(&with(ADDRESSES_MAX)).is_ok());
-    assert!(errors(&with(ADDRESSES_MAX + 1)).contains("service.a.vips: has 33 entries, but at most 32"));
+    assert!(
+        errors(&with(ADDRESSES_MAX + 1)).contains("service.a.vips: too many entries (33); the limit is 32")
+    );
 
     let tcp = |n: usize| format!("{{ tcp = \"h:{}\" }},", n + 1);
     assert_eq!(complaint(&format!("check = [\n{}\n]", many(CHECKS_MAX, &tcp))), "");
     assert!(
         complaint(&format!("check = [\n{}\n]", many(CHECKS_MAX + 1, &tcp)))
-            .contains("service.a.check: has 9 entries")
+            .contains("service.a.check: too many entries (9)")
     );
-    assert!(errors(&"#".repeat(TEXT_BYTES_MAX + 1)).contains("at most 262144"));
+    assert!(errors(&"#".repeat(TEXT_BYTES_MAX + 1)).contains("the limit is 262144"));
 }
 
 fn timing(timeout_ms: u64, margin_ms: u64) -> LeaseTiming {

@@ -138,7 +138,10 @@ impl Story {
             if node == NODES[1] {
                 says(
                     lab,
-                    &format!("{} has no certificate, so connections there are not encrypted", NODES[2]),
+                    &format!(
+                        "{} has no certificate, so some connections between nodes are not encrypted",
+                        NODES[2]
+                    ),
                 )?;
                 undisturbed(lab, load)?;
                 self.step(&format!(
@@ -163,7 +166,7 @@ impl Story {
             lab.edit(node, "taskd.toml", |file| file + "peers = \"dial\"\n")?;
             undisturbed(lab, load)?;
         }
-        says(lab, "next, set tls.peers = \"require\", without node.insecure, on")?;
+        says(lab, "next, set tls.peers = \"require\" and remove node.insecure on")?;
         self.step("every node opens encrypted connections, and ada submits tasks from another machine");
 
         for node in NODES {

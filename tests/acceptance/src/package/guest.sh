@@ -35,7 +35,7 @@ result 'pages and completions are there' \
 shown() { systemctl show -P StatusText taskd-node | grep '^HEALTHY'; }
 result 'the first start makes a healthy node, and systemd shows it' \
   "$(systemctl enable --now taskd-node 2>&1; systemctl is-active taskd-node; soon shown; echo "shown: $(shown)"; taskd cluster status)" \
-  '^active$' '^shown: HEALTHY' '^access +by /etc/taskd/access.toml'
+  '^active$' '^shown: HEALTHY' '^access +rules from /etc/taskd/access.toml'
 result 'tasks have their own user, and nothing of the service manager' \
   "$(taskd task submit --wait -- sh -c 'id -un; env | grep -E "NOTIFY|WATCHDOG" || echo none' 2>&1)" '^taskd-task$' '^none$'
 result 'a new installation enables supplementary groups' "$(cat /etc/taskd/taskd.toml)" '^supplementary_groups = true$'

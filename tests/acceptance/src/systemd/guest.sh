@@ -35,7 +35,7 @@ result 'the unit starts, in its own subgroup' "$(systemctl is-active taskd; cat 
 hog='head -c 30M /dev/zero | tail -c 30M >/dev/null'
 result 'one that fits into its memory succeeds' "$(run --task-memory-max 64M -- sh -c "$hog; echo fits")" '^fits$'
 result 'memory is that of the whole task' "$(run --task-memory-max 48M -- sh -c "($hog) & ($hog) & ($hog) & wait; echo no")" \
-  'more memory than its --task-memory-max'
+  'killed by the kernel for exceeding --task-memory-max'
 result 'processes are those of the whole task' \
   "$(run --task-processes-max 4 -- sh -c 'for i in 1 2 3 4 5 6; do sleep 5 & done; wait')" '[Cc]annot fork'
 spin='timeout 4 sh -c "while :; do :; done"; cat "/sys/fs/cgroup$(sed -n s/^0:://p /proc/self/cgroup)/cpu.stat"'
@@ -102,14 +102,14 @@ result 'once they are gone, the task is cancelled' "$(state "$id")" '^cancelled$
 
 unit 'User='
 result 'as root under the bound there are no PID namespaces' \
-  "$(journalctl -u taskd -b --no-pager | grep -o 'tasks get no PID namespaces.*' | tail -n 1; run -- sh -c 'id -u; ls -d /proc/[0-9]* | wc -l')" \
+  "$(journalctl -u taskd -b --no-pager | grep -o 'PID namespaces are unavailable for tasks.*' | tail -n 1; run -- sh -c 'id -u; ls -d /proc/[0-9]* | wc -l')" \
   'CAP_SYS_ADMIN' '^0$' '^[0-9]{2,}$'
 unit 'User=' 'CapabilityBoundingSet=~'
 result 'as root without it, each task has a PID namespace and its own /proc' \
   "$(run --task-memory-max 48M -- sh -c 'id -u; ls -d /proc/[0-9]* | wc -l; mount -t tmpfs none /mnt'; findmnt -no FSTYPE /mnt)" \
   '^0$' '^[1-9]$' '^tmpfs$'
 result 'a limit holds in a PID namespace' "$(run --task-memory-max 16M -- sh -c "$hog; echo no")" \
-  'more memory than its --task-memory-max'
+  'killed by the kernel for exceeding --task-memory-max'
 
 # The machine goes down: tasks are ended to run elsewhere, and are not left to it.
 unit

@@ -142,13 +142,13 @@ fn contradicting_transactions_are_not_replayed() {
     assert_eq!(error(&mut asker, &first), "transaction 0x2 is out of sequence after 0x2");
     assert_eq!(
         error(&mut asker, &again),
-        r#"transaction 0x3 cannot be applied to "/a": it is there already"#
+        r#"cannot apply transaction 0x3 to "/a": the znode already exists"#
     );
     let close = TxnBody::CloseSession { paths: vec!["/b".to_owned()] };
     let close = Txn { body: close, ..again.clone() };
     assert_eq!(
         error(&mut asker, &close),
-        r#"transaction 0x3 cannot be applied to "/b": there is no such znode"#
+        r#"cannot apply transaction 0x3 to "/b": the znode does not exist"#
     );
     asker.write(WriteOp::Create(create("/e", "", 1)));
     let (path, acl) = ("/e/x".to_owned(), Acl::open().into());
@@ -156,6 +156,6 @@ fn contradicting_transactions_are_not_replayed() {
     let below = Txn { zxid: 4, body: TxnBody::Edits(vec![below]), ..again };
     assert_eq!(
         error(&mut asker, &below),
-        r#"transaction 0x4 cannot be applied to "/e/x": its parent is ephemeral"#
+        r#"cannot apply transaction 0x4 to "/e/x": the parent is ephemeral"#
     );
 }

@@ -216,7 +216,7 @@ async fn no_user_locks_the_others_out_of_the_socket() {
         }
     });
     let (open, refused) = full.recv_timeout(SOON).unwrap();
-    let limit = "the programs of user 65534 have 4 connections to this node, which is their limit";
+    let limit = "too many connections (maximum 4 for user 65534)";
     assert!(open == 4 && refused.contains(limit), "{open}: {refused}");
     for user in [ROOT, SYS] {
         let ran = taskd.run(user, &socket, &["task", "list"]);

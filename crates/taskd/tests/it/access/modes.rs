@@ -14,10 +14,7 @@ async fn rules_are_read_again_and_nodes_that_differ_are_named() {
         node.spawn();
     }
     let open = cluster.healthy(2).await;
-    assert!(
-        open["access"]["words"].as_str().unwrap().starts_with("OPEN: every user of this machine"),
-        "{open:#}"
-    );
+    assert!(open["access"]["words"].as_str().unwrap().starts_with("OPEN: all local users"), "{open:#}");
     let taskd = Program::copied_to(cluster.dir.path());
     let rules = cluster.dir.path().join("access.toml");
     std::fs::write(&rules, RULES).unwrap();
@@ -38,7 +35,10 @@ async fn rules_are_read_again_and_nodes_that_differ_are_named() {
     let status = |value: Value| value["summary"].as_str().unwrap_or_default().to_owned();
     for node in &cluster.nodes {
         let said = status(node.status().await.unwrap());
-        assert!(said.contains("n2 lets everybody in, which undoes the access rules of n1"), "{said}");
+        assert!(
+            said.contains("n2 allows unrestricted access, which bypasses the access rules of n1"),
+            "{said}"
+        );
     }
     close(&cluster.nodes[1]);
     cluster.healthy(2).await;
@@ -95,7 +95,7 @@ async fn a_new_node_for_commands_is_private_and_an_old_one_stays_open() {
     assert_eq!(submit(NOBODY, &addresses[1]), 0);
     let status = taskd.run(NOBODY, &addresses[1], &["cluster", "status"]).stdout;
     assert!(
-        status.contains("OPEN: every user of this machine may do everything, and run commands as root"),
+        status.contains("OPEN: all local users have full access; commands run as root by default"),
         "{status}"
     );
     old.stop().await;

@@ -16,13 +16,13 @@ async fn people_are_told_what_to_do() {
     assert_eq!((ran.code, ran.stdout.as_str()), (77, ""), "{ran:?}");
     assert!(
         ran.stderr
-            .contains("user:nobody may only look, so nothing was done: run the command as another user")
+            .contains("permission denied: user:nobody has read-only access; run the command as another user")
     );
     let ran = taskd.run(GAMES, &address, &["task", "submit", "--", "id"]);
     let file = dir.path().join("access.toml");
     assert!(
         ran.stderr
-            .contains(&format!("have \"user:games\" added to submitter in {} on every node", file.display())),
+            .contains(&format!("to add \"user:games\" to submitter in {} on every node", file.display())),
         "{ran:?}"
     );
     assert_eq!(taskd.run(NOBODY, &address, &["task", "submit", "--wait", "--", "id"]).code, 125);
@@ -30,7 +30,7 @@ async fn people_are_told_what_to_do() {
     let ran = taskd.run(BIN, &address, &["task", "list"]);
     assert_eq!(ran.code, 77);
     assert!(ran.stderr.contains(&format!(
-        "user:bin may not use this node, so nothing was done: {} denies it",
+        "permission denied: user:bin has no access to this node; the caller is on the deny list in {}",
         file.display()
     )));
     assert_eq!(taskd.run(NOBODY, &address, &["task", "list"]).code, 0);
@@ -40,7 +40,7 @@ async fn people_are_told_what_to_do() {
         ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups", "unshare", "--map-root-user"];
     let ran = taskd.run_by(&unshared, &address, &["task", "submit", "--", "id"]);
     assert_eq!(ran.code, 77, "{ran:?}");
-    assert!(ran.stderr.contains("user:nobody may only look"), "{ran:?}");
+    assert!(ran.stderr.contains("user:nobody has read-only access"), "{ran:?}");
     node.stop().await;
 }
 
@@ -55,7 +55,7 @@ async fn the_released_command_line_is_refused_in_the_same_words() {
         let ran = taskd.run(NOBODY, &address, &["task", "submit", "--submit-timeout", "1h", "--", "id"]);
         let code = if release.name() == "1" { 2 } else { 77 };
         assert_eq!(ran.code, code, "the first release knows no better code: {ran:?}");
-        assert!(ran.stderr.contains("user:nobody may only look"), "{ran:?}");
+        assert!(ran.stderr.contains("user:nobody has read-only access"), "{ran:?}");
         assert_eq!(taskd.run(NOBODY, &address, &["task", "list"]).code, 0);
     }
     node.stop().await;
@@ -156,7 +156,7 @@ async fn a_submitter_rules_over_its_own() {
 
     let ran = taskd.run(DAEMON, &address, &["task", "submit", "--user", "sys", "--", "id"]);
     assert_eq!(ran.code, 77, "{ran:?}");
-    assert!(ran.stderr.contains("user:daemon may not run commands as sys"), "{ran:?}");
+    assert!(ran.stderr.contains("user:daemon cannot run commands as sys"), "{ran:?}");
 
     // Neither by a request that no command line sends.
     let mut spec = TaskSpec::new("exec", br#"{"argv": ["id"], "user": "sys"}"#.to_vec());

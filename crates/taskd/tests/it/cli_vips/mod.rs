@@ -19,7 +19,7 @@ fn what_people_see_of_services() {
         "nfs      BLOCKED  n1",
         "172.0.20.241/24 on storage",
         "nfs: 52:54:00:12:34:56 answers",
-        "what to do: take it off the other machine",
+        "hint: take it off the other machine",
         "note: DRY RUN on n1",
         "n3       ",
         "kernel update",
@@ -34,7 +34,7 @@ fn what_people_see_of_services() {
     let (code, why, _) = node.run(&["vip", "why", "nfs"]);
     assert_eq!(
         (code, why.as_str()),
-        (0, "BLOCKED: one reason\n  n1 is preferred\nto change it: take it off the other machine\n")
+        (0, "BLOCKED: one reason\n  n1 is preferred\nhint: take it off the other machine\n")
     );
     for command in ["show", "why"] {
         let (code, _, error) = node.run(&["vip", command, "ftp"]);
@@ -49,12 +49,18 @@ fn what_people_see_of_services() {
 fn an_order_whose_answer_is_lost() {
     let node = FakeNode::start();
     for (args, says) in [
-        (vec!["vip", "move", "nfs", "--to", "n2"], "Look: taskd vip why nfs; or give the order again"),
-        (vec!["vip", "move", "nfs"], "Look: taskd vip why nfs, before you give the order again"),
+        (
+            vec!["vip", "move", "nfs", "--to", "n2"],
+            "check the result with taskd vip why nfs; the command is safe to repeat",
+        ),
+        (
+            vec!["vip", "move", "nfs"],
+            "check the result with taskd vip why nfs; repeating the command may move the service again",
+        ),
     ] {
         let (code, _, error) = node.run(&args);
         assert_eq!(code, 6, "{error}");
-        assert!(error.contains("it is not known whether it was done") && error.contains(says), "{error}");
+        assert!(error.contains("may or may not have been executed") && error.contains(says), "{error}");
     }
 }
 
@@ -147,23 +153,26 @@ fn a_configuration_and_who_changed_it_meanwhile() {
     std::fs::write(&path, FILE).unwrap();
 
     let (code, text, _) = node.run(&["config", "history"]);
-    assert_eq!((code, text.as_str()), (0, "no configuration was ever applied: taskd config apply FILE\n"));
+    assert_eq!(
+        (code, text.as_str()),
+        (0, "no configuration has been applied; run taskd config apply FILE\n")
+    );
     let (code, text, _) = node.run(&["config", "diff", file]);
     assert_eq!(
         (code, text),
         (
             1,
             format!(
-                "service iscsi: new\nservice iscsi: + 172.0.20.241/24 on storage\nagainst revision 0: taskd config apply \
+                "service iscsi: new\nservice iscsi: + 172.0.20.241/24 on storage\nto apply these changes to revision 0: taskd config apply \
                  {file} --expect 0\n"
             )
         )
     );
     let (code, text, error) = node.run(&["config", "apply", file, "--expect", "0"]);
-    assert_eq!((code, text.as_str()), (0, "service iscsi: new\nrevision 1 holds\n"));
-    assert!(error.contains("worth a look: service.iscsi.spread"), "{error}");
+    assert_eq!((code, text.as_str()), (0, "service iscsi: new\nrevision 1 applied\n"));
+    assert!(error.contains("warning: service.iscsi.spread"), "{error}");
     let (code, text, _) = node.run(&["config", "diff", file]);
-    assert_eq!((code, text.as_str()), (0, "nothing differs from revision 1\n"));
+    assert_eq!((code, text.as_str()), (0, "no changes from revision 1\n"));
 
     let (code, _, error) = node.run(&["config", "apply", file, "--expect", "0"]);
     assert_eq!(code, 1, "{error}");
@@ -192,7 +201,7 @@ fn what_an_apply_would_destroy_is_asked_for() {
         let (code, text, error) = node.run(&["config", "apply", file, "--expect", expect]);
         assert_eq!((code, text.as_str()), (1, ""), "{error}");
         for says in
-            ["revision 1 has services that are not in the file", "iscsi", "Nothing was changed", "--remove"]
+            ["revision 1 has services that are not in the file", "iscsi", "no changes were made", "--remove"]
         {
             assert!(error.contains(says), "should say {says:?}: {error}");
         }
@@ -221,11 +230,11 @@ fn a_file_is_checked_without_any_node() {
     let file = path.to_str().unwrap();
     let (code, _, error) = run(&["config", "check", file]);
     assert_eq!(code, 2);
-    assert!(error.contains("cannot be read"), "{error}");
+    assert!(error.contains("cannot read"), "{error}");
 
     std::fs::write(&path, FILE).unwrap();
     let (code, text, _) = run(&["config", "check", file]);
-    assert_eq!((code, text), (0, format!("{file}: fine: 1 service, 1 address\n")));
+    assert_eq!((code, text), (0, format!("{file}: valid: 1 service, 1 address\n")));
 
     // What the cluster would refuse, and what it would take with a remark.
     std::fs::write(&path, format!("{FILE}takeover_grace = \"100ms\"\n")).unwrap();
@@ -238,7 +247,7 @@ fn a_file_is_checked_without_any_node() {
     std::fs::write(&path, format!("{FILE}spread = \"alone\"\n")).unwrap();
     let (code, _, error) = run(&["config", "check", file]);
     assert_eq!(code, 0, "{error}");
-    assert!(error.contains("worth a look: service.iscsi.spread"), "{error}");
+    assert!(error.contains("warning: service.iscsi.spread"), "{error}");
 
     std::fs::write(
         &path,
@@ -249,8 +258,7 @@ fn a_file_is_checked_without_any_node() {
         // Nobody listens there: a file with mistakes is not worth a question.
         let (code, _, error) = run(&["config", command, file, "--addr", "127.0.0.1:1"]);
         assert_eq!(code, 2, "{error}");
-        for text in
-            ["cannot be applied", "line 2: service.iscsi.vips[0].address", "line 3: service.iscsi.failbac"]
+        for text in ["is invalid:", "line 2: service.iscsi.vips[0].address", "line 3: service.iscsi.failbac"]
         {
             assert!(error.contains(text), "should say {text:?}:\n{error}");
         }

@@ -31,10 +31,10 @@ fn worst_cases() -> [(String, u16, &'static str); 5] {
     let valid = json!({ "kind": "noop", "payload": "x".repeat(4_096), "labels": { "node": "n9" } });
     [
         // As a tree of values, this takes 90 times its size.
-        (filled(r#"{"kind":"noop","payload":{"a":["#, r#"{"a":0}"#, ",", "]}}"), 400, "the payload has"),
-        (filled(r#"{"tasks":["#, &labelled, ",", "]}"), 200, "90000 labels, the limit is 32"),
-        (filled(r#"{"argv":["#, r#""""#, ",", "]}"), 400, "more than 100000 items"),
-        (filled(r#"{"kind":"noop","priority":""#, "\u{7f}", "", r#""}"#), 400, "priority: the value has"),
+        (filled(r#"{"kind":"noop","payload":{"a":["#, r#"{"a":0}"#, ",", "]}}"), 400, "payload is too large"),
+        (filled(r#"{"tasks":["#, &labelled, ",", "]}"), 200, "too many labels (90000, maximum 32)"),
+        (filled(r#"{"argv":["#, r#""""#, ",", "]}"), 400, "the limit of 100000 items"),
+        (filled(r#"{"kind":"noop","priority":""#, "\u{7f}", "", r#""}"#), 400, "priority: the value is"),
         (
             filled(&format!(r#"{{"tasks":[{}]}}"#, vec![valid.to_string(); 1_000].join(",")), " ", "", ""),
             200,

@@ -49,7 +49,8 @@ async fn upgrade_and_finish(release: &Release) {
     };
     replace(&mut cluster, "n1", new).await;
     replace(&mut cluster, "n2", new).await;
-    let next = format!("n1 and n2 run {now}, n3 runs {was}: upgrade n3, then `taskd cluster finish-upgrade`");
+    let next =
+        format!("n1 and n2 run {now}, n3 runs {was}: upgrade n3, then run `taskd cluster finish-upgrade`");
     assert!(notes(&cluster).await.contains(&next), "{}", notes(&cluster).await);
     finish(&cluster, "n1", &[])
         .await
@@ -65,19 +66,21 @@ async fn upgrade_and_finish(release: &Release) {
     assert_eq!((&view["state"], &view["attempt_count"]), (&"running".into(), &1.into()), "{view:#}");
     assert!(cluster.node_mut("n3").stop().await.0.success());
     cluster.healthy(2).await;
-    finish(&cluster, "n1", &[]).await.refused(1, &[&format!("n3 is away and ran {was}"), "--without n3"]);
+    finish(&cluster, "n1", &[])
+        .await
+        .refused(1, &[&format!("n3 is offline and last ran {was}"), "--without n3"]);
     cluster.node_mut("n3").program = new.to_owned();
     cluster.node_mut("n3").spawn();
     cluster.healthy(3).await;
     let still = notes(&cluster).await;
-    assert!(still.contains(&format!("every node runs {now}: `taskd cluster finish-upgrade`")), "{still}");
+    assert!(still.contains(&format!("all nodes run {now}: run `taskd cluster finish-upgrade`")), "{still}");
 
     let finished = finish(&cluster, "n2", &["-o", "json"]).await.json();
-    let away = "n9 is away: start it with this release, an older one cannot join any more";
+    let away = "n9 is offline; start it with this release, because older releases can no longer join";
     let level: u32 = release.name().parse().unwrap();
     assert_eq!(finished, serde_json::json!({ "was": level, "level": 3, "notes": [away] }));
     let again = finish(&cluster, "n3", &[]).await;
-    assert!(again.code == 0 && again.stdout.contains("at level 3 already"), "{again:?}");
+    assert!(again.code == 0 && again.stdout.contains("already at feature level 3"), "{again:?}");
     assert!(!notes(&cluster).await.contains(now), "nothing is left to do");
 
     // The way back is closed, with words; and what was there is there.

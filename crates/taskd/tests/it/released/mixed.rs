@@ -57,7 +57,7 @@ async fn one_cluster(release: &Release, programs: [PathBuf; 3]) {
             let new = cluster.nodes.iter().find(|node| node.program == Path::new(TASKD)).unwrap();
             if release.name() == "1" {
                 let ran = run_release(Path::new(TASKD), &["events", "--addr", &new.address]).await;
-                ran.refused(1, &[&next.id, "which cannot report changes: upgrade it first"]);
+                ran.refused(1, &[&next.id, "which cannot report changes; upgrade it first"]);
             }
             let retry = ["task", "retry", "--ignore-dependencies", "ffffffff", "--addr", &new.address];
             run_release(Path::new(TASKD), &retry).await.refused(1, &[&next.id, "upgrade it first"]);

@@ -129,7 +129,7 @@ impl Cluster {
 
     /// The same while `node` is away, which may not have been able to say goodbye.
     pub(crate) async fn healthy_without(&self, node: &str, members: usize) -> Value {
-        let missed = format!("; but {node} has been missing for");
+        let missed = format!("; {node} has been missing for");
         self.well(members, |status| {
             let summary = status["summary"].as_str().unwrap_or_default();
             status["health"] == "healthy" || (summary.contains(&missed) && summary.matches(';').count() == 1)

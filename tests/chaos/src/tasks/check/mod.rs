@@ -20,7 +20,15 @@ use super::job::Job;
 /// Begins the reason for which an attempt is lost that no runner has begun.
 const NEVER_STARTED: &str = "never started: ";
 /// Reason for which a `requeue-now` attempt is lost with its node. Unlike the faults of a node, that uses up a retry.
-const NO_MEMBER: &str = "its node is no member any more";
+const NO_MEMBER: &str = "the node is no longer a cluster member";
+/// Prefixes of the reasons that blame the node. An attempt that has reached its fence is an ordinary loss.
+const NODE_FAULTS: [&str; 5] = [
+    "its node ",
+    "the node could not collect the exit status",
+    "the task's init process exited",
+    "the node was drained",
+    NO_MEMBER,
+];
 /// As many attempts as taskd remembers of a task.
 const ATTEMPTS_KEPT: usize = 8;
 
@@ -144,20 +152,27 @@ impl Attempt {
     /// Whether its node is said to be at fault.
     fn is_nodes_fault(&self) -> bool {
         let reason = self.lost_for().unwrap_or_default();
-        // An attempt that has reached its fence is an ordinary loss.
-        reason.strip_prefix(NEVER_STARTED).unwrap_or(reason).starts_with("its node ")
-            && !reason.ends_with("for longer than the fence")
+        let reason = reason.strip_prefix(NEVER_STARTED).unwrap_or(reason);
+        NODE_FAULTS.iter().any(|fault| reason.starts_with(fault))
     }
 
     /// Whether its task is said not to be charged for it.
     fn is_spared(&self) -> bool {
-        self.lost_for().is_some_and(|reason| reason.ends_with("it does not count"))
+        self.lost_for().is_some_and(|reason| reason.ends_with("does not count toward the attempt limit"))
     }
 
     /// Whether it may cost its task something: it is lost neither to a fault nor to a stop of its node, and was begun.
     fn counts(&self) -> bool {
-        let free = [NEVER_STARTED, "its node ", "the node was stopped", "ended, since node "];
-        let is_free = |reason: &str| reason != NO_MEMBER && free.iter().any(|free| reason.starts_with(free));
+        let free = [
+            NEVER_STARTED,
+            "the node was stopped",
+            "terminated because node ",
+            "the node received no response",
+            "the node was restarted and received no response",
+        ];
+        let is_free = |reason: &str| {
+            reason != NO_MEMBER && free.iter().chain(&NODE_FAULTS).any(|free| reason.starts_with(free))
+        };
         !self.lost_for().is_some_and(is_free)
     }
 }

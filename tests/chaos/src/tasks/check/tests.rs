@@ -204,7 +204,8 @@ fn what_taskd_says_is_true() {
 fn no_task_pays_for_what_its_node_could_not_do() {
     let lost = |reason: &str| serde_json::json!({"lost": {"reason": reason}});
     let charged = || lost("its node cannot write below /d: No space left on device");
-    let spared = || lost("never started: its node cannot write below /d; it does not count");
+    let spared =
+        || lost("never started: its node cannot write below /d; does not count toward the attempt limit");
     let retried = |first| view("id-a", "a", "succeeded", &[first, exited(0)]);
     let ran = "A a; S a 2; E a 2 0";
     clean(&[job("a")], ran, &[retried(spared())]);
