@@ -21,51 +21,51 @@ const fn proof(what: &'static str, command: &'static str) -> Proof {
 }
 
 const PROOFS: &[Proof] = &[
-    proof("Tests that need a JVM or the whole machine; simulations at full size", "cargo xtask test --long"),
-    proof(
-        "The integration tests on Debian's ZooKeeper instead of the keeper",
-        "cargo xtask test --zookeeper",
-    ),
-    proof("The web UI in Chromium", "cargo xtask acceptance page"),
-    proof("The HTTP API against its OpenAPI document", "cargo xtask conformance http"),
-    proof("The keeper under kazoo's test suite", "cargo xtask conformance kazoo"),
-    proof("The README's demonstration", "cargo xtask run --demo"),
+    proof("Tests that need a JVM or the whole machine, and full-size simulations", "cargo xtask test --long"),
+    proof("Integration tests on Debian's ZooKeeper", "cargo xtask test --zookeeper"),
+    proof("Web UI in Chromium", "cargo xtask acceptance page"),
+    proof("HTTP API against its OpenAPI document", "cargo xtask conformance http"),
+    proof("kazoo's test suite against the keeper", "cargo xtask conformance kazoo"),
+    proof("Failover demo from the README", "cargo xtask run --demo"),
     Proof {
-        what: "An upgrade from each release and back, under 1,000 tasks and a schedule",
+        what: "Upgrade from each release and back, with 1,000 tasks and a schedule",
         command: "cargo xtask test -E 'test(/^released::upgrade/)'",
         with: Some("TASKD_UPGRADE_FULL"),
     },
     Proof {
-        what: "A stop at every point at which a node waits",
+        what: "Shutdown at every await point",
         command: "cargo xtask test -E 'package(taskd)&test(/^sweep::/)'",
         with: Some("TASKD_SWEEP_FULL"),
     },
-    proof("SIGTERM at any moment, to the build that people run", "cargo xtask acceptance stop-anytime"),
-    proof("Credentials for ZooKeeper, given to a living cluster", "cargo xtask acceptance acl-rollout"),
-    proof("The unit under systemd, with limits of whole tasks", "cargo xtask acceptance systemd"),
-    proof("The package, upgraded and downgraded under tasks, and purged", "cargo xtask acceptance package"),
-    proof("docs/guides/install.md, typed on three bare machines", "cargo xtask acceptance install"),
+    proof("SIGTERM at arbitrary times, on a production build", "cargo xtask acceptance stop-anytime"),
+    proof("Enable ZooKeeper credentials on a running cluster", "cargo xtask acceptance acl-rollout"),
+    proof("systemd unit and task-wide resource limits", "cargo xtask acceptance systemd"),
+    proof("Package upgrade and downgrade with running tasks, and purge", "cargo xtask acceptance package"),
+    proof("Installation guide, executed on three clean machines", "cargo xtask acceptance install"),
     proof(
-        "A living cluster comes to encryption, renews its certificates, and shuts out a thief",
+        "Enable TLS, rotate and revoke certificates on a running cluster",
         "cargo xtask acceptance encryption",
     ),
-    proof("500 faults of the network and the nodes", "cargo xtask faults --parts network --faults 500"),
-    proof("100 runs of every scenario of virtual IPs", "cargo xtask faults --parts vips --runs 100"),
-    proof("10,000 tasks while their cluster is broken", "cargo xtask faults --parts tasks --tasks 10000"),
+    proof("500 network and node faults", "cargo xtask faults --parts network --faults 500"),
+    proof("100 runs of the virtual IP scenarios", "cargo xtask faults --parts vips --runs 100"),
+    proof("10,000 tasks under faults", "cargo xtask faults --parts tasks --tasks 10000"),
     proof(
-        "The same with a retention of ten",
+        "10,000 tasks under faults, retaining only ten",
         "cargo xtask faults --parts tasks --tasks 10000 --retention 10",
     ),
     proof("Progress during each partial failure", "cargo xtask faults --parts progress"),
-    proof("Its sample with each rule of progress disabled", "cargo xtask faults --parts progress --each-bug"),
-    proof("Every state of the election, within large bounds", "cargo xtask faults --parts model"),
-    proof("Planted bugs, each of which has to be found", "cargo xtask faults --parts planted"),
+    proof(
+        "Progress sample with each progress mechanism disabled",
+        "cargo xtask faults --parts progress --each-bug",
+    ),
+    proof("Model check of the election with large bounds", "cargo xtask faults --parts model"),
+    proof("Detection of planted bugs", "cargo xtask faults --parts planted"),
     proof("2,000 tasks while leaders and runners are killed", "cargo xtask acceptance chaos"),
     proof(
-        "The keeper beside Debian's ZooKeeper, a million operations",
+        "Differential test of the keeper and ZooKeeper, one million operations",
         "cargo xtask conformance differential --ops 1000000",
     ),
-    proof("The keeper killed 1,000 times", "cargo xtask conformance crash --kills 1000"),
+    proof("Keeper recovery from 1,000 kills", "cargo xtask conformance crash --kills 1000"),
 ];
 
 /// Runs every proof, also after one has failed, and prints the rows of docs/internals/verification.md.
@@ -81,8 +81,8 @@ pub(super) fn run(workspace: &Workspace) -> Result<()> {
         let command = proof.with.map_or_else(String::new, |name| format!("{name}=1 ")) + proof.command;
         rows.push(format!("| {} | `{command}` | {result} |", proof.what));
     }
-    println!("\n| what | command | last result |\n|---|---|---|\n{}", rows.join("\n"));
-    if failed.is_empty() { Ok(()) } else { bail!("proofs failed: {}", failed.join("; ")) }
+    println!("\n| Suite | Command | Last result |\n|---|---|---|\n{}", rows.join("\n"));
+    if failed.is_empty() { Ok(()) } else { bail!("suites failed: {}", failed.join("; ")) }
 }
 
 impl Proof {
@@ -99,20 +99,20 @@ impl Proof {
 
 fn last_line(command: &mut Command) -> Result<String> {
     // Nextest's summary comes on stderr.
-    let (reader, writer) = std::io::pipe().context("failed to make a pipe")?;
+    let (reader, writer) = std::io::pipe().context("failed to create a pipe")?;
     command.stdin(Stdio::null()).stderr(writer.try_clone()?).stdout(writer);
     let mut child = command.spawn().with_context(|| format!("failed to start {command:?}"))?;
     // What is kept here of the pipe would hold it open.
     command.stdout(Stdio::null()).stderr(Stdio::null());
     let mut last = String::new();
     for line in BufReader::new(reader).lines() {
-        let line = line.context("failed to read what it printed")?;
+        let line = line.context("failed to read the suite's output")?;
         writeln!(std::io::stdout(), "{line}")?;
         if line.chars().any(char::is_alphanumeric) {
             line.trim().clone_into(&mut last);
         }
     }
-    let status = child.wait().context("failed to wait for its end")?;
+    let status = child.wait().context("failed to wait for the suite")?;
     if status.success() { Ok(last) } else { bail!("{status}: {last}") }
 }
 
