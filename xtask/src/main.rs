@@ -19,7 +19,7 @@ mod run;
 mod test;
 
 #[derive(Parser, Debug)]
-#[command(name = "cargo xtask", about = "Builds, checks, tests, runs and measures taskd")]
+#[command(name = "cargo xtask", about = "Build, check, test, run and benchmark taskd")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -27,21 +27,21 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Static checks: format, dependency graph, licences, lints, public API
+    /// Run static checks: formatting, dependency graph, licenses, lints and public API
     Check(check::Options),
-    /// The tests; installs the tools that they need
+    /// Run the tests, installing any required tools
     Test(test::Options),
-    /// A local cluster of real processes; Ctrl-C stops it
+    /// Start a local cluster; press Ctrl-C to stop it
     Run(RunArgs),
-    /// Debian's package taskd-node
+    /// Build the Debian package taskd-node
     Package(package::Options),
-    /// What it costs and what it does per second
+    /// Run benchmarks of throughput, latency and resource usage
     Bench(SuiteArgs),
-    /// Long runs with faults, each with a checker that explains everything it saw
+    /// Run end-to-end scenarios on real clusters
     Acceptance(SuiteArgs),
-    /// Hundreds of faults in network namespaces, judged by histories; the model; planted bugs. Needs root
+    /// Run fault injection in network namespaces, model checking and planted bugs (requires root)
     Faults(SuiteArgs),
-    /// The keeper judged by what others wrote: kazoo's own tests (the default), and Debian's ZooKeeper side by side
+    /// Test the keeper against kazoo (the default), Curator and ZooKeeper, or the HTTP API against its OpenAPI document
     Conformance(SuiteArgs),
 }
 
@@ -67,10 +67,10 @@ impl SuiteArgs {
 struct RunArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Scrub a directory tree as a few hundred tasks, kill the leader half-way, check the result, and end
+    /// Run a demo: checksum a directory tree with a few hundred tasks, kill the leader halfway through, and verify the result
     #[arg(long)]
     demo: bool,
-    /// A shorter demo, for a busy machine
+    /// Run a shorter demo, suitable for a busy machine
     #[arg(long, requires = "demo")]
     small: bool,
 }

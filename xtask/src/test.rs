@@ -14,7 +14,7 @@ const LONG: &str = "not default() | package(dispatcher) | package(task-store)";
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Run the long tests instead: those that need a JVM or the whole machine, and simulations at full size
+    /// Run the long tests instead: those that need a JVM or the whole machine, and full-size simulations
     #[arg(long, conflicts_with = "zookeeper")]
     long: bool,
     /// Run the tests that need a coordination service on real ZooKeeper ensembles instead of the keeper

@@ -76,11 +76,11 @@ impl Tool {
         let root = workspace.target.join("tools");
         match self.wheels.map(|wheels| self.fetch(&root, wheels)) {
             Some(Ok(program)) => return Ok(program),
-            Some(Err(error)) => println!("no {} ready to run: {error:#}", self.name),
+            Some(Err(error)) => println!("no prebuilt {} is available: {error:#}", self.name),
             None => {}
         }
         println!(
-            "building {} {} into {} (once; takes some minutes)",
+            "building {} {} into {} (first use only; takes a few minutes)",
             self.name,
             self.version,
             root.display()
@@ -134,7 +134,7 @@ impl Tool {
             bail!("pip failed: {}", output.stderr.trim());
         }
         if !self.runs(&program) {
-            bail!("{} does not run here", program.display());
+            bail!("{} does not run on this machine", program.display());
         }
         Ok(program)
     }
@@ -170,7 +170,7 @@ pub fn promtool(workspace: &Workspace) -> Result<PathBuf> {
         rm prometheus_*.deb";
     let output = process::output(Command::new("sh").args(["-c", unpack]).current_dir(&root), FETCH_WITHIN)?;
     if !runs(&unpacked) {
-        bail!("apt-get did not bring Debian's package prometheus: {}", output.stderr.trim());
+        bail!("cannot download the Debian package prometheus: {}", output.stderr.trim());
     }
     Ok(unpacked)
 }
@@ -184,7 +184,7 @@ pub fn zookeeper() -> Result<()> {
         return Ok(());
     }
     if !may_install() {
-        bail!("ZooKeeper is not installed; this does it: {ZOOKEEPER_REMEDY}");
+        bail!("ZooKeeper is not installed; to install it, run: {ZOOKEEPER_REMEDY}");
     }
     println!("installing Debian's zookeeper (and Java)");
     apt_install(&["zookeeper"])?;
@@ -205,7 +205,7 @@ pub fn curator() -> Result<()> {
         return Ok(());
     }
     if !may_install() {
-        bail!("Curator or a JDK is not installed; this does it: {CURATOR_REMEDY}");
+        bail!("Curator or a JDK is not installed; to install them, run: {CURATOR_REMEDY}");
     }
     println!("installing Debian's libcurator-recipes-java and default-jdk-headless");
     apt_install(&["libcurator-recipes-java", "default-jdk-headless"])
@@ -237,7 +237,7 @@ pub const PYTHON_REMEDY: &str = "sudo apt-get install -y python3-venv python3-de
 /// Debian's Python with `venv`, and what compiles a package without a wheel. Installs it where this process may.
 pub fn python() -> Result<()> {
     if !may_install() {
-        bail!("python3 with venv is not installed; this does it: {PYTHON_REMEDY}");
+        bail!("python3 with venv is not installed; to install it, run: {PYTHON_REMEDY}");
     }
     println!("installing Debian's python3 with venv");
     apt_install(&["python3-venv", "python3-dev", "gcc", "libc6-dev"])
@@ -259,7 +259,7 @@ pub fn network_lab() -> Result<()> {
         return Ok(());
     }
     if !may_install() {
-        bail!("something is missing; as root this does it: {NETWORK_LAB_REMEDY}");
+        bail!("required tools are missing; to install them, run: {NETWORK_LAB_REMEDY}");
     }
     println!("installing Debian's iproute2, nftables, libfaketime and zookeeper (and Java)");
     apt_install(&["iproute2", "nftables", "libfaketime", "zookeeper"])
@@ -271,7 +271,7 @@ pub fn keepalived() -> Result<()> {
         return Ok(());
     }
     if !may_install() {
-        bail!("keepalived is missing; as root this does it: {KEEPALIVED_REMEDY}");
+        bail!("keepalived is not installed; to install it, run: {KEEPALIVED_REMEDY}");
     }
     println!("installing Debian's keepalived");
     apt_install(&["keepalived"])
@@ -291,7 +291,7 @@ pub fn browser() -> Result<()> {
         return Ok(());
     }
     if !may_install() {
-        bail!("{} is missing; this does it: {BROWSER_REMEDY}", missing.join(" and "));
+        bail!("missing {}; to install, run: {BROWSER_REMEDY}", missing.join(" and "));
     }
     println!("installing Debian's {}", missing.join(" and "));
     apt_install(&missing)
@@ -321,7 +321,7 @@ pub fn emulator() -> Result<()> {
         return Ok(());
     }
     if !may_install() {
-        bail!("something is missing; as root this does it: {EMULATOR_REMEDY}");
+        bail!("required tools are missing; to install them, run: {EMULATOR_REMEDY}");
     }
     println!("installing Debian's qemu-system-x86, mmdebstrap, cpio and binutils");
     apt_install(&["qemu-system-x86", "mmdebstrap", "cpio", "binutils"])
@@ -339,7 +339,7 @@ pub fn containers() -> Result<()> {
         return Ok(());
     }
     if !may_install() {
-        bail!("something is missing; as root this does it: {CONTAINERS_REMEDY}");
+        bail!("required tools are missing; to install them, run: {CONTAINERS_REMEDY}");
     }
     println!("installing Debian's systemd-container, mmdebstrap, dpkg-dev and iproute2");
     apt_install(&["systemd-container", "mmdebstrap", "dpkg-dev", "iproute2"])

@@ -19,14 +19,14 @@ const PAGES_AFTER: u16 = 79;
 /// Command-line options of a local cluster.
 #[derive(Args, Debug, Clone)]
 pub struct ClusterArgs {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub nodes: u16,
-    /// An existing ZooKeeper, as `host:port[,host:port…][/root]`, or `debian` to start Debian's package, instead of a
-    /// keeper of its own
+    /// Use an existing ZooKeeper (`host:port[,host:port…][/root]`) instead of the keeper, or pass `debian` to start Debian's
+    /// ZooKeeper
     #[arg(long, value_name = "HOSTS")]
     pub zookeeper: Option<Choice>,
-    /// The first node's port; the others follow
+    /// Port of the first node; the other nodes use consecutive ports
     #[arg(long, value_name = "PORT", default_value_t = 10601)]
     base_port: u16,
 }
@@ -81,7 +81,8 @@ impl Plan {
         for port in ports.iter().chain(&pages) {
             if TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_err() {
                 bail!(
-                    "port {port} on 127.0.0.1 is taken, maybe by another cluster: stop that, or use --base-port"
+                    "port {port} on 127.0.0.1 is already in use, possibly by another cluster: stop \
+                     that process or use --base-port"
                 );
             }
         }

@@ -113,7 +113,7 @@ impl Workspace {
             bail!("cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr).trim());
         }
         let metadata: Metadata =
-            serde_json::from_slice(&output.stdout).context("failed to read what cargo metadata printed")?;
+            serde_json::from_slice(&output.stdout).context("failed to parse the output of cargo metadata")?;
         let mut packages = metadata.packages;
         packages.sort_by(|a, b| a.name.cmp(&b.name));
         let tests = metadata.workspace_root.join("tests");

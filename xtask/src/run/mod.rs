@@ -30,12 +30,12 @@ pub(crate) fn interactive(workspace: &Workspace, plan: &Plan) -> Result<()> {
         }
         for (name, status) in cluster.ended()? {
             let said = restarts.ended(&name, status, Instant::now());
-            println!("{said}; its log: {}", cluster.nodes[cluster.index_of(&name)?].process.log().display());
+            println!("{said} (log: {})", cluster.nodes[cluster.index_of(&name)?].process.log().display());
         }
         for name in restarts.due(Instant::now()) {
             let index = cluster.index_of(&name)?;
             cluster.nodes[index].start()?;
-            println!("{name} is started again");
+            println!("restarted {name}");
         }
         thread::sleep(Duration::from_millis(100));
     }
@@ -58,12 +58,11 @@ fn welcome(cluster: &Cluster) -> Result<String> {
             writeln!(text, "  {}  {}{}", member.node, member.address, if leads { "  leader" } else { "" });
     }
     let pages: Vec<_> = cluster.nodes.iter().map(|node| format!("http://{}/", node.http())).collect();
-    let _ = writeln!(text, "\nWatch it in a browser: {}", pages.join(" or "));
+    let _ = writeln!(text, "\nWeb UI: {}", pages.join(" or "));
     let bin = cluster.program.parent().unwrap_or(Path::new("."));
     let _ = write!(
         text,
-        "\nTry, in another terminal:\n  export PATH={}:$PATH TASKD_ADDR={}\n  taskd cluster status\n  \
-         taskd task submit --wait -- sha256sum /etc/os-release\n  taskd task list\n\nCtrl-C stops everything.\n\n",
+        "\nTry these commands in another terminal:\n  export PATH={}:$PATH TASKD_ADDR={}\n  taskd cluster status\n  taskd task submit --wait -- sha256sum /etc/os-release\n  taskd task list\n\nPress Ctrl-C to stop the cluster.\n\n",
         bin.display(),
         cluster.client().addresses.join(",")
     );

@@ -35,13 +35,13 @@ impl Restarts {
     /// A node has ended although nobody here told it to. Says what that means and what follows.
     pub(super) fn ended(&mut self, name: &str, status: ExitStatus, now: Instant) -> String {
         let what = match status.code() {
-            Some(OK) => return format!("{name} was told to stop, and stays so"),
+            Some(OK) => return format!("{name} stopped on request; not restarting"),
             Some(CONFIG) => {
-                return format!("{name} cannot be part of this cluster, and is not started again");
+                return format!("{name} exited with a configuration error; not restarting");
             }
-            Some(WEDGED) => format!("{name} was wedged, and its watchdog ended it"),
-            Some(STOP_LATE) => format!("{name} did not stop in time, and ended itself"),
-            _ => format!("{name} died ({status})"),
+            Some(WEDGED) => format!("{name} hung and was terminated by its watchdog"),
+            Some(STOP_LATE) => format!("{name} exceeded its shutdown deadline"),
+            _ => format!("{name} exited unexpectedly ({status})"),
         };
         let node = self.nodes.entry(name.to_owned()).or_insert(Node {
             started: None,
@@ -51,7 +51,7 @@ impl Restarts {
         let steady = node.started.is_none_or(|started| now - started >= STEADY);
         node.pause = if steady { PAUSE_FIRST } else { (node.pause * 2).min(PAUSE_MAX) };
         node.due = Some(now + node.pause);
-        format!("{what}; it is started again in {:.1} s", node.pause.as_secs_f64())
+        format!("{what}; restarting in {:.1} s", node.pause.as_secs_f64())
     }
 
     /// Returns the nodes that are to be started now.
@@ -77,16 +77,16 @@ mod tests {
         let mut now = Instant::now();
         let exit = |code| ExitStatus::from_raw(code << 8);
         for (status, said, pause_ms) in [
-            (exit(WEDGED), "n1 was wedged, and its watchdog ended it; it is started again in 0.5 s", 500),
-            (exit(WEDGED), "n1 was wedged, and its watchdog ended it; it is started again in 1.0 s", 1_000),
+            (exit(WEDGED), "n1 hung and was terminated by its watchdog; restarting in 0.5 s", 500),
+            (exit(WEDGED), "n1 hung and was terminated by its watchdog; restarting in 1.0 s", 1_000),
+            (exit(STOP_LATE), "n1 exceeded its shutdown deadline; restarting in 2.0 s", 2_000),
             (
-                exit(STOP_LATE),
-                "n1 did not stop in time, and ended itself; it is started again in 2.0 s",
-                2_000,
+                ExitStatus::from_raw(9),
+                "n1 exited unexpectedly (signal: 9 (SIGKILL)); restarting in 4.0 s",
+                4_000,
             ),
-            (ExitStatus::from_raw(9), "n1 died (signal: 9 (SIGKILL)); it is started again in 4.0 s", 4_000),
-            (exit(69), "n1 died (exit status: 69); it is started again in 8.0 s", 8_000),
-            (exit(69), "n1 died (exit status: 69); it is started again in 10.0 s", 10_000),
+            (exit(69), "n1 exited unexpectedly (exit status: 69); restarting in 8.0 s", 8_000),
+            (exit(69), "n1 exited unexpectedly (exit status: 69); restarting in 10.0 s", 10_000),
         ] {
             assert_eq!(restarts.ended("n1", status, now), said);
             let pause = Duration::from_millis(pause_ms);
@@ -105,7 +105,7 @@ mod tests {
         let now = Instant::now();
         for code in [OK, CONFIG] {
             let said = restarts.ended("n1", ExitStatus::from_raw(code << 8), now);
-            assert!(!said.contains("started again in"), "{said}");
+            assert!(!said.contains("restarting in"), "{said}");
             assert_eq!(restarts.due(now + STEADY), Vec::<String>::new());
         }
     }
