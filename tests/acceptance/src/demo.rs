@@ -33,13 +33,13 @@ const FILE_BYTES_MAX: usize = 256 * 1024;
 /// Runs it. Fails unless everything that it promises holds.
 pub(crate) fn run(workspace: &Workspace, plan: &Plan, small: bool) -> Result<()> {
     if plan.nodes < 2 {
-        bail!("the demo kills a node, so it needs at least two: use --nodes 3");
+        bail!("the demo kills a node and requires at least two: use --nodes 3");
     }
     let interrupt = Interrupt::install()?;
     let mut cluster = plan.start(workspace, &interrupt)?;
     println!("{}\n{}", cluster.client().status()?.summary, cluster.service);
     let pages: Vec<_> = cluster.nodes.iter().map(|node| format!("http://{}/", node.http())).collect();
-    println!("watch it in a browser, best on two nodes, since one is killed: {}", pages.join(" "));
+    println!("web UI (open two nodes, because one will be killed): {}", pages.join(" "));
     let played = play(&mut cluster, if small { 90 } else { 300 }, &interrupt);
     if played.as_ref().is_err_and(|error| !error.is::<Interrupted>()) {
         cluster.keep_files();
@@ -47,14 +47,14 @@ pub(crate) fn run(workspace: &Workspace, plan: &Plan, small: bool) -> Result<()>
     let stopped = cluster.stop();
     played?;
     print!("{}", stopped?);
-    println!("the demo held what it promises");
+    println!("demo passed");
     Ok(())
 }
 
 fn play(cluster: &mut Cluster, files: usize, interrupt: &Interrupt) -> Result<()> {
     let tree = Tree::create(&cluster.dir().join("tree"), files)?;
     let expected = tree.digests()?;
-    println!("{files} files to scrub; their digests were taken one by one, to compare with");
+    println!("computed reference digests of {files} files");
     let trace = Trace::create(cluster.dir())?;
     let submission = |(n, file): (usize, &PathBuf)| Submission {
         name: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
@@ -112,7 +112,7 @@ fn drive(
     loop {
         interrupt.check()?;
         if start.elapsed() > JOB_WITHIN {
-            bail!("the job did not end within {JOB_WITHIN:?}");
+            bail!("the job did not finish within {JOB_WITHIN:?}");
         }
         let runs = trace.read()?;
         let done: BTreeSet<&str> =
@@ -129,8 +129,12 @@ fn drive(
                     cluster.nodes[index].kill()?;
                     let since = Instant::now();
                     bar.say(&format!(
-                        "{} kill -9 of {}, the leader of epoch {}; {} processes of its tasks live on under their shims",
-                        at(since), old.node, old.epoch, orphans.len()
+                        "{} killed {} (leader of epoch {}) with SIGKILL; {} of its task processes are \
+                         still running under their shims",
+                        at(since),
+                        old.node,
+                        old.epoch,
+                        orphans.len()
                     ));
                     let alive = |run: &&Run| run.finished.is_none();
                     let running =
@@ -145,17 +149,26 @@ fn drive(
                     |status: &harness::client::Status| status.members.iter().all(|m| m.node != old.node);
                 if let Some(status) = seen.as_ref().filter(|status| !expired && gone(status)) {
                     let timeout = stats::human(Duration::from_millis(status.coordination.session_timeout_ms));
-                    bar.say(&format!("{} {}'s session (timeout {timeout}) has expired", at(since), old.node));
+                    bar.say(&format!(
+                        "{} the session of {} expired (timeout {timeout})",
+                        at(since),
+                        old.node
+                    ));
                     expired = true;
                 }
                 match seen.and_then(|status| status.leader).filter(|new| new.serving && new.epoch > old.epoch)
                 {
                     None => Act::Leaderless { since, old, orphans, expired },
                     Some(new) => {
-                        bar.say(&format!("{} {} leads and serves, epoch {}", at(since), new.node, new.epoch));
+                        bar.say(&format!(
+                            "{} {} is the new leader (epoch {})",
+                            at(since),
+                            new.node,
+                            new.epoch
+                        ));
                         let index = cluster.index_of(&old.node)?;
                         cluster.nodes[index].start()?;
-                        bar.say(&format!("{} {} is started again", at(since), old.node));
+                        bar.say(&format!("{} restarted {}", at(since), old.node));
                         Act::Restarting { since, old, orphans, back: false }
                     }
                 }
@@ -164,12 +177,12 @@ fn drive(
                 let before = orphans.len();
                 orphans.retain(|process| Path::new(&format!("/proc/{}", process.pid)).exists());
                 if before > 0 && orphans.is_empty() {
-                    bar.say(&format!("{} the process groups of its last life are gone", at(since)));
+                    bar.say(&format!("{} the task processes of the killed daemon have exited", at(since)));
                 }
                 let member =
                     |status: harness::client::Status| status.members.iter().any(|m| m.node == old.node);
                 if !back && cluster.client().status().is_ok_and(member) {
-                    bar.say(&format!("{} {} is a member again", at(since), old.node));
+                    bar.say(&format!("{} {} rejoined the cluster", at(since), old.node));
                     back = true;
                 }
                 if back && orphans.is_empty() {
@@ -182,7 +195,7 @@ fn drive(
             Act::Finishing => {
                 let ids: BTreeSet<String> = lock(accepted).keys().cloned().collect();
                 if ids.len() == total && cluster.client().unfinished(&ids)?.is_empty() {
-                    bar.say(&format!("{} every task is final", at(start)));
+                    bar.say(&format!("{} all tasks finished", at(start)));
                     let (killed, running) = story.context("the leader was never killed")?;
                     return Ok(Story { killed, running, took: start.elapsed() });
                 }
@@ -254,13 +267,13 @@ fn summarise(
         total - succeeded - lost
     );
     println!(
-        "attempts              {attempts}: {} more than tasks ({} were cut short, {} ended unheard)",
+        "attempts              {attempts}: {} extra ({} interrupted, {} finished but unacknowledged)",
         attempts.saturating_sub(u32::try_from(total)?),
         findings.cut_short,
         findings.unheard
     );
     println!(
-        "running at the kill   {}: {kept} of {} on other nodes kept running; of {} on {}, {again} were run again",
+        "running at the kill   {}: {kept} of {} on other nodes kept running; of {} on {}, {again} ran again",
         story.running.len(),
         elsewhere.len(),
         on_killed.len(),
@@ -269,7 +282,7 @@ fn summarise(
     println!("overlapping attempts  {}", trace::overlaps(runs).len());
     println!("digests               {matching} of {total} identical to the serial run");
     println!("submit to start       p50 {}, p99 {} (waiting for a slot included)", wait(50), wait(99));
-    println!("took                  {}\n", stats::human(story.took));
+    println!("elapsed               {}\n", stats::human(story.took));
 
     let mut broken = findings.violations;
     if succeeded != total {
@@ -279,13 +292,13 @@ fn summarise(
         broken.push(format!("{} digests differ or are missing", total - matching));
     }
     if kept != elsewhere.len() {
-        broken.push(format!("{} attempts on living nodes did not survive", elsewhere.len() - kept));
+        broken.push(format!("{} attempts on surviving nodes were interrupted", elsewhere.len() - kept));
     }
     if broken.is_empty() {
         Ok(())
     } else {
         broken.truncate(20);
-        bail!("the demo broke its promises:\n  {}", broken.join("\n  "))
+        bail!("demo failed:\n  {}", broken.join("\n  "))
     }
 }
 

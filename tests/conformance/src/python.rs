@@ -52,7 +52,7 @@ impl Python {
         let output = process::output(pip.arg("--requirement").arg(&requirements), INSTALL_WITHIN)?;
         if !output.status.success() {
             bail!(
-                "pip failed: {}\nwithout a C compiler and Python's headers this does it: {}",
+                "pip failed: {}\nto install a C compiler and the Python headers, run: {}",
                 output.stderr.trim(),
                 install::PYTHON_REMEDY
             );
