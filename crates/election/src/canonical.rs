@@ -95,8 +95,9 @@ impl Election {
             frame.keep(&mut pending.since, surveying);
             frame.due(&mut pending.until);
         }
+        let delay = self.claim_delay();
         if let Some(since) = &mut self.leaderless_since {
-            frame.keep(since, settings.claim_grace * line_max);
+            frame.keep(since, settings.claim_grace * line_max + delay);
         }
         frame.due(&mut self.survey_due);
         self.holds.instants().for_each(|until| frame.keep(until, settings.forgive_after));
@@ -112,7 +113,7 @@ impl Election {
     fn key(
         &self,
     ) -> (
-        (&Generation, &Session, &State, &Candidacy, [bool; 5]),
+        (&Generation, &Session, &State, &Candidacy, [bool; 6]),
         (&Option<super::LeaderSeen>, Option<proto::Epoch>, Option<Instant>, &Option<super::Survey>),
         (Instant, Option<super::Pending>, &super::HoldDowns, &[super::Ticket], Option<Instant>),
         (Option<proto::Epoch>, Option<Instant>, Instant, Option<Instant>, u64),
@@ -125,6 +126,7 @@ impl Election {
             candidacy,
             clock_off,
             candidate_off,
+            slow_link,
             ready,
             stopping,
             watched,
@@ -149,7 +151,7 @@ impl Election {
                 session,
                 state,
                 candidacy,
-                [*clock_off, *candidate_off, *ready, *stopping, *watched],
+                [*clock_off, *candidate_off, *slow_link, *ready, *stopping, *watched],
             ),
             (leader, *leader_epoch, *leaderless_since, survey),
             (*survey_due, *survey_pending, holds, tickets, *yielding_until),

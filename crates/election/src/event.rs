@@ -65,6 +65,8 @@ pub enum Event {
     Ready(bool),
     /// This node's wall clock was found to be wrong (`true`) or right again (`false`).
     ClockOff(bool),
+    /// This node's link to ZooKeeper was found to be too slow for a leader (`true`), or no longer is (`false`).
+    SlowLink(bool),
     /// The dispatcher of this term does not serve yet, but has made progress since it started or since the last such event.
     Progress(Epoch),
     /// The dispatcher of this term has started to serve.

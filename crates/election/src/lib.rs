@@ -74,6 +74,10 @@ const PATIENCE: u32 = 29;
 /// slow for all nodes, and each resignation would only cause another election.
 const YOUNG_TERM_PATIENCE: u32 = 4;
 
+/// Number of times [`Settings::serve_deadline`] by which a node with a slow link to ZooKeeper delays its claim. The delay is limited,
+/// because a leader that commits only small writes still keeps running tasks alive.
+const SLOW_LINK_DELAY: u32 = 2;
+
 /// State of the leader election on one node.
 #[derive(Clone, Debug)]
 pub struct Election {
@@ -85,6 +89,8 @@ pub struct Election {
     /// Set if this node's wall clock is wrong. `candidate_off` is what this node's candidate znode says about the clock.
     clock_off: bool,
     candidate_off: bool,
+    /// Set while this node's link to ZooKeeper is too slow for a leader.
+    slow_link: bool,
     ready: bool,
     stopping: bool,
     /// Set once the watch on the znode `leader` has reported in the current session.
@@ -199,6 +205,7 @@ impl Election {
             candidacy: Candidacy::Absent { retry_at: now },
             clock_off: false,
             candidate_off: false,
+            slow_link: false,
             ready: false,
             stopping: false,
             watched: false,
@@ -233,6 +240,10 @@ impl Election {
                 self.survey_due = self.survey_due.min(now);
             }
             Event::ClockOff(off) => self.clock_off = off,
+            Event::SlowLink(slow) => {
+                self.slow_link = slow;
+                self.survey_due = self.survey_due.min(now);
+            }
             Event::Progress(epoch) => self.progress(epoch, now),
             Event::Serving(epoch) => self.serving(epoch, now),
             Event::EffectsEnded(epoch) => {

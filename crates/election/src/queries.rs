@@ -1,11 +1,13 @@
 //! Read access to the state of the election, for the driver and for status reports.
 
+use std::time::Duration;
+
 use clock::Instant;
 use proto::NodeId;
 
 use super::{
-    Candidacy, Election, Generation, HoldDowns, LeaderSeen, Ranked, Resignation, Session, Standing, State,
-    Survey, order,
+    Candidacy, Election, Generation, HoldDowns, LeaderSeen, Ranked, Resignation, SLOW_LINK_DELAY, Session,
+    Standing, State, Survey, order,
 };
 
 impl Election {
@@ -71,7 +73,13 @@ impl Election {
     /// Returns the time at which the candidate at index `rank` of [`line`](Self::line) may claim leadership; `None` while
     /// there is a leader.
     pub fn claim_at(&self, rank: usize, ranked: &Ranked) -> Option<Instant> {
-        self.leaderless_since.map(|since| order::claim_at(since, self.settings.claim_grace, rank, ranked))
+        let delay = if ranked.mine { self.claim_delay() } else { Duration::ZERO };
+        Some(order::claim_at(self.leaderless_since? + delay, self.settings.claim_grace, rank, ranked))
+    }
+
+    /// Returns the time by which this node delays its claim, because its term would probably fail.
+    pub(crate) fn claim_delay(&self) -> Duration {
+        if self.slow_link { self.settings.serve_deadline * SLOW_LINK_DELAY } else { Duration::ZERO }
     }
 
     /// Returns the deadline for starting to serve, if this node leads and does not serve yet.

@@ -164,6 +164,7 @@ impl Driver {
                 resign: None,
                 keep: None,
                 reach: None,
+                slow_link: false,
             },
             election,
             uuids,
@@ -467,6 +468,9 @@ impl Driver {
         }
         if let Some(epoch) = next.ended.filter(|_| next.ended != before.ended) {
             self.feed(Event::EffectsEnded(epoch));
+        }
+        if next.slow_link != before.slow_link {
+            self.feed(Event::SlowLink(next.slow_link));
         }
         self.update_readiness();
     }

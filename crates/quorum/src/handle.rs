@@ -44,6 +44,7 @@ pub(crate) struct ReportedState {
     /// Reason why the session must stay open at the end; `None` if it may be closed.
     pub(crate) keep: Option<String>,
     pub(crate) reach: Option<Reach>,
+    pub(crate) slow_link: bool,
 }
 
 impl ReportedState {
@@ -85,6 +86,7 @@ impl Handle {
             resign: None,
             keep: None,
             reach: None,
+            slow_link: false,
         };
         let (reported, inbox_reported) = watch::channel(first);
         let (requests, inbox_requests) = mpsc::channel(REQUESTS_MAX);
@@ -113,6 +115,11 @@ impl Handle {
     /// Publishes this node's report about its connections for the election, or withdraws the report.
     pub fn report(&self, reach: Option<Reach>) {
         self.tell(|reported| reported.reach = reach);
+    }
+
+    /// Sets whether this node's link to ZooKeeper is too slow for a leader. While it is, the node delays its claims.
+    pub fn set_slow_link(&self, is_slow: bool) {
+        self.tell(|reported| reported.slow_link = is_slow);
     }
 
     /// Gives up leadership at once. This node does not lead again before [`take_back`](Self::take_back) is called.

@@ -13,6 +13,7 @@
 //!
 //! **Invariant:** an impaired node continues to probe and to report until it has recovered, so it is not elected again meanwhile.
 
+mod claim_check;
 mod history;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ use std::time::Duration;
 use clock::Instant;
 use election::Reach;
 
+pub use crate::claim_check::ClaimCheck;
 use crate::history::History;
 
 /// Units without a successful probe, or without a commit, after which a leader is impaired.

@@ -168,3 +168,18 @@ fn a_successor_that_is_suspended_at_once_waits_longer_before_it_resigns() {
     };
     assert_eq!((suspended_for(4_999), suspended_for(5_000)), (Some(24), Some(6)));
 }
+
+#[test]
+fn a_slow_link_delays_a_claim_until_it_recovers_or_for_a_limited_time() {
+    let claims =
+        |bench: &mut Bench| bench.surveyed(survey(0, &["me"])).contains(&Effect::Claim { expect: 0 });
+    for recovers in [true, false] {
+        let mut bench = Bench::candidate();
+        bench.event(Event::SlowLink(true));
+        bench.pass(ms(9_999));
+        assert!(!claims(&mut bench));
+        let effects = if recovers { bench.event(Event::SlowLink(false)) } else { bench.pass(ms(1)) };
+        assert!(effects.contains(&Effect::Survey), "{effects:?}");
+        assert!(claims(&mut bench));
+    }
+}

@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 use proto::NodeId;
 use proto::status::{ProbeFailure, Stalls};
 use quorum::{Member, Readiness, View};
-use reachability::{Monitor, Probe, Role, Target};
+use reachability::{ClaimCheck, Monitor, Probe, Role, Target};
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -31,9 +31,11 @@ const TURNS_PER_UNIT: u32 = 4;
 /// Units between two reads of the members by a candidate, or of the heartbeats by the leader of a large cluster.
 const REFRESH: u32 = 2;
 
-/// Result of work that ran beside the loop.
+/// Result of work that ran concurrently with the loop.
 enum Done {
     Probed(Probe, Result<(), String>),
+    /// The probe of the [`ClaimCheck`].
+    Checked(Result<(), String>),
     /// The nodes whose heartbeats are missing.
     Silent(Vec<NodeId>),
 }
@@ -60,7 +62,7 @@ impl Prober {
     }
 
     async fn measure(&self) {
-        let mut monitor = Monitor::new(self.unit);
+        let (mut monitor, mut check) = (Monitor::new(self.unit), ClaimCheck::new(self.unit));
         let mut work: FuturesUnordered<BoxFuture<'_, Done>> = FuturesUnordered::new();
         let mut turns = tokio::time::interval(self.unit / TURNS_PER_UNIT);
         turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -71,6 +73,7 @@ impl Prober {
                 Some(done) = work.next() => {
                     match done {
                         Done::Probed(probe, result) => monitor.finished(probe, result),
+                        Done::Checked(result) => self.checked(&mut check, result),
                         Done::Silent(nodes) => silent = nodes,
                     }
                     if !work.is_empty() {
@@ -90,7 +93,13 @@ impl Prober {
                 LinkState::Disconnected { .. } | LinkState::Ended(_) => None,
             };
             monitor.observe(role, &members.keys().copied().collect::<Vec<_>>(), connected_since, now);
-            if !monitor.is_active() {
+            check.observe(view.leader.as_ref().map(|leader| leader.epoch.0), now);
+            // A probe during an outage of ZooKeeper would delay the election that follows it.
+            if matches!(role, Role::Candidate { .. }) && connected_since.is_some() && check.start(now) {
+                work.push(self.coordination.run(state.hosts.clone()).map(Done::Checked).boxed());
+            }
+            quorum.set_slow_link(check.fails());
+            if !monitor.is_active() && !check.is_active() {
                 self.coordination.close().await;
             }
 
@@ -115,7 +124,8 @@ impl Prober {
                     Target::Coordination => self.coordination.run(state.hosts.clone()).boxed(),
                     Target::Member(sequence) => {
                         let member = members.get(&sequence).copied().cloned();
-                        async move { self.members.run(&member.ok_or("it has left")?).await }.boxed()
+                        async move { self.members.run(&member.ok_or("the node has left the cluster")?).await }
+                            .boxed()
                     }
                 };
                 work.push(probing.map(|result| Done::Probed(probe, result)).boxed());
@@ -123,6 +133,16 @@ impl Prober {
             quorum.report(monitor.report(now));
             self.publish(stalls(&monitor, &members, now));
         }
+    }
+
+    fn checked(&self, check: &mut ClaimCheck, result: Result<(), String>) {
+        if let (Err(error), false) = (&result, check.fails()) {
+            tracing::warn!(
+                error,
+                "large requests to ZooKeeper fail; this node will delay claiming leadership"
+            );
+        }
+        check.finished(result.is_ok(), self.clock.now());
     }
 
     /// Returns the other members by their sequence numbers. Leaves out those that are excluded, or that this node denies.
@@ -161,7 +181,7 @@ impl Prober {
             tracing::warn!(error = failure.error, "large requests to the coordination service fail");
         }
         if before.commit_ms.is_none() && stalls.commit_ms.is_some() {
-            tracing::warn!("the task log does not commit");
+            tracing::warn!("task log commits are stalled");
         }
     }
 }

@@ -45,7 +45,7 @@ impl MemberProbe {
         if let Some((node, address)) = call_back {
             // The shorter timeout lets the sender learn which direction fails.
             let called = self.exchange(&node, &address, None, TIMEOUT * 9 / 10).await;
-            called.map_err(|error| format!("it cannot call back: {error}"))?;
+            called.map_err(|error| format!("the member cannot connect back: {error}"))?;
         }
         Ok(Padding(vec![0; PADDING_BYTES]))
     }
@@ -60,7 +60,7 @@ impl MemberProbe {
         let connected = connect_leader(&self.network, address, &self.identity, within).await;
         let connection = connected.map_err(|error| text::with_causes(&error))?;
         match &connection.peer.node {
-            Some(other) if other != node => Err(format!("{other} responds at {address} instead of {node}")),
+            Some(other) if other != node => Err(format!("expected node {node} at {address}, found {other}")),
             _ => Ok(connection),
         }
     }
@@ -81,7 +81,7 @@ impl MemberProbe {
             response = call => response.map_err(|error| error.to_string())?.map(drop),
             () = dispatch => Err(format!("{address} closed the connection")),
             () = tokio::time::sleep_until(deadline) => {
-                Err(format!("{address} accepts connections, but a request of 10 KB times out"))
+                Err(format!("{address} accepts connections, but a 10 KB request timed out"))
             }
         }
     }
@@ -113,7 +113,9 @@ impl CoordinationProbe {
             let path = format!("{}/{}", Layout::of(&self.options).probes(), "x".repeat(PADDING_BYTES));
             link.sync(&path).await.map_err(|error| error.failure.to_string())
         };
-        tokio::time::timeout(TIMEOUT, probe).await.unwrap_or_else(|_| Err("no session".to_owned()))
+        tokio::time::timeout(TIMEOUT, probe)
+            .await
+            .unwrap_or_else(|_| Err("timed out opening a session".to_owned()))
     }
 
     async fn link(&self, hosts: String) -> Result<coord::Link, String> {
@@ -139,6 +141,6 @@ impl CoordinationProbe {
 
 async fn close(session: Session) {
     if let Err(error) = session.close(CLOSE_WITHIN).await {
-        tracing::debug!(%error, "the session of the probes is left to expire");
+        tracing::debug!(%error, "cannot close the probe session; it will expire");
     }
 }

@@ -14,7 +14,10 @@ const WRITE: &str = "TASKD_WRITE_OPENAPI";
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "taskd", description = "The HTTP API of a node. docs/reference/http.md shows how to use it."),
+    info(
+        title = "taskd",
+        description = "The HTTP API of a node. docs/reference/http.md shows how to use it."
+    ),
     paths(
         audit::list,
         cluster::handover,
