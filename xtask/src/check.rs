@@ -49,6 +49,8 @@ enum Step {
     Product,
     /// The docs of every crate build without a warning; only when named, or with --all
     Docs,
+    /// mdBook builds the manual into target/book; only when named, or with --all
+    Book,
     /// Each crate compiles alone; only when named, or with --all
     Alone,
 }
@@ -84,6 +86,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
             Step::Failpoints => has_no_failpoints(workspace).map(passed),
             Step::Product => alone(workspace, "taskd").map(passed),
             Step::Docs => docs(workspace).map(passed),
+            Step::Book => book(workspace).map(passed),
             Step::Alone => {
                 workspace.packages.iter().try_for_each(|package| alone(workspace, &package.name)).map(passed)
             }
@@ -140,6 +143,12 @@ fn clippy(workspace: &Workspace) -> Result<()> {
 fn docs(workspace: &Workspace) -> Result<()> {
     let mut command = workspace.cargo(&["doc", "--quiet", "--workspace", "--no-deps"]);
     shell::run("cargo doc", linted::no_more(&mut command).env("RUSTDOCFLAGS", "-D warnings"))
+}
+
+/// Builds the manual. The tests of this crate check its links and its table of contents without mdBook.
+fn book(workspace: &Workspace) -> Result<()> {
+    let mut command = Command::new(install::MDBOOK.ensure(workspace)?);
+    shell::run("mdbook build", command.arg("build").current_dir(&workspace.root))
 }
 
 /// Compiles a package without its tests and without the rest of the workspace, both of which enable more features.

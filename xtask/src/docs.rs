@@ -1,6 +1,8 @@
 //! Documents that name tests: each of them exists. A page that proves something by a test which was renamed proves
 //! nothing, and nobody would notice.
 
+mod links;
+
 use std::path::Path;
 
 /// The documents that name tests as `FILE::FUNCTION` and files and folders by their paths from the workspace's root, and how many

@@ -39,6 +39,8 @@ pub const NEXTEST: Tool = Tool {
         "f6501029b9f9597a720a496997da1aad8e31069a352a80415441eff15d15637d",
     ]),
 };
+/// Builds the manual.
+pub const MDBOOK: Tool = Tool { name: "mdbook", version: "0.5.2", wheels: None };
 /// Packs Debian's package.
 pub const DEB: Tool = Tool { name: "cargo-deb", version: "3.8.0", wheels: None };
 /// Builds a program that has the list of its dependencies in itself.
