@@ -61,12 +61,18 @@ impl Election {
         // Three rules look back at the start of serving: those that hand over to a better candidate, forgive failed terms,
         // and limit a suspension.
         let served = settings.forgive_after.max(settings.hysteresis).max(settings.serve_deadline);
+        let is_active = matches!(self.state, State::Elected(_));
         match &mut self.state {
             State::Follower | State::Left => {}
             State::Claiming { until } => frame.due(until),
             State::Elected(tenure) | State::Suspended { tenure, .. } => {
                 frame.due(&mut tenure.serve_by);
                 tenure.serving.iter_mut().for_each(|since| frame.keep(since, served));
+                tenure.series.take_if(|series| is_active && series.resumed + settings.serve_deadline <= now);
+                tenure
+                    .series
+                    .iter_mut()
+                    .for_each(|series| frame.keep(&mut series.resumed, settings.serve_deadline));
                 if let Some((_, since)) = &mut tenure.better_since {
                     frame.keep(since, settings.hysteresis);
                 }

@@ -47,6 +47,7 @@ mod queries;
 mod record;
 mod resign;
 mod seen;
+mod suspension;
 #[cfg(test)]
 mod tests;
 
@@ -69,10 +70,6 @@ pub use resign::{ResignReason, Resignation};
 /// Number of times [`Settings::serve_deadline`] by which progress can put off the deadline for serving. After 5 minutes with the
 /// default, another node may well be quicker.
 const PATIENCE: u32 = 29;
-
-/// Factor by which a term may be suspended for longer if that happens right after it has replaced another. ZooKeeper is then probably
-/// slow for all nodes, and each resignation would only cause another election.
-const YOUNG_TERM_PATIENCE: u32 = 4;
 
 /// Number of times [`Settings::serve_deadline`] by which a node with a slow link to ZooKeeper delays its claim. The delay is limited,
 /// because a leader that commits only small writes still keeps running tasks alive.
@@ -158,6 +155,8 @@ struct Tenure {
     lease_held: bool,
     /// Candidate that would be a better leader than this node, and the time since which that has been so.
     better_since: Option<(NodeId, Instant)>,
+    /// The most recent suspensions of this term.
+    series: Option<suspension::Series>,
 }
 
 /// State of this node's candidate znode.

@@ -7,7 +7,7 @@ use proto::Epoch;
 
 use super::{
     Candidacy, Effect, Election, LeaderSeen, PATIENCE, ResignReason, Resignation, Seen, Session, Settings,
-    State, Survey, Tenure, YOUNG_TERM_PATIENCE,
+    State, Survey, Tenure,
 };
 
 impl Election {
@@ -108,16 +108,6 @@ impl Election {
         if disconnected_since.take().is_some() {
             self.survey_due = now;
             out.push(Effect::Audit);
-        }
-    }
-
-    pub(super) fn suspend(&mut self, now: Instant) {
-        if let State::Elected(tenure) = &self.state {
-            let Settings { serve_deadline, suspend_max, .. } = *self.settings;
-            let is_young =
-                tenure.epoch > Epoch(1) && tenure.serving.is_none_or(|at| now < at + serve_deadline);
-            let until = now + suspend_max * if is_young { YOUNG_TERM_PATIENCE } else { 1 };
-            self.state = State::Suspended { tenure: tenure.clone(), since: now, until, check: None };
         }
     }
 
@@ -233,6 +223,7 @@ impl Election {
             recorded: false,
             lease_held: true,
             better_since: None,
+            series: None,
         };
         if expected && self.ready && !self.stopping {
             out.push(Effect::StartLease { epoch });
@@ -260,10 +251,7 @@ impl Election {
         }
         match unchanged {
             Some(true) if tenure.lease_held && connected => {
-                // The dispatcher could not start while the term was suspended, so its deadline is extended by that time.
-                let mut tenure = tenure.clone();
-                tenure.serve_by = tenure.serve_by + now.since(*since);
-                self.state = State::Elected(tenure);
+                self.state = State::Elected(tenure.resumed(*since, now));
             }
             Some(false) => {
                 let why =

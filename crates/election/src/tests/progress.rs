@@ -183,3 +183,33 @@ fn a_slow_link_delays_a_claim_until_it_recovers_or_for_a_limited_time() {
         assert!(claims(&mut bench));
     }
 }
+
+/// Suspends a leader for each of `spans`, with `gap` between them. Returns how many of the suspensions it survives.
+fn survived(mut bench: Bench, others: &[&str], gap: u64, spans: &[u64]) -> usize {
+    let Standing::Elected(epoch) = bench.core.standing() else { panic!("not the leader") };
+    let candidates = [&["me"], others].concat();
+    bench.surveyed(Survey { leader: leader("me", epoch.0), ..survey(epoch.0 as i32, &candidates) });
+    let survives = |span: &&u64| {
+        bench.pass(ms(gap));
+        bench.seen(Seen::LeaseLapsed { epoch });
+        bench.pass(ms(**span));
+        bench.seen(Seen::LeaseHeld { epoch });
+        bench.seen(Seen::ResumeChecked { epoch, unchanged: Some(true) });
+        bench.core.standing() == Standing::Elected(epoch)
+    };
+    spans.iter().take_while(survives).count()
+}
+
+#[test]
+fn a_leader_resigns_after_a_series_of_suspensions() {
+    assert_eq!(survived(Bench::serving(), &["a"], 4_000, &[3_000, 900, 100]), 2);
+    assert_eq!(survived(Bench::serving(), &["a"], 4_000, &[700; 9]), 4);
+    assert_eq!(survived(Bench::serving(), &["a"], 5_000, &[5_000; 9]), 9, "they are far apart");
+    assert_eq!(survived(Bench::serving(), &[], 4_000, &[5_000; 9]), 9, "no other node could lead");
+
+    let mut successor = Bench::candidate();
+    successor.surveyed(survey(1, &["me", "a"]));
+    successor.seen(Seen::Claimed { epoch: Epoch(2) });
+    successor.event(Event::Serving(Epoch(2)));
+    assert_eq!(survived(successor, &["a"], 4_000, &[5_000; 9]), 9, "the series began with the term");
+}
