@@ -61,12 +61,18 @@ impl Election {
         // Three rules look back at the start of serving: those that hand over to a better candidate, forgive failed terms,
         // and limit a suspension.
         let served = settings.forgive_after.max(settings.hysteresis).max(settings.serve_deadline);
+        let is_active = matches!(self.state, State::Elected(_));
         match &mut self.state {
             State::Follower | State::Left => {}
             State::Claiming { until } => frame.due(until),
             State::Elected(tenure) | State::Suspended { tenure, .. } => {
                 frame.due(&mut tenure.serve_by);
                 tenure.serving.iter_mut().for_each(|since| frame.keep(since, served));
+                tenure.series.take_if(|series| is_active && series.resumed + settings.serve_deadline <= now);
+                tenure
+                    .series
+                    .iter_mut()
+                    .for_each(|series| frame.keep(&mut series.resumed, settings.serve_deadline));
                 if let Some((_, since)) = &mut tenure.better_since {
                     frame.keep(since, settings.hysteresis);
                 }
@@ -95,8 +101,9 @@ impl Election {
             frame.keep(&mut pending.since, surveying);
             frame.due(&mut pending.until);
         }
+        let delay = self.claim_delay();
         if let Some(since) = &mut self.leaderless_since {
-            frame.keep(since, settings.claim_grace * line_max);
+            frame.keep(since, settings.claim_grace * line_max + delay);
         }
         frame.due(&mut self.survey_due);
         self.holds.instants().for_each(|until| frame.keep(until, settings.forgive_after));
@@ -112,7 +119,7 @@ impl Election {
     fn key(
         &self,
     ) -> (
-        (&Generation, &Session, &State, &Candidacy, [bool; 5]),
+        (&Generation, &Session, &State, &Candidacy, [bool; 6]),
         (&Option<super::LeaderSeen>, Option<proto::Epoch>, Option<Instant>, &Option<super::Survey>),
         (Instant, Option<super::Pending>, &super::HoldDowns, &[super::Ticket], Option<Instant>),
         (Option<proto::Epoch>, Option<Instant>, Instant, Option<Instant>, u64),
@@ -125,6 +132,7 @@ impl Election {
             candidacy,
             clock_off,
             candidate_off,
+            slow_link,
             ready,
             stopping,
             watched,
@@ -149,7 +157,7 @@ impl Election {
                 session,
                 state,
                 candidacy,
-                [*clock_off, *candidate_off, *ready, *stopping, *watched],
+                [*clock_off, *candidate_off, *slow_link, *ready, *stopping, *watched],
             ),
             (leader, *leader_epoch, *leaderless_since, survey),
             (*survey_due, *survey_pending, holds, tickets, *yielding_until),
