@@ -242,7 +242,7 @@ function night() {
     schedules: schedules("dead"),
     status: () => {
       const over_in_ms = Math.max(0, fence - Date.now());
-      const base = "n2 is the leader (epoch 18), 3 members";
+      const base = "n2 leads (epoch 18), 3 members";
       const more = { tasks: counts(tasks), members: [member(1, "n2", "leader"), member(2, "n3"), member(3, "n4")] };
       if (over_in_ms === 0) return status("healthy", `HEALTHY: ${base}`, more);
       return status("degraded", `DEGRADED: ${base}; 2 tasks on n1 are waiting for the node's fence to expire; the first will be rescheduled in ${Math.ceil(over_in_ms / 1000)} s`, {
@@ -273,7 +273,7 @@ function calm() {
       vip("nfs", "172.0.20.242/24", { holder: "n2", order: ["n2", "n1"], nodes: all, unfit: noStorage }),
     ],
     schedules: schedules("succeeded"),
-    status: () => status("healthy", "HEALTHY: n1 is the leader (epoch 17), 4 members", { answered_by: "n1", members, leader: { node: "n1", address: "10.0.0.1:10601", epoch: 17, serving: true }, tasks: counts(tasks, { succeeded: 18_402 }) }),
+    status: () => status("healthy", "HEALTHY: n1 leads (epoch 17), 4 members", { answered_by: "n1", members, leader: { node: "n1", address: "10.0.0.1:10601", epoch: 17, serving: true }, tasks: counts(tasks, { succeeded: 18_402 }) }),
     changes: [],
   };
 }
@@ -297,7 +297,7 @@ const empty = () => ({
   nodes: [node("n1")],
   vips: [],
   schedules: [],
-  status: () => status("healthy", "HEALTHY: n1 is the leader (epoch 1), 1 member", { answered_by: "n1", members: [member(1, "n1", "leader")], leader: { node: "n1", address: "127.0.0.1:10601", epoch: 1, serving: true }, tasks: counts([]) }),
+  status: () => status("healthy", "HEALTHY: n1 leads (epoch 1), 1 member", { answered_by: "n1", members: [member(1, "n1", "leader")], leader: { node: "n1", address: "127.0.0.1:10601", epoch: 1, serving: true }, tasks: counts([]) }),
   changes: [],
 });
 
@@ -320,7 +320,7 @@ function huge() {
         unfit: Object.fromEntries(names.slice(12).map((name) => [name, "is unhealthy"])),
       })),
     schedules: Array.from({ length: 60 }, (_, at) => schedule(`nightly-${String(at + 1).padStart(2, "0")}`, `${at} 3 * * *`, "succeeded", { ago: at + 5, next: 1440 - at, argv: ["true"] })),
-    status: () => status("healthy", "HEALTHY: n1 is the leader (epoch 3), 40 members", { tasks: sums, members: names.map((name, at) => member(at + 1, name, at ? "candidate" : "leader")), leader: { node: "n1", address: "10.0.0.1:10601", epoch: 3, serving: true } }),
+    status: () => status("healthy", "HEALTHY: n1 leads (epoch 3), 40 members", { tasks: sums, members: names.map((name, at) => member(at + 1, name, at ? "candidate" : "leader")), leader: { node: "n1", address: "10.0.0.1:10601", epoch: 3, serving: true } }),
     changes: [],
   };
 }
@@ -346,7 +346,7 @@ function trouble() {
       { ...vips[0], state: "down", holder: null, trouble: "no node is eligible", remedy: "taskd vip why console" },
     ],
     schedules: schedules("succeeded").map((one, at) => (at === 1 ? { ...one, trouble: "its time zone Mars/Olympus is unknown to the leader" } : at === 2 ? { ...one, paused: true, next_ms: [] } : one)),
-    status: () => status("degraded", `DEGRADED: n2 is the leader (epoch 5), 4 members; service iscsi: ${blocked}; n1 cannot write to /var/lib/taskd/runner: No space left on device`, {
+    status: () => status("degraded", `DEGRADED: n2 leads (epoch 5), 4 members; service iscsi: ${blocked}; n1 cannot write to /var/lib/taskd/runner: No space left on device`, {
       remedy: "find the machine with 52:54:00:12:34:56 and remove the address from it",
       findings: [
         { problem: `service iscsi: ${blocked}`, remedy: "find the machine with 52:54:00:12:34:56 and remove the address from it" },

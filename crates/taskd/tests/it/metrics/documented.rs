@@ -14,7 +14,8 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const RULES: &str = "etc/prometheus/taskd.rules.yml";
 const TESTS: &str = "etc/prometheus/taskd.rules.test.yml";
 const DASHBOARD: &str = "etc/grafana/taskd.json";
-const DOCS: &str = "docs/guides/operations.md";
+const DOCS: &str = "docs/reference/metrics.md";
+const RUNBOOKS: &str = "docs/guides/monitoring.md";
 
 /// Start of every metric's name.
 const PREFIX: &str = "taskd_";
@@ -26,11 +27,17 @@ const VIPS: &str = "[service.iscsi]\nvips = [{ address = \"192.0.2.241/24\", int
 async fn rules_dashboard_and_docs_match_the_exported_metrics() {
     let read = |path: &str| std::fs::read_to_string(format!("{ROOT}/{path}")).unwrap();
     let text = of_a_node().await;
-    let (rules, dashboard, docs) = (read(RULES), read(DASHBOARD), read(DOCS));
-    let files = [(RULES, &*rules), (TESTS, &read(TESTS)), (DASHBOARD, &dashboard), (DOCS, &docs)];
+    let [rules, dashboard, docs, runbooks] = [RULES, DASHBOARD, DOCS, RUNBOOKS].map(read);
+    let files = [
+        (RULES, &*rules),
+        (TESTS, &read(TESTS)),
+        (DASHBOARD, &dashboard),
+        (DOCS, &docs),
+        (RUNBOOKS, &runbooks),
+    ];
     let mut problems = unknown(&text, &files);
     problems.extend(undocumented(&text, &docs));
-    problems.extend(without_runbook(&rules, &docs));
+    problems.extend(without_runbook(&rules, &runbooks));
     assert!(problems.is_empty(), "{problems:#?}");
 
     promtool(&["check", "metrics"], &text);
@@ -106,11 +113,11 @@ fn undocumented(text: &str, docs: &str) -> Vec<String> {
 fn without_runbook(rules: &str, docs: &str) -> Vec<String> {
     let alerts = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     let missing = alerts.filter(|alert| {
-        let anchor = format!("runbook: {DOCS}#{}", alert.to_lowercase());
+        let anchor = format!("runbook: {RUNBOOKS}#{}", alert.to_lowercase());
         !docs.lines().any(|line| line == format!("### {alert}")) || !rules.contains(&anchor)
     });
     missing
-        .map(|alert| format!("{alert} has no section in {DOCS}, or does not name it as its runbook"))
+        .map(|alert| format!("{alert} has no section in {RUNBOOKS}, or does not name it as its runbook"))
         .collect()
 }
 
@@ -118,10 +125,10 @@ fn without_runbook(rules: &str, docs: &str) -> Vec<String> {
 fn what_is_wrong_is_named() {
     let text =
         "# HELP taskd_leader x\n# TYPE taskd_leader gauge\ntaskd_leader 1\n# TYPE taskd_wait histogram\n";
-    let rules = "- alert: Lost\n  expr: rate(taskd_wait_bucket[5m]) > taskd_lead\n  runbook: docs/guides/operations.md#lost\n";
+    let rules = "- alert: Lost\n  expr: rate(taskd_wait_bucket[5m]) > taskd_lead\n  runbook: docs/guides/monitoring.md#lost\n";
     let docs = "`taskd_leader`\n### Found\n";
     assert_eq!(unknown(text, &[("r", rules), ("d", docs)]), ["r names taskd_lead, which no node exports"]);
-    assert_eq!(undocumented(text, docs), ["docs/guides/operations.md does not explain taskd_wait"]);
+    assert_eq!(undocumented(text, docs), ["docs/reference/metrics.md does not explain taskd_wait"]);
     assert_eq!(without_runbook(rules, docs).len(), 1);
     assert!(without_runbook(rules, "### Lost").is_empty());
 }
