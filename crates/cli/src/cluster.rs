@@ -135,7 +135,7 @@ pub(super) async fn handover(client: &Client, output: Output, args: &HandoverArg
     if let Some(to) = args.to.as_ref().filter(|to| **to != leader) {
         return Err(Failure::new(Exit::Failure, format!("handover to {to} failed; {leader} is the leader")));
     }
-    output.either(|| serde_json::json!({ "leader": leader }), || format!("{leader} is the leader"))?;
+    output.either(|| serde_json::json!({ "leader": leader }), || format!("{leader} leads"))?;
     Ok(Exit::Ok)
 }
 

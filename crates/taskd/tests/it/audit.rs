@@ -67,7 +67,7 @@ async fn every_node_tells_who_gave_an_order_through_any_of_them() {
     audit(&first, &["--on", "scrub", "--who", "somebody-else"], 0).await;
 
     let timeline = cluster.cli(&["task", "show", &id, "--timeline"]).await.stdout;
-    for event in [format!("by {me} through n1"), format!("cancellation requested  by {me} through n2")] {
+    for event in [format!("by {me} via n1"), format!("cancellation requested  by {me} via n2")] {
         assert!(timeline.contains(&event), "should say {event:?}: {timeline}");
     }
 

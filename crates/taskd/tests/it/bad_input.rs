@@ -73,7 +73,7 @@ async fn requests_out_of_bounds(cluster: &Cluster) {
     let rows: [(TaskSpec, &str); 5] = [
         (spec(|spec| spec.payload = vec![b'x'; PAYLOAD_BYTES_MAX + 1]), "maximum 262144"),
         (spec(|spec| spec.priority = 101), "-100 to 100"),
-        (spec(|spec| spec.kind = "no such kind!".into()), "invalid task kind"),
+        (spec(|spec| spec.kind = "no such kind!".into()), "invalid kind"),
         (spec(|spec| spec.retries.max = u32::MAX), "maximum 1000"),
         (spec(|spec| spec.run_timeout_ms = Some(0)), "omit it"),
     ];

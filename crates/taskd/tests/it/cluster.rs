@@ -174,7 +174,7 @@ async fn lists_and_json(cluster: &Cluster) {
     assert!(page["total"].as_u64().unwrap() > 5, "{page}");
     let table = cluster.cli(&["task", "list", "--limit", "2"]).await;
     assert_eq!(table.stdout.lines().count(), 3, "{table:?}");
-    assert!(table.stderr.starts_with("2 of ") && table.stderr.contains("with --after s"), "{table:?}");
+    assert!(table.stderr.starts_with("showing 2 of ") && table.stderr.contains("use --after s"), "{table:?}");
 
     let task = cluster.task(&id[..10]).await;
     assert_eq!((&task["id"], &task["spec"]["priority"]), (&id.clone().into(), &(-7).into()));

@@ -215,7 +215,7 @@ async fn a_keeper_by_itself_serves_nodes_and_keeps_what_they_wrote() {
     let _ = kill(pid, Signal::SIGTERM);
     let (code, log) = keeper.ended().await;
     assert!(code == Some(0) && asked.elapsed() < Duration::from_secs(5), "{:?}: {log}", asked.elapsed());
-    assert!(log.contains("one machine, not highly available"), "{log}");
+    assert!(log.contains("single machine, not highly available"), "{log}");
     let (code, log) = Keeper::spawn(dir.path(), &keeper_address).ended().await;
     let hint = format!("pass --data-dir {}", data.display());
     assert!(code == Some(69) && log.contains(&hint), "the directory around its data is not its own: {log}");

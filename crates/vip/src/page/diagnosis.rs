@@ -212,7 +212,7 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Diagnosis {
             ),
             ..Diagnosis::fine(
                 ServiceState::Disabled,
-                "disabled in the configuration (enabled = false)".to_owned(),
+                "the configuration says enabled = false".to_owned(),
             )
         },
         (Some(_), Some(holder)) if !input.view.connected && *holder != input.view.node => {

@@ -28,7 +28,7 @@ impl Obstacle {
 pub(super) fn sentence(table: &PlacementTable<'_>, at: usize, order: &[NodeId]) -> String {
     let row = &table.rows[at];
     if !row.service.enabled {
-        return "disabled in the configuration (enabled = false)".to_owned();
+        return "the configuration says enabled = false".to_owned();
     }
     let Some(head) = row.head else { return nobody(table, row, order) };
     let mut clauses = vec![match row.origin {

@@ -164,7 +164,7 @@ fn killed_leftovers_are_bounded_stored_and_explained() {
     let task = next.core.db.get(id).expect("retained");
     assert_eq!(
         next.core.why(NOW, task, false).reason,
-        "attempt 1 succeeded; taskd killed 2 leftover processes (gzip, xxxxxxxxxxxxxxx) after the main process had exited"
+        "attempt 1 succeeded; taskd killed 2 leftover processes (gzip, xxxxxxxxxxxxxxx) after the main process exited"
     );
 
     /// An attempt as older releases read it.

@@ -38,7 +38,7 @@ fn what_people_see_of_services() {
     );
     for command in ["show", "why"] {
         let (code, _, error) = node.run(&["vip", command, "ftp"]);
-        assert_eq!((code, error.as_str()), (4, "taskd: there is no service ftp; there are iscsi, nfs\n"));
+        assert_eq!((code, error.as_str()), (4, "taskd: service ftp not found; available services: iscsi, nfs\n"));
     }
     let (code, _, error) = node.run(&["vip", "show", "No_Name"]);
     assert_eq!(code, 2, "{error}");
