@@ -255,7 +255,7 @@ function night() {
     },
     changes: [
       [9, { what: "vip", node: "n2", words: "iscsi (172.0.20.241) moved from n1 to n2" }],
-      [11, { what: "leader", node: "n2", words: "n2 is the leader (epoch 18)" }],
+      [11, { what: "leader", node: "n2", words: "n2 leads (epoch 18)" }],
       [12, { what: "node", node: "n1", state: "gone", words: "n1 left the cluster because its session expired" }],
     ],
   };

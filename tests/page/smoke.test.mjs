@@ -9,7 +9,7 @@ test("the page shows the cluster and a failed task, and retries the task", { ski
   context.after(() => browser.close());
   const url = browser.at("calm");
   const page = await browser.page(url);
-  await page.locator("#sentence", { hasText: "n1 is the leader" }).waitFor();
+  await page.locator("#sentence", { hasText: "n1 leads" }).waitFor();
   await page.locator(".nodes tbody th", { hasText: "n1" }).waitFor();
 
   await submit(page, url, [["smoke", ["false"]]]);

@@ -283,7 +283,7 @@ fn the_cluster_in_one_sentence_and_a_table() {
     assert_eq!((code, status["health"].as_str()), (3, Some("degraded")));
 
     let (code, stdout, _) = node.run(&["cluster", "switchover", "--to", "n2"]);
-    assert_eq!((code, stdout.as_str()), (0, "n2 is the leader\n"));
+    assert_eq!((code, stdout.as_str()), (0, "n2 leads\n"));
     assert_eq!(node.run(&["cluster", "handover"]).0, 1);
     assert_eq!(node.run(&["cluster", "priority", "n1", "-5"]).1, "set the priority of n1 to -5\n");
     let (code, _, stderr) = node.run(&["cluster", "priority", "n9", "5"]);

@@ -218,7 +218,7 @@ async fn leadership_moves_on_request(cluster: &Cluster) {
     let target = cluster.nodes.iter().find(|node| node.id != old).unwrap();
     let asked = std::time::Instant::now();
     let ran = cluster.cli(&["cluster", "handover", "--to", &target.id]).await;
-    assert_eq!((ran.code, ran.stdout), (0, format!("{} is the leader\n", target.id)), "{}", ran.stderr);
+    assert_eq!((ran.code, ran.stdout), (0, format!("{} leads\n", target.id)), "{}", ran.stderr);
     let (new, epoch) = cluster.leader(witness).await;
     assert!(
         new == target.id && epoch > old_epoch,
@@ -232,7 +232,7 @@ async fn leadership_moves_on_request(cluster: &Cluster) {
     let ran = cluster.cli(&["cluster", "priority", &preferred.id, "10"]).await;
     assert_eq!(ran.code, 0, "{ran:?}");
     let ran = cluster.cli(&["cluster", "handover"]).await;
-    assert_eq!((ran.code, ran.stdout), (0, format!("{} is the leader\n", preferred.id)), "{}", ran.stderr);
+    assert_eq!((ran.code, ran.stdout), (0, format!("{} leads\n", preferred.id)), "{}", ran.stderr);
     let status = cluster.healthy(3).await;
     assert_eq!(status["leader"]["node"], *preferred.id);
     assert!(status["members"].as_array().unwrap().iter().any(|m| m["priority"] == 10), "{status:#}");
