@@ -15,7 +15,7 @@ after(() => browser.close());
 test("when the leader is killed, the sentence says so without a reload", { skip: !TASKD_LEADER_PID }, async () => {
   const page = await browser.page(browser.at("calm"));
   const sentence = page.locator("#sentence");
-  await sentence.filter({ hasText: `${TASKD_LEADER} is the leader` }).waitFor();
+  await sentence.filter({ hasText: `${TASKD_LEADER} leads` }).waitFor();
   await page.evaluate(() => (globalThis.loaded = "once"));
 
   process.kill(Number(TASKD_LEADER_PID), "SIGKILL");
@@ -25,9 +25,9 @@ test("when the leader is killed, the sentence says so without a reload", { skip:
   console.log(`${took} ms after kill -9 of ${TASKD_LEADER}: ${await sentence.textContent()}`);
   assert.ok(took < NEWS_WITHIN_MS, `it took ${took} ms`);
 
-  await sentence.filter({ hasText: /n\d is the leader/ }).filter({ hasNotText: `${TASKD_LEADER} is the leader` }).waitFor({ timeout: 20_000 });
+  await sentence.filter({ hasText: /n\d leads/ }).filter({ hasNotText: `${TASKD_LEADER} leads` }).waitFor({ timeout: 20_000 });
   console.log(`${Date.now() - killed} ms: ${await sentence.textContent()}`);
-  await page.locator(".events", { hasText: /n\d is the leader/ }).waitFor();
+  await page.locator(".events", { hasText: /n\d leads/ }).waitFor();
   assert.equal(await page.evaluate(() => globalThis.loaded), "once");
   assert.deepEqual(page.wrong, []);
 });
