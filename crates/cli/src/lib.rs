@@ -2,6 +2,7 @@
 //!
 //! Results go to stdout; hints, progress and errors go to stderr.
 
+mod applied;
 mod args;
 mod audit;
 mod batch;

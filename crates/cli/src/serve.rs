@@ -10,6 +10,7 @@ use node::{HangPolicy, Node, Reloaded, Reloader, StartError, StopCause, StopRepo
 use tokio::runtime::Runtime;
 use vip::guard::GuardProgram;
 
+use super::applied::Recorder;
 use super::args::ServeArgs;
 use super::failure::Failure;
 use super::output;
@@ -54,6 +55,7 @@ fn configured(args: &ServeArgs, runtime: &Runtime, signals: (Signals, Hangup)) -
         on_stop: args.on_stop.clone(),
     };
     let unusable = |message: String| Failure::new(Exit::Config, message);
+    let recorder = Recorder::new(args.config.as_deref());
     let read = || config::load_for(args.config.as_deref(), &flags, args.exec_user_default.as_deref());
     let config = read().map_err(|error| unusable(error.to_string()))?;
     let open = access(args, &config);
@@ -76,7 +78,7 @@ fn configured(args: &ServeArgs, runtime: &Runtime, signals: (Signals, Hangup)) -
     }
     let failpoints = Failpoints::from_env().map_err(|error| unusable(error.to_string()))?;
     let log = telemetry::install(&config.log).map_err(unusable)?;
-    let done = runtime.block_on(run(config, failpoints, signals, load, &log));
+    let done = runtime.block_on(run(config, failpoints, signals, load, &recorder, &log));
     log.flush();
     done
 }
@@ -114,11 +116,13 @@ async fn run(
     failpoints: Failpoints,
     (mut signals, mut hangup): (Signals, Hangup),
     load: impl Fn() -> Result<Config, ConfigError>,
+    recorder: &Recorder,
     log: &telemetry::Queue,
 ) -> Result<Exit, Failure> {
     let manager = ServiceManager::of_this_process().map_err(|error| died(error.into()))?;
     let on_hang = Arc::new(EndProcess { log: log.clone(), manager: manager.clone() });
     let stop_within = stop_within(&config);
+    let data_dir = config.node.data_dir.clone();
     if !failpoints.is_idle() {
         tracing::warn!(
             ?failpoints,
@@ -143,6 +147,7 @@ async fn run(
         }
         std::future::pending::<()>().await;
     });
+    let mut record = pin!(recorder.run(&data_dir));
     let mut joined = pin!(node.join());
     let mut asked = false;
     let report = loop {
@@ -158,7 +163,8 @@ async fn run(
                     stop.request();
                 }
             }
-            () = hangup.next() => reload(&reloader, load()),
+            () = hangup.next() => reload(&reloader, recorder.reload(&load)),
+            never = &mut record => match never {},
             () = &mut show_status => {}
         }
     };

@@ -17,6 +17,7 @@ impl Config {
     /// # Errors
     /// Every problem found, each with its key and a remedy.
     pub fn check(&self) -> Result<(), Vec<Problem>> {
+        crate::overflow::check(self)?;
         let mut problems = exposed_ports(self);
         let mut unless = |ok: bool, key: &str, message: String| {
             if !ok {

@@ -20,9 +20,12 @@
 //! | `layers` | the precedence of the sources, and the source of each value |
 //! | `extract` | converts the layers to a [`Config`], and explains invalid keys and values |
 //! | `check` | [`Config::check`]: ranges, and conditions on several keys |
+//! | `overflow` | rejects durations that `check` cannot compute with |
+//! | `keys`, `applied` | the keys that a reload applies; the record of the settings in effect, for `taskd doctor` |
 //! | `error` | [`Problem`] and [`ConfigError`] |
 
 mod access;
+mod applied;
 mod check;
 mod config;
 mod coordination;
@@ -30,10 +33,12 @@ mod error;
 mod extract;
 mod file;
 mod http;
+mod keys;
 mod layers;
 mod load;
 mod log;
 mod node;
+mod overflow;
 mod socket_address;
 #[cfg(test)]
 mod tests;
@@ -41,12 +46,14 @@ mod tls;
 mod vip;
 
 pub use self::access::Access;
+pub use self::applied::{Applied, Change};
 pub use self::check::exposed_ports;
 pub use self::config::{Config, Election, Exec, OnStop, PidNamespace, Stop, Tasks};
 pub use self::coordination::{Acl, COORDINATION_PORT, Coordination, protection};
 pub use self::error::{ConfigError, Problem};
 pub use self::http::{HTTP_PORT, Http, http_certificate};
-pub use self::load::{Flags, data_dir, load, load_for};
+pub use self::keys::{is_encryption_key, is_vip_key, leaves};
+pub use self::load::{Flags, data_dir, declared, load, load_for};
 pub use self::log::{Log, LogFormat, directives};
 pub use self::node::{Node, all_labels};
 pub use self::tls::{Tls, TlsPeers, tls_credentials, tls_name};

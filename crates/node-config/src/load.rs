@@ -64,6 +64,17 @@ pub fn load_for(file: Option<&Path>, flags: &Flags, exec_user: Option<&str>) -> 
     extract(&layers, std::env::home_dir().as_deref())
 }
 
+/// Returns the values in `file` over the built-in defaults, without validation. The result does not depend on the user, the host name
+/// or the environment. `None` if the file cannot be parsed.
+pub fn declared(file: &Path) -> Option<Config> {
+    let mut layers = Layers::new(defaults().ok()?);
+    layers.add(Given::new("a placeholder", "node.id", "unset"));
+    layers.add_file(File::read(file).ok()?);
+    let mut config: Config = layers.figment.extract().ok()?;
+    config.coordination = config.coordination.settled(layers.is_given("coordination.root"));
+    Some(config)
+}
+
 /// Returns the default data directory: `/var/lib/taskd` if this user can write there, otherwise a directory under their
 /// home. So trying taskd needs no root, and a service keeps its data in the usual place.
 pub fn data_dir() -> PathBuf {

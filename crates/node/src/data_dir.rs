@@ -7,6 +7,7 @@
 //!            identity.json  what the node's session in ZooKeeper owned, fsynced before it was created
 //!            mark           the newest epoch and log position that the node has seen, by which it detects a rollback
 //!            access         exists if the node was private when it began, see `config::Access::open`
+//!            applied-config the settings that `taskd serve` has applied from its file, for `taskd doctor`
 //!            audit/         who changed what, and who was refused
 //!            runner/        attempts, output, spooled outcomes
 //!            keeper/        the embedded coordination service's log and snapshots, if this node has one

@@ -1,10 +1,10 @@
 //! Reloading a node's configuration file: some values apply at once, the others at the next start.
 
-use std::collections::BTreeMap;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use client::net::Peers;
+use node_config::{is_encryption_key, is_vip_key, leaves};
 use tokio::sync::watch;
 
 use crate::config::{Access, Config, Exec, VipBackend};
@@ -98,12 +98,9 @@ impl Reloader {
             }
             let or_none = |value: Option<&String>| value.map_or("none", String::as_str).to_owned();
             let line = format!("{key} {} → {}", or_none(old), or_none(new));
-            if is_encrypted
-                && (key.starts_with("tls.")
-                    || matches!(key.as_str(), "node.insecure" | "http.cert" | "http.key"))
-            {
+            if is_encrypted && is_encryption_key(key) {
                 reloaded.now.push(line);
-            } else if running.vip.backend == VipBackend::Off || !is_fact(key) {
+            } else if running.vip.backend == VipBackend::Off || !is_vip_key(key) {
                 reloaded.at_next_start.push(line);
             } else {
                 if key.starts_with("node.labels") {
@@ -159,33 +156,6 @@ impl Reloader {
 /// Returns true if commands that name no user run as root.
 fn runs_as_root(exec: &Exec) -> bool {
     exec.allow && exec.user.is_none() && nix::unistd::geteuid().is_root()
-}
-
-fn is_fact(key: &str) -> bool {
-    key.starts_with("node.labels.")
-        || key.starts_with("vip.interfaces.")
-        || matches!(key, "vip.on_take" | "vip.on_release" | "vip.scripts")
-}
-
-/// Returns every value of the configuration as text, by its key, such as `node.listen`.
-fn leaves(config: &Config) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
-    if let Ok(table) = toml::Table::try_from(config) {
-        collect("", &table, &mut found);
-    }
-    found
-}
-
-fn collect(path: &str, table: &toml::Table, found: &mut BTreeMap<String, String>) {
-    for (key, value) in table {
-        let full = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
-        match value {
-            toml::Value::Table(table) => collect(&full, table, found),
-            value => {
-                found.insert(full, value.to_string());
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,46 @@
+//! Keeps the record of the applied configuration in the data directory up to date, for `taskd doctor`.
+
+use std::convert::Infallible;
+use std::path::Path;
+
+use node_config::Applied;
+use tokio::sync::watch;
+
+/// Tracks the settings that the node has applied from its configuration file, if it has one.
+#[derive(Debug)]
+pub(super) struct Recorder(watch::Sender<Option<Applied>>);
+
+impl Recorder {
+    /// Reads `file`. Call this before the configuration is loaded, so that a concurrent edit counts as not applied.
+    pub(super) fn new(file: Option<&Path>) -> Self {
+        Self(watch::Sender::new(file.and_then(Applied::of)))
+    }
+
+    /// Runs `load` for a reload, and records the reloadable changes if it succeeds.
+    pub(super) fn reload<T, E>(&self, load: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+        let current = self.0.borrow().as_ref().and_then(|applied| Applied::of(&applied.file));
+        let loaded = load()?;
+        self.0.send_modify(|applied| {
+            if let (Some(applied), Some(current)) = (applied, &current) {
+                applied.reload(current);
+            }
+        });
+        Ok(loaded)
+    }
+
+    /// Writes the record now and after each reload. A blocked disk does not delay the caller's handling of signals.
+    pub(super) async fn run(&self, data_dir: &Path) -> Infallible {
+        let mut updates = self.0.subscribe();
+        loop {
+            let applied = updates.borrow_and_update().clone();
+            if let Some(applied) = applied {
+                let dir = data_dir.to_owned();
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || applied.save(&dir)).await {
+                    tracing::info!(%error, "cannot record the applied configuration for taskd doctor");
+                }
+            }
+            // `self` holds the sender, so this cannot fail.
+            let _ = updates.changed().await;
+        }
+    }
+}
