@@ -86,12 +86,12 @@ fn describe(report: &Report, of: &str, all: bool) -> String {
     let fine = report.fine.iter().filter(|fine| fine.check != CLUSTER);
     if all {
         text.push('\n');
-        fine.for_each(|fine| text.push_str(&format!("\nfine: {}: {}", fine.check, clean(&fine.found))));
+        fine.for_each(|fine| text.push_str(&format!("\npassed: {}: {}", fine.check, clean(&fine.found))));
     } else {
         let mut names: Vec<_> = fine.map(|fine| fine.check).collect();
         names.dedup();
         if !names.is_empty() {
-            text.push_str(&format!("\n\nfine: {}", names.join(", ")));
+            text.push_str(&format!("\n\npassed: {}", names.join(", ")));
         }
     }
     for unchecked in &report.unchecked {
@@ -106,7 +106,7 @@ fn finding(finding: &Finding) -> String {
         Severity::Warning => ("warning", Tone::Busy),
     };
     format!(
-        "{}: {}\n  leads to: {}\n  what to do: {}",
+        "{}: {}\n  impact: {}\n  hint: {}",
         tone.paint(word),
         clean(&finding.problem),
         clean(&finding.consequence),

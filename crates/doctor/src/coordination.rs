@@ -1,11 +1,17 @@
 //! The part of the examination that concerns ZooKeeper.
 
+use std::path::Path;
+
 use coord::{ClientRuntime, Hosts, Options};
-use ensemble::{Mode, Srvr};
+use ensemble::{Mode, Silence, Srvr};
+use node_config::{Config, tls_credentials};
 use proto::status::{ClusterStatus, CoordinationKind};
+use tls::Tls;
+use tunnel::Tunnel;
 
 use crate::facts::zookeeper::{self, Server};
 use crate::judge;
+use crate::protected::{Kind, Protected};
 use crate::report::Report;
 use crate::settings::Settings;
 
@@ -17,6 +23,17 @@ pub(crate) struct Seen {
     exposed: Result<Vec<String>, String>,
 }
 
+impl Seen {
+    /// Lists the key stores of the servers on this machine, except files that `config` references too.
+    pub(crate) fn key_stores(&self, config: &Config) -> Vec<Protected> {
+        let local = self.servers.iter().filter_map(|server| server.local.as_ref());
+        let names = ["ssl.keyStore.location", "ssl.quorum.keyStore.location"];
+        let paths = local.flat_map(|local| names.map(|name| local.config.get(name))).flatten().map(Path::new);
+        let own = paths.filter(|path| path.is_absolute() && Some(*path) != config.tls.cert.as_deref());
+        own.map(|path| Protected::of_any_owner(Kind::KeyStore, path)).collect()
+    }
+}
+
 /// Returns true if the nodes use taskd's own keeper, which has nothing to set up.
 pub(crate) fn is_keeper(status: &ClusterStatus) -> bool {
     let kind = status.coordination.service.as_ref().map(|service| service.kind);
@@ -24,19 +41,26 @@ pub(crate) fn is_keeper(status: &ClusterStatus) -> bool {
 }
 
 /// Returns how to reach the coordination service that a node names in its status.
-pub(crate) fn of_status(settings: &Settings, status: &ClusterStatus) -> Option<Options> {
+pub(crate) fn of_status(status: &ClusterStatus) -> Option<Options> {
     let hosts: Hosts = status.coordination.hosts.parse().ok()?;
-    (!is_keeper(status)).then(|| settings.options(hosts.ensemble(), hosts.path.unwrap_or_default()))
+    (!is_keeper(status)).then(|| Options::new(hosts.ensemble(), hosts.path.unwrap_or_default()))
 }
 
-/// Asks every server, and then one of them who may change the cluster's data.
-pub(crate) async fn look(options: &Options) -> Seen {
-    let Ok(hosts) = options.hosts.parse::<Hosts>() else {
-        return Seen { servers: Vec::new(), exposed: Err("there are no hosts".to_owned()) };
+/// Queries every server, and then reads the ACLs of the cluster's data from one of them. Uses TLS if `config` enables it.
+pub(crate) async fn look(options: &Options, config: &Config) -> Seen {
+    let failed = |why: String| Seen { servers: Vec::new(), exposed: Err(why) };
+    let hosts = match options.hosts.parse::<Hosts>() {
+        Ok(hosts) => hosts,
+        Err(error) => return failed(error.to_string()),
     };
-    let servers = zookeeper::read(&hosts).await;
+    let tls = match config.coordination.tls.then(|| tls_credentials(&config.tls, &config.node.id)) {
+        Some(Ok(credentials)) => credentials.map(Tls::new),
+        Some(Err(problem)) => return failed(problem.to_string()),
+        None => None,
+    };
+    let servers = zookeeper::read(&hosts, tls.as_ref()).await;
     let exposed = match open_to_sessions(&servers) {
-        Ok(hosts) => exposed(&Options { hosts, ..options.clone() }).await,
+        Ok(open) => exposed(&open, options, config, tls).await,
         Err(why) => Err(why.to_owned()),
     };
     Seen { servers, exposed }
@@ -53,12 +77,23 @@ fn open_to_sessions(servers: &[Server]) -> Result<String, &'static str> {
         _ => false,
     };
     let open: Vec<_> = servers.iter().filter(is_open).map(|server| server.address.as_str()).collect();
-    if open.is_empty() { Err("no server serves as a member of an ensemble") } else { Ok(open.join(",")) }
+    if open.is_empty() { Err("no server is serving as a member of an ensemble") } else { Ok(open.join(",")) }
 }
 
-async fn exposed(options: &Options) -> Result<Vec<String>, String> {
+/// Reads the ACLs in a session with `hosts`. The ZooKeeper client needs the tunnel for TLS.
+async fn exposed(
+    hosts: &str,
+    options: &Options,
+    config: &Config,
+    tls: Option<Tls>,
+) -> Result<Vec<String>, String> {
+    let mut config = config.clone();
+    config.coordination.hosts = Some(hosts.to_owned());
+    let tunnel = tunnel::open(&config, tls.unwrap_or_default()).await.map_err(|error| error.to_string())?;
+    let near = tunnel.as_ref().map_or_else(|| hosts.to_owned(), Tunnel::hosts);
     let runtime = ClientRuntime::start().map_err(|error| error.to_string())?;
-    coord::exposed(options, &runtime).await.map_err(|error| text::with_causes(&error))
+    let found = coord::exposed(&Options { hosts: near.clone(), ..options.clone() }, &runtime).await;
+    found.map_err(|error| text::with_causes(&error).replace(&near, hosts))
 }
 
 /// Judges the ensemble. `status` is that of the cluster, if a node answers. `is_private` is true if the data directory says that the
@@ -72,6 +107,13 @@ pub(crate) fn judge(
     let (servers, config) = (&seen.servers, &settings.config);
     if servers.iter().any(|server| server.is_keeper) || status.is_some_and(is_keeper) {
         return Report::default();
+    }
+    if let (true, Err(why)) = (servers.is_empty(), &seen.exposed) {
+        return Report::unchecked("ZooKeeper", why);
+    }
+    if !settings.is_known() && may_require_tls(servers) {
+        let reason = "the servers do not respond to unencrypted queries and may require TLS; run taskd doctor as root on a node";
+        return Report::unchecked("ZooKeeper", reason);
     }
     let members = status.map_or(0, |status| status.members.len());
     let access = status.and_then(|status| status.access.as_ref());
@@ -90,10 +132,15 @@ pub(crate) fn judge(
     Report::all(parts)
 }
 
+/// Returns true if a server reacts as a secure port does to an unencrypted query, and none responds.
+fn may_require_tls(servers: &[Server]) -> bool {
+    let rejects =
+        |server: &Server| matches!(server.srvr, Err(Silence::Closed | Silence::Late) | Ok(Srvr::Foreign));
+    servers.iter().any(rejects) && servers.iter().all(|server| rejects(server) || server.srvr.is_err())
+}
+
 #[cfg(test)]
 mod tests {
-    use ensemble::Silence;
-
     use super::*;
 
     #[test]
@@ -102,6 +149,7 @@ mod tests {
             address: format!("zk:{port}"),
             srvr,
             is_keeper: false,
+            tls_error: None,
             conf: None,
             local: None,
         };

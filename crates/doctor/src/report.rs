@@ -113,10 +113,11 @@ impl Report {
             1 => Some(format!("1 {what}")),
             _ => Some(format!("{count} {what}s")),
         };
-        let counts = [counted(errors, "error"), counted(self.findings.len() - errors, "warning")];
+        let counts =
+            [counted(errors, "error"), counted(self.findings.len().saturating_sub(errors), "warning")];
         match text::and(&counts.into_iter().flatten().collect::<Vec<_>>()) {
-            counts if !counts.is_empty() => format!("PROBLEMS: {counts} about {of}"),
-            _ if self.fine.is_empty() => format!("UNKNOWN: nothing about {of} could be checked"),
+            counts if !counts.is_empty() => format!("PROBLEMS: {counts} for {of}"),
+            _ if self.fine.is_empty() => format!("UNKNOWN: no checks could be run for {of}"),
             _ => format!("SOUND: nothing is wrong with {of}"),
         }
     }
@@ -131,15 +132,12 @@ mod tests {
         let minor = Report::of("clock", vec![Finding::warning("a", "a is so", "b", "c")], "");
         let fine = Report::of("disk", Vec::new(), "has space");
         assert_eq!(Report::all([fine.clone()]).summary("it"), "SOUND: nothing is wrong with it");
-        assert_eq!(Report::all([minor.clone(), fine]).summary("it"), "PROBLEMS: 1 warning about it");
+        assert_eq!(Report::all([minor.clone(), fine]).summary("it"), "PROBLEMS: 1 warning for it");
         let grave = Report::of("unit", vec![Finding::error("b", "b is so", "c", "d")], "");
         let all = Report::all([minor.clone(), grave, minor, Report::unchecked("zone", "no")]);
-        assert_eq!(all.summary("it"), "PROBLEMS: 1 error and 2 warnings about it");
+        assert_eq!(all.summary("it"), "PROBLEMS: 1 error and 2 warnings for it");
         assert_eq!(all.findings.iter().map(|finding| finding.id).collect::<Vec<_>>(), ["b", "a", "a"]);
         assert_eq!((all.fine.len(), all.unchecked.len()), (0, 1));
-        assert_eq!(
-            Report::unchecked("zone", "no").summary("it"),
-            "UNKNOWN: nothing about it could be checked"
-        );
+        assert_eq!(Report::unchecked("zone", "no").summary("it"), "UNKNOWN: no checks could be run for it");
     }
 }

@@ -5,6 +5,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use node_config::{Config, ConfigError, Flags, Problem};
+use rustix::fs::Access;
+use rustix::io::Errno;
 
 use crate::facts::unit::{self, Unit};
 
@@ -32,10 +34,12 @@ impl Settings {
         let found = match (file, File::open(file.unwrap_or(default))) {
             (Some(file), _) => Ok(file.to_owned()),
             (None, Ok(_)) => Ok(default.to_owned()),
-            (None, Err(error)) if error.kind() == ErrorKind::NotFound => {
-                Err(format!("there is no {DEFAULT_FILE}: name the node's file with --config FILE"))
+            (None, Err(error)) if error.kind() == ErrorKind::NotFound => Err(format!(
+                "{DEFAULT_FILE} does not exist; specify the node configuration file with --config FILE"
+            )),
+            (None, Err(error)) => {
+                Err(format!("cannot read {DEFAULT_FILE}: {error}; run taskd doctor as root"))
             }
-            (None, Err(error)) => Err(format!("{DEFAULT_FILE} cannot be read ({error}): ask as root")),
         };
         let defaults = || {
             // Only `serve` is told by flags what a file may leave out.
@@ -49,15 +53,18 @@ impl Settings {
         let (config, invalid) = match load_incomplete(&path) {
             Ok(config) => (config, None),
             Err(error) if error.0.iter().any(|problem| problem.key == "--config") => return Err(error),
-            // The node itself may read its private key.
-            Err(error) if error.0.iter().all(is_closed_key) => {
-                let why = format!(
-                    "only root and the node's user can check {} with its private key",
-                    path.display()
-                );
-                return Ok(Self { file: Err(why), config: defaults()?, invalid: None });
-            }
-            Err(error) => (defaults()?, Some(error.to_string())),
+            Err(error) => match denied_file(&path, &error.0) {
+                // The node itself may be able to read it.
+                Some(denied) => {
+                    let why = format!(
+                        "cannot read {}, which {} references; run taskd doctor as root or as the node's user",
+                        denied.display(),
+                        path.display()
+                    );
+                    return Ok(Self { file: Err(why), config: defaults()?, invalid: None });
+                }
+                None => (defaults()?, Some(error.to_string())),
+            },
         };
         Ok(Self { file: Ok(path), config, invalid })
     }
@@ -84,22 +91,38 @@ impl Settings {
         self.is_known().then_some(listen)
     }
 
-    /// Returns how to reach the coordination service, if the configuration names one outside of the node.
+    /// Returns how to reach the coordination service, if the configuration names one outside of the node. The timeouts are the
+    /// defaults, because the configured ones may be of any length.
     pub(crate) fn ensemble(&self) -> Option<coord::Options> {
         let coordination = &self.config.coordination;
-        let root = coordination.root.clone();
-        (self.is_known() && !coordination.embedded).then(|| self.options(coordination.servers(), root))
-    }
-
-    /// Returns the options of a session with `hosts`.
-    pub(crate) fn options(&self, hosts: String, root: String) -> coord::Options {
-        self.config.coordination.options(hosts, root)
+        let options = || coord::Options::new(coordination.servers(), &coordination.root);
+        (self.is_known() && !coordination.embedded).then(options)
     }
 }
 
-/// Returns true if this user may not read the file of the node's certificate or key, as it should be.
-fn is_closed_key(problem: &Problem) -> bool {
-    problem.key.starts_with("tls.") && problem.message.contains("may not read it")
+/// Returns true if this user lacks the permission to read `path`.
+pub(crate) fn is_denied(path: &Path) -> bool {
+    rustix::fs::access(path, Access::READ_OK) == Err(Errno::ACCESS)
+}
+
+/// Returns true if both paths lead to the same file.
+pub(crate) fn is_same_file(one: &Path, other: &Path) -> bool {
+    one == other || matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
+}
+
+/// Returns a file that the configuration references and this user cannot read, if such files explain all `problems`.
+fn denied_file(file: &Path, problems: &[Problem]) -> Option<PathBuf> {
+    let Config { tls, http, access, .. } = node_config::declared(file)?;
+    let denied = |problem: &Problem| {
+        let paths = match problem.key.as_str() {
+            "tls.cert" | "tls.key" | "tls.ca" => vec![&tls.cert, &tls.key, &tls.ca],
+            "http.cert" | "http.key" => vec![&http.cert, &http.key],
+            "access.file" => vec![&access.file],
+            _ => Vec::new(),
+        };
+        paths.into_iter().flatten().find(|path| is_denied(path)).cloned()
+    };
+    problems.iter().map(denied).collect::<Option<Vec<_>>>()?.pop()
 }
 
 /// Loads a file that may lack what the flags of `taskd serve` can say.
@@ -129,8 +152,9 @@ fn id_of_unit(file: &Path) -> Option<String> {
     units.iter().filter(|unit| runs(unit, file)).find_map(|unit| unit.flag("--node-id")).map(str::to_owned)
 }
 
-fn runs(unit: &Unit, file: &Path) -> bool {
-    unit.flag("--config").is_some_and(|config| Path::new(config) == file)
+/// Returns true if `unit` runs a node with this configuration file.
+pub(crate) fn runs(unit: &Unit, file: &Path) -> bool {
+    unit.flag("--config").is_some_and(|config| is_same_file(Path::new(config), file))
 }
 
 /// Returns the user that commands have by the unit of the node with this file, since this process can be another one than the node's.
@@ -182,6 +206,10 @@ mod tests {
         );
         let bad = load("[node]\nslots = 0\n");
         assert!(bad.invalid.as_ref().is_some_and(|why| why.contains("node.slots")), "{bad:?}");
+        for key in ["coordination.tick", "tasks.heartbeat", "tasks.kill_grace"] {
+            let huge = load(&format!("coordination.embedded = true\n{key} = '{}s'", u64::MAX));
+            assert!(huge.invalid.as_ref().is_some_and(|why| why.contains(key)), "{huge:?}");
+        }
         assert!(Settings::load(Some(&dir.path().join("none"))).is_err());
         assert_eq!(good.address().as_deref(), Some("127.0.0.1:10601"));
     }

@@ -66,8 +66,14 @@ pub async fn ask(host: &str, port: u16, word: Word, within: Duration) -> Result<
     match tokio::time::timeout(within, exchange).await {
         Ok(Ok(answer)) if answer.is_empty() => Err(Silence::Closed),
         Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(error)) => Err(silence(&error)),
+        Ok(Err(error)) => Err(error.into()),
         Err(_) => Err(Silence::Late),
+    }
+}
+
+impl From<io::Error> for Silence {
+    fn from(error: io::Error) -> Self {
+        silence(&error)
     }
 }
 

@@ -1,7 +1,6 @@
-//! The node's certificate: what it says, and who may read its private key.
+//! The node's certificate: its validity and its CA.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use certificates::{Bundle, Facts};
@@ -11,12 +10,6 @@ use node_config::Tls;
 #[derive(Clone, Debug)]
 pub(crate) struct Certificate {
     pub(crate) path: PathBuf,
-    /// File with the private key.
-    pub(crate) key: PathBuf,
-    /// Id of the user that owns that file.
-    pub(crate) owner: u32,
-    /// Permissions of that file, as `chmod` takes them.
-    pub(crate) mode: u32,
     pub(crate) own: Facts,
     /// The trusted CA that vouches for it.
     pub(crate) ca: Option<Facts>,
@@ -31,7 +24,6 @@ pub(crate) fn read(tls: &Tls) -> Result<Option<Certificate>, String> {
     let contents = |path: &Path| fs::read(path).map_err(|error| said(path, &error));
     let file = contents(&path)?;
     let key = tls.key.clone().unwrap_or_else(|| path.clone());
-    let found = fs::metadata(&key).map_err(|error| said(&key, &error))?;
     let private = certificates::read_key(&contents(&key)?).map_err(|error| said(&key, &error))?;
     let certificates = certificates::read(&file).map_err(|error| said(&path, &error))?;
     let bundle = Bundle::of(private, certificates).map_err(|error| said(&path, &error))?;
@@ -43,9 +35,9 @@ pub(crate) fn read(tls: &Tls) -> Result<Option<Certificate>, String> {
     // One of them may be a CA between the trusted one and the node.
     let signs = |signed: &Facts| trusted.iter().find(|ca| signed.is_signed_by(ca)).cloned();
     let ca = bundle.chain.iter().find_map(signs);
-    Ok(Some(Certificate { path, key, owner: found.uid(), mode: found.mode() & 0o7777, own, ca }))
+    Ok(Some(Certificate { path, own, ca }))
 }
 
 fn said(path: &Path, error: &dyn std::error::Error) -> String {
-    format!("{}: {error}", path.display())
+    format!("cannot read {}: {error}", path.display())
 }

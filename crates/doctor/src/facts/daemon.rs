@@ -1,8 +1,14 @@
 //! The node that runs on this machine with a data directory, as the kernel sees its process.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+use rustix::process::geteuid;
+
+/// Upper bound on the open files of a process that are searched for its lock, which a node opens early.
+const FILES_MAX: usize = 128;
 
 /// Number of PID namespaces that a user may create.
 const NAMESPACES_MAX: &str = "/proc/sys/user/max_pid_namespaces";
@@ -11,6 +17,8 @@ const NAMESPACES_MAX: &str = "/proc/sys/user/max_pid_namespaces";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Daemon {
     pub(crate) pid: u32,
+    /// The data directory that it has locked.
+    pub(crate) data_dir: PathBuf,
     /// Id of the user as whom it runs.
     pub(crate) user: u32,
     /// Number of files that it may open. None without a limit.
@@ -28,12 +36,30 @@ pub(crate) struct Daemon {
 pub(crate) fn read(dir: &Path) -> Option<Daemon> {
     // Other users may not read the file, but they may see which one it is.
     let lock = fs::metadata(dir.join("lock")).ok()?;
-    let pid = holder(&fs::read_to_string("/proc/locks").ok()?, lock.ino())?;
+    describe(holder(&fs::read_to_string("/proc/locks").ok()?, lock.ino())?, dir)
+}
+
+/// Finds a node of root or of this user whose data directory satisfies `is_wanted`.
+pub(crate) fn find(is_wanted: impl Fn(&Path) -> bool) -> Option<Daemon> {
+    let locks = fs::read_to_string("/proc/locks").ok()?;
+    let pids: BTreeSet<_> = holders(&locks).map(|(pid, _)| pid).collect();
+    pids.into_iter().find_map(|pid| {
+        let files = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten().take(FILES_MAX);
+        let locks =
+            files.filter_map(|file| fs::read_link(file.path()).ok()).filter(|it| it.ends_with("lock"));
+        // Any other user could hold a lock in a directory with forged contents, and would then be trusted as the node's user.
+        let mut found = locks.filter_map(|lock| describe(pid, lock.parent()?));
+        found.find(|daemon| [0, geteuid().as_raw()].contains(&daemon.user) && is_wanted(&daemon.data_dir))
+    })
+}
+
+fn describe(pid: u32, dir: &Path) -> Option<Daemon> {
     let about = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
     let (limits, groups) = (about("limits"), about("cgroup"));
     let below = pids_max(&groups, Path::new("/sys/fs/cgroup"));
     Some(Daemon {
         pid,
+        data_dir: dir.to_owned(),
         user: user(&about("status"))?,
         open_files: limit(&limits, "Max open files"),
         processes: [limit(&limits, "Max processes"), below].into_iter().flatten().min(),
@@ -42,15 +68,19 @@ pub(crate) fn read(dir: &Path) -> Option<Daemon> {
     })
 }
 
-/// Returns the process that has locked the file with this inode, from the contents of `/proc/locks`:
-/// `1: FLOCK  ADVISORY  WRITE 4711 fe:00:393292 0 EOF`.
+/// Returns the process that has locked the file with this inode.
 fn holder(locks: &str, inode: u64) -> Option<u32> {
-    locks.lines().find_map(|line| {
+    // The device is not compared: some file systems show another one to `stat`.
+    holders(locks).find_map(|(pid, locked)| (locked == inode).then_some(pid))
+}
+
+/// Returns process and inode of each exclusive lock in the contents of `/proc/locks`:
+/// `1: FLOCK  ADVISORY  WRITE 4711 fe:00:393292 0 EOF`.
+fn holders(locks: &str) -> impl Iterator<Item = (u32, u64)> {
+    locks.lines().filter_map(|line| {
         let fields: Vec<_> = line.split_whitespace().collect();
         let [_, "FLOCK", _, "WRITE", pid, file, ..] = fields.as_slice() else { return None };
-        // The device is not compared: some file systems show another one to `stat`.
-        let same = file.rsplit(':').next()?.parse() == Ok(inode);
-        pid.parse().ok().filter(|_| same)
+        Some((pid.parse().ok()?, file.rsplit(':').next()?.parse().ok()?))
     })
 }
 

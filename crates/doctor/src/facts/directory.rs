@@ -28,9 +28,9 @@ pub(crate) fn read(path: &Path) -> io::Result<Option<Directory>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         found => found?,
     };
-    let recorded = match fs::read_to_string(path.join("machine-id")) {
+    let recorded = match text::read_utf8(&path.join("machine-id"), 4_096) {
         Ok(recorded) => Some(recorded),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Some(String::new()),
+        Err(text::Unreadable::Io(error)) if error.kind() == io::ErrorKind::NotFound => Some(String::new()),
         Err(_) => None,
     };
     let here = fs::read_to_string(MACHINE_ID).unwrap_or_default();

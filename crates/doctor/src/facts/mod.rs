@@ -2,12 +2,14 @@
 
 pub(crate) mod certificate;
 pub(crate) mod clock;
-pub(crate) mod credentials;
 pub(crate) mod daemon;
 pub(crate) mod directory;
 pub(crate) mod network;
 pub(crate) mod packages;
+pub(crate) mod permissions;
+pub(crate) mod secure_port;
 pub(crate) mod sync;
 pub(crate) mod unit;
+pub(crate) mod users;
 pub(crate) mod volume;
 pub(crate) mod zookeeper;

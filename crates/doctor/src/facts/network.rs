@@ -9,9 +9,9 @@ use rustix::process::geteuid;
 /// Attribute in which `setcap` stores the capabilities of a program.
 const FILE_CAPABILITIES: &str = "security.capability";
 
-/// Numbers of the two capabilities, from `capability.h`.
-const NET_ADMIN: u32 = 12;
-const NET_RAW: u32 = 13;
+/// Bits of the two capabilities, from `capability.h`.
+const NET_ADMIN: u32 = 1 << 12;
+const NET_RAW: u32 = 1 << 13;
 
 /// Facts about this machine's network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub(crate) fn has_file_capabilities(program: &Path) -> Option<bool> {
 /// permitted set, all in little-endian order.
 fn permits(value: &[u8]) -> bool {
     let permitted = value.get(4..8).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_le_bytes);
-    [NET_ADMIN, NET_RAW].iter().all(|number| permitted & (1 << number) != 0)
+    [NET_ADMIN, NET_RAW].iter().all(|bit| permitted & bit != 0)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Directories with units. Files in the first ones replace those of the same name in later ones.
@@ -12,11 +12,16 @@ const DIRECTORIES: [&str; 4] =
 /// Upper bound on the number of unit files that are read.
 const FILES_MAX: usize = 4_096;
 
+/// Upper bound on the size of a unit file, in bytes.
+const BYTES_MAX: usize = 1 << 20;
+
 /// A unit that runs `taskd serve`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Unit {
     /// Name as `systemctl` takes it, without `.service`.
     pub(crate) name: String,
+    /// The unit file and its drop-ins.
+    pub(crate) files: Vec<PathBuf>,
     /// Settings of the section `[Service]`, with all values of each, drop-ins included.
     settings: BTreeMap<String, Vec<String>>,
 }
@@ -44,6 +49,12 @@ impl Unit {
         match value.parse() {
             Ok(seconds) => Some(Duration::from_secs(seconds)),
             Err(_) if value == "infinity" => Some(Duration::MAX),
+            // `humantime` panics on some sums at the limit of `Duration`, which a few short numbers cannot reach.
+            Err(_)
+                if value.len() > 64 || value.split(|c: char| !c.is_ascii_digit()).any(|it| it.len() > 9) =>
+            {
+                None
+            }
             Err(_) => humantime::parse_duration(value).ok(),
         }
     }
@@ -124,10 +135,13 @@ pub(crate) fn find(root: &Path) -> Vec<Unit> {
             if !seen.insert(file.clone()) {
                 continue;
             }
-            let Ok(text) = fs::read_to_string(entry.path()) else { continue };
-            let mut unit = Unit { name, ..Unit::default() };
+            let Ok(text) = text::read_utf8(&entry.path(), BYTES_MAX) else { continue };
+            let mut unit = Unit { name, files: vec![entry.path()], ..Unit::default() };
             unit.read(&text);
-            drop_ins(root, &file).values().for_each(|text| unit.read(text));
+            for (path, text) in drop_ins(root, &file).into_values() {
+                unit.read(&text);
+                unit.files.push(path);
+            }
             units.extend(unit.runs_a_node().then_some(unit));
         }
     }
@@ -135,8 +149,8 @@ pub(crate) fn find(root: &Path) -> Vec<Unit> {
     units
 }
 
-/// Returns the texts of a unit's drop-ins in the order in which they count, by the names of their files.
-fn drop_ins(root: &Path, unit: &str) -> BTreeMap<String, String> {
+/// Returns the paths and texts of a unit's drop-ins in the order in which they count, by the names of their files.
+fn drop_ins(root: &Path, unit: &str) -> BTreeMap<String, (PathBuf, String)> {
     let mut texts = BTreeMap::new();
     for directory in DIRECTORIES {
         let entries = fs::read_dir(root.join(directory).join(format!("{unit}.d"))).into_iter().flatten();
@@ -144,9 +158,9 @@ fn drop_ins(root: &Path, unit: &str) -> BTreeMap<String, String> {
             let name = entry.file_name().to_string_lossy().into_owned();
             if name.ends_with(".conf")
                 && !texts.contains_key(&name)
-                && let Ok(text) = fs::read_to_string(entry.path())
+                && let Ok(text) = text::read_utf8(&entry.path(), BYTES_MAX)
             {
-                texts.insert(name, text);
+                texts.insert(name, (entry.path(), text));
             }
         }
     }
@@ -204,5 +218,6 @@ mod tests {
         assert_eq!(time("1min 30s"), Some(Duration::from_secs(90)));
         assert_eq!(time("infinity"), Some(Duration::MAX));
         assert_eq!(time(""), None);
+        assert_eq!(time(&format!("{}s 1000ms", u64::MAX)), None);
     }
 }

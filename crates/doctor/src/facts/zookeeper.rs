@@ -9,7 +9,9 @@ use std::time::Duration;
 use coord::{Hosts, Server as Address};
 use ensemble::{Environment, Paths, Silence, Srvr, Word, ZooCfg, ask};
 use futures::future::join_all;
+use tls::Tls;
 
+use super::secure_port::{self, Failure};
 use super::volume::{self, Volume};
 
 /// Upper bound on one question to a server.
@@ -33,6 +35,8 @@ pub(crate) struct Server {
     /// `HOST:PORT`
     pub(crate) address: String,
     pub(crate) srvr: Result<Srvr, Silence>,
+    /// The reason why TLS failed, if the server accepted the connection. Its state is unknown then.
+    pub(crate) tls_error: Option<String>,
     /// True if this is taskd's keeper, which has no files of ZooKeeper.
     pub(crate) is_keeper: bool,
     /// The settings with which the server runs, if it may tell them.
@@ -54,19 +58,28 @@ pub(crate) struct Local {
     pub(crate) volumes: Vec<Volume>,
 }
 
-/// Asks all servers at the same time.
-pub(crate) async fn read(hosts: &Hosts) -> Vec<Server> {
-    join_all(hosts.servers.iter().take(SERVERS_MAX).map(server)).await
+/// Queries all servers concurrently, over `tls` if it is given.
+pub(crate) async fn read(hosts: &Hosts, tls: Option<&Tls>) -> Vec<Server> {
+    join_all(hosts.servers.iter().take(SERVERS_MAX).map(|at| server(at, tls))).await
 }
 
-async fn server(at: &Address) -> Server {
+async fn server(at: &Address, tls: Option<&Tls>) -> Server {
     let host = at.host.trim_matches(['[', ']']);
-    let question = async |word| ask(host, at.port, word, ANSWER_WITHIN).await;
+    let question = async |word| match tls {
+        Some(tls) => secure_port::ask(tls, host, at.port, word).await,
+        None => ask(host, at.port, word, ANSWER_WITHIN).await.map_err(Failure::Silent),
+    };
     let (srvr, conf, local) = tokio::join!(question(Word::Srvr), question(Word::Conf), local(host, at.port));
+    let (srvr, tls_error) = match srvr {
+        Ok(answer) => (Ok(answer), None),
+        Err(Failure::Silent(why)) => (Err(why), None),
+        Err(Failure::Tls(why)) => (Err(Silence::Closed), Some(why)),
+    };
     Server {
         address: at.to_string(),
         is_keeper: srvr.as_ref().is_ok_and(|answer| answer.contains(KEEPER)),
         srvr: srvr.map(|answer| Srvr::parse(&answer)),
+        tls_error,
         conf: conf.ok().map(|answer| ZooCfg::parse(&answer)).filter(|conf| conf.get("tickTime").is_some()),
         local,
     }
@@ -94,7 +107,8 @@ fn files(port: u16) -> Option<Local> {
         let command = fs::read(process.join("cmdline")).ok()?;
         let words: Vec<_> = command.split(|byte| *byte == 0).map(String::from_utf8_lossy).collect();
         let main = words.iter().position(|word| word == MAIN)?;
-        let named = Path::new(words.get(main + 1)?.as_ref()).to_owned();
+        let (options, command) = words.split_at_checked(main)?;
+        let named = Path::new(command.get(1)?.as_ref()).to_owned();
         // The server may run in a container, with files of its own. Only root can look there.
         let (file, seen) = match named.strip_prefix("/") {
             Ok(path) => (named.clone(), process.join("root").join(path)),
@@ -103,7 +117,7 @@ fn files(port: u16) -> Option<Local> {
             }
         };
         let text = small(&seen).or_else(|| small(&file))?;
-        let options: Vec<_> = words[..main].iter().map(AsRef::as_ref).collect();
+        let options: Vec<_> = options.iter().map(AsRef::as_ref).collect();
         Some(describe(file, &text, &options.join(" ")))
     });
     let package = || {
@@ -113,7 +127,9 @@ fn files(port: u16) -> Option<Local> {
         let options = Environment::parse(&environment).get("JAVA_OPTS").unwrap_or_default().to_owned();
         Some(describe(file, &text, &options))
     };
-    let is_it = |found: &Local| found.config.number("clientPort") == Some(port.into());
+    let is_it = |found: &Local| {
+        ["clientPort", "secureClientPort"].iter().any(|name| found.config.number(name) == Some(port.into()))
+    };
     let found = running.into_iter().find(is_it).or_else(|| package().filter(is_it))?;
     Some(with_volumes(found))
 }
@@ -130,7 +146,11 @@ fn small(path: &Path) -> Option<String> {
 /// Describes a server by its configuration and the options of its Java.
 fn describe(file: PathBuf, text: &str, options: &str) -> Local {
     let memory = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let heap = Environment::parse(&format!("JAVA_OPTS='{options}'")).heap_bytes();
+    // The options can come from any user's process, so no shell syntax may reach the parser.
+    let is_heap =
+        |word: &&str| word.strip_prefix("-Xmx").is_some_and(|size| size.chars().all(char::is_alphanumeric));
+    let heap = options.split_whitespace().rfind(is_heap);
+    let heap = heap.and_then(|heap| Environment::parse(&format!("JAVA_OPTS={heap}")).heap_bytes());
     let request =
         options.split_whitespace().filter_map(|word| word.strip_prefix("-Djute.maxbuffer=")).next_back();
     Local {
@@ -154,7 +174,9 @@ fn with_volumes(mut found: Local) -> Local {
 /// Returns the machine's memory in `/proc/meminfo`.
 fn memory_bytes(memory: &str) -> u64 {
     let line = memory.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) << 10
+    line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok())
+        .unwrap_or(0)
+        .saturating_mul(1_024)
 }
 
 #[cfg(test)]

@@ -1,6 +1,9 @@
-//! Whether somebody has said who may use the node, and whether its credentials are its own.
+//! Whether the node has access rules and valid credentials.
 
-use crate::facts::credentials::Credentials;
+use std::path::Path;
+
+use node_config::Problem;
+
 use crate::facts::directory::Directory;
 use crate::report::{Finding, Report};
 use crate::settings::Settings;
@@ -11,20 +14,20 @@ pub(crate) fn access(settings: &Settings, directory: Option<&Directory>) -> Repo
     let is_private = access.open == Some(false) || directory.is_some_and(|found| found.is_private);
     let found = match (&access.file, access.open) {
         (Some(file), _) => format!("{}", file.display()),
-        (None, Some(true)) => "the configuration lets everybody in on purpose (access.open)".to_owned(),
-        (None, _) if is_private => "only root and the node's own user may change anything".to_owned(),
+        (None, Some(true)) => "access is explicitly unrestricted (access.open)".to_owned(),
+        (None, _) if is_private => "only root and the node's user can make changes".to_owned(),
         (None, _) => {
             let exec = &settings.config.exec;
-            let may = if exec.allow { "run commands there" } else { "do everything there" };
+            let may = if exec.allow { "run commands" } else { "perform any operation" };
             let problem = format!(
-                "everybody who reaches {} may {may}: no access rules",
+                "no access rules are configured: any client that can connect to {} can {may}",
                 settings.config.node.address()
             );
             let consequence =
-                "every user of this machine, and of others that reach the port, acts as an operator";
+                "all local users, and all remote users who can reach the port, have the operator role";
             let remedy = format!(
-                "write /etc/taskd/access.toml on every node (etc/access.toml is an example), name it in {} with file = \
-                 \"/etc/taskd/access.toml\" below [access], and restart the node",
+                "create /etc/taskd/access.toml on every node (see etc/access.toml), set access.file to that path in {}, \
+                 and restart the node",
                 settings.name()
             );
             return Report::of(
@@ -37,24 +40,20 @@ pub(crate) fn access(settings: &Settings, directory: Option<&Directory>) -> Repo
     Report::of(CHECK, Vec::new(), found)
 }
 
-/// Judges who may read the node's credentials for ZooKeeper. `user` is the name or number of the user as whom the node runs, if that is
-/// known.
-pub(crate) fn credentials(found: &Credentials, user: Option<&str>) -> Report {
-    let path = found.path.display();
-    let finding = (found.mode & 0o004 != 0).then(|| {
-        let own = user.filter(|user| !["root", "0"].contains(user));
-        let own = own.map_or_else(String::new, |user| format!("chown {user} {path}; "));
-        Finding::warning(
-            "auth-file-readable",
+/// Judges the file with the node's credentials for ZooKeeper. `problem` is the reason why it cannot be used.
+pub(crate) fn credentials(file: &Path, problem: Option<Problem>) -> Report {
+    let path = file.display();
+    let finding = problem.map(|problem| {
+        Finding::error(
+            "auth-file-invalid",
+            problem.to_string(),
+            "the node cannot start",
             format!(
-                "every user of this machine may read {path}, which has the credentials for ZooKeeper (mode {:o})",
-                found.mode
+                "copy {path} from another node; the file contains one line, such as digest:USER:PASSWORD"
             ),
-            "whoever reads them changes all tasks, and runs commands on every node",
-            format!("{own}chmod 600 {path}"),
         )
     });
-    Report::of("credentials", finding.into_iter().collect(), format!("not every user may read {path}"))
+    Report::of("credentials", finding.into_iter().collect(), format!("{path} is valid"))
 }
 
 #[cfg(test)]
@@ -62,17 +61,6 @@ mod tests {
     use node_config::Config;
 
     use super::*;
-
-    #[test]
-    fn credentials_are_not_for_every_user() {
-        let remedy = |mode, user| {
-            let report = credentials(&Credentials { path: "/a".into(), mode }, user);
-            report.findings.first().map(|finding| finding.remedy.clone())
-        };
-        assert_eq!([0o600, 0o400, 0o640].map(|mode| remedy(mode, None)), [None, None, None]);
-        assert_eq!(remedy(0o644, Some("root")).as_deref(), Some("chmod 600 /a"));
-        assert_eq!(remedy(0o604, Some("taskd")).as_deref(), Some("chown taskd /a; chmod 600 /a"));
-    }
 
     #[test]
     fn only_openness_that_nobody_asked_for_is_found() {

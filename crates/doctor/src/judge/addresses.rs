@@ -41,7 +41,7 @@ pub(crate) fn addresses(vip: &Vip, network: &Network, right: &Right) -> Report {
     const CHECK: &str = "virtual IPs";
     let is_meant = vip.backend == VipBackend::Netlink || !vip.interfaces.is_empty();
     if !is_meant || matches!(vip.backend, VipBackend::Off | VipBackend::DryRun) {
-        return Report::of(CHECK, Vec::new(), "this node is not set up for any");
+        return Report::of(CHECK, Vec::new(), "not configured on this node");
     }
     let mut findings = Vec::new();
     let (missing, remedy) = match right {
@@ -49,48 +49,52 @@ pub(crate) fn addresses(vip: &Vip, network: &Network, right: &Right) -> Report {
         Right::NotInUnit(unit) => (
             Some(format!("{unit}.service")),
             format!(
-                "systemctl edit {unit}, and write AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW below [Service]"
+                "run systemctl edit {unit} and add AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW under [Service]"
             ),
         ),
         Right::NotInProgram(program) => (
             Some(program.clone()),
-            format!("setcap cap_net_admin,cap_net_raw+ep {program}, after each upgrade again"),
+            format!("run setcap cap_net_admin,cap_net_raw+ep {program}, and repeat this after each upgrade"),
         ),
     };
     if let Some(what) = missing {
-        let problem = format!("{what} lacks the right to change addresses (CAP_NET_ADMIN and CAP_NET_RAW)");
+        let problem =
+            format!("{what} lacks the capabilities to manage addresses (CAP_NET_ADMIN and CAP_NET_RAW)");
         findings.push(if vip.backend == VipBackend::Netlink {
             Finding::error(
                 "vip-not-permitted",
                 problem,
-                "the node does not start (vip.backend is \"netlink\")",
+                "the node cannot start (vip.backend is \"netlink\")",
                 remedy,
             )
         } else {
-            let consequence = "the node only pretends to hold virtual IPs, and puts no address anywhere";
+            let consequence =
+                "the node manages virtual IPs in dry-run mode and does not add them to an interface";
             Finding::warning("vip-not-permitted", problem, consequence, remedy)
         });
     }
     for (role, interface) in &vip.interfaces {
         if !network.interfaces.contains(interface) {
             let others: Vec<_> = network.interfaces.iter().filter(|name| *name != "lo").cloned().collect();
-            let others = if others.is_empty() { "none but lo".to_owned() } else { text::and(&others) };
+            let others = if others.is_empty() { "only lo".to_owned() } else { others.join(", ") };
             findings.push(Finding::error(
                 "vip-interface-missing",
-                format!("this machine has no interface {interface}, which is to be its {role:?}"),
-                "the node cannot hold the virtual IPs there",
-                format!("name another one in vip.interfaces.{role} (there is {others}), and reload the node with SIGHUP"),
+                format!("interface {interface}, configured for role {role:?}, does not exist on this machine"),
+                "the node cannot hold virtual IPs that use this role",
+                format!("set vip.interfaces.{role} to an existing interface ({others}) and reload the node with SIGHUP"),
             ));
         } else if network.settings_are_fixed && network.demoting.contains(interface) {
             findings.push(Finding::warning(
                 "vip-demotes",
-                format!("{interface} loses all addresses of a network with the first one (promote_secondaries is 0)"),
-                "a virtual IP that leaves takes others along, and the node may not change that here",
-                format!("outside of this container: sysctl -w net.ipv4.conf.{interface}.promote_secondaries=1"),
+                format!("promote_secondaries is disabled on {interface}, and the node cannot enable it"),
+                "removing the first address of a subnet also removes the other virtual IPs in that subnet",
+                format!(
+                    "run sysctl -w net.ipv4.conf.{interface}.promote_secondaries=1 from outside the container"
+                ),
             ));
         }
     }
-    Report::of(CHECK, findings, "this node can hold them")
+    Report::of(CHECK, findings, "this node can hold virtual IPs")
 }
 
 #[cfg(test)]

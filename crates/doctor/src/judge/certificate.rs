@@ -15,25 +15,26 @@ const RENEW_WITHIN_MS: u64 = 30 * DAY_MS;
 /// The same for a CA, whose renewal needs two rounds over all machines.
 const RENEW_CA_WITHIN_MS: u64 = 90 * DAY_MS;
 
-/// Judges a certificate. `user` is the number and the name of the user as whom the node runs, if that is known.
-pub(crate) fn certificate(found: &Certificate, user: Option<(u32, &str)>, now_ms: u64) -> Report {
-    let findings = [lifetime(found, now_ms), ca(found, now_ms), rights(found, user)];
-    let fine = format!("{}, until {}", found.path.display(), day(found.own.not_after_ms));
+/// Judges the validity periods of a certificate and its CA.
+pub(crate) fn certificate(found: &Certificate, now_ms: u64) -> Report {
+    let findings = [lifetime(found, now_ms), ca(found, now_ms)];
+    let fine = format!("{} is valid until {}", found.path.display(), day(found.own.not_after_ms));
     Report::of(CHECK, findings.into_iter().flatten().collect(), fine)
 }
 
 fn lifetime(found: &Certificate, now_ms: u64) -> Option<Finding> {
     let (path, own) = (found.path.display(), &found.own);
     let remedy = format!(
-        "where the CA is: taskd cert node {}; put the new file in the place of {path}: the node notices",
+        "run taskd cert node {} on the machine that has the CA, and replace {path} with the new file; the node \
+         reloads it automatically",
         own.subject
     );
     if now_ms < own.not_before_ms {
         return Some(Finding::error(
             "certificate-early",
-            format!("{path} is valid only from {} on", day(own.not_before_ms)),
-            "other nodes refuse this one",
-            "check the clock of this machine, and of the one that made the certificate",
+            format!("{path} is not valid before {}", day(own.not_before_ms)),
+            "other nodes reject connections from this node",
+            "check the clocks of this machine and of the machine that issued the certificate",
         ));
     }
     let left = own.not_after_ms.saturating_sub(now_ms);
@@ -41,16 +42,16 @@ fn lifetime(found: &Certificate, now_ms: u64) -> Option<Finding> {
         return Some(Finding::error(
             "certificate-expired",
             format!("{path} expired on {}", day(own.not_after_ms)),
-            "other nodes refuse every new connection of this one",
+            "other nodes reject new connections from this node",
             remedy,
         ));
     }
-    let soon = RENEW_WITHIN_MS.min((own.not_after_ms - own.not_before_ms) / 3);
+    let soon = RENEW_WITHIN_MS.min(own.not_after_ms.saturating_sub(own.not_before_ms) / 3);
     (left < soon).then(|| {
         Finding::warning(
             "certificate-expires",
             format!("{path} expires in {} days, on {}", left / DAY_MS, day(own.not_after_ms)),
-            "from then on, other nodes refuse every new connection of this one",
+            "after that date, other nodes will reject new connections from this node",
             remedy,
         )
     })
@@ -62,34 +63,9 @@ fn ca(found: &Certificate, now_ms: u64) -> Option<Finding> {
     (ca.not_after_ms.saturating_sub(now_ms) < RENEW_CA_WITHIN_MS).then(|| {
         Finding::warning(
             "ca-expires",
-            format!("the CA that signed {path} ends on {}", day(ca.not_after_ms)),
-            "from then on, no node accepts another one",
-            "where the CA is: taskd cert ca --renew, and follow what it prints",
-        )
-    })
-}
-
-fn rights(found: &Certificate, user: Option<(u32, &str)>) -> Option<Finding> {
-    let (key, mode) = (found.key.display(), found.mode);
-    if mode & 0o004 != 0 {
-        return Some(Finding::warning(
-            "certificate-readable",
-            format!(
-                "every user of this machine may read {key}, which has the node's private key (mode {mode:o})"
-            ),
-            "whoever reads it can pose as this node, and run commands on every other one",
-            format!("chmod 600 {key}, and make another bundle: taskd cert node, with --new"),
-        ));
-    }
-    let (user, name) = user?;
-    // Whether the user is in the file's group is not known.
-    let is_closed = user != 0 && user != found.owner && mode & 0o040 == 0;
-    is_closed.then(|| {
-        Finding::error(
-            "certificate-unreadable",
-            format!("the node runs as {name}, which may not read {key}"),
-            "the node does not start, and takes no changes at a reload",
-            format!("chown {name} {key}"),
+            format!("the CA that signed {path} expires on {}", day(ca.not_after_ms)),
+            "after that date, nodes cannot connect to each other",
+            "run taskd cert ca --renew on the machine that has the CA, and follow the printed instructions",
         )
     })
 }
@@ -108,18 +84,11 @@ mod tests {
         let issued = ca.issue(&Participant::Node("n1".parse().unwrap()), 365, NOW).unwrap();
         let bundle = Bundle::read(issued.bundle.as_bytes()).unwrap();
         let path = std::path::PathBuf::from("/etc/taskd/node.pem");
-        Certificate {
-            key: path.clone(),
-            path,
-            owner: 0,
-            mode: 0o600,
-            own: bundle.chain[0].clone(),
-            ca: bundle.trusted.first().cloned(),
-        }
+        Certificate { path, own: bundle.chain[0].clone(), ca: bundle.trusted.first().cloned() }
     }
 
-    fn ids(found: &Certificate, user: u32, after_days: u64) -> Vec<&'static str> {
-        let report = certificate(found, Some((user, "taskd")), NOW + after_days * DAY_MS);
+    fn ids(found: &Certificate, after_days: u64) -> Vec<&'static str> {
+        let report = certificate(found, NOW + after_days * DAY_MS);
         report.findings.iter().map(|finding| finding.id).collect()
     }
 
@@ -127,20 +96,16 @@ mod tests {
     fn each_fault_is_found_alone() {
         let found = sound(0);
         let none: [&str; 0] = [];
-        assert_eq!(ids(&found, 0, 334), none);
-        assert_eq!(ids(&found, 0, 336), ["certificate-expires"]);
-        assert_eq!(ids(&found, 0, 365), ["certificate-expired"]);
-        assert_eq!(ids(&found, 998, 0), ["certificate-unreadable"]);
-        assert_eq!(ids(&Certificate { mode: 0o644, ..found.clone() }, 998, 0), ["certificate-readable"]);
-        assert_eq!(ids(&Certificate { mode: 0o640, ..found.clone() }, 998, 0), none);
-        assert_eq!(ids(&Certificate { owner: 998, ..found.clone() }, 998, 0), none);
-        assert_eq!(ids(&sound(3_570), 0, 0), ["ca-expires"]);
+        assert_eq!(ids(&found, 334), none);
+        assert_eq!(ids(&found, 336), ["certificate-expires"]);
+        assert_eq!(ids(&found, 365), ["certificate-expired"]);
+        assert_eq!(ids(&sound(3_570), 0), ["ca-expires"]);
     }
 
     #[test]
     fn a_clock_that_is_behind_is_named() {
         let found = sound(0);
-        let report = certificate(&found, None, NOW - 2 * 3_600_000);
+        let report = certificate(&found, NOW - 2 * 3_600_000);
         assert_eq!(report.findings[0].id, "certificate-early");
     }
 
@@ -150,7 +115,7 @@ mod tests {
         let own = ca.issue(&Participant::Node("n1".parse().unwrap()), 9, NOW).unwrap().facts;
         let found = Certificate { own, ..sound(0) };
         let none: [&str; 0] = [];
-        assert_eq!(ids(&found, 0, 5), none);
-        assert_eq!(ids(&found, 0, 7), ["certificate-expires"]);
+        assert_eq!(ids(&found, 5), none);
+        assert_eq!(ids(&found, 7), ["certificate-expires"]);
     }
 }

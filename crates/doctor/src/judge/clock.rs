@@ -13,19 +13,19 @@ pub(crate) fn clock(clock: &Clock) -> Report {
     const CHECK: &str = "clock";
     if clock.error_max < UNSYNCHRONIZED {
         let error = text::seconds(clock.error_max);
-        return Report::of(CHECK, Vec::new(), format!("synchronized, and wrong by {error} at most"));
+        return Report::of(CHECK, Vec::new(), format!("synchronized, with a maximum error of {error}"));
     }
     if clock.in_container {
         return Report::unchecked(
             CHECK,
-            "a container has the clock of its host: timedatectl shows there whether it is right",
+            "a container uses the host's clock; run timedatectl on the host to check it",
         );
     }
     let finding = Finding::warning(
         "clock-unsynchronized",
-        "nothing synchronizes this machine's clock",
-        "it drifts: schedules and --at tasks start early or late, and a node whose clock is far off does not lead",
-        "timedatectl set-ntp true; if that fails, install a time service first: apt install chrony",
+        "the system clock is not synchronized",
+        "clock drift makes schedules and --at tasks start early or late, and a large offset keeps the node from becoming the leader",
+        "run timedatectl set-ntp true; if that fails, first install a time service with apt install chrony",
     );
     Report::of(CHECK, vec![finding], "")
 }
@@ -34,15 +34,15 @@ pub(crate) fn zone(clock: &Clock) -> Report {
     let finding = clock.zone_missing.as_ref().map(|file| {
         Finding::warning(
             "zone-missing",
-            format!("this machine's time zone has no data: {} is missing", file.display()),
-            "commands take local time to be UTC, so that what they write down and name by the time is hours off",
-            "apt install tzdata",
+            format!("the time zone file {} is missing", file.display()),
+            "tasks use UTC as local time, so timestamps in their output and file names can be off by hours",
+            "run apt install tzdata",
         )
     });
     Report::of(
         "time zone",
         finding.into_iter().collect(),
-        "has its data; schedules go by their own --tz, UTC by default",
+        "time zone data is installed; schedules use their own --tz (default UTC)",
     )
 }
 

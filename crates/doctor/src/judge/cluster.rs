@@ -16,20 +16,27 @@ pub(crate) fn cluster(status: &ClusterStatus) -> Report {
 /// Reports that the node of this machine has ended. `file` is its configuration, and `unit` what starts it.
 pub(crate) fn down(file: &str, unit: Option<&str>) -> Report {
     let remedy = match unit {
-        Some(unit) => format!("systemctl start {unit}; journalctl -u {unit} -n 50 says why it ended"),
-        None => format!("taskd serve --config {file}, or start its service; its log says why it ended"),
+        Some(unit) => {
+            format!("run systemctl start {unit}; to see why the node stopped, run journalctl -u {unit} -n 50")
+        }
+        None => format!(
+            "run taskd serve --config {file} or start the service; check the log to see why the node stopped"
+        ),
     };
     let finding = Finding::error(
         "node-down",
-        "the node of this machine does not run, and did before",
-        "tasks run on the other nodes alone, or not at all if there are none",
+        "the node on this machine is no longer running",
+        "tasks run only on the remaining nodes, if there are any",
         remedy,
     );
     Report::of("node", vec![finding], "")
 }
 
 fn health(status: &ClusterStatus) -> Report {
-    let remedy = status.remedy.clone().unwrap_or_else(|| "taskd cluster status shows each node".to_owned());
+    let remedy = status
+        .remedy
+        .clone()
+        .unwrap_or_else(|| "run taskd cluster status for the state of each node".to_owned());
     let remedy = proto::finding::further_remedies(status).fold(remedy, |all, next| format!("{all}; {next}"));
     let finding = match status.health {
         Health::Healthy => None,
@@ -37,16 +44,16 @@ fn health(status: &ClusterStatus) -> Report {
             "cluster-degraded",
             &status.summary,
             if status.stalled_work.as_ref().is_some_and(|work| work.schedules > 0) {
-                "scheduled work is not done"
+                "scheduled tasks are not running"
             } else {
-                "tasks run, but with less than the cluster should have"
+                "tasks still run, but the cluster has reduced capacity or redundancy"
             },
             remedy,
         )),
         Health::NoLeader => Some(Finding::error(
             "cluster-no-leader",
             &status.summary,
-            "no task starts until a node leads",
+            "no tasks start until a leader is elected",
             remedy,
         )),
     };
@@ -63,11 +70,11 @@ fn releases(status: &ClusterStatus) -> Report {
     let finding = levels.upgrade().filter(|_| status.level.is_some()).map(|unfinished| {
         // The sentence has a colon before what to do.
         let (problem, remedy) =
-            unfinished.split_once(": ").unwrap_or((&unfinished, "taskd cluster finish-upgrade"));
+            unfinished.split_once(": ").unwrap_or((&unfinished, "run taskd cluster finish-upgrade"));
         Finding::warning(
             "upgrade-unfinished",
-            format!("an upgrade is unfinished: {problem}"),
-            "what is new in the release stays refused, and a node that comes back can be of the old one",
+            format!("an upgrade has not been finished: {problem}"),
+            "the features of the new release remain disabled, and nodes of the old release can still rejoin",
             remedy,
         )
     });
@@ -81,7 +88,7 @@ fn machines(status: &ClusterStatus) -> Report {
     let known: Vec<_> =
         status.members.iter().filter_map(|member| Some((&member.node, member.machine.as_ref()?))).collect();
     let findings = [zones(&known), copies(&known)].into_iter().flatten().collect();
-    Report::of("machines", findings, "their time zones agree, and none is a copy of another")
+    Report::of("machines", findings, "time zones match and machine IDs are unique")
 }
 
 fn zones(known: &[(&NodeId, &MachineStatus)]) -> Option<Finding> {
@@ -95,8 +102,8 @@ fn zones(known: &[(&NodeId, &MachineStatus)]) -> Option<Finding> {
         Finding::warning(
             "zones-differ",
             format!("the nodes are in different time zones: {}", text::and(&groups)),
-            "what a command writes down and names by local time depends on the node that runs it (schedules go by their own --tz)",
-            "on every node: timedatectl set-timezone UTC, and no other TZ in the node's unit",
+            "a task's local time depends on the node that runs it (schedules use their own --tz)",
+            "run timedatectl set-timezone UTC on every node, and remove any other TZ from the node's unit",
         )
     })
 }
@@ -113,9 +120,9 @@ fn copies(known: &[(&NodeId, &MachineStatus)]) -> Option<Finding> {
     let nodes = names(copies.into_values());
     Some(Finding::warning(
         "machine-id-copied",
-        format!("the machines of {nodes} have the same /etc/machine-id, like copies of one disk"),
-        "taskd cannot tell a copied data directory from its original, and DHCP may give them one address",
-        "on each copy: stop taskd, then rm /etc/machine-id DATA_DIR/machine-id; systemd-machine-id-setup; reboot",
+        format!("the machines of {nodes} have the same /etc/machine-id, as if cloned from one disk"),
+        "taskd cannot detect a copied data directory, and DHCP may assign the machines the same address",
+        "on each clone, stop taskd and run: rm /etc/machine-id DATA_DIR/machine-id; systemd-machine-id-setup; reboot",
     ))
 }
 

@@ -30,14 +30,14 @@ pub(crate) fn volume(volume: &Volume) -> Report {
         Keeps::Nothing => findings.push(Finding::warning(
             "data-in-memory",
             format!("the data directory {path} is in memory ({kind})"),
-            "a restart of the machine loses the output of tasks, and ends that no leader has heard of yet",
-            "set node.data_dir to a directory on a disk, and restart the node",
+            "a reboot loses task output and any results that have not been reported to the leader",
+            "set node.data_dir to a directory on a disk and restart the node",
         )),
         Keeps::Elsewhere => findings.push(Finding::warning(
             "data-on-network",
-            format!("the data directory {path} is on another machine ({kind})"),
-            "the node hangs, and its tasks with it, whenever that machine or the network does not answer",
-            "set node.data_dir to a directory on a local disk, and restart the node",
+            format!("the data directory {path} is on a network file system ({kind})"),
+            "the node and its tasks hang whenever the file server or the network is unavailable",
+            "set node.data_dir to a directory on a local disk and restart the node",
         )),
     }
     let free = bytes(volume.free_bytes);
@@ -46,17 +46,17 @@ pub(crate) fn volume(volume: &Volume) -> Report {
         make(
             "data-full",
             what,
-            "the node takes no tasks once it cannot write, and an embedded keeper stops",
-            format!("free space there: df -h {path}; du -xsh {path}/* | sort -h"),
+            "when the disk is full, the node stops accepting tasks and an embedded keeper exits",
+            format!("free up disk space; to see the usage, run df -h {path}; du -xsh {path}/* | sort -h"),
         )
     };
     if volume.free_bytes < FREE_BYTES {
-        let what = format!("{path} has {free} left, less than {}", bytes(FREE_BYTES));
+        let what = format!("{path} has only {free} free (recommended: at least {})", bytes(FREE_BYTES));
         findings.push(full(volume.free_bytes < FREE_BYTES_LEAST, what));
     } else if let Some(files) = volume.free_files.filter(|files| *files < FREE_FILES) {
-        findings.push(full(false, format!("{path} has room for {files} more files only (df -i)")));
+        findings.push(full(false, format!("{path} has only {files} free inodes (see df -i)")));
     }
-    Report::of("disk", findings, format!("{path} is on {kind} with {free} left"))
+    Report::of("disk", findings, format!("{path} is on {kind} with {free} free"))
 }
 
 /// Judges the median time that a small write took until it was safe.
@@ -66,16 +66,16 @@ pub(crate) fn speed(directory: &Path, median: Duration) -> Report {
     let finding = (median > SLOW).then(|| {
         Finding::warning(
             "disk-slow",
-            format!("a small write to {path} takes {took} until it is safe, more than {} ms", SLOW.as_millis()),
-            "tasks start and end late; if ZooKeeper writes to this disk too, leaders lose their leases",
-            "see what else writes there: iostat -x 1; move the data directory (node.data_dir) or ZooKeeper's dataLogDir to a \
-             faster disk",
+            format!("syncing a small write to {path} takes {took} (recommended: at most {} ms)", SLOW.as_millis()),
+            "tasks start and finish late; if ZooKeeper uses the same disk, leaders lose their leases",
+            "check the disk load with iostat -x 1, or move the data directory (node.data_dir) or ZooKeeper's dataLogDir \
+             to a faster disk",
         )
     });
     Report::of(
         "disk speed",
         finding.into_iter().collect(),
-        format!("a small write to {path} is safe after {took}"),
+        format!("syncing a small write to {path} takes {took}"),
     )
 }
 
@@ -87,21 +87,13 @@ pub(crate) fn directory(found: &Directory, user: Option<(u32, &str)>) -> Report 
     if found.copied == Some(true) {
         findings.push(Finding::error(
             "data-copied",
-            format!("the data directory {path} comes from another machine, as on a cloned disk"),
-            "the node does not start, since it would end the tasks of the original",
-            format!("let it begin anew: mv {path} {path}.old, and give the node an id of its own"),
-        ));
-    }
-    // With the sticky bit, others can add files and not replace any.
-    if found.mode & 0o1002 == 0o002 {
-        findings.push(Finding::warning(
-            "data-writable-by-all",
             format!(
-                "every user of this machine may write to the data directory {path} (mode {:o})",
-                found.mode
+                "the data directory {path} was created on another machine; the disk may have been cloned"
             ),
-            "whoever replaces a file there runs commands as the node",
-            format!("chmod o-w {path}"),
+            "the node refuses to start, because it would terminate the original node's tasks",
+            format!(
+                "run mv {path} {path}.old to start with an empty directory, and give the node a unique ID"
+            ),
         ));
     }
     if let Some((id, name)) = user.filter(|(id, _)| *id != 0 && *id != found.owner && found.mode & 0o022 == 0)
@@ -109,17 +101,20 @@ pub(crate) fn directory(found: &Directory, user: Option<(u32, &str)>) -> Report 
         findings.push(Finding::error(
             "data-not-writable",
             format!(
-                "the data directory {path} belongs to user {}, and the node runs as {name} ({id})",
+                "the data directory {path} is owned by user {}, but the node runs as {name} ({id})",
                 found.owner
             ),
-            "the node does not start",
-            format!("chown -R {name}: {path}"),
+            "the node cannot start",
+            format!("run chown -R {name}: {path}"),
         ));
     }
-    let mut report = Report::of(CHECK, findings, format!("{path} is the node's own"));
+    let mut report = Report::of(CHECK, findings, format!("{path} belongs to this node"));
     if found.copied.is_none() {
-        report.unchecked =
-            Report::unchecked(CHECK, format!("only root can see which machine {path} belongs to")).unchecked;
+        report.unchecked = Report::unchecked(
+            CHECK,
+            format!("cannot determine which machine {path} belongs to; run taskd doctor as root"),
+        )
+        .unchecked;
     }
     report
 }
@@ -175,8 +170,6 @@ mod tests {
             (good.clone(), node, vec![]),
             (Directory { owner: 0, ..good.clone() }, None, vec![]),
             (Directory { owner: 7, ..good.clone() }, Some((0, "root")), vec![]),
-            (Directory { mode: 0o1777, ..good.clone() }, node, vec![]),
-            (Directory { mode: 0o777, ..good.clone() }, node, vec!["data-writable-by-all"]),
             (Directory { owner: 0, ..good.clone() }, node, vec!["data-not-writable"]),
             (Directory { copied: Some(true), ..good }, node, vec!["data-copied"]),
         ];

@@ -22,28 +22,32 @@ pub(crate) fn limits(daemon: &Daemon, config: &Config) -> Report {
     let Daemon { pid, open_files, processes, .. } = daemon;
     let raise = |setting: &str, value: &str, flag: &str| {
         if daemon.in_service {
-            format!("systemctl edit the node's unit: {setting}={value} below [Service]; then restart it")
+            format!(
+                "use systemctl edit to set {setting}={value} under [Service] in the node's unit, then restart the node"
+            )
         } else {
             format!(
-                "raise it for now with prlimit --pid {pid} --{flag}={value}:, and where the node is started"
+                "run prlimit --pid {pid} --{flag}={value}: now, and raise the limit in the node's startup script"
             )
         }
     };
     if let Some(limit) = open_files.filter(|limit| *limit < wanted) {
         findings.push(Finding::warning(
             "open-files",
-            format!("the node (process {pid}) may open {limit} files, less than {wanted}"),
-            "beyond that it refuses clients, and tasks fail to start",
+            format!(
+                "the node (process {pid}) is limited to {limit} open files (recommended: at least {wanted})"
+            ),
+            "at the limit, the node rejects clients and tasks fail to start",
             raise("LimitNOFILE", "65536", "nofile"),
         ));
     }
-    let wanted =
-        PROCESSES + PROCESSES_PER_SLOT * (u64::from(config.node.slots()) + u64::from(proto::hook::SLOTS));
+    let slots = u64::from(config.node.slots()).saturating_add(proto::hook::SLOTS.into());
+    let wanted = PROCESSES_PER_SLOT.saturating_mul(slots).saturating_add(PROCESSES);
     if let Some(limit) = processes.filter(|limit| *limit < wanted) {
         findings.push(Finding::warning(
             "processes",
-            format!("the node (process {pid}) and its tasks may have {limit} processes, less than {wanted}"),
-            "beyond that, tasks fail to start",
+            format!("the node (process {pid}) and its tasks are limited to {limit} processes (recommended: at least {wanted})"),
+            "at the limit, tasks fail to start",
             raise("TasksMax=infinity and LimitNPROC", "65536", "nproc"),
         ));
     }
@@ -51,13 +55,13 @@ pub(crate) fn limits(daemon: &Daemon, config: &Config) -> Report {
     if daemon.user == 0 && daemon.without_namespaces && wants_namespaces {
         findings.push(Finding::warning(
             "no-pid-namespaces",
-            "the kernel permits no PID namespaces (user.max_pid_namespaces is 0)",
-            "what a task leaves behind can outlive it, if its supervisor is killed",
-            "sysctl -w user.max_pid_namespaces=10000, the same in /etc/sysctl.d/, and restart the node",
+            "PID namespaces are disabled (user.max_pid_namespaces is 0)",
+            "a task's child processes can outlive the task if its shim is killed",
+            "run sysctl -w user.max_pid_namespaces=10000, persist the setting in /etc/sysctl.d/, and restart the node",
         ));
     }
-    let files = open_files.map_or_else(|| "any number of".to_owned(), |limit| limit.to_string());
-    Report::of("limits", findings, format!("process {pid} may open {files} files"))
+    let files = open_files.map_or_else(|| "an unlimited number of".to_owned(), |limit| limit.to_string());
+    Report::of("limits", findings, format!("process {pid} can open {files} files"))
 }
 
 #[cfg(test)]

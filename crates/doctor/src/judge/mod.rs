@@ -6,8 +6,11 @@ pub(crate) mod certificate;
 pub(crate) mod clock;
 pub(crate) mod cluster;
 pub(crate) mod data;
+pub(crate) mod exec;
 pub(crate) mod limits;
 pub(crate) mod packages;
+pub(crate) mod permissions;
+pub(crate) mod running;
 pub(crate) mod server;
 pub(crate) mod unit;
 pub(crate) mod zookeeper;
@@ -26,9 +29,9 @@ pub(crate) fn configuration(settings: &Settings) -> Report {
         Finding::error(
             "config-invalid",
             format!("{name}: {why}"),
-            "the node does not start, and takes no changes at a reload",
-            format!("mend these lines, then taskd config check {name}"),
+            "the node cannot start or reload its configuration",
+            format!("correct the errors, then run taskd config check {name}"),
         )
     });
-    Report::of(CHECK, finding.into_iter().collect(), format!("{name} can be used"))
+    Report::of(CHECK, finding.into_iter().collect(), format!("{name} is valid"))
 }

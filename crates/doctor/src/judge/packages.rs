@@ -6,10 +6,10 @@ pub(crate) fn packages(has_taskwarrior: bool) -> Report {
     let finding = has_taskwarrior.then(|| {
         Finding::error(
             "debian-taskd",
-            "Debian's package taskd is installed, the server of Taskwarrior: it has the same /usr/bin/taskd and taskd.service",
-            "its next upgrade replaces this program, and its unit starts the other one",
-            "apt remove taskd (not purge: that deletes /var/lib/taskd), then install this taskd again",
+            "the Debian package taskd (the Taskwarrior server) is installed and also provides /usr/bin/taskd and taskd.service",
+            "upgrading that package overwrites this binary, and its unit starts the Taskwarrior server",
+            "run apt remove taskd (do not use purge, which deletes /var/lib/taskd), then reinstall this taskd",
         )
     });
-    Report::of("packages", finding.into_iter().collect(), "no other taskd is installed")
+    Report::of("packages", finding.into_iter().collect(), "no conflicting package is installed")
 }

@@ -28,13 +28,13 @@ pub(crate) fn servers(servers: &[Server], config: &Config) -> Report {
         Report::default()
     } else {
         let findings = [heap(&here, config), purge(&here), requests(&here), lost(&here), full(&here)];
-        let found = "a large enough heap, and old files are deleted";
+        let found = "the heap is large enough and autopurge is enabled";
         Report::of(CHECK, findings.into_iter().flatten().collect(), found)
     };
     if !others.is_empty() {
         let others = text::and(&others);
         let reason = format!(
-            "heap, purge and disk of {others} can be seen on that machine: run taskd doctor there too"
+            "cannot check the heap, autopurge and disk of {others} remotely; run taskd doctor on each server"
         );
         report.unchecked.extend(Report::unchecked(CHECK, reason).unchecked);
     }
@@ -55,12 +55,15 @@ fn heap(here: &[(&str, &Local)], config: &Config) -> Option<Finding> {
     let environment = local.file.with_file_name("environment");
     Some(Finding::warning(
         "zookeeper-heap",
-        format!("ZooKeeper has a heap of {} MiB, less than {wanted} MiB, at {at}", local.heap_bytes >> 20),
         format!(
-            "it runs out of memory as the task log grows to its budget of {} MiB, and no node leads",
+            "ZooKeeper at {at} has a heap of {} MiB (recommended: at least {wanted} MiB)",
+            local.heap_bytes >> 20
+        ),
+        format!(
+            "ZooKeeper runs out of memory before the task log reaches its budget of {} MiB, leaving the cluster without a leader",
             config.tasks.log_bytes_budget >> 20
         ),
-        format!("set JAVA_OPTS=\"-Xmx{wanted}m\" in {} of every server, {RESTART}", environment.display()),
+        format!("set JAVA_OPTS=\"-Xmx{wanted}m\" in {} on every server, {RESTART}", environment.display()),
     ))
 }
 
@@ -68,9 +71,9 @@ fn purge(here: &[(&str, &Local)]) -> Option<Finding> {
     let (at, local) = those(here, |local| local.config.number("autopurge.purgeInterval").unwrap_or(0) == 0)?;
     Some(Finding::warning(
         "zookeeper-autopurge",
-        format!("ZooKeeper never deletes old snapshots and logs (autopurge.purgeInterval is 0) at {at}"),
-        "its disk fills up, and then no node leads",
-        format!("set autopurge.purgeInterval=1 in {} of every server, {RESTART}", local.file.display()),
+        format!("ZooKeeper does not purge old snapshots and logs (autopurge.purgeInterval is 0) at {at}"),
+        "the disk eventually fills up, leaving the cluster without a leader",
+        format!("set autopurge.purgeInterval=1 in {} on every server, {RESTART}", local.file.display()),
     ))
 }
 
@@ -81,10 +84,10 @@ fn requests(here: &[(&str, &Local)]) -> Option<Finding> {
     Some(Finding::warning(
         "zookeeper-request-size",
         format!(
-            "ZooKeeper takes requests of up to {bytes} bytes (jute.maxbuffer), less than {REQUEST_BYTES}, at {at}"
+            "ZooKeeper at {at} limits requests to {bytes} bytes (jute.maxbuffer; the default is {REQUEST_BYTES})"
         ),
-        "tasks with large payloads are refused, and the log is written in smaller pieces",
-        format!("take -Djute.maxbuffer out of the options of Java on every server, {RESTART}"),
+        "tasks with large payloads are rejected, and the task log is written in smaller batches",
+        format!("remove -Djute.maxbuffer from the JVM options on every server, {RESTART}"),
     ))
 }
 
@@ -95,10 +98,10 @@ fn lost(here: &[(&str, &Local)]) -> Option<Finding> {
     let path = local.volumes.iter().find(is_lost)?.path.display();
     Some(Finding::error(
         "zookeeper-in-memory",
-        format!("ZooKeeper keeps its data where a restart of the machine deletes it ({path}), at {at}"),
-        "a restart of all machines, after a power cut for example, loses every task",
+        format!("ZooKeeper at {at} stores its data in {path}, which does not survive a reboot"),
+        "all tasks are lost if all machines reboot, for example after a power failure",
         format!(
-            "stop the server, copy {path} to /var/lib/zookeeper, set dataDir in {}, and start it",
+            "stop the server, copy {path} to /var/lib/zookeeper, set dataDir in {}, and start the server",
             local.file.display()
         ),
     ))
@@ -111,9 +114,12 @@ fn full(here: &[(&str, &Local)]) -> Option<Finding> {
     let (path, free) = (volume.path.display(), volume.free_bytes >> 20);
     Some(Finding::warning(
         "zookeeper-disk",
-        format!("ZooKeeper has {free} MiB left in {path}, less than {} MiB, at {at}", FREE_BYTES >> 20),
-        "the server ends once the disk is full; without a majority no node leads",
-        format!("free space there: df -h {path}; du -xsh {path}/* | sort -h"),
+        format!(
+            "ZooKeeper at {at} has only {free} MiB free in {path} (recommended: at least {} MiB)",
+            FREE_BYTES >> 20
+        ),
+        "the server exits when the disk is full; without a ZooKeeper quorum, the cluster has no leader",
+        format!("free up disk space; to see the usage, run df -h {path}; du -xsh {path}/* | sort -h"),
     ))
 }
 
@@ -124,24 +130,24 @@ pub(crate) fn exposure(exposed: &[String], settings: &Coordination, has_rules: b
     let finding = match exposed.first() {
         Some(path) if settings.auth_file.is_some() => Some(Finding::error(
             "zookeeper-exposed",
-            format!("every client of ZooKeeper may change {path}, although coordination.auth_file is set"),
-            "whoever reaches ZooKeeper reads and changes all tasks, and runs commands on every node",
-            "look at taskd cluster status, which names the nodes without the same credentials; once all have them, the leader \
-             protects the data, and so does taskd db protect --config FILE",
+            format!("any ZooKeeper client can modify {path}, although coordination.auth_file is set"),
+            "anyone who can connect to ZooKeeper can read and modify all tasks and run commands on every node",
+            "run taskd cluster status to find the nodes that lack the credentials; once all nodes have them, the leader \
+             protects the data, or you can run taskd db protect --config FILE",
         )),
         Some(path) if has_rules => Some(Finding::warning(
             "zookeeper-exposed",
-            format!("the access rules have a way around them: every client of ZooKeeper may change {path}"),
-            "every user of this machine, and whoever else reaches ZooKeeper, reads and changes all tasks",
-            "write digest:USER:PASSWORD into a file that only taskd can read, name it in coordination.auth_file, and restart \
-             taskd: on every node, one after the other",
+            format!("the access rules can be bypassed: any ZooKeeper client can modify {path}"),
+            "local users, and anyone else who can connect to ZooKeeper, can read and modify all tasks",
+            "on each node in turn, write digest:USER:PASSWORD to a file that only taskd can read, set \
+             coordination.auth_file to that file, and restart the node",
         )),
         _ => None,
     };
     let found = if exposed.is_empty() {
-        "only the nodes may change the cluster's data"
+        "only the nodes can modify the cluster's data"
     } else {
-        "as open as taskd itself"
+        "unrestricted, like access to taskd itself"
     };
     Report::of(CHECK, finding.into_iter().collect(), found)
 }
@@ -183,6 +189,7 @@ mod tests {
                 address: "zk:2181".to_owned(),
                 srvr: Err(ensemble::Silence::Late),
                 is_keeper: false,
+                tls_error: None,
                 conf: None,
                 local: Some(local.clone()),
             };
@@ -200,7 +207,7 @@ mod tests {
             exposure(exposed, &settings, rules).findings
         };
         let remedy = &found(&open, false, true)[0].remedy;
-        assert!(remedy.contains("on every node, one after the other"), "{remedy}");
+        assert!(remedy.contains("on each node in turn"), "{remedy}");
         let found = |exposed: &[String], auth, rules| found(exposed, auth, rules).len();
         assert_eq!([found(&open, true, false), found(&open, false, true)], [1, 1]);
         assert_eq!([found(&open, false, false), found(&[], true, true)], [0, 0]);

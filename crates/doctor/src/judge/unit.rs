@@ -12,7 +12,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(90);
 
 pub(crate) fn unit(unit: &Unit, config: &Config) -> Report {
     let name = &unit.name;
-    let edit = |line: &str| format!("systemctl edit {name}, and write {line} below [Service]");
+    let edit = |line: &str| format!("run systemctl edit {name} and add {line} under [Service]");
     let kill_mode = unit.value("KillMode").unwrap_or("control-group");
     let on_stop = match unit.flag("--on-stop") {
         Some("leave") => OnStop::Leave,
@@ -24,8 +24,8 @@ pub(crate) fn unit(unit: &Unit, config: &Config) -> Report {
     if config.exec.allow && on_stop == OnStop::Leave && kill_mode != "process" {
         findings.push(Finding::warning(
             "unit-kills-tasks",
-            format!("{name}.service kills the tasks at each restart (KillMode={kill_mode}), although they are to go on"),
-            "an upgrade of taskd ends everything that runs, and it begins anew",
+            format!("{name}.service kills tasks on every restart (KillMode={kill_mode}), although tasks.on_stop is \"leave\""),
+            "upgrading taskd terminates all running tasks, and they restart from the beginning",
             edit("KillMode=process"),
         ));
     } else if kill_mode == "mixed"
@@ -34,42 +34,42 @@ pub(crate) fn unit(unit: &Unit, config: &Config) -> Report {
     {
         findings.push(Finding::warning(
             "unit-kills-guard",
-            format!("{name}.service kills the guard of virtual IPs at each stop (KillMode=mixed)"),
-            "its addresses stay on this machine until the kernel's own timer removes them",
+            format!("{name}.service kills the virtual IP guard process on every stop (KillMode=mixed)"),
+            "virtual IPs remain on this machine until their lifetime expires in the kernel",
             edit("KillMode=process"),
         ));
     }
     let needed = match on_stop {
-        OnStop::Drain => config.tasks.drain_deadline + config.stop.deadline,
+        OnStop::Drain => config.tasks.drain_deadline.saturating_add(config.stop.deadline),
         OnStop::Leave | OnStop::Kill => config.stop.deadline,
     };
     let given = unit.time("TimeoutStopSec").or_else(|| unit.time("TimeoutSec")).unwrap_or(STOP_WITHIN);
     if given < needed {
-        let whole = needed.as_secs() + 10;
+        let whole = needed.as_secs().saturating_add(10);
         findings.push(Finding::warning(
             "unit-stops-early",
             format!(
-                "{name}.service kills a stop after {} s, and one may take {} s",
+                "{name}.service has a stop timeout of {} s, but stopping the node can take {} s",
                 given.as_secs(),
                 needed.as_secs()
             ),
-            "tasks that the stop waits for are killed, and begin anew elsewhere",
+            "tasks that are still running at the timeout are killed and restart on another node",
             edit(&format!("TimeoutStopSec={whole}")),
         ));
     }
     if matches!(unit.value("Restart"), None | Some("no")) {
         findings.push(Finding::warning(
             "unit-stays-down",
-            format!("{name}.service does not start the node again after a crash (Restart=no)"),
-            "the node is missing until somebody notices, and its tasks end with their fence",
+            format!("{name}.service does not restart the node after a crash (Restart=no)"),
+            "the node stays down until it is started manually, and its tasks are terminated at their fence",
             edit("Restart=on-failure"),
         ));
     }
     if config.exec.allow && !unit.is_on("Delegate") {
         findings.push(Finding::warning(
             "unit-not-delegated",
-            format!("{name}.service does not let the node manage control groups (Delegate=yes is missing)"),
-            "limits of whole tasks do not work, and what a task leaves behind can outlive it",
+            format!("{name}.service does not let the node manage cgroups (Delegate=yes is missing)"),
+            "task-wide limits do not work, and a task's child processes can outlive the task",
             edit("Delegate=yes"),
         ));
     }
@@ -79,12 +79,18 @@ pub(crate) fn unit(unit: &Unit, config: &Config) -> Report {
     {
         findings.push(Finding::warning(
             "unit-powerless-root",
-            format!("{name}.service runs the node as root without root's powers (CapabilityBoundingSet)"),
-            "tasks get no PID namespaces and run as root; with exec.user, the node takes none",
+            format!(
+                "{name}.service runs the node as root with restricted capabilities (CapabilityBoundingSet)"
+            ),
+            "tasks run as root without PID namespaces; if exec.user is set, the node does not accept tasks",
             edit("CapabilityBoundingSet=~"),
         ));
     }
-    Report::of("unit", findings, format!("{name}.service leaves tasks running, and starts the node again"))
+    Report::of(
+        "unit",
+        findings,
+        format!("{name}.service leaves tasks running and restarts the node after a crash"),
+    )
 }
 
 #[cfg(test)]
@@ -115,6 +121,9 @@ mod tests {
         assert_eq!(ids(&root, &config), [""; 0]);
         let drains = ours.replace("--on-stop leave", "--on-stop drain");
         assert_eq!(ids(&drains, &config), ["unit-stops-early"]);
+        let mut endless = config.clone();
+        (endless.tasks.drain_deadline, endless.stop.deadline) = (Duration::MAX, Duration::MAX);
+        assert_eq!(ids(&drains, &endless), ["unit-stops-early"]);
         // Whoever ends tasks at each stop anyway loses nothing by the default mode.
         let ends = ours.replace("--on-stop leave", "").replace("KillMode=process\n", "");
         assert_eq!(ids(&ends, &config), [""; 0]);

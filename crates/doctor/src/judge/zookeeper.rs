@@ -9,17 +9,19 @@ use crate::facts::zookeeper::Server;
 use crate::report::{Finding, Report};
 
 /// Last step of a remedy that changes the files of servers. One after the other, they keep their majority.
-pub(super) const RESTART: &str = "then restart the servers one after the other: systemctl restart zookeeper";
+pub(super) const RESTART: &str = "then restart the servers one at a time with systemctl restart zookeeper";
 
 /// Judges the servers as one ensemble. `members` is the number of nodes, if that is known.
 pub(crate) fn ensemble(servers: &[Server], members: usize) -> Report {
     const CHECK: &str = "ZooKeeper";
     if servers.iter().any(|server| server.is_keeper) {
-        return Report::of(CHECK, Vec::new(), "the keeper answers");
+        return Report::of(CHECK, Vec::new(), "the keeper is responding");
     }
-    if let [Server { address, srvr: Err(Silence::Closed), .. }] = servers {
-        let reason =
-            format!("{address} closes connections, as a private keeper does to other users: ask as root");
+    if let [Server { address, srvr: Err(Silence::Closed), tls_error: None, .. }] = servers {
+        let reason = format!(
+            "{address} closed the connection; run taskd doctor as root if it is a private keeper, or set \
+             coordination.tls if it is a secure port"
+        );
         return Report::unchecked(CHECK, reason);
     }
     let mode = |server: &Server| match &server.srvr {
@@ -34,14 +36,14 @@ pub(crate) fn ensemble(servers: &[Server], members: usize) -> Report {
     // A follower has a leader, also where the nodes do not name that one. A server alone serves nobody else's nodes.
     let has_majority =
         !leaders.is_empty() || !with(Mode::Follower).is_empty() || servers.len() == alone.len();
-    let mut findings = down(servers, has_majority).into_iter().collect::<Vec<_>>();
+    let mut findings = tls(servers).into_iter().chain(down(servers, has_majority)).collect::<Vec<_>>();
     let apart: Vec<_> = leaders.iter().chain(&alone).cloned().collect();
     if apart.len() > 1 {
         findings.push(Finding::error(
             "zookeeper-apart",
-            format!("{} do not belong to one ensemble: each of them serves without the other", text::and(&apart)),
-            "the nodes form several clusters, each with a leader, which run the same schedules and hold the same addresses",
-            format!("write the same server.N lines into zoo.cfg of every server, {RESTART}"),
+            format!("ZooKeeper servers {} do not belong to the same ensemble", text::and(&apart)),
+            "the nodes form separate clusters that run the same schedules and hold the same virtual IPs",
+            format!("use the same server.N lines in zoo.cfg on every server, {RESTART}"),
         ));
     }
     findings.extend(count(servers, !alone.is_empty(), members));
@@ -51,13 +53,13 @@ pub(crate) fn ensemble(servers: &[Server], members: usize) -> Report {
         {
             findings.push(Finding::error(
                 "zookeeper-old",
-                format!("ZooKeeper {version} runs at {}, and taskd needs 3.6 or newer", server.address),
-                "nodes cannot rely on what it answers, and may fail to join",
-                "upgrade ZooKeeper on every server, one after the other",
+                format!("{} runs ZooKeeper {version}, but taskd requires 3.6 or later", server.address),
+                "nodes cannot rely on the server's responses and may fail to join the cluster",
+                "upgrade the ZooKeeper servers one at a time",
             ));
         }
     }
-    let mut report = Report::of(CHECK, findings, format!("{} servers answer", servers.len()));
+    let mut report = Report::of(CHECK, findings, format!("{0} of {0} servers are responding", servers.len()));
     let mute: Vec<_> = servers
         .iter()
         .filter(|server| server.srvr == Ok(Srvr::Forbidden))
@@ -65,7 +67,7 @@ pub(crate) fn ensemble(servers: &[Server], members: usize) -> Report {
         .collect();
     if !mute.is_empty() {
         let reason = format!(
-            "{} may not say how it is: add srvr to 4lw.commands.whitelist in zoo.cfg",
+            "the srvr command is disabled on {}; add srvr to 4lw.commands.whitelist in zoo.cfg",
             text::and(&mute)
         );
         report.unchecked.extend(Report::unchecked(CHECK, reason).unchecked);
@@ -73,38 +75,59 @@ pub(crate) fn ensemble(servers: &[Server], members: usize) -> Report {
     report
 }
 
+/// Reports servers that accept connections, but with which TLS fails.
+fn tls(servers: &[Server]) -> Option<Finding> {
+    let describe = |server: &Server| Some(format!("{} ({})", server.address, server.tls_error.as_ref()?));
+    let failed: Vec<_> = servers.iter().filter_map(describe).collect();
+    let is_usable = servers.iter().any(|server| server.srvr.is_ok());
+    let make = if is_usable { Finding::warning } else { Finding::error };
+    (!failed.is_empty()).then(|| {
+        make(
+            "zookeeper-tls",
+            format!("cannot establish a TLS connection to ZooKeeper at {}", text::and(&failed)),
+            if is_usable { "this node depends on the remaining servers" } else { "this node cannot join the cluster" },
+            "check that coordination.hosts lists each server's secureClientPort, and that the node and the server \
+             trust each other's CA (ssl.keyStore.location and ssl.trustStore.location in zoo.cfg)",
+        )
+    })
+}
+
 /// Reports servers that do not serve. `serves` is true if others do, as a majority.
 fn down(servers: &[Server], serves: bool) -> Option<Finding> {
     let state = |server: &Server| match &server.srvr {
-        Ok(Srvr::NoQuorum) => Some(format!("{} has no majority", server.address)),
+        _ if server.tls_error.is_some() => None,
+        Ok(Srvr::NoQuorum) => Some(format!("{} has no quorum", server.address)),
         Ok(Srvr::Serves { mode: Mode::ReadOnly, .. }) => {
-            Some(format!("{} has lost the others", server.address))
+            Some(format!("{} is in read-only mode", server.address))
         }
         Ok(Srvr::Serves { mode: Mode::Standalone, .. }) if !serves => {
-            Some(format!("{} serves alone, without the others", server.address))
+            Some(format!("{} is in standalone mode", server.address))
         }
-        Ok(Srvr::Foreign) => Some(format!("{} is not ZooKeeper", server.address)),
+        Ok(Srvr::Foreign) => Some(format!("{} is not a ZooKeeper server", server.address)),
         Ok(Srvr::Serves { .. } | Srvr::Forbidden) => None,
-        Err(Silence::Refused) => Some(format!("{} does not run", server.address)),
+        Err(Silence::Refused) => Some(format!("{} is not running", server.address)),
         Err(why) => Some(format!("{}: {why}", server.address)),
     };
     let down: Vec<_> = servers.iter().filter_map(state).collect();
     let remedy = remedy(servers, servers.iter().find(|server| state(server).is_some())?);
     let what = text::and(&down);
-    // A server that may not say its mode may serve.
-    let serves = serves || servers.iter().any(|server| server.srvr == Ok(Srvr::Forbidden));
+    // A server whose mode is unknown may be serving.
+    let serves = serves
+        || servers.iter().any(|server| server.srvr == Ok(Srvr::Forbidden) || server.tls_error.is_some());
     Some(if serves {
-        let problem = format!("{} of {} ZooKeeper servers do not serve: {what}", down.len(), servers.len());
-        let consequence =
-            "the ensemble survives fewer losses: without a majority no node leads, and nothing starts";
+        let problem =
+            format!("{} of {} ZooKeeper servers are unavailable: {what}", down.len(), servers.len());
+        let consequence = "the ensemble tolerates fewer failures; without a quorum, the cluster has no leader and no tasks start";
         Finding::warning("zookeeper-server-down", problem, consequence, remedy)
     } else {
-        let problem = format!("the ZooKeeper servers have no majority: {what}");
+        let problem = format!("ZooKeeper has no quorum: {what}");
         let is_alone =
             |server: &Server| matches!(server.srvr, Ok(Srvr::Serves { mode: Mode::Standalone, .. }));
         let consequence = match servers.iter().any(is_alone) {
-            true => "nodes find no leader, or a cluster of their own on a server that the others do not know",
-            false => "no node leads, nothing starts, and running tasks end after some 20 s",
+            true => "nodes either have no leader or form a separate cluster on the standalone server",
+            false => {
+                "the cluster has no leader, no tasks start, and running tasks are terminated after about 20 s"
+            }
         };
         Finding::error("zookeeper-no-quorum", problem, consequence, remedy)
     })
@@ -125,11 +148,13 @@ fn remedy(servers: &[Server], down: &Server) -> String {
     match stopped.or_else(|| down.srvr.is_err().then_some(down)) {
         Some(stopped) => {
             let (host, _) = host_and_port(&stopped.address);
-            format!("on {host}: systemctl start zookeeper; journalctl -u zookeeper; then {check}")
+            format!(
+                "on {host}, run systemctl start zookeeper and check journalctl -u zookeeper; then run {check}"
+            )
         }
         None => format!(
-            "see what keeps them apart: {check}; zoo.cfg needs the same server.N lines on every machine, which the same line of \
-             taskd coordination setup writes there"
+            "run {check} to find the cause; zoo.cfg must have the same server.N lines on every server, so run \
+             taskd coordination setup with the same arguments on each"
         ),
     }
 }
@@ -148,23 +173,28 @@ fn count(servers: &[Server], is_alone: bool, members: usize) -> Option<Finding> 
     let count = servers.iter().find_map(voting).unwrap_or(servers.len());
     if count == 1 || is_alone {
         // One machine is not highly available, whatever serves it.
-        return (members > 1 && servers.len() == 1).then(|| {
+        let [only] = servers else { return None };
+        return (members > 1).then(|| {
             Finding::warning(
                 "zookeeper-single",
-                format!("{members} nodes depend on one ZooKeeper server, {}", servers[0].address),
-                "while it is away, no node leads, and tasks end after some 20 s",
-                "add two servers, since three survive the loss of one: taskd coordination setup --help",
+                format!("{members} nodes depend on a single ZooKeeper server, {}", only.address),
+                "while that server is down, the cluster has no leader and running tasks are terminated after about 20 s",
+                "add two servers so that the ensemble tolerates one failure; see taskd coordination setup --help",
             )
         });
     }
     count.is_multiple_of(2).then(|| {
-        let survives = (count - 1) / 2;
-        let losses = if survives == 0 { "no loss".to_owned() } else { format!("the loss of {survives}") };
+        let odd = count.saturating_sub(1);
+        let losses = match odd / 2 {
+0 => "no failures".to_owned(),
+1 => "1 failure".to_owned(),
+more => format!("{more} failures"),
+};
         Finding::warning(
             "zookeeper-even",
-            format!("the ensemble has {count} servers, an even number"),
-            format!("it survives {losses}, no more than {} would, and has more that can fail", count - 1),
-            format!("add a server, or take one out: server.N lines in zoo.cfg of every server, {RESTART}"),
+            format!("the ZooKeeper ensemble has an even number of servers ({count})"),
+            format!("the ensemble tolerates {losses}, the same as an ensemble of {odd}, but has more servers that can fail"),
+            format!("add or remove a server in the server.N lines of zoo.cfg on every server, {RESTART}"),
         )
     })
 }
@@ -186,61 +216,77 @@ pub(crate) fn timing(servers: &[Server], config: &Config) -> Report {
     let Some((server, conf, tick)) = told else {
         return Report::unchecked(
             CHECK,
-            "ask on a machine where a server runs, or add conf to 4lw.commands.whitelist in zoo.cfg",
+            "run taskd doctor on a ZooKeeper server, or add conf to 4lw.commands.whitelist in zoo.cfg",
         );
     };
     let ours = &config.coordination;
     let (address, seconds) = (&server.address, text::seconds);
     let mut findings = Vec::new();
     if tick > ours.tick {
-        let is_longer = tick * 2 > ours.session_timeout;
+        let session = tick.saturating_mul(2);
+        let is_longer = session > ours.session_timeout;
         let problem = format!(
-            "ZooKeeper's tickTime is {} at {address}, and coordination.tick is {}",
+            "ZooKeeper's tickTime is {} at {address}, but coordination.tick is {}",
             seconds(tick),
             seconds(ours.tick)
         );
         let remedy = format!(
-            "set tickTime={} in zoo.cfg of every server, {RESTART}; or coordination.tick = \"{}ms\" in every node's file",
+            "set tickTime={} in zoo.cfg on every server, {RESTART}; or set coordination.tick = \"{}ms\" on every node",
             ours.tick.as_millis(),
             tick.as_millis()
         );
         findings.push(if is_longer {
             let consequence = format!(
-                "sessions last {} instead of {}, and a lost leader is replaced that much later",
-                seconds(tick * 2),
+                "sessions last {} instead of {}, which delays the replacement of a failed leader",
+                seconds(session),
                 seconds(ours.session_timeout)
             );
             Finding::warning("zookeeper-tick", problem, consequence, remedy)
         } else {
-            let consequence = "a leader can still act after its session has ended, beside its successor";
+            let consequence = "a leader can continue to act after its session has expired, at the same time as its successor";
             Finding::error("zookeeper-tick", problem, consequence, remedy)
         });
     }
     let limit = |name: &str, ticks: u32| {
         // -1 stands for the default.
-        conf.number(name).map_or(tick * ticks, Duration::from_millis)
+        conf.number(name).map_or(tick.saturating_mul(ticks), Duration::from_millis)
     };
     let (least, most) = (limit("minSessionTimeout", 2), limit("maxSessionTimeout", 20));
     let asked = ours.session_timeout;
-    if findings.is_empty() && !(least..=most).contains(&asked) {
-        let granted = asked.clamp(least, most);
+    if least > most {
+        findings.push(Finding::error(
+            "zookeeper-session-limits",
+            format!(
+                "ZooKeeper's minSessionTimeout ({}) exceeds its maxSessionTimeout ({}) at {address}",
+                seconds(least),
+                seconds(most)
+            ),
+            "the ZooKeeper server cannot start",
+            "lower minSessionTimeout or raise maxSessionTimeout in zoo.cfg; the defaults are 2 and 20 times tickTime",
+        ));
+    } else if findings.is_empty() && !(least..=most).contains(&asked) {
+        let granted = asked.max(least).min(most);
         findings.push(Finding::warning(
             "zookeeper-session-timeout",
             format!(
-                "the nodes ask for sessions of {}, and ZooKeeper grants {} to {} at {address}",
+                "coordination.session_timeout is {}, but ZooKeeper at {address} only allows {} to {}",
                 seconds(asked),
                 seconds(least),
                 seconds(most)
             ),
-            format!("sessions last {}: lost nodes are noticed at another time than the configuration says", seconds(granted)),
+            format!("the effective session timeout is {}, so node failures are detected earlier or later than configured", seconds(granted)),
             format!(
-                "set coordination.session_timeout = \"{}ms\" in every node's file, or change minSessionTimeout and \
+                "set coordination.session_timeout = \"{}ms\" on every node, or change minSessionTimeout and \
                  maxSessionTimeout in zoo.cfg",
                 granted.as_millis()
             ),
         ));
     }
-    Report::of(CHECK, findings, format!("a tick of {}, as the nodes expect", seconds(tick)))
+    Report::of(
+        CHECK,
+        findings,
+        format!("tickTime is {}, which is compatible with coordination.tick", seconds(tick)),
+    )
 }
 
 #[cfg(test)]
@@ -250,7 +296,14 @@ mod tests {
     use super::*;
 
     fn server(port: u16, srvr: Result<Srvr, Silence>) -> Server {
-        Server { address: format!("zk:{port}"), srvr, is_keeper: false, conf: None, local: None }
+        Server {
+            address: format!("zk:{port}"),
+            srvr,
+            is_keeper: false,
+            tls_error: None,
+            conf: None,
+            local: None,
+        }
     }
 
     fn serves(port: u16, mode: Mode) -> Server {
@@ -286,14 +339,15 @@ mod tests {
         let found = &ensemble(&apart, 3).findings[0];
         assert_eq!((found.id, found.severity), ("zookeeper-no-quorum", crate::report::Severity::Error));
         assert!(
-            found.problem.contains("zk:3 serves alone") && found.remedy.contains("the same server.N lines")
+            found.problem.contains("zk:3 is in standalone mode")
+                && found.remedy.contains("the same server.N lines")
         );
         let three: Vec<_> = ["a", "b", "c"]
             .iter()
             .map(|host| Server { address: format!("{host}:2181"), ..refused() })
             .collect();
         let remedy = &ensemble(&three, 3).findings[0].remedy;
-        assert!(remedy.starts_with("on a: systemctl start zookeeper"), "{remedy}");
+        assert!(remedy.starts_with("on a, run systemctl start zookeeper"), "{remedy}");
         assert!(remedy.ends_with("taskd coordination setup --check --members a,b,c"), "{remedy}");
         let keeper = Server { is_keeper: true, ..serves(1, Standalone) };
         assert_eq!(ids(&ensemble(&[keeper], 3)), [""; 0]);
@@ -301,6 +355,32 @@ mod tests {
         let conf = ZooCfg::parse("server.1=a:1:2\nserver.2=b:1:2\nserver.3=c:1:2\nserver.4=d:1:2:observer\n");
         let one = Server { conf: Some(conf), ..serves(1, Follower) };
         assert_eq!(ids(&ensemble(&[one], 3)), [""; 0]);
+    }
+
+    #[test]
+    fn a_tls_failure_is_not_a_stopped_server() {
+        use crate::report::Severity::{Error, Warning};
+        let rejects = Server { tls_error: Some("unknown CA".to_owned()), ..server(3, Err(Silence::Closed)) };
+        let found = |servers: &[Server]| {
+            ensemble(servers, 1).findings.iter().map(|it| (it.id, it.severity)).collect::<Vec<_>>()
+        };
+        assert_eq!(found(std::slice::from_ref(&rejects)), [("zookeeper-tls", Error)]);
+        let three = [serves(1, Mode::Leader), serves(2, Mode::Follower), rejects];
+        assert_eq!(found(&three), [("zookeeper-tls", Warning)]);
+    }
+
+    #[test]
+    fn extreme_settings_are_judged() {
+        let config = Config::new("n1".parse().unwrap(), "zk");
+        let values = ["0", "-1", "1", "2000", "60000", "18446744073709551615", "18446744073709551616", "x"];
+        for tick in values {
+            for (least, most) in values.into_iter().flat_map(|least| values.map(|most| (least, most))) {
+                let conf = format!("tickTime={tick}\nminSessionTimeout={least}\nmaxSessionTimeout={most}");
+                let server = Server { conf: Some(ZooCfg::parse(&conf)), ..serves(1, Mode::Leader) };
+                let report = timing(&[server], &config);
+                assert_ne!(report.findings.is_empty(), report.fine.is_empty(), "{conf}");
+            }
+        }
     }
 
     #[test]
@@ -317,6 +397,8 @@ mod tests {
         assert_eq!(found("tickTime=3000", &config), Some(("zookeeper-tick", Warning)));
         let bounds = "tickTime=2000\nminSessionTimeout=10000\n";
         assert_eq!(found(bounds, &config), Some(("zookeeper-session-timeout", Warning)));
+        let inverted = "tickTime=2000\nminSessionTimeout=60000\n";
+        assert_eq!(found(inverted, &config), Some(("zookeeper-session-limits", Error)));
         config.coordination.session_timeout = Duration::from_secs(10);
         assert_eq!(found("tickTime=3000", &config), Some(("zookeeper-tick", Error)));
         assert_eq!(timing(&[serves(1, Mode::Leader)], &config).unchecked.len(), 1);

@@ -61,9 +61,17 @@ async fn a_sound_cluster_has_no_findings_and_each_fault_has_one() {
         (0, &"SOUND: nothing is wrong with this machine and its cluster".into())
     );
     let fine = sound.report["fine"].as_array().unwrap();
-    for check in
-        ["cluster", "ZooKeeper", "ZooKeeper's ACLs", "ZooKeeper's timing", "limits", "releases", "machines"]
-    {
+    for check in [
+        "cluster",
+        "ZooKeeper",
+        "ZooKeeper's ACLs",
+        "ZooKeeper's timing",
+        "limits",
+        "releases",
+        "machines",
+        "permissions",
+        "running configuration",
+    ] {
         assert!(
             fine.iter().any(|fine| fine["check"] == check),
             "{check} was not looked at: {:#}",
@@ -86,7 +94,7 @@ async fn a_sound_cluster_has_no_findings_and_each_fault_has_one() {
 
     let mode = |mode| fs::set_permissions(&node.data_dir, Permissions::from_mode(mode)).unwrap();
     mode(0o777);
-    finds(&[("data-writable-by-all", "chmod o-w")], doctor);
+    finds(&[("data-writable-by-all", "chmod go-w")], doctor);
     mode(0o711);
 
     readable(0o644);

@@ -36,7 +36,7 @@ async fn what_is_wrong_with_an_ensemble_is_found_all_at_once() {
     let found = finds(
         &[
             ("zookeeper-in-memory", "set dataDir in"),
-            ("zookeeper-even", "add a server"),
+            ("zookeeper-even", "add or remove a server"),
             ("zookeeper-tick", "set tickTime=2000"),
             ("zookeeper-heap", "-Xmx1024m"),
             ("zookeeper-autopurge", "autopurge.purgeInterval=1"),

@@ -106,9 +106,9 @@ fn a_certificate_that_others_refuse_or_soon_will_is_found() {
         mixed.concat()
     };
     let rows = [
-        (with_part(0), "the private key belongs to none of the certificates"),
+        (with_part(0), "private key"),
         (with_part(2), "CA"),
-        (of(&ca, &node("n2"), 0), "this node is n1"),
+        (of(&ca, &node("n2"), 0), "n2"),
         (of(&ca, &Participant::Client("ada".parse().unwrap()), 0), "node.taskd"),
     ];
     for (text, says) in rows {
@@ -122,7 +122,7 @@ fn a_certificate_that_others_refuse_or_soon_will_is_found() {
     let closed = config(disk.path(), &data, &format!("[tls]\ncert = {bundle:?}\n"));
     let nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
     let found = finds(&[], || machine_only(&machine, &nobody, &closed));
-    assert!(found.report["unchecked"].to_string().contains("only root and the node's user"), "{found:?}");
+    assert!(found.report["unchecked"].to_string().contains("as root or as the node's user"), "{found:?}");
 }
 
 #[test]

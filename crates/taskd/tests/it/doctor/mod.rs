@@ -5,12 +5,18 @@
 //! | `cluster` | nothing first, and then one fault after the other in a cluster of three nodes and three ZooKeeper servers |
 //! | `ensemble` | an ensemble that is set up badly |
 //! | `nodes` | nodes that do not agree: releases, clocks, time zones, copied machines |
+//! | `access` | wrong owners, modes and task users on a machine that is installed like the package |
+//! | `running` | edits to the files of a running node |
+//! | `secure_port` | stopped, untrusted and misconfigured servers behind `coordination.tls` |
 //! | `machine` | wrong files, disks, rights and units on a machine without a node |
 
+mod access;
 mod cluster;
 mod ensemble;
 mod machine;
 mod nodes;
+mod running;
+mod secure_port;
 
 use std::fs;
 use std::path::Path;
@@ -33,7 +39,8 @@ struct Machine {
 }
 
 /// What an administrator may have set up here already, and must not change a test's result.
-const REPLACED: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/var/lib/dpkg/info"];
+const REPLACED: [&str; 4] =
+    ["/etc/taskd", "/etc/systemd/system", "/usr/lib/systemd/system", "/var/lib/dpkg/info"];
 
 /// Replaces the directories in a mount namespace of its own. An empty /run says that this is a container, whose clock is not its own.
 const ENTER: &str = r#"set -e
@@ -85,7 +92,7 @@ impl Machine {
         let mut command = Command::new("unshare");
         command.args(["--mount", "sh", "-c", ENTER, "sh"]).args(by);
         command.arg(doctor.get_program()).args(doctor.get_args()).env("FILES", self.files.path());
-        harness::process::without_settings(&mut command);
+        harness::process::without_settings(&mut command).env("HOME", self.files.path());
         let output = command.output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         let report = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {output:?}"));
