@@ -46,17 +46,17 @@ pub struct Election {
     /// Maximum number of nodes that are candidates for leadership at the same time.
     pub eligible_max: usize,
     /// Time that the first candidate has to claim leadership before the next candidate may claim it.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub claim_grace: Duration,
     /// Time within which a newly elected leader must start serving, or resign. The deadline is extended, up to a limit, while
     /// the leader makes progress loading the task log.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub serve_deadline: Duration,
     /// Time that a node is excluded from elections after it fails as leader. Doubles with each further failure.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub hold_down: Duration,
     /// Maximum time that a node is excluded from elections after failures.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub hold_down_max: Duration,
     /// Whether the next leader preloads the task log before a handover, to shorten the handover.
     pub head_start: bool,
@@ -97,21 +97,21 @@ pub enum PidNamespace {
 pub struct Tasks {
     /// How long a node keeps running tasks without contact with the leader. The node then terminates the tasks, and they run
     /// again on other nodes.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub fence_after: Duration,
     /// Maximum clock drift between two machines over `fence_after`.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub drift: Duration,
     /// Interval between a node's heartbeats to the leader.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub heartbeat: Duration,
     /// Time between SIGTERM and SIGKILL when a task is terminated.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub kill_grace: Duration,
     /// Maximum output stored per attempt, in bytes.
     pub output_bytes_max: u64,
     /// How long a node retains the output of a finished attempt.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub output_retention_age: Duration,
     /// Maximum total size of the output of finished attempts that a node retains, in bytes.
     pub output_retention_bytes: u64,
@@ -120,16 +120,16 @@ pub struct Tasks {
     /// Maximum number of waiting and running tasks.
     pub queue_tasks_max: usize,
     /// Waiting time that raises a task's effective priority by one point, to prevent starvation. Zero disables aging.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub priority_ageing: Duration,
     /// Maximum offset between this node's wall clock and the coordination service's clock. A node with a larger offset becomes
     /// leader only if no other node can, because schedules use the leader's clock.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub clock_offset_max: Duration,
     /// Maximum number of finished tasks to retain.
     pub retention_count: usize,
     /// How long a finished task is retained.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub retention_age: Duration,
     /// Maximum size of finished tasks in the task log, in bytes, including large payloads. Capped at half of `log_bytes_budget`.
     pub retention_bytes: u64,
@@ -137,12 +137,12 @@ pub struct Tasks {
     /// schedules, they use at most half of `retention_bytes`.
     pub failed_retention_count: usize,
     /// How long a failed task is retained, regardless of `retention_count` and `retention_age`.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub failed_retention_age: Duration,
     /// Number of finished runs retained per schedule, regardless of age.
     pub schedule_retention_count: usize,
     /// How long after a task finishes its idempotency key still returns that task instead of creating a new one.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub idempotency_retention: Duration,
     /// Maximum number of idempotency keys retained for purged tasks.
     pub idempotency_count: usize,
@@ -150,7 +150,7 @@ pub struct Tasks {
     /// `log_bytes_budget`.
     pub state_retention_count: usize,
     /// How long after a task finishes its ID and final state are retained.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub state_retention_age: Duration,
     /// Shell command that runs as a task when a task without its own `on_failure` command fails. Only the leader's setting
     /// applies.
@@ -161,10 +161,10 @@ pub struct Tasks {
     pub on_stop: OnStop,
     /// Time in addition to `fence_after` that tasks keep running while the daemon restarts, with [`OnStop::Leave`]. At most 10
     /// minutes.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub restart_extension: Duration,
     /// Maximum time that shutdown waits for running tasks, with [`OnStop::Drain`].
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub drain_deadline: Duration,
     /// Maximum size of the task log in the coordination service, in bytes, excluding obsolete entries. New tasks are rejected
     /// when the log is full.
@@ -190,7 +190,7 @@ pub enum OnStop {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Stop {
     /// Maximum duration of a shutdown. The process then exits even if some components are still running.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub deadline: Duration,
 }
 

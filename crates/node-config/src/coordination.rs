@@ -28,20 +28,20 @@ pub struct Coordination {
     /// ZooKeeper path under which the cluster stores its data.
     pub root: String,
     /// Session timeout that this node requests. The coordination service may grant a different timeout.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub session_timeout: Duration,
     /// `tickTime` of the ZooKeeper servers, which clients cannot query. An embedded service uses this value as its tick.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub tick: Duration,
     /// Safety margin between the expiry of a lease and the earliest expiry of its ZooKeeper session, so that the holder stops
     /// before another node takes over. Defaults to `tick` + 100 ms.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration::optional")]
     pub margin: Option<Duration>,
     /// Timeout for a request to the coordination service.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub call_deadline: Duration,
     /// Timeout for joining the cluster.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub join_deadline: Duration,
     /// File that contains the ZooKeeper credentials on one line, as `SCHEME:CREDENTIALS`, for example `digest:user:password`.
     /// Once every node has the credentials, only clients that present them can access the cluster's data.

@@ -28,10 +28,10 @@ pub struct Vip {
     /// Number of probes sent to detect an address conflict before the node acquires an address.
     pub probe_count: u32,
     /// Time to wait for a response to each probe.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub probe_interval: Duration,
     /// Interval between repeated announcements of the node's virtual IPs.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub announce_refresh: Duration,
 }
 

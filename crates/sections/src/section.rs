@@ -96,7 +96,7 @@ impl<'a, 'i> Section<'a, 'i> {
             humantime::format_duration(default)
         );
         let Some(text) = field.text(problems, &wanted) else { return default };
-        match humantime::parse_duration(text) {
+        match text::parse_duration(text) {
             Ok(duration) if range.contains(&duration) => duration,
             Ok(_) => {
                 field.refuse(problems, format!("{text} is out of range: expected {wanted}"));

@@ -187,7 +187,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 /// The text is not a duration.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
-    humantime::parse_duration(text).map_err(|error| match text.parse::<f64>() {
+    text::parse_duration(text).map_err(|error| match text.parse::<f64>() {
         Ok(_) => format!("missing unit in duration {text}: add one, such as {text}s"),
         Err(_) => format!("{error}: use a duration such as 90s, 5m or 2h"),
     })

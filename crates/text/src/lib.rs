@@ -4,6 +4,7 @@
 //! Unambiguous text is accepted. For anything else the error names the place and the remedy. IO happens only in [`read_utf8`],
 //! and where [`from_home`] checks whether a directory exists.
 
+mod duration;
 mod encoding;
 mod file;
 mod hints;
@@ -15,6 +16,7 @@ mod size;
 mod suggestion;
 mod time;
 
+pub use duration::parse_duration;
 pub use encoding::{Decoded, Encoding, NotText, decode};
 pub use file::{Unreadable, read_utf8, utf8};
 pub use hints::toml_slip;

@@ -94,9 +94,8 @@ pub(super) fn needs(text: Option<&str>) -> Needs {
     let file = text.and_then(|text| text.parse::<DocumentMut>().ok()).unwrap_or_default();
     let get = |section: &str, key: &str| file.get(section)?.get(key);
     let budget = get("tasks", "log_bytes_budget").and_then(Item::as_integer);
-    let tick = get("coordination", "tick")
-        .and_then(Item::as_str)
-        .and_then(|tick| humantime::parse_duration(tick).ok());
+    let tick =
+        get("coordination", "tick").and_then(Item::as_str).and_then(|tick| text::parse_duration(tick).ok());
     Needs {
         log_bytes_budget: budget.and_then(|bytes| bytes.try_into().ok()).unwrap_or(256 << 20),
         tick: tick.filter(|tick| *tick >= Duration::from_millis(1)).unwrap_or(Duration::from_secs(2)),

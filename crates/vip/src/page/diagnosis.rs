@@ -210,10 +210,7 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Diagnosis {
             remedy: Some(
                 "set enabled = true and apply the configuration: taskd config apply FILE".to_owned(),
             ),
-            ..Diagnosis::fine(
-                ServiceState::Disabled,
-                "the configuration says enabled = false".to_owned(),
-            )
+            ..Diagnosis::fine(ServiceState::Disabled, "the configuration says enabled = false".to_owned())
         },
         (Some(_), Some(holder)) if !input.view.connected && *holder != input.view.node => {
             let me = &input.view.node;
