@@ -56,7 +56,8 @@ pub(crate) fn check(method: &Method, host: Option<&str>, headers: &HeaderMap, na
     let host = host.or_else(|| text(header::HOST)).unwrap_or_default();
     if !names.has(without_port(host)) {
         let detail = format!(
-            "this node is not {host:?}: use its address, a name in its certificate (http.cert), or add this one to http.names"
+            "host {host:?} is not a name of this node: use its IP address, its node ID or a name in \
+             its certificate, or add the name to http.names"
         );
         return Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, "misdirected", detail));
     }
@@ -69,8 +70,8 @@ pub(crate) fn check(method: &Method, host: Option<&str>, headers: &HeaderMap, na
     let foreign_origin = text(header::ORIGIN)
         .is_some_and(|origin| origin.split_once("://").map(|(_, rest)| rest) != Some(host));
     if foreign_site || foreign_origin {
-        let detail = "the request comes from another web site, so nothing was done: use this node's own page; a \
-                      proxy in front of it has to pass the browser's Host on";
+        let detail = "cross-site request rejected: use the web UI of this node; if it is behind a proxy, configure \
+             the proxy to forward the Host header";
         return Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail));
     }
     Ok(())

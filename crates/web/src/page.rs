@@ -63,7 +63,7 @@ pub(crate) fn routes() -> Router<Site> {
 /// Answers with a file, unless the browser has it already. Browsers ask each time, so that they never mix two releases.
 fn file(name: &str, headers: &HeaderMap) -> Response {
     let Some((name, content)) = FILES.iter().find(|(known, _)| *known == name) else {
-        return Problem::not_found(format!("the page has no file {name:?}")).into_response();
+        return Problem::not_found(format!("web UI file {name:?} not found")).into_response();
     };
     let mut hasher = DefaultHasher::new();
     content.hash(&mut hasher);

@@ -15,35 +15,35 @@ const LEADER_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("2");
 /// Upper bound on a message that quotes the request, in bytes.
 const QUOTING_BYTES_MAX: usize = 1_000;
 
-/// An error as the client of an HTTP call gets it.
+/// An error response (RFC 9457).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Problem {
-    /// Always `about:blank`: the status says which kind of problem it is.
+    /// Always `about:blank`; `status` and `kind` identify the problem.
     #[serde(rename = "type")]
     type_: &'static str,
-    /// The status in words.
+    /// Reason phrase of the HTTP status code.
     title: &'static str,
     status: u16,
-    /// Sentence for people, with the remedy.
+    /// Human-readable description of the error, with a hint if there is one.
     pub(crate) detail: String,
-    /// Category, for scripts.
+    /// Machine-readable error category.
     pub(crate) kind: &'static str,
-    /// More precise category, if there is one: `unmet_dependency`. Later releases may add others.
+    /// More specific category, if there is one: `unmet_dependency`. Later releases may add others.
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<&'static str>,
     /// Whether the request was executed.
     done: Done,
 }
 
-/// Whether a request that failed was executed.
+/// Whether a failed request was executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Done {
-    /// Nothing was done.
+    /// The request had no effect.
     No,
-    /// The request may have been executed or not.
+    /// The request may or may not have been executed.
     Unknown,
 }
 
@@ -122,7 +122,7 @@ impl From<ApiError> for Problem {
 
 impl From<RpcError> for Problem {
     fn from(error: RpcError) -> Self {
-        Self::new(StatusCode::GATEWAY_TIMEOUT, "unknown", format!("the answer did not come: {error}"))
+        Self::new(StatusCode::GATEWAY_TIMEOUT, "unknown", format!("no response received: {error}"))
     }
 }
 

@@ -99,7 +99,7 @@ impl Streams {
     pub(crate) fn begin(&self) -> Answer<OwnedSemaphorePermit> {
         Arc::clone(&self.0).try_acquire_owned().map_err(|_| {
             let detail =
-                "too many pages and programs follow this node at the moment: close some, or ask another node";
+                "too many event and output streams are open on this node: close some, or use another node";
             Problem::full(detail)
         })
     }
@@ -157,9 +157,8 @@ impl Server {
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let others = async || {
-            Problem::full("too many clients are connected to this node: try again soon, or ask another node")
-        };
+        let others =
+            async || Problem::full("too many connections to this node: retry later, or use another node");
         self.run(stream, health::routes().fallback(others).with_state(self.site(backend)), false).await;
     }
 
@@ -198,7 +197,7 @@ impl Server {
             }
         };
         if let Err(error) = ended {
-            tracing::debug!(%error, "an HTTP connection ended early");
+            tracing::debug!(%error, "HTTP connection closed with an error");
         }
     }
 }
@@ -217,13 +216,15 @@ fn app(site: Site) -> Router {
         .merge(page::routes())
         .merge(api::routes())
         .fallback(async || {
-            Problem::not_found("there is no such page: / is the page, /openapi.json lists the calls")
+            Problem::not_found(
+                "path not found: the web UI is at /, and /openapi.json lists the API endpoints",
+            )
         })
         .method_not_allowed_fallback(async || {
             Problem::new(
                 StatusCode::METHOD_NOT_ALLOWED,
                 "invalid",
-                "this URL has other methods: see /openapi.json",
+                "method not allowed for this path: see /openapi.json",
             )
         })
         .layer(middleware::from_fn_with_state(site.clone(), guard));

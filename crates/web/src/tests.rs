@@ -282,15 +282,15 @@ async fn errors_say_what_to_do() {
     let long = format!("{{\"argv\":[\"{}\"]}}", "x".repeat(5_000));
     let with = |head: &str| format!("{head}\n{JSON}");
     let rows = [
-        ("GET /v1/tasks?stat=failed".to_owned(), "", 400, "there is no field `stat`: did you mean `state`?"),
+        ("GET /v1/tasks?stat=failed".to_owned(), "", 400, "did you mean `state`?"),
         ("GET /v1/tasks?state=broken".to_owned(), "", 400, "\"broken\" is not a task state"),
         ("GET /v1/tasks?limit=many".to_owned(), "", 400, "limit"),
         ("GET /v1/tasks/zzzz".to_owned(), "", 404, "no such task"),
         ("GET /v1/tasks/zzzz/why".to_owned(), "", 403, "not for you"),
-        ("GET /v1/nothing".to_owned(), "", 404, "/openapi.json lists the calls"),
-        ("DELETE /v1/tasks".to_owned(), "", 405, "other methods"),
+        ("GET /v1/nothing".to_owned(), "", 404, "/openapi.json lists the API endpoints"),
+        ("DELETE /v1/tasks".to_owned(), "", 405, "method not allowed"),
         ("POST /v1/tasks".to_owned(), "{}", 415, "Content-Type: application/json"),
-        (with("POST /v1/tasks"), "{", 400, "the body is not valid JSON"),
+        (with("POST /v1/tasks"), "{", 400, "body is not valid JSON"),
         (with("POST /v1/tasks"), "{}", 400, "there is no command"),
         (
             with("POST /v1/tasks"),
@@ -303,7 +303,12 @@ async fn errors_say_what_to_do() {
         (with("POST /v1/cluster/pause"), r#"{"reasn":""}"#, 400, "did you mean `reason`?"),
         (with("POST /v1/login"), r#"{"token":"bad"}"#, 401, "does not know the token"),
         ("GET /v1/me\nauthorization: Bearer bad".to_owned(), "", 401, "does not know the token"),
-        (with("POST /v1/cluster/pause\norigin: http://evil.example"), "{}", 403, "another web site"),
+        (
+            with("POST /v1/cluster/pause\norigin: http://evil.example"),
+            "{}",
+            403,
+            "cross-site request rejected",
+        ),
     ];
     for (head, body, status, expected) in rows {
         let (got, headers, said) = scene.ask(&head, body).await;

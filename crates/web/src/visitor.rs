@@ -34,7 +34,7 @@ impl Visitor {
             return Ok(());
         }
         let detail = format!(
-            "{} may not use this node: send a bearer token, or have it added to the access rules",
+            "access denied for {}: send a bearer token, or ask an operator to add you to the access rules",
             self.0.who
         );
         Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))

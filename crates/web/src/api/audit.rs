@@ -20,28 +20,28 @@ pub(super) fn routes() -> Router<Site> {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Query {
-    /// Entries written at or after this Unix time in milliseconds.
+    /// Only entries written at or after this Unix time, in milliseconds.
     since_ms: Option<u64>,
-    /// Entries written before this Unix time in milliseconds.
+    /// Only entries written before this Unix time, in milliseconds.
     until_ms: Option<u64>,
-    /// Entries about this task, node, schedule or service.
+    /// Only entries about this task, node, schedule or service.
     on: Option<String>,
-    /// Entries of this caller: `user:ada`, or `ada`.
+    /// Only entries for this caller: `user:ada` or `ada`.
     who: Option<String>,
-    /// Only refused calls.
+    /// Only denied requests.
     #[cfg_attr(test, param(value_type = bool))]
     #[serde(default)]
     refused: Flag,
-    /// Number of entries, 100 unless given, at most 1,000.
+    /// Maximum number of entries: 100 by default, at most 1,000.
     limit: Option<u32>,
 }
 
-/// Lists entries of the audit logs of all members, newest first.
+/// Lists audit log entries from all members, newest first.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/audit",
     params(Query),
-    responses((status = 200, description = "The entries", body = proto::audit::AuditPage)),
+    responses((status = 200, description = "The audit log entries", body = proto::audit::AuditPage)),
 ))]
 async fn list(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<Shown> {
     let Query { since_ms, until_ms, on, who, refused: Flag(refused), limit } = query;

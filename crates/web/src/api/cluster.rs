@@ -21,11 +21,11 @@ pub(super) fn routes() -> Router<Site> {
         .route("/v1/cluster/handover", post(handover))
 }
 
-/// Returns the cluster's status as this node sees it. Works without a leader.
+/// Returns the cluster status as reported by this node. Does not require a leader.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/status",
-    responses((status = 200, description = "The status", body = proto::status::ClusterStatus)),
+    responses((status = 200, description = "The cluster status", body = proto::status::ClusterStatus)),
 ))]
 async fn status(visitor: Visitor) -> Answer<Shown> {
     let status = visitor
@@ -34,12 +34,12 @@ async fn status(visitor: Visitor) -> Answer<Shown> {
     Ok(Shown::new(&status))
 }
 
-/// Why an order is given.
+/// Options for pausing the cluster.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Pause {
-    /// The reason, which everybody sees.
+    /// Reason for the pause, visible to all users.
     reason: Option<String>,
 }
 
@@ -51,7 +51,7 @@ struct Pause {
     responses(
         (
             status = 200,
-            description = "The settings and nodes after the order",
+            description = "The updated settings and nodes",
             body = proto::operate::OperateDone,
         ),
     ),
@@ -61,7 +61,7 @@ async fn pause(visitor: Visitor, Body(Pause { reason }): Body<Pause>) -> Answer<
     operate(&visitor, OperateOrder::Pause { said }).await
 }
 
-/// Ends the cluster's pause.
+/// Resumes a paused cluster.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/cluster/resume",
@@ -69,7 +69,7 @@ async fn pause(visitor: Visitor, Body(Pause { reason }): Body<Pause>) -> Answer<
     responses(
         (
             status = 200,
-            description = "The settings and nodes after the order",
+            description = "The updated settings and nodes",
             body = proto::operate::OperateDone,
         ),
     ),
@@ -85,24 +85,24 @@ pub(super) async fn operate(visitor: &Visitor, order: OperateOrder) -> Answer<Sh
     Ok(Shown::new(&done))
 }
 
-/// Who is to lead.
+/// Options for a leadership handover.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Handover {
-    /// The next leader; none = the next candidate.
+    /// Node to transfer leadership to. Defaults to the next candidate.
     to: Option<NodeId>,
 }
 
-/// The new leader.
+/// Result of a leadership handover.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Leader {
-    /// The node that leads now.
+    /// ID of the new leader.
     leader: NodeId,
 }
 
-/// Hands the leadership over to another node.
+/// Transfers leadership to another node.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/cluster/handover",
@@ -116,7 +116,7 @@ async fn handover(visitor: Visitor, Body(Handover { to }): Body<Handover>) -> An
         .await?;
     match to.filter(|to| *to != leader) {
         Some(to) => {
-            let message = format!("{to} did not take over; {leader} leads");
+            let message = format!("leadership was not transferred to {to}; the leader is {leader}");
             Err(ApiError::new(ApiErrorKind::Conflict, message).into())
         }
         None => Ok(Shown::new(&Leader { leader })),

@@ -22,11 +22,11 @@ pub(super) fn routes() -> Router<Site> {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Query {
-    /// Revision to return instead of the present one.
+    /// Revision to return. Defaults to the current revision.
     revision: Option<u64>,
 }
 
-/// Returns the cluster's configuration, TOML. The `ETag` is its revision. Works without a leader.
+/// Returns the cluster configuration as TOML. The `ETag` header contains its revision. Does not require a leader.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/config",
@@ -34,10 +34,10 @@ struct Query {
     responses(
         (
             status = 200,
-            description = "The text that was applied",
+            description = "The configuration as it was applied",
             body = String,
             content_type = "text/plain",
-            headers(("etag" = String, description = "Revision, for If-Match")),
+            headers(("etag" = String, description = "Revision, for use in `If-Match`")),
         ),
     ),
 ))]
@@ -55,13 +55,14 @@ async fn show(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<impl IntoR
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Options {
-    /// True to change nothing, and only return what would change.
+    /// Report the changes without applying them.
     #[serde(default)]
     dry_run: bool,
 }
 
-/// Replaces the cluster's configuration by the text in the body: virtual IPs, schedules and quotas. `If-Match` with the `ETag` of the
-/// text that it was made from makes sure that nobody has changed it since.
+/// Replaces the cluster configuration: virtual IPs, schedules and quotas.
+///
+/// To avoid overwriting a concurrent change, send the `ETag` of the revision that you edited in `If-Match`.
 #[cfg_attr(test, utoipa::path(
     put,
     path = "/v1/config",
@@ -70,11 +71,11 @@ struct Options {
         (
             "if-match" = Option<String>,
             Header,
-            description = "Revision that the text was made from, as `ETag` names it",
+            description = "`ETag` of the revision that the new configuration is based on",
         ),
     ),
-    request_body(content = String, content_type = "text/plain", description = "The configuration, TOML"),
-    responses((status = 200, description = "What has changed", body = proto::vip::Applied)),
+    request_body(content = String, content_type = "text/plain", description = "The configuration as TOML"),
+    responses((status = 200, description = "The changes", body = proto::vip::Applied)),
 ))]
 async fn apply(
     visitor: Visitor,
@@ -84,7 +85,8 @@ async fn apply(
 ) -> Answer<Shown> {
     if text.trim().is_empty() {
         // A forgotten file would take every address away.
-        let detail = "the body is empty, so nothing was done: send the text of the configuration (curl --data-binary @FILE)";
+        let detail =
+            "the request body is empty: send the configuration as the body (curl --data-binary @FILE)";
         return Err(Problem::invalid(detail));
     }
     let expected = headers.get(header::IF_MATCH).map(|tag| tag.to_str().unwrap_or("?")).map(revision);
@@ -106,6 +108,8 @@ fn revision(tag: &str) -> Answer<Option<u64>> {
         return Ok(None);
     }
     number.parse().map(Some).map_err(|_| {
-        Problem::invalid(format!("If-Match is {tag:?}: use the ETag that GET /v1/config gave, such as \"7\""))
+        Problem::invalid(format!(
+            "invalid If-Match header {tag:?}: expected an ETag from GET /v1/config, such as \"7\""
+        ))
     })
 }

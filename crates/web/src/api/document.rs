@@ -14,7 +14,10 @@ const WRITE: &str = "TASKD_WRITE_OPENAPI";
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "taskd", description = "The HTTP API of a node. docs/reference/http.md shows how to use it."),
+    info(
+        title = "taskd",
+        description = "The HTTP API of a taskd node. See docs/reference/http.md for usage."
+    ),
     paths(
         audit::list,
         cluster::handover,
@@ -66,19 +69,23 @@ struct Document;
 
 /// Errors, and whether only calls with a body can answer with them.
 const PROBLEMS: [(StatusCode, &str, bool); 13] = [
-    (StatusCode::BAD_REQUEST, "The request cannot be read, or is not valid", false),
-    (StatusCode::UNAUTHORIZED, "The token is not valid", false),
-    (StatusCode::FORBIDDEN, "The caller may not do this", false),
-    (StatusCode::NOT_FOUND, "Nothing has this name", false),
-    (StatusCode::REQUEST_TIMEOUT, "The body did not arrive in time", true),
-    (StatusCode::CONFLICT, "The present state does not allow it, or several tasks begin like this", false),
-    (StatusCode::PAYLOAD_TOO_LARGE, "The body is too large", true),
-    (StatusCode::UNSUPPORTED_MEDIA_TYPE, "The body does not say that it is JSON", true),
-    (StatusCode::MISDIRECTED_REQUEST, "`Host` is neither an address nor a name of this node", false),
-    (StatusCode::TOO_MANY_REQUESTS, "Something is full; a later request can succeed", false),
-    (StatusCode::INTERNAL_SERVER_ERROR, "A bug in taskd", false),
-    (StatusCode::SERVICE_UNAVAILABLE, "There is no leader; nothing was done", false),
-    (StatusCode::GATEWAY_TIMEOUT, "The answer did not come in time; it may have been done", false),
+    (StatusCode::BAD_REQUEST, "The request is malformed or invalid", false),
+    (StatusCode::UNAUTHORIZED, "The token is invalid", false),
+    (StatusCode::FORBIDDEN, "Permission denied", false),
+    (StatusCode::NOT_FOUND, "The resource was not found", false),
+    (StatusCode::REQUEST_TIMEOUT, "Timed out reading the request body", true),
+    (
+        StatusCode::CONFLICT,
+        "The request conflicts with the current state, or the ID prefix matches several tasks",
+        false,
+    ),
+    (StatusCode::PAYLOAD_TOO_LARGE, "The request body is too large", true),
+    (StatusCode::UNSUPPORTED_MEDIA_TYPE, "The content type is not `application/json`", true),
+    (StatusCode::MISDIRECTED_REQUEST, "`Host` is neither an IP address nor a name of this node", false),
+    (StatusCode::TOO_MANY_REQUESTS, "The node is overloaded or a limit has been reached; retry later", false),
+    (StatusCode::INTERNAL_SERVER_ERROR, "Internal error", false),
+    (StatusCode::SERVICE_UNAVAILABLE, "The cluster has no leader; the request had no effect", false),
+    (StatusCode::GATEWAY_TIMEOUT, "The request timed out and may have been executed", false),
 ];
 
 /// Returns the document as it is committed.
@@ -131,7 +138,7 @@ fn inputs(schemas: &mut Map<String, Value>) {
     let fields = task["properties"].as_object_mut().expect("fields");
     fields.extend(command.as_object().expect("fields").clone());
     fields.insert("id".to_owned(), json!({ "$ref": "#/components/schemas/TaskId" }));
-    let payload = json!({ "type": "object", "description": "JSON for the task's service." });
+    let payload = json!({ "type": "object", "description": "JSON input for the task's service." });
     fields["payload"]["oneOf"].as_array_mut().expect("forms").push(payload);
     fields.retain(|name, _| !["origin", "owner"].contains(&name.as_str()));
     let document = task_spec::schema();
@@ -146,8 +153,8 @@ fn inputs(schemas: &mut Map<String, Value>) {
         }
     }
     task["description"] =
-        "A task: a `command`, or a `kind` with its `payload`. The fields of a stored task (`argv`, `rules` and others) are \
-         accepted too, but one option may not be given in two spellings."
+        "A task: a `command`, or a `kind` with its `payload`. The fields of a stored task (`argv`, \
+         `rules` and others) are also accepted, but each option can be specified only once."
             .into();
     task["additionalProperties"] = false.into();
     task["anyOf"] = json!([{ "required": ["command"] }, { "required": ["argv"] }, { "required": ["kind"] }]);
@@ -177,29 +184,29 @@ fn open_to_all() -> Map<String, Value> {
     let check = |name: &str, summary: &str, parameters: Value| {
         json!({ "get": {
             "tags": ["health"], "operationId": name, "summary": summary, "parameters": parameters,
-            "responses": { "200": text("It is so, with a sentence"), "503": text("It is not, with a sentence"), "421": misdirected },
+            "responses": { "200": text("The check passed"), "503": text("The check failed"), "421": misdirected },
         } })
     };
     let service = json!([{ "name": "service", "in": "path", "required": true, "schema": { "$ref": "#/components/schemas/ServiceName" } }]);
     let refused = |status: u16| json!({ "$ref": format!("#/components/responses/{status}") });
     let metrics = json!({ "get": {
-        "tags": ["health"], "operationId": "metrics", "summary": "Returns the node's figures for Prometheus.",
-        "responses": { "200": text("The figures"), "401": refused(401), "403": refused(403), "421": misdirected },
+        "tags": ["health"], "operationId": "metrics", "summary": "Returns the node's metrics in Prometheus text format.",
+        "responses": { "200": text("The metrics"), "401": refused(401), "403": refused(403), "421": misdirected },
     } });
     let own = json!({ "get": {
         "tags": ["health"], "operationId": "openapi", "summary": "Returns this document.",
         "responses": {
-            "200": { "description": "The document", "content": { "application/json": { "schema": { "type": "object" } } } },
+            "200": { "description": "The OpenAPI document", "content": { "application/json": { "schema": { "type": "object" } } } },
             "421": misdirected,
         },
     } });
     [
-        ("/livez", check("livez", "Tells whether the process works.", json!([]))),
-        ("/readyz", check("readyz", "Tells whether the node has joined the cluster.", json!([]))),
-        ("/leader", check("leader", "Tells whether the node leads.", json!([]))),
+        ("/livez", check("livez", "Checks whether the process is alive.", json!([]))),
+        ("/readyz", check("readyz", "Checks whether the node has joined the cluster.", json!([]))),
+        ("/leader", check("leader", "Checks whether the node is the leader.", json!([]))),
         (
             "/holds/{service}",
-            check("holds", "Tells whether the node has the addresses of a service.", service),
+            check("holds", "Checks whether the node holds the addresses of a virtual IP service.", service),
         ),
         ("/metrics", metrics),
         ("/openapi.json", own),

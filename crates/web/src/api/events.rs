@@ -22,22 +22,23 @@ pub(super) fn routes() -> Router<Site> {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Query {
-    /// Id of the last change that the client has seen. A browser sends it as `Last-Event-ID`.
+    /// ID of the last change that the client received. Browsers send it in `Last-Event-ID`.
     after: Option<String>,
 }
 
-/// Sends events until the client closes the connection.
+/// Streams server-sent events until the client closes the connection.
 ///
-/// `status` comes at once, when something other than its times has changed, and at least every 10 s. `change` is something that
-/// happened. `reset` says that changes were missed: read the lists again.
+/// `status` is sent immediately, whenever a field other than a time changes, and at least every 10 seconds. `change` reports one
+/// change in the cluster. `reset` indicates that changes were missed and that the client must reload its lists.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/events",
-    params(Query, ("last-event-id" = Option<String>, Header, description = "Like `after`")),
+    params(Query, ("last-event-id" = Option<String>, Header, description = "Equivalent to `after`")),
     responses(
         (
             status = 200,
-            description = "Events `status`, `change` and `reset`; `data` of a change is this",
+            description = "A stream of `status`, `change` and `reset` events. The schema describes the `data` of a \
+                 `change` event",
             body = proto::change::Change,
             content_type = "text/event-stream",
         ),

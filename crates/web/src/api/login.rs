@@ -19,27 +19,27 @@ pub(super) fn routes() -> Router<Site> {
     Router::new().route("/v1/me", get(me)).route("/v1/login", post(login)).route("/v1/logout", post(logout))
 }
 
-/// The caller and the node that answers it.
+/// The caller's identity and the responding node.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Me {
-    /// The caller as access rules name it.
+    /// The caller's name in the access rules.
     who: String,
     /// The caller's role: `denied`, `reader`, `submitter` or `operator`.
     role: String,
-    /// The node that answers.
+    /// ID of the responding node.
     node: String,
-    /// Id of the cluster; none if it is not known yet, or if the caller may not look.
+    /// Cluster ID. Null if it is not known yet or the caller has no read access.
     cluster: Option<ClusterId>,
-    /// The node's release.
+    /// Version of taskd on the node.
     version: &'static str,
 }
 
-/// Returns who the caller is, and what it may do.
+/// Returns the caller's identity and role.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/me",
-    responses((status = 200, description = "The caller", body = Me)),
+    responses((status = 200, description = "The caller's identity and role", body = Me)),
 ))]
 async fn me(visitor: Visitor) -> Shown {
     let cluster = match visitor.may_look() {
@@ -66,16 +66,16 @@ async fn me(visitor: Visitor) -> Shown {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Login {
-    /// The token, as `taskd token new` has printed it.
+    /// The token, as printed by `taskd token new`.
     token: String,
 }
 
-/// Checks a bearer token, and has the browser keep it in a cookie.
+/// Validates a bearer token and stores it in a cookie.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/login",
     request_body(content = Login, example = json!({"token": "taskd_…"})),
-    responses((status = 204, description = "The browser has the token in a cookie")),
+    responses((status = 204, description = "The cookie was set")),
 ))]
 async fn login(
     State(site): State<Site>,
@@ -84,18 +84,18 @@ async fn login(
 ) -> Answer<Response> {
     let token = token.trim();
     if !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte)) {
-        return Err(Problem::invalid("this is no token: taskd token new prints one"));
+        return Err(Problem::invalid("malformed token: create a token with taskd token new"));
     }
     site.backend.enter(Some(token.to_owned())).await?;
     cookie(&format!("{COOKIE}={token}"), is_https(&site, &headers))
 }
 
-/// Has the browser forget its token.
+/// Clears the token cookie.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/logout",
     request_body(content = Nothing, example = json!({})),
-    responses((status = 204, description = "The browser has no token")),
+    responses((status = 204, description = "The cookie was cleared")),
 ))]
 async fn logout(
     State(site): State<Site>,
@@ -120,6 +120,6 @@ fn cookie(pair: &str, is_https: bool) -> Answer<Response> {
     // Without the attribute, a browser also sends the token over plain HTTP, to any port of the host.
     let secure = if is_https { "; Secure" } else { "" };
     let cookie = HeaderValue::try_from(format!("{pair}; HttpOnly; SameSite=Strict{secure}"))
-        .map_err(|_| Problem::invalid("the token has characters that no token has"))?;
+        .map_err(|_| Problem::invalid("the token contains invalid characters"))?;
     Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
 }

@@ -74,7 +74,7 @@ impl IntoResponse for Shown {
     }
 }
 
-/// The body of an order that has no options.
+/// The body of a request that has no options.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]

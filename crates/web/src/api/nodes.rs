@@ -26,13 +26,13 @@ pub(super) fn routes() -> Router<Site> {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Nodes {
-    /// Author, reason and time of the pause; none if the cluster is not paused.
+    /// Author, reason and time of the pause. Null if the cluster is not paused.
     paused: Option<Said>,
-    /// Every node that the leader knows of, sorted by name.
+    /// All nodes known to the leader, sorted by ID.
     nodes: Vec<NodeView>,
 }
 
-/// Lists the nodes as the leader sees them.
+/// Lists the nodes known to the leader.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/nodes",
@@ -45,30 +45,31 @@ async fn list(visitor: Visitor) -> Answer<Shown> {
     Ok(Shown::new(&Nodes { paused: now.paused, nodes: now.nodes }))
 }
 
-/// How a node is drained.
+/// Options for draining a node.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct DrainOrder {
-    /// The reason, which everybody sees.
+    /// Reason for the drain, visible to all users.
     reason: Option<String>,
-    /// Milliseconds until attempts that still run on the node are ended and queued again; 0 = at once, none = never.
+    /// Milliseconds until attempts that are still running on the node are terminated and requeued. 0 means immediately. By
+    /// default there is no deadline.
     deadline_in_ms: Option<u64>,
-    /// Whether the node may be absent.
+    /// Allow draining a node that is absent from the cluster.
     #[serde(default)]
     absent: bool,
 }
 
-/// Drains a node: it gets no new attempts.
+/// Drains a node so that no new attempts start on it.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/nodes/{id}/drain",
-    params(("id" = NodeId, Path, description = "Name of the node", example = "n1")),
+    params(("id" = NodeId, Path, description = "Node ID", example = "n1")),
     request_body(content = DrainOrder, example = json!({"reason": "new disk", "deadline_in_ms": 60000})),
     responses(
         (
             status = 200,
-            description = "The settings and nodes after the order",
+            description = "The updated settings and nodes",
             body = proto::operate::OperateDone,
         ),
     ),
@@ -79,16 +80,16 @@ async fn drain(visitor: Visitor, Named(node): Named<NodeId>, Body(drain): Body<D
     operate(&visitor, OperateOrder::Drain { node, deadline_in_ms, absent, said }).await
 }
 
-/// Ends a node's drain.
+/// Cancels the drain of a node.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/nodes/{id}/undrain",
-    params(("id" = NodeId, Path, description = "Name of the node", example = "n1")),
+    params(("id" = NodeId, Path, description = "Node ID", example = "n1")),
     request_body(content = Nothing, example = json!({})),
     responses(
         (
             status = 200,
-            description = "The settings and nodes after the order",
+            description = "The updated settings and nodes",
             body = proto::operate::OperateDone,
         ),
     ),
@@ -103,17 +104,17 @@ async fn undrain(
 
 /// Releases the tasks of a powered-off node without waiting for its fence.
 ///
-/// An attempt that still runs on the node overlaps with the next attempt of its task. The request is rejected while the node is a
-/// member or sends heartbeats.
+/// An attempt that is still running on the node will overlap with the next attempt of its task. The request is rejected while
+/// the node is a member or is sending heartbeats.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/nodes/{id}/release",
-    params(("id" = NodeId, Path, description = "Name of the node", example = "n1")),
+    params(("id" = NodeId, Path, description = "Node ID", example = "n1")),
     request_body(content = Nothing, example = json!({})),
     responses(
         (
             status = 200,
-            description = "The number of attempts that were given up",
+            description = "The number of abandoned attempts",
             body = proto::operate::NodeReleased,
         ),
     ),

@@ -26,28 +26,31 @@ pub(super) fn routes() -> Router<Site> {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Query {
-    /// Number of the attempt; 0 is the newest one.
+    /// Attempt number; 0 selects the latest attempt.
     #[serde(default)]
     attempt: u32,
-    /// Position of the first byte.
+    /// Byte offset to start at.
     #[serde(default)]
     offset: u64,
-    /// Number of lines at the end of the output to begin with.
+    /// Start this many lines before the end of the output.
     tail: Option<u32>,
-    /// Whether to wait for further output until the attempt has ended.
+    /// Stream new output until the attempt finishes.
     #[cfg_attr(test, param(value_type = bool))]
     #[serde(default)]
     follow: Flag,
 }
 
-/// Returns the output of an attempt, stdout and stderr interleaved.
+/// Returns the output of an attempt, with stdout and stderr interleaved.
 ///
-/// `Taskd-Attempt` is the number of the attempt, and `Taskd-Offset` the position of the first byte. An answer that breaks off is not
-/// complete: ask again from the position behind it.
+/// `Taskd-Attempt` contains the attempt number and `Taskd-Offset` the offset of the first byte. To resume an interrupted
+/// response, repeat the request with `offset` set to the next byte.
+///
+/// With `Accept: text/event-stream`, the response consists of `output` events with the data `{"text": "…"}`, followed by an
+/// `end` event. This format keeps proxies from timing out while the task is silent, and can be resumed with `Last-Event-ID`.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/tasks/{id}/output",
-    params(("id" = String, Path, description = "Id of the task, or its beginning: at least 4 digits"), Query),
+    params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits"), Query),
     responses(
         (
             status = 200,
@@ -55,8 +58,8 @@ struct Query {
             body = String,
             content_type = "text/plain; charset=utf-8",
             headers(
-                ("taskd-attempt" = u32, description = "Number of the attempt"),
-                ("taskd-offset" = u64, description = "Position of the first byte"),
+                ("taskd-attempt" = u32, description = "Attempt number"),
+                ("taskd-offset" = u64, description = "Offset of the first byte"),
             ),
         ),
     ),

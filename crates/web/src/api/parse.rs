@@ -50,12 +50,15 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
         return task(json, None, key).map(|task| Tasks::One(Box::new(task)));
     };
     if let Some(other) = outer.keys().next() {
-        return Err(Problem::invalid(format!("{other:?} is beside \"tasks\": write it into each of them")));
+        return Err(Problem::invalid(format!(
+            "unexpected field {other:?} next to \"tasks\": set it in each task instead"
+        )));
     }
     let list = raw::items(list).map_err(|error| Problem::invalid(error).within("tasks"))?;
     if list.len() > BATCH_TASKS_MAX {
         return Err(Problem::invalid(format!(
-            "these are {} tasks, and a request may have {BATCH_TASKS_MAX}: send several requests",
+            "the request contains {} tasks, the limit is {BATCH_TASKS_MAX}: split it into several \
+             requests",
             list.len()
         )));
     }
@@ -81,15 +84,16 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
     }
     if bytes > BATCH_BYTES_MAX {
         return Err(Problem::invalid(format!(
-            "the payloads have {bytes} bytes, and those of a request may have {BATCH_BYTES_MAX}: send several requests"
+            "the payloads total {bytes} bytes, the limit per request is {BATCH_BYTES_MAX}: split it \
+             into several requests"
         )));
     }
     let mut items = graph::build(entries, Source::Request).map_err(Problem::invalid)?;
     items.retain(|item| !rejected.contains_key(&item.position));
     if items.len() > BATCH_TASKS_MAX {
         return Err(Problem::invalid(format!(
-            "these are {} tasks with the joins for long lists in \"after\", and a request may have {BATCH_TASKS_MAX}: send \
-             several requests",
+            "the request contains {} tasks including the joins for long \"after\" lists, the limit is \
+             {BATCH_TASKS_MAX}: split it into several requests",
             items.len()
         )));
     }
@@ -135,14 +139,16 @@ fn entry(
     let own: Option<TaskId> =
         fields.remove("id").map(read).transpose().map_err(|problem| problem.within("id"))?;
     if id.is_some() && own.is_some() && id != own {
-        return Err(Problem::invalid("the id in the body is not that of the URL: leave it out"));
+        return Err(Problem::invalid(
+            "the ID in the body does not match the ID in the URL: remove it from the body",
+        ));
     }
     let (mut document, name) = document(fields)?;
     let (after, mut spec) = (document.take_after(), document.into_spec());
     let key = key(name.as_deref());
     if key.is_some() && spec.idempotency_key.is_some() && key != spec.idempotency_key {
         return Err(Problem::invalid(
-            "idempotency_key is not the header's Idempotency-Key: leave one of them out",
+            "idempotency_key does not match the Idempotency-Key header: specify only one of them",
         ));
     }
     spec.idempotency_key = spec.idempotency_key.or(key);
@@ -273,7 +279,7 @@ mod tests {
         let long = "x".repeat(200_000);
         let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
         for (text, expected) in [
-            (format!(r#"{{"kind": "k", "{long}": 1}}"#), "/openapi.json names them all"),
+            (format!(r#"{{"kind": "k", "{long}": 1}}"#), "/openapi.json"),
             (format!(r#"{{"kind": "k", "priority": "{long}"}}"#), "expected a number from -100 to 100"),
             (
                 format!(r#"{{"kind": "k", "name": "{}"}}"#, long.repeat(8)),

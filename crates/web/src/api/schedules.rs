@@ -27,21 +27,21 @@ pub(super) fn routes() -> Router<Site> {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Query {
-    /// `next` of the page before.
+    /// The `next` value of the previous page.
     cursor: Option<ScheduleName>,
 }
 
-/// A page of the list of schedules.
+/// A page of schedules.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Schedules {
-    /// The schedules by name, without payloads.
+    /// Schedules sorted by name, without payloads.
     schedules: Vec<ScheduleView>,
-    /// Cursor of the next page; none on the last one.
+    /// Cursor for the next page. Null on the last page.
     next: Option<ScheduleName>,
 }
 
-/// Lists schedules by name.
+/// Lists schedules, sorted by name.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/schedules",
@@ -62,7 +62,7 @@ async fn list(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<Shown> {
     Ok(Shown::new(&Schedules { schedules: page.schedules, next }))
 }
 
-/// Returns a schedule with its last runs.
+/// Returns a schedule and its most recent runs.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/schedules/{name}",
@@ -76,17 +76,17 @@ async fn show(visitor: Visitor, Named(name): Named<ScheduleName>) -> Answer<Show
     Ok(Shown::new(&schedule))
 }
 
-/// A schedule after an order.
+/// Result of a change to a schedule.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Changed {
-    /// True if the order changed the schedule.
+    /// True if the request changed the schedule.
     changed: bool,
-    /// The schedule after the order; if it was removed, as it was before.
+    /// The updated schedule, or its last state if it was removed.
     schedule: Box<ScheduleView>,
 }
 
-/// Adds a schedule, or replaces the one that has this name.
+/// Creates or replaces a schedule.
 #[cfg_attr(test, utoipa::path(
     put,
     path = "/v1/schedules/{name}",
@@ -95,7 +95,7 @@ struct Changed {
         content = ref("#/components/schemas/NewSchedule"),
         example = json!({"cron": "30 2 * * *", "zone": "Europe/Berlin", "task": {"command": ["true"]}}),
     ),
-    responses((status = 200, description = "The schedule after the order", body = Changed)),
+    responses((status = 200, description = "The updated schedule", body = Changed)),
 ))]
 async fn put(visitor: Visitor, Named(name): Named<ScheduleName>, body: Unread) -> Answer<Shown> {
     let spec = body.json(parse::schedule).await?;
@@ -103,24 +103,24 @@ async fn put(visitor: Visitor, Named(name): Named<ScheduleName>, body: Unread) -
     change(&visitor, order).await
 }
 
-/// Removes a schedule. Its tasks go on.
+/// Removes a schedule. Tasks that it has already created are not affected.
 #[cfg_attr(test, utoipa::path(
     delete,
     path = "/v1/schedules/{name}",
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
-    responses((status = 200, description = "The schedule as it was", body = Changed)),
+    responses((status = 200, description = "The removed schedule", body = Changed)),
 ))]
 async fn remove(visitor: Visitor, Named(name): Named<ScheduleName>) -> Answer<Shown> {
     change(&visitor, ScheduleOrder::Remove(name)).await
 }
 
-/// Pauses a schedule: its ticks create no tasks.
+/// Pauses a schedule so that it creates no tasks.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/schedules/{name}/pause",
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
     request_body(content = Nothing, example = json!({})),
-    responses((status = 200, description = "The schedule after the order", body = Changed)),
+    responses((status = 200, description = "The updated schedule", body = Changed)),
 ))]
 async fn pause(
     visitor: Visitor,
@@ -136,7 +136,7 @@ async fn pause(
     path = "/v1/schedules/{name}/resume",
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
     request_body(content = Nothing, example = json!({})),
-    responses((status = 200, description = "The schedule after the order", body = Changed)),
+    responses((status = 200, description = "The updated schedule", body = Changed)),
 ))]
 async fn resume(
     visitor: Visitor,
@@ -160,26 +160,26 @@ async fn ask(visitor: &Visitor, order: ScheduleOrder) -> Answer<ScheduleDone> {
         .await
 }
 
-/// How a schedule is triggered.
+/// Options for triggering a schedule.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Trigger {
-    /// Id for the new task, 32 hexadecimal digits drawn by the client. With it, the request may be repeated.
+    /// Client-generated ID for the new task: 32 hexadecimal digits. Makes the request safe to retry.
     task: Option<TaskId>,
 }
 
-/// What a trigger has created.
+/// Result of triggering a schedule.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Triggered {
-    /// Id of the new task.
+    /// ID of the new task.
     task: TaskId,
     /// The schedule.
     schedule: Box<ScheduleView>,
 }
 
-/// Runs a schedule's task now, in addition to its ticks.
+/// Runs a schedule's task immediately, in addition to its scheduled runs.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/schedules/{name}/trigger",

@@ -19,15 +19,15 @@ use crate::visitor::Visitor;
 /// Header with a key that makes a repeated submission safe.
 const KEY: &str = "idempotency-key";
 
-/// What became of a submission.
+/// Result of submitting one task.
 #[derive(Debug, Default, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Accepted {
-    /// Id of the task; none if it was refused.
+    /// Task ID. Null if the task was rejected.
     id: Option<TaskId>,
-    /// True if the task was submitted before, under the same id or key.
+    /// True if a task with the same ID or idempotency key was submitted earlier.
     existing: bool,
-    /// Why the task was refused. Only in answers about several tasks.
+    /// Reason why the task was rejected. Only present in batch responses.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<ApiError>,
 }
@@ -42,27 +42,27 @@ impl From<Submitted> for Accepted {
     }
 }
 
-/// What became of several submissions, in their order.
+/// Results of a batch submission, in request order.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Batch {
     tasks: Vec<Accepted>,
-    /// Id of each accepted task that has a `ref`, by that name. Omitted if there is none.
+    /// IDs of the accepted tasks that have a `ref`, keyed by that name. Omitted if there are none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(test, schema(required = false))]
     refs: BTreeMap<String, TaskId>,
 }
 
-/// Submits a task under an id that the client has drawn, 32 hexadecimal digits. The request may be repeated.
+/// Submits a task with a client-generated ID of 32 hexadecimal digits. The request is safe to retry.
 #[cfg_attr(test, utoipa::path(
     put,
     path = "/v1/tasks/{id}",
     params(
-        ("id" = TaskId, Path, description = "Id for the task, drawn at random"),
+        ("id" = TaskId, Path, description = "Randomly generated task ID"),
         (
             "idempotency-key" = Option<String>,
             Header,
-            description = "Key under which the task is accepted once",
+            description = "Key that prevents a repeated request from creating a second task",
         ),
     ),
     request_body(
@@ -71,7 +71,7 @@ pub(super) struct Batch {
     ),
     responses(
         (status = 201, description = "The task was accepted", body = Accepted),
-        (status = 200, description = "The task was accepted before", body = Accepted),
+        (status = 200, description = "The task was already submitted", body = Accepted),
     ),
 ))]
 pub(super) async fn one(
@@ -85,8 +85,10 @@ pub(super) async fn one(
     alone(&visitor, task).await
 }
 
-/// Submits a task, or several: `{"tasks": […]}`. Each of several is accepted or refused on its own, and may name others in `after`
-/// by their `ref`. With `Idempotency-Key`, the request may be repeated.
+/// Submits one task, or a batch: `{"tasks": […]}`.
+///
+/// Each task in a batch is accepted or rejected individually, and can refer to other tasks in `after` by their `ref`. With
+/// `Idempotency-Key`, the request is safe to retry.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/tasks",
@@ -94,7 +96,7 @@ pub(super) async fn one(
         (
             "idempotency-key" = Option<String>,
             Header,
-            description = "Key under which the tasks are accepted once",
+            description = "Key that prevents a repeated request from creating the tasks again",
         ),
     ),
     request_body(
@@ -105,7 +107,7 @@ pub(super) async fn one(
         (status = 201, description = "The task was accepted", body = Accepted),
         (
             status = 200,
-            description = "The task was accepted before; or what became of each of several",
+            description = "The results of a batch, or a single task that was already submitted",
             body = ref("#/components/schemas/Answers"),
         ),
     ),
@@ -137,7 +139,7 @@ async fn alone(visitor: &Visitor, task: Checked) -> Answer<Response> {
     let answer = answer.ok_or_else(|| {
         Problem::from(ApiError::new(
             ApiErrorKind::Internal,
-            "the node did not answer for the task: look before you repeat it",
+            "the node returned no result for the task: check whether it was queued before retrying",
         ))
     })?;
     let status = match answer {
@@ -159,7 +161,7 @@ fn key(headers: &HeaderMap) -> Answer<Option<String>> {
     let key = key.to_str().map(|key| key.trim().trim_matches('"')).unwrap_or_default();
     if key.is_empty() {
         return Err(Problem::invalid(
-            "Idempotency-Key is empty, or not ASCII: send a random text, such as a UUID",
+            "the Idempotency-Key header is empty or not ASCII: use a random string, such as a UUID",
         ));
     }
     Ok(Some(key.to_owned()))

@@ -34,38 +34,38 @@ pub(super) fn routes() -> Router<Site> {
         .route("/v1/tasks/{id}/timeline", get(timeline))
 }
 
-/// Conditions for tasks. A task must match every one that is set.
+/// Task filter. A task must match every condition that is set.
 #[derive(Debug, Default, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams, utoipa::ToSchema), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Conditions {
-    /// One of these states, separated by commas.
+    /// Only tasks in one of these states, separated by commas.
     #[cfg_attr(test, param(value_type = String), schema(value_type = String, example = "failed,dead"))]
     #[serde(default)]
     state: States,
-    /// A name that contains this text.
+    /// Only tasks whose name contains this text.
     name: Option<String>,
-    /// This kind.
+    /// Only tasks of this kind.
     kind: Option<String>,
-    /// An attempt on this node.
+    /// Only tasks with an attempt on this node.
     node: Option<NodeId>,
-    /// Required labels, `KEY=VALUE`, separated by commas.
+    /// Only tasks that require these labels: `KEY=VALUE`, separated by commas.
     #[cfg_attr(test, param(value_type = String), schema(value_type = String, example = "zone=a"))]
     #[serde(default)]
     labels: Labels,
-    /// Created by this schedule.
+    /// Only tasks created by this schedule.
     schedule: Option<ScheduleName>,
-    /// Accepted at or after this Unix time in milliseconds.
+    /// Only tasks accepted at or after this Unix time, in milliseconds.
     since_ms: Option<u64>,
-    /// Accepted before this Unix time in milliseconds.
+    /// Only tasks accepted before this Unix time, in milliseconds.
     until_ms: Option<u64>,
-    /// Ended at or after this Unix time in milliseconds. Sorts the list by end time.
+    /// Only tasks that finished at or after this Unix time, in milliseconds. Sorts the list by finish time.
     ended_since_ms: Option<u64>,
-    /// Ended before this Unix time in milliseconds. Sorts the list by end time.
+    /// Only tasks that finished before this Unix time, in milliseconds. Sorts the list by finish time.
     ended_until_ms: Option<u64>,
-    /// `next` of the page before.
+    /// The `next` value of the previous page.
     cursor: Option<String>,
-    /// Number of tasks on the page, at most 1,000.
+    /// Maximum number of tasks per page, at most 1,000.
     limit: Option<u32>,
 }
 
@@ -95,7 +95,7 @@ impl From<Conditions> for ListFilter {
     get,
     path = "/v1/tasks",
     params(Conditions),
-    responses((status = 200, description = "A page of the list", body = proto::api::TaskPage)),
+    responses((status = 200, description = "A page of tasks", body = proto::api::TaskPage)),
 ))]
 async fn list(visitor: Visitor, Asked(conditions): Asked<Conditions>) -> Answer<Shown> {
     let page = visitor
@@ -107,11 +107,11 @@ async fn list(visitor: Visitor, Asked(conditions): Asked<Conditions>) -> Answer<
     Ok(Shown::new(&page))
 }
 
-/// Returns a task by its id, or by the beginning of its id.
+/// Returns a task by its ID or a unique prefix of its ID.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/tasks/{id}",
-    params(("id" = String, Path, description = "Id of the task, or its beginning: at least 4 digits")),
+    params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
     responses((status = 200, description = "The task", body = TaskView)),
 ))]
 async fn show(visitor: Visitor, Named(id): Named<String>) -> Answer<Shown> {
@@ -122,12 +122,12 @@ pub(super) async fn task(visitor: &Visitor, id: String) -> Answer<TaskView> {
     visitor.ask(READ_WITHIN, |api, context| async move { api.show(context, Via::Client, id).await }).await
 }
 
-/// Explains why a task is in its present state.
+/// Explains why a task is in its current state.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/tasks/{id}/why",
-    params(("id" = String, Path, description = "Id of the task, or its beginning: at least 4 digits")),
-    responses((status = 200, description = "The reason", body = proto::api::Why)),
+    params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
+    responses((status = 200, description = "The explanation", body = proto::api::Why)),
 ))]
 async fn why(visitor: Visitor, Named(id): Named<String>) -> Answer<Shown> {
     let why = visitor
@@ -136,12 +136,12 @@ async fn why(visitor: Visitor, Named(id): Named<String>) -> Answer<Shown> {
     Ok(Shown::new(&why))
 }
 
-/// Returns the events in a task's life.
+/// Returns the timeline of a task.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/tasks/{id}/timeline",
-    params(("id" = String, Path, description = "Id of the task, or its beginning: at least 4 digits")),
-    responses((status = 200, description = "The events", body = Timeline)),
+    params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
+    responses((status = 200, description = "The timeline", body = Timeline)),
 ))]
 async fn timeline(visitor: Visitor, Named(id): Named<String>) -> Answer<Shown> {
     let task = task(&visitor, id).await?;
@@ -156,13 +156,13 @@ async fn timeline(visitor: Visitor, Named(id): Named<String>) -> Answer<Shown> {
     Ok(Shown::new(&timeline))
 }
 
-/// Cancels a task. It counts as cancelled once its processes are gone.
+/// Cancels a task. Its state becomes `cancelled` once its processes have exited.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/tasks/{id}/cancel",
-    params(("id" = String, Path, description = "Id of the task, or its beginning: at least 4 digits")),
+    params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
     request_body(content = Nothing, example = json!({})),
-    responses((status = 200, description = "The task after the order", body = TaskView)),
+    responses((status = 200, description = "The updated task", body = TaskView)),
 ))]
 async fn cancel(
     visitor: Visitor,
@@ -175,12 +175,12 @@ async fn cancel(
     Ok(Shown::new(&task))
 }
 
-/// Options of a retry.
+/// Options for retrying a task.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Retry {
-    /// Also requeue the tasks that were cancelled because they depend on this one.
+    /// Also requeue the tasks that were canceled because they depend on this one.
     #[serde(default)]
     with_dependents: bool,
     /// Retry even if a dependency has finished with a result that does not allow the task to run.
@@ -188,14 +188,16 @@ struct Retry {
     ignore_dependencies: bool,
 }
 
-/// Queues a task again that ended without success. Rejected with status 409 and the code `unmet_dependency` if a dependency has
-/// finished with a result that does not allow the task to run.
+/// Requeues a task that finished unsuccessfully.
+///
+/// Fails with status 409 and the code `unmet_dependency` if a dependency has finished with a result that does not allow the task
+/// to run.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/tasks/{id}/retry",
-    params(("id" = String, Path, description = "Id of the task, or its beginning: at least 4 digits")),
+    params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
     request_body(content = Retry, example = json!({})),
-    responses((status = 200, description = "The task after the order", body = TaskView)),
+    responses((status = 200, description = "The updated task", body = TaskView)),
 ))]
 async fn retry(visitor: Visitor, Named(id): Named<String>, Body(retry): Body<Retry>) -> Answer<Shown> {
     let Retry { with_dependents, ignore_dependencies } = retry;
@@ -218,19 +220,19 @@ async fn retry(visitor: Visitor, Named(id): Named<String>, Body(retry): Body<Ret
     Ok(Shown::new(&task(&visitor, id).await.map_err(Problem::after_change)?))
 }
 
-/// An order for all tasks that match.
+/// An action to apply to all tasks that match a filter.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Bulk {
     /// `cancel` or `retry`.
     action: BulkAction,
-    /// The tasks, by the fields with which `GET /v1/tasks` lists them.
+    /// Filter with the same fields as the query of `GET /v1/tasks`.
     #[serde(default)]
     filter: Conditions,
-    /// Greatest number of tasks that may match. Without it, they are only counted.
+    /// Maximum number of tasks that may match. If omitted, the matching tasks are only counted.
     expect: Option<u64>,
-    /// `as_of_ms` of the count that the order is based on. Tasks that came later do not match, and the request may be repeated.
+    /// The `as_of_ms` value from a previous count. Excludes tasks submitted later, which makes the request safe to retry.
     as_of_ms: Option<u64>,
     /// Retry tasks even if a dependency has finished with a result that does not allow them to run.
     #[serde(default)]
@@ -245,7 +247,7 @@ struct Bulk {
         content = Bulk,
         example = json!({"action": "retry", "filter": {"state": "failed,dead"}, "expect": 0}),
     ),
-    responses((status = 200, description = "What was done", body = proto::bulk::BulkDone)),
+    responses((status = 200, description = "The result of the action", body = proto::bulk::BulkDone)),
 ))]
 async fn bulk(visitor: Visitor, Body(bulk): Body<Bulk>) -> Answer<Shown> {
     let Bulk { action, filter, expect, as_of_ms, ignore_dependencies } = bulk;

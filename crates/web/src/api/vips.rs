@@ -21,7 +21,7 @@ pub(super) fn routes() -> Router<Site> {
         .route("/v1/vips/{name}/release", post(release))
 }
 
-/// Lists the virtual IPs as this node sees them. Works without a leader.
+/// Lists the virtual IPs as reported by this node. Does not require a leader.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/vips",
@@ -33,12 +33,12 @@ async fn list(visitor: Visitor) -> Answer<Shown> {
     Ok(Shown::new(&page))
 }
 
-/// Explains why a virtual IP service is in its present state.
+/// Explains why a virtual IP service is in its current state.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/vips/{name}/why",
     params(("name" = ServiceName, Path, description = "Name of the service", example = "nfs")),
-    responses((status = 200, description = "The reasons", body = proto::vip::VipWhy)),
+    responses((status = 200, description = "The explanation", body = proto::vip::VipWhy)),
 ))]
 async fn why(visitor: Visitor, Named(name): Named<ServiceName>) -> Answer<Shown> {
     let why = visitor
@@ -47,20 +47,20 @@ async fn why(visitor: Visitor, Named(name): Named<ServiceName>) -> Answer<Shown>
     Ok(Shown::new(&why))
 }
 
-/// Where a service goes.
+/// Options for moving a virtual IP service.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Move {
-    /// The new holder; none = the next node in order that can hold the service.
+    /// The new holder. Defaults to the next eligible node in the service's order.
     to: Option<NodeId>,
 }
 
-/// What was done.
+/// Result of a virtual IP command.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Ordered {
-    /// The result, as a sentence.
+    /// Human-readable description of the result.
     done: String,
 }
 
@@ -70,7 +70,7 @@ struct Ordered {
     path = "/v1/vips/{name}/move",
     params(("name" = ServiceName, Path, description = "Name of the service", example = "nfs")),
     request_body(content = Move, example = json!({"to": "n2"})),
-    responses((status = 200, description = "What was done", body = Ordered)),
+    responses((status = 200, description = "The result", body = Ordered)),
 ))]
 async fn change(
     visitor: Visitor,
@@ -80,13 +80,13 @@ async fn change(
     order(&visitor, VipOrder::Move { service, to }).await
 }
 
-/// Makes the present holder give a virtual IP service up for a while.
+/// Makes the current holder release a virtual IP service temporarily.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/vips/{name}/release",
     params(("name" = ServiceName, Path, description = "Name of the service", example = "nfs")),
     request_body(content = Nothing, example = json!({})),
-    responses((status = 200, description = "What was done", body = Ordered)),
+    responses((status = 200, description = "The result", body = Ordered)),
 ))]
 async fn release(
     visitor: Visitor,

@@ -46,7 +46,8 @@ impl FromRequest<Site> for Text {
 
     async fn from_request(request: Request, site: &Site) -> Answer<Self> {
         let parse = |bytes| {
-            text::utf8(bytes).map_err(|error| Problem::invalid(format!("the body cannot be read: {error}")))
+            text::utf8(bytes)
+                .map_err(|error| Problem::invalid(format!("cannot read the request body: {error}")))
         };
         Unread::from_request(request, site).await?.parse(parse).await.map(Self)
     }
@@ -104,8 +105,7 @@ impl Unread {
         let is_json = self.is_json;
         self.parse(move |bytes| {
             if !is_json && !bytes.is_empty() {
-                let detail =
-                    "the body has to be JSON, and to say so: add -H 'Content-Type: application/json'";
+                let detail = "the content type must be JSON: add the header Content-Type: application/json";
                 return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid", detail));
             }
             convert(json(&bytes)?)
@@ -150,7 +150,8 @@ pub(crate) async fn receive(
         let Some(frame) = timeout_at(until, body.frame()).await.map_err(|_| late())? else {
             return Ok((bytes, reservation));
         };
-        let frame = frame.map_err(|_| Problem::invalid("the body is incomplete: send it again"))?;
+        let frame =
+            frame.map_err(|_| Problem::invalid("the request body is incomplete: retry the request"))?;
         let Ok(data) = frame.into_data() else { continue };
         let length = bytes.len() + data.len();
         if length > bytes_max {
@@ -172,22 +173,24 @@ pub(crate) fn json(bytes: &[u8]) -> Answer<&RawValue> {
     let text = if bytes.is_empty() { b"{}" } else { bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes) };
     serde_json::from_slice(text).map_err(|error| {
         let cause = text::utf8(bytes.to_vec()).map_or_else(|error| error.to_string(), |_| error.to_string());
-        Problem::invalid(format!("the body is not valid JSON: {cause}"))
+        Problem::invalid(format!("the request body is not valid JSON: {cause}"))
     })
 }
 
 fn too_large(bytes_max: usize) -> Problem {
     let detail = format!(
-        "the body is too large, the limit for this call is {bytes_max} bytes: send it in several requests, and keep large data \
-         on shared storage"
+        "the request body is too large, the limit for this endpoint is {bytes_max} bytes: split it \
+         into several requests, and keep large data on shared storage"
     );
     Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "invalid", detail)
 }
 
 fn late() -> Problem {
     let (within, pause) = (BODY_WITHIN.as_secs(), PAUSE_MAX.as_secs());
-    let detail =
-        format!("the body has not arrived within {within} s, or has stalled for {pause} s: send it again");
+    let detail = format!(
+        "timed out reading the request body (the limit is {within}s in total, or {pause}s without \
+             data): retry the request"
+    );
     Problem::new(StatusCode::REQUEST_TIMEOUT, "invalid", detail)
 }
 

@@ -22,7 +22,7 @@ use crate::problem::{Answer, Problem};
 use crate::server::Site;
 
 /// Where a client finds the names of all fields.
-const DOCUMENT: &str = "/openapi.json names them all";
+const DOCUMENT: &str = "see /openapi.json for the valid fields";
 
 /// The part of a path that names what the request is about.
 #[derive(Clone, Copy, Debug)]
@@ -32,9 +32,9 @@ impl<T: FromStr<Err: Display>> FromRequestParts<Site> for Named<T> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, site: &Site) -> Answer<Self> {
-        let Path(text): Path<String> = Path::from_request_parts(parts, site)
-            .await
-            .map_err(|_| Problem::invalid("the URL is not UTF-8: encode the name in it"))?;
+        let Path(text): Path<String> = Path::from_request_parts(parts, site).await.map_err(|_| {
+            Problem::invalid("the URL path is not valid UTF-8: percent-encode the name as UTF-8")
+        })?;
         text.parse().map(Self).map_err(|error: T::Err| Problem::invalid(error.to_string()))
     }
 }
@@ -50,7 +50,7 @@ impl<T: DeserializeOwned> FromRequestParts<Site> for Asked<T> {
         let Query(query) = Query::try_from_uri(&parts.uri).map_err(|error| {
             let said = error.body_text();
             let said = said.split_once(": ").map_or(said.as_str(), |(_, said)| said);
-            Problem::invalid(format!("the query cannot be read: {}", text::unknown_field(said, DOCUMENT)))
+            Problem::invalid(format!("invalid query string: {}", text::unknown_field(said, DOCUMENT)))
         })?;
         Ok(Self(query))
     }

@@ -113,7 +113,7 @@ impl<'de> Deserializer<'de> for Strict<'_> {
         match &opened.json {
             // Elsewhere, a list would do, with the fields in their order.
             Json::Text(text) if is_list(text) => {
-                return Err(Error::custom("this is a list, and has to be an object with named fields"));
+                return Err(Error::custom("expected an object, found an array"));
             }
             Json::Text(_) => {}
             Json::Object(fields) => {
@@ -187,7 +187,7 @@ impl<'de> Deserializer<'de> for Names<'_> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
-        Err(Error::custom("it is no struct"))
+        Err(Error::custom("not a struct"))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -197,7 +197,7 @@ impl<'de> Deserializer<'de> for Names<'_> {
         _: V,
     ) -> Result<V::Value, Error> {
         *self.0 = names;
-        Err(Error::custom("only its names are wanted"))
+        Err(Error::custom("only the field names are read"))
     }
 
     forward_to_deserialize_any! {
@@ -250,7 +250,7 @@ mod tests {
                 &|task| task["priority"] = json!(1.5),
                 "priority: invalid type: floating point `1.5`, expected i32",
             ),
-            (&|task| *task = json!([]), "has to be an object with named fields"),
+            (&|task| *task = json!([]), "expected an object, found an array"),
         ];
         for (change, expected) in rows {
             let said = said(change);

@@ -28,7 +28,7 @@ impl<'de> Deserialize<'de> for Labels {
         let label = |word: &str| {
             let (key, value) = word.split_once('=').ok_or_else(|| {
                 D::Error::custom(format!(
-                    "{word:?} is no label: write KEY=VALUE, and a comma between several"
+                    "invalid label {word:?}: expected KEY=VALUE, with commas between labels"
                 ))
             })?;
             Ok((key.to_owned(), value.to_owned()))
@@ -50,7 +50,9 @@ impl<'de> Deserialize<'de> for Flag {
         match String::deserialize(from)?.as_str() {
             "" | "1" | "true" => Ok(Self(true)),
             "0" | "false" => Ok(Self(false)),
-            other => Err(D::Error::custom(format!("{other:?} is neither 1 nor 0"))),
+            other => {
+                Err(D::Error::custom(format!("invalid boolean {other:?}: expected 1, 0, true or false")))
+            }
         }
     }
 }

@@ -55,7 +55,7 @@ async fn an_invalid_graph_submits_nothing() {
         (vec![noop("a", "a")], "tasks[0]: it waits for itself"),
         (vec![noop("a", "x")], "tasks[0]: \"after\" \"x\" is neither a \"ref\" of this request"),
         (vec![noop("a", TASK), noop("a", TASK)], "tasks[1]: \"ref\" \"a\" is tasks[0]'s already"),
-        ([noops(999), all(1)].concat(), "these are 1016 tasks with the joins"),
+        ([noops(999), all(1)].concat(), "1016 tasks including the joins"),
         (
             [noops(500), all(500)].concat(),
             "tasks[628]: the tasks up to here have more than 64000 dependencies",
