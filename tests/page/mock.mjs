@@ -203,13 +203,18 @@ function events(cluster, request, response) {
 
 async function output(cluster, task, request, response, query) {
   const number = Number(query.attempt) || task.attempts.length;
-  response.writeHead(200, { "Content-Type": "text/plain; charset=utf-8", "Taskd-Attempt": number });
-  response.write(task.output[number - 1] ?? "");
-  for (let line = 1; query.follow && task.state === "running" && !response.destroyed; line++) {
-    response.write(`region ${line} of 4096: clean\n`);
+  response.writeHead(200, { "Content-Type": "text/event-stream", "Taskd-Attempt": number });
+  // Offsets count lines here. A test sets `task.cut` to interrupt the stream after every line: "reset" or "close".
+  const send = (text, line) => response.write(`event: output\nid: ${number}.${line}\ndata: ${JSON.stringify({ text })}\n\n`);
+  const last = request.headers["last-event-id"]?.split(".")[1];
+  if (last === undefined) send(task.output[number - 1] ?? "", 0);
+  for (let line = Number(last ?? 0) + 1; query.follow && task.state === "running" && !response.destroyed; line++) {
+    send(`region ${line} of 4096: clean\n`, line);
+    response.write(": keep-alive\n\n");
     await pause(250);
+    if (task.cut) return (task.cut === "reset" ? response.destroy() : response.end()) && null;
   }
-  response.end();
+  response.end("event: end\ndata: {}\n\n");
   return null;
 }
 

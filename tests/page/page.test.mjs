@@ -237,6 +237,19 @@ test("output is followed to its end, unless the reader has scrolled up", { skip:
   assert.equal(await box.evaluate((box) => box.scrollTop), 0);
 });
 
+test("interrupted output is resumed without gaps or duplicates", { skip: real }, async () => {
+  const task = browser.mock.cluster("night").tasks.find(({ state }) => state === "running");
+  Object.assign(task, { output: ["first\n"], cut: "reset" });
+  const page = await browser.page(`${browser.at("night")}#task?id=${task.id}`);
+  const box = page.locator("#output");
+  await box.filter({ hasText: "region 2 of" }).waitFor();
+  task.cut = "close";
+  await box.filter({ hasText: "region 4 of" }).waitFor();
+  delete task.cut;
+  const regions = [1, 2, 3, 4].map((line) => `region ${line} of 4096: clean`);
+  assert.deepEqual((await box.textContent()).split("\n").slice(0, 5), ["first", ...regions]);
+});
+
 test("many changes cause few requests", { skip: real }, async () => {
   const page = await browser.page(browser.at("calm"));
   const calm = browser.mock.cluster("calm");

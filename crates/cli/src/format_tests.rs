@@ -216,7 +216,8 @@ async fn http(request: &str, body: &str) -> Result<TaskSpec, String> {
     let request = format!("{request} HTTP/1.1\r\n{headers}\r\nContent-Length: {length}\r\n\r\n{body}");
     client.write_all(request.as_bytes()).await.unwrap();
     let (server, mut response) = (web::Server::new(&[], web::Limits::default()), String::new());
-    let (_, read) = tokio::join!(server.serve(stream, Arc::new(node.clone())), async move {
+    let slot = web::Slot::default();
+    let (_, read) = tokio::join!(server.serve(stream, Arc::new(node.clone()), &slot), async move {
         client.read_to_string(&mut response).await.map(|_| response)
     });
     node.0.lock().unwrap().take().ok_or(read.unwrap())

@@ -332,9 +332,13 @@ impl Encryption {
         self.tls.credentials().map(|credentials| credentials.own().expires_ms())
     }
 
-    /// Returns the names by which browsers reach the node: those of its certificate for HTTP.
+    /// Returns the DNS names in the current certificates: the one for HTTP and the node's own.
     pub(crate) fn http_names(&self) -> Vec<String> {
-        self.site.borrow().as_ref().map(|site| site.names().to_vec()).unwrap_or_default()
+        let mut names = self.site.borrow().as_ref().map(|site| site.names().to_vec()).unwrap_or_default();
+        if let Some(credentials) = self.tls.credentials() {
+            names.extend_from_slice(credentials.own().names());
+        }
+        names
     }
 
     /// Returns the time at which the certificate for HTTP expires, in milliseconds since 1970.

@@ -2,23 +2,22 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use client::net::{Acceptor, Duplex, SharedNetwork, Unread};
+use client::net::{Acceptor, Duplex, Origin, SharedNetwork};
 use clock::LogLimiter;
-use tokio::io::AsyncWriteExt;
-use tokio::sync::Semaphore;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
+use web::{Slot, Slots};
 
-use crate::config::Http;
+use crate::config::{Config, Http};
 use crate::error::StartError;
 
 /// Upper bound on open connections. They are counted apart from those of nodes, so that neither can shut out the other.
 const CONNECTIONS_MAX: usize = 256;
 
 /// Upper bound on further connections, which get only health checks: whoever takes all places must not make the node look dead.
-const CHECKS_MAX: usize = 32;
+const CHECKS_MAX: usize = 64;
 
 /// Pause after the operating system failed to accept a connection. The usual cause, a lack of file descriptors, does not pass at
 /// once.
@@ -27,24 +26,30 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Shortest time between two log lines about that.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
-/// Answer to connections beyond the bound.
-const FULL: &[u8] =
-    b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+/// Returns the host names that the node accepts regardless of its certificates: `http.names`, its ID and its advertised host.
+pub(crate) fn names(config: &Config) -> Vec<String> {
+    let advertised = config.node.advertise.as_deref().and_then(|address| address.rsplit_once(':'));
+    let mut names = config.http.names.clone();
+    names.push(config.node.id.to_string());
+    names.extend(advertised.map(|(host, _)| host.to_owned()));
+    names
+}
 
-/// Service that a connection gets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Offer {
-    Everything,
-    /// A single health check. Every other request is answered with "too many".
-    Checks,
+/// An HTTP connection that was accepted on the port or on the Unix socket.
+pub(crate) struct HttpArrival {
+    pub(crate) stream: Box<dyn Duplex>,
+    pub(crate) origin: Origin,
+    pub(crate) slot: Slot,
+    /// Counts the connection against the limits of the Unix socket.
+    pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The listening port for HTTP.
 pub(crate) struct HttpPort {
     acceptor: Box<dyn Acceptor>,
-    places: Arc<Semaphore>,
-    /// Places that are left for health checks once all others are taken.
-    for_checks: Arc<Semaphore>,
+    slots: Slots,
+    /// The connection that is waiting for a slot. Later ones wait in the kernel's backlog.
+    waiting: Option<(Box<dyn Duplex>, Origin)>,
     log_limiter: LogLimiter<Instant>,
 }
 
@@ -66,9 +71,8 @@ impl HttpPort {
                 tracing::info!(
                     "{scheme}://{at}/ shows the cluster; health checks, metrics and the API are there too"
                 );
-                let [places, for_checks] =
-                    [CONNECTIONS_MAX, CHECKS_MAX].map(|max| Arc::new(Semaphore::new(max)));
-                Ok(Some(Self { acceptor, places, for_checks, log_limiter: LogLimiter::new(LOG_PERIOD) }))
+                let (slots, log_limiter) = (Slots::new(CONNECTIONS_MAX, CHECKS_MAX), LogLimiter::new(LOG_PERIOD));
+                Ok(Some(Self { acceptor, slots, waiting: None, log_limiter }))
             }
             Err(error) if http.optional => {
                 tracing::info!(%address, %error, "this node serves no HTTP, because it cannot listen there; http.listen names another address");
@@ -81,20 +85,17 @@ impl HttpPort {
     /// Returns the next connection.
     ///
     /// # Cancel safety
-    /// Cancelling the call loses no connection, except one that is just being refused.
-    pub(crate) async fn accept(&mut self) -> (Unread, Offer) {
-        let place = |places: &Arc<Semaphore>| Arc::clone(places).try_acquire_owned().ok();
+    /// Cancelling the call loses no connection.
+    pub(crate) async fn accept(&mut self) -> HttpArrival {
         loop {
-            match self.acceptor.accept_with_origin().await {
-                Ok((stream, _, origin)) => {
-                    if let Some(permit) = place(&self.places) {
-                        return (Unread { stream, origin, permit }, Offer::Everything);
-                    }
-                    if let Some(permit) = place(&self.for_checks) {
-                        return (Unread { stream, origin, permit }, Offer::Checks);
-                    }
-                    refuse(stream).await;
+            if self.waiting.is_some() {
+                let slot = self.slots.acquire().await;
+                if let Some((stream, origin)) = self.waiting.take() {
+                    return HttpArrival { stream, origin, slot, permit: None };
                 }
+            }
+            match self.acceptor.accept_with_origin().await {
+                Ok((stream, _, origin)) => self.waiting = Some((stream, origin)),
                 Err(error) => {
                     if let Some(suppressed) = self.log_limiter.due(Instant::now()) {
                         tracing::warn!(%error, suppressed, "failed to accept an HTTP connection; going on");
@@ -109,9 +110,4 @@ impl HttpPort {
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {
         self.acceptor.local_addr()
     }
-}
-
-/// Tells a client that there are too many. The answer fits into the socket's buffer, so that this does not wait.
-async fn refuse(mut stream: Box<dyn Duplex>) {
-    let _ = tokio::time::timeout(ACCEPT_PAUSE, stream.write_all(FULL)).await;
 }

@@ -8,7 +8,6 @@ use client::net::Origin;
 use futures::future::BoxFuture;
 use proto::api::{Api, ApiClient};
 use tarpc::server::Serve;
-use tokio::sync::OwnedSemaphorePermit;
 use web::{Backend, Calls, Check, Session};
 
 use crate::api_server::ApiServer;
@@ -34,7 +33,6 @@ pub(crate) struct HttpConnection {
     encrypted: bool,
     /// Origin of the connection, for records.
     from: String,
-    _permit: OwnedSemaphorePermit,
 }
 
 impl HttpConnection {
@@ -43,14 +41,13 @@ impl HttpConnection {
         opener: Opener,
         origin: Origin,
         encrypted: bool,
-        permit: OwnedSemaphorePermit,
     ) -> Self {
         let from = match origin {
             Origin::Tcp { remote, .. } => format!("http {remote}"),
             Origin::Unix { .. } => "http unix".to_owned(),
             Origin::Other => "http".to_owned(),
         };
-        Self { node, opener, origin, encrypted, from, _permit: permit }
+        Self { node, opener, origin, encrypted, from }
     }
 }
 
@@ -65,6 +62,10 @@ impl Backend for HttpConnection {
 
     fn is_encrypted(&self) -> bool {
         self.encrypted
+    }
+
+    fn certificate_names(&self) -> Vec<String> {
+        self.node.encryption.http_names()
     }
 
     fn enter(&self, token: Option<String>) -> BoxFuture<'_, Result<Session, BadToken>> {

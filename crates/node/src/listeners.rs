@@ -3,14 +3,31 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use client::net::{Arrival, DEFAULT_SOCKET, Door, Identity, Limits, Listener, SharedNetwork};
+use client::net::{Arrival, DEFAULT_SOCKET, Door, Identity, Incoming, Limits, Listener, SharedNetwork, Unread};
 use nix::unistd::Uid;
 use proto::DEFAULT_PORT;
 use rustix::process::{Resource, getrlimit};
 
 use crate::config::{self, Config};
 use crate::error::StartError;
-use crate::http::{HttpPort, Offer};
+use crate::http::{HttpArrival, HttpPort};
+
+/// A connection from any of the node's listeners.
+pub(crate) enum Accepted {
+    Rpc(Box<Incoming>),
+    Http(HttpArrival),
+}
+
+impl From<Arrival> for Accepted {
+    fn from(arrival: Arrival) -> Self {
+        match arrival {
+            Arrival::Rpc(incoming) => Self::Rpc(incoming),
+            Arrival::Http(Unread { stream, origin, permit }) => {
+                Self::Http(HttpArrival { stream, origin, slot: web::Slot::default(), permit: Some(permit) })
+            }
+        }
+    }
+}
 
 /// The node's listeners. Each has its own limits, so that whoever floods the port shuts out nobody on this machine.
 #[derive(Debug)]
@@ -48,16 +65,16 @@ impl Listeners {
         Ok(Self { port: port.behind(door), socket: socket.map(Listener::with_http), http })
     }
 
-    /// Returns the next connection, and what it is served if it speaks HTTP.
+    /// Returns the next connection.
     ///
     /// # Cancel safety
     /// Cancelling the call loses no connection.
-    pub(crate) async fn accept(&mut self) -> (Arrival, Offer) {
+    pub(crate) async fn accept(&mut self) -> Accepted {
         let Self { port, socket, http } = self;
         tokio::select! {
-            arrival = port.next() => (arrival, Offer::Everything),
-            Some(arrival) = next(socket.as_mut(), Listener::next) => (arrival, Offer::Everything),
-            Some((unread, offer)) = next(http.as_mut(), HttpPort::accept) => (Arrival::Http(unread), offer),
+            arrival = port.next() => arrival.into(),
+            Some(arrival) = next(socket.as_mut(), Listener::next) => arrival.into(),
+            Some(arrival) = next(http.as_mut(), HttpPort::accept) => Accepted::Http(arrival),
         }
     }
 }

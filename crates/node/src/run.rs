@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use access::{Opener, Role};
 use audit::Recorded;
-use client::net::{Arrival, Incoming, Origin, Unread, Visitor, serve, serve_metered};
+use client::net::{Duplex, Incoming, Origin, Visitor, serve, serve_metered};
 use clock::SharedClock;
 use failpoints::Failpoints;
 use proto::api::Api;
@@ -20,10 +20,10 @@ use crate::api_server::ApiServer;
 use crate::data_dir::DataDir;
 use crate::encryption::Encryption;
 use crate::guard::{self, Gate, Guard};
-use crate::http::Offer;
+use crate::http::HttpArrival;
 use crate::http_backend::{HttpConnection, NodeParts};
 use crate::links::LeaderServer;
-use crate::listeners::Listeners;
+use crate::listeners::{Accepted, Listeners};
 use crate::metrics::{Connections, Entrance, Metrics};
 use crate::node_state::StateWatch;
 use crate::reach::Prober;
@@ -91,14 +91,14 @@ impl NodeTask {
         let report = loop {
             tokio::select! {
                 report = &mut supervise => break report,
-                (arrival, offer) = listeners.accept() => {
+                arrival = listeners.accept() => {
                     let servers = servers.clone();
                     match arrival {
-                        Arrival::Rpc(incoming) => {
+                        Accepted::Rpc(incoming) => {
                             connections.spawn(stalls.listener.watch("a connection", servers.answer_while_accepted(*incoming)));
                         }
-                        Arrival::Http(unread) => {
-                            let served = servers.answer_http(unread, offer);
+                        Accepted::Http(arrival) => {
+                            let served = servers.answer_http(arrival);
                             visits.spawn(stalls.listener.watch("an HTTP connection", served));
                         }
                     }
@@ -145,9 +145,17 @@ pub(crate) struct Servers {
 }
 
 impl Servers {
-    /// Serves one HTTP connection until its client disconnects.
-    async fn answer_http(self, unread: Unread, offer: Offer) {
-        let Unread { stream, origin, permit } = unread;
+    /// Serves one HTTP connection until its client disconnects or a new connection takes its slot.
+    async fn answer_http(self, arrival: HttpArrival) {
+        let HttpArrival { stream, origin, slot, permit: _permit } = arrival;
+        tokio::select! {
+            biased;
+            () = slot.evicted() => tracing::debug!(?origin, "closed an idle HTTP connection at the connection limit"),
+            () = self.serve_http(stream, origin, &slot) => {}
+        }
+    }
+
+    async fn serve_http(self, stream: Box<dyn Duplex>, origin: Origin, slot: &web::Slot) {
         let _open = self.connections.open(Entrance::Http);
         let Some((stream, encrypted)) = self.encryption.receive_http(stream, origin).await else { return };
         let opener = self.opener(origin);
@@ -157,11 +165,7 @@ impl Servers {
         };
         let parts =
             NodeParts { api: self.api, gate: self.gate, encryption: self.encryption, metrics: self.metrics };
-        let node = Arc::new(HttpConnection::new(parts, opener, origin, encrypted, permit));
-        match offer {
-            Offer::Everything => server.serve(stream, node).await,
-            Offer::Checks => server.serve_check(stream, node).await,
-        }
+        server.serve(stream, Arc::new(HttpConnection::new(parts, opener, origin, encrypted)), slot).await;
     }
 
     /// Returns the kernel's word on who opened a connection.

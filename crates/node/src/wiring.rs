@@ -232,10 +232,7 @@ impl Resources {
             gate: self.gate.clone(),
             encryption: self.encryption.clone(),
             node_state: node_state.clone(),
-            http: web::Server::new(
-                &[config.http.names.clone(), self.encryption.http_names()].concat(),
-                web::Limits::default(),
-            ),
+            http: web::Server::new(&crate::http::names(config), web::Limits::default()),
             connections: self.counters.connections.clone(),
             metrics,
         }

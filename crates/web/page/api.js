@@ -2,6 +2,10 @@
 
 const PATIENCE = 20_000;
 const SKEW = 2_000; // clocks that are closer than this count as equal, since the header has whole seconds
+const SILENCE_MAX = 40_000; // a stream carries a keep-alive every 15 s
+const RESUME_PAUSE_MAX = 15_000;
+const RESUMES_MAX = 25; // consecutive failures, about five minutes
+const FIRST_RETRIES_MAX = 2; // before the first event, so that the reader sees the error soon
 
 let ahead = 0;
 
@@ -48,10 +52,59 @@ export async function post(path, body = {}) {
   return response.status === 204 ? null : response.json();
 }
 
-/** Text that comes bit by bit, for as long as it comes. */
+/** The output of an attempt as a stream of text. An interrupted connection is resumed at the last position received. */
 export async function stream(path, query, signal) {
-  const response = await ask(`${path}?${new URLSearchParams(query)}`, { signal });
-  return response.body.pipeThrough(new TextDecoderStream());
+  const chunks = resuming(`${path}?${new URLSearchParams(query)}`, signal);
+  return new ReadableStream({
+    async pull(controller) {
+      const { done, value } = await chunks.next();
+      if (done) controller.close();
+      else controller.enqueue(value);
+    },
+  });
+}
+
+async function* resuming(path, signal) {
+  let last = ""; // ID of the last event
+  for (let failures = 0; ; failures++) {
+    try {
+      for await (const { event, id, data } of serverEvents(path, last, signal)) {
+        if (event === "end") return;
+        if (event !== "output") continue;
+        [last, failures] = [id, 0];
+        yield JSON.parse(data).text;
+      }
+      throw new Error("the connection was closed");
+    } catch (error) {
+      const permanent = error.status >= 400 && error.status < 500 && error.status !== 429;
+      if (signal.aborted || permanent || failures >= (last ? RESUMES_MAX : FIRST_RETRIES_MAX)) throw error;
+    }
+    const pause = Math.min(RESUME_PAUSE_MAX, 250 * 2 ** failures) * (0.75 + Math.random() / 2);
+    await new Promise((resolve) => setTimeout(resolve, pause));
+  }
+}
+
+/** The server-sent events of one connection. Unlike EventSource, this reports why a request was rejected. */
+async function* serverEvents(path, last, signal) {
+  const connection = new AbortController();
+  const watchdog = () => setTimeout(() => connection.abort(new Error("the connection timed out")), SILENCE_MAX);
+  let timer = watchdog();
+  try {
+    const headers = { Accept: "text/event-stream", ...(last && { "Last-Event-ID": last }) };
+    const response = await ask(path, { headers, signal: AbortSignal.any([signal, connection.signal]) });
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+    let rest = "";
+    for (let { done, value } = await reader.read(); !done; { done, value } = await reader.read()) {
+      clearTimeout(timer);
+      timer = watchdog();
+      const frames = (rest + value).split("\n\n");
+      rest = frames.pop();
+      for (const frame of frames) yield Object.fromEntries(frame.split("\n").map((line) => line.split(/: (.*)/s, 2)));
+    }
+  } finally {
+    clearTimeout(timer);
+    connection.abort();
+  }
 }
 
 /** A part of a path that somebody named. */

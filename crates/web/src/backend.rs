@@ -21,6 +21,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns true if the connection uses TLS.
     fn is_encrypted(&self) -> bool;
 
+    /// Returns the DNS names in the node's current certificates, in lower case. They may contain wildcards.
+    fn certificate_names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns the API as the sender of a request may use it: whoever has `token`, otherwise whoever has opened the connection.
     fn enter(&self, token: Option<String>) -> BoxFuture<'_, Result<Session, BadToken>>;
 }

@@ -32,29 +32,39 @@ impl Names {
         Self { short: true, ..self }
     }
 
-    fn has(&self, host: &str) -> bool {
-        let host = host.trim_end_matches('.').to_ascii_lowercase();
+    /// Returns true if `host`, in lower case and without a port, is an IP address or one of these names.
+    pub(crate) fn has(&self, host: &str) -> bool {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         match bare {
             Some(address) => address.parse::<Ipv6Addr>().is_ok(),
             None => {
                 host.parse::<IpAddr>().is_ok()
                     || host == "localhost"
-                    || self.names.contains(&host)
+                    || self.names.iter().any(|name| name == host)
                     || self.short && !host.contains('.')
             }
         }
     }
 }
 
-/// Checks a request before anything is done for it.
+/// Returns true if a certificate with these DNS names is valid for `host`. As in TLS clients, a wildcard matches exactly one label,
+/// and never directly below a top-level domain, where anyone can register a name.
+pub(crate) fn covers(names: &[String], host: &str) -> bool {
+    let parent = host.split_once('.').filter(|(label, parent)| !label.is_empty() && parent.contains('.'));
+    names.iter().any(|name| match name.strip_prefix("*.") {
+        Some(domain) => parent.is_some_and(|(_, parent)| parent == domain),
+        None => name == host,
+    })
+}
+
+/// Checks a request before anything is done for it. `is_own` gets the host in lower case, without a port or a final dot.
 ///
 /// # Errors
 /// The request was meant for another host, or another web site has sent it.
-pub(crate) fn check(method: &Method, host: Option<&str>, headers: &HeaderMap, names: &Names) -> Answer<()> {
+pub(crate) fn check(method: &Method, host: Option<&str>, headers: &HeaderMap, is_own: impl FnOnce(&str) -> bool) -> Answer<()> {
     let text = |name: header::HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = host.or_else(|| text(header::HOST)).unwrap_or_default();
-    if !names.has(without_port(host)) {
+    if !is_own(&without_port(host).trim_end_matches('.').to_ascii_lowercase()) {
         let detail = format!(
             "host {host:?} is not a name of this node: use its IP address, its node ID or a name in \
              its certificate, or add the name to http.names"
@@ -94,7 +104,7 @@ mod tests {
             headers.insert(*name, value.parse().unwrap());
         }
         let names = Names::new(&["Taskd.Example.org".to_owned()]);
-        check(&method, None, &headers, &names).map_or_else(|problem| problem.status(), |()| 200)
+        check(&method, None, &headers, |host| names.has(host)).map_or_else(|problem| problem.status(), |()| 200)
     }
 
     #[test]
@@ -123,6 +133,26 @@ mod tests {
     }
 
     #[test]
+    fn a_wildcard_covers_exactly_one_label() {
+        let names = ["*.example.org", "n1.internal", "*.com"].map(str::to_owned);
+        for host in ["taskd.example.org", "n1.internal"] {
+            assert!(covers(&names, host), "{host}");
+        }
+        for host in [
+            "example.org",
+            ".example.org",
+            "a.b.example.org",
+            "a.notexample.org",
+            "a.example.org.other.example",
+            "a.n1.internal",
+            "example.com",
+            "",
+        ] {
+            assert!(!covers(&names, host), "{host}");
+        }
+    }
+
+    #[test]
     fn other_web_sites_change_nothing() {
         let host = ("host", "127.0.0.1:10680");
         let post = |fields: &[(&'static str, &str)]| status(Method::POST, &[&[host], fields].concat());
@@ -146,7 +176,7 @@ mod tests {
     #[test]
     fn a_unix_socket_may_be_called_by_any_short_name() {
         let headers = HeaderMap::new();
-        let answers = |host, names: Names| check(&Method::GET, Some(host), &headers, &names).is_ok();
+        let answers = |host, names: Names| check(&Method::GET, Some(host), &headers, |host| names.has(host)).is_ok();
         assert!(!answers("taskd", Names::default()));
         assert!(answers("taskd", Names::default().and_short_ones()));
         assert!(

@@ -13,18 +13,22 @@
 //! |---|---|
 //! | `backend` | [`Backend`]: what the server asks of its node |
 //! | `server` | [`Server`]: serves one connection |
+//! | `slots` | [`Slots`]: the connection limit, and eviction of idle connections |
+//! | `activity` | whether a connection is idle, and its timeouts |
 //! | `patient` | gives up on clients that do not read |
 //! | `browser` | refuses what other web sites make a browser send |
 //! | `visitor` | who sends a request: bearer token, cookie, or the connection's user |
 //! | `problem` | errors as `application/problem+json` |
 //! | `read` | what a request says in its path, query and body |
 //! | `api` | the calls below `/v1` |
+//! | `sse` | responses as server-sent events, with keep-alives |
 //! | `hub` | events for everybody who listens |
 //! | `health` | `/livez`, `/readyz`, `/leader`, `/holds/SERVICE` |
 //! | `fuzz` | the check that the fuzzer runs on request bodies |
 //! | `metrics` | `/metrics` |
 //! | `page` | the page for browsers |
 
+mod activity;
 mod api;
 mod backend;
 mod browser;
@@ -38,9 +42,12 @@ mod patient;
 mod problem;
 mod read;
 mod server;
+mod slots;
+mod sse;
 #[cfg(test)]
 mod tests;
 mod visitor;
 
 pub use backend::{Answered, Backend, Calls, Check, Intent, Permits, Right, Session};
 pub use server::{Limits, Server};
+pub use slots::{Slot, Slots};

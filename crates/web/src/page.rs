@@ -7,6 +7,7 @@ use axum::extract::Path;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use headers::{ETag, HeaderMapExt as _, IfNoneMatch};
 
 use crate::problem::Problem;
 use crate::server::Site;
@@ -69,7 +70,9 @@ fn file(name: &str, headers: &HeaderMap) -> Response {
     content.hash(&mut hasher);
     let tag = format!("\"{:016x}\"", hasher.finish());
     let fresh = [(header::CACHE_CONTROL, "no-cache".to_owned()), (header::ETAG, tag.clone())];
-    if headers.get(header::IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes()) {
+    // The comparison is weak: a proxy that compresses the file prefixes its tag with `W/`.
+    let condition = headers.typed_get::<IfNoneMatch>().zip(tag.parse::<ETag>().ok());
+    if condition.is_some_and(|(condition, tag)| !condition.precondition_passes(&tag)) {
         return (StatusCode::NOT_MODIFIED, fresh).into_response();
     }
     (fresh, [(header::CONTENT_TYPE, media_type(name))], *content).into_response()

@@ -3,11 +3,14 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
+
+use crate::activity::Activity;
 
 /// A stream whose writes fail if the other end takes nothing for too long.
 ///
@@ -17,6 +20,7 @@ use tokio::time::{Sleep, sleep};
 pub(crate) struct Patient<S> {
     stream: S,
     within: Duration,
+    activity: Arc<Activity>,
     /// Runs while a write waits.
     waits: Option<Pin<Box<Sleep>>>,
     /// True from the first byte of a request to the first one of its answer.
@@ -26,8 +30,8 @@ pub(crate) struct Patient<S> {
 }
 
 impl<S> Patient<S> {
-    pub(crate) const fn new(stream: S, within: Duration) -> Self {
-        Self { stream, within, waits: None, owes: false, closed: false }
+    pub(crate) const fn new(stream: S, within: Duration, activity: Arc<Activity>) -> Self {
+        Self { stream, within, activity, waits: None, owes: false, closed: false }
     }
 
     fn bounded<T>(&mut self, context: &mut Context<'_>, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -54,6 +58,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Patient<S> {
         ready!(Pin::new(&mut self.stream).poll_read(context, into))?;
         if into.filled().len() > before {
             self.owes = true;
+            self.activity.received();
         } else if self.owes || self.waits.is_some() {
             self.closed = true;
             return Poll::Pending;
@@ -89,6 +94,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Patient<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let done = Pin::new(&mut self.stream).poll_flush(context);
+        if done.is_ready() {
+            self.activity.flushed();
+        }
         self.bounded(context, done)
     }
 
@@ -109,7 +117,7 @@ mod tests {
     async fn only_a_client_that_takes_nothing_is_given_up() {
         let within = Duration::from_secs(30);
         let (mut client, stream) = tokio::io::duplex(10);
-        let mut server = Patient::new(stream, within);
+        let mut server = Patient::new(stream, within, Arc::default());
         let slow = async {
             let mut byte = [0];
             for _ in 0..20 {
@@ -125,7 +133,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_only_stops_sending_gets_its_answer() {
         let (mut client, stream) = tokio::io::duplex(10);
-        let mut server = Patient::new(stream, Duration::from_secs(30));
+        let mut server = Patient::new(stream, Duration::from_secs(30), Arc::default());
         client.write_all(b"ask").await.unwrap();
         client.shutdown().await.unwrap();
         let mut request = [0; 8];

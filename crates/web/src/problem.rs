@@ -6,11 +6,15 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use client::net::Busy;
 use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
+use proto::runner::TOO_MANY_READS;
 use serde::Serialize;
 use tarpc::client::RpcError;
 
 /// Seconds after which a client may ask again while the cluster has no leader.
 const LEADER_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("2");
+
+/// Seconds after which a client may retry a request that was rejected with 429.
+const FULL_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
 
 /// Upper bound on a message that quotes the request, in bytes.
 const QUOTING_BYTES_MAX: usize = 1_000;
@@ -80,6 +84,11 @@ impl Problem {
         self.kind == "forbidden"
     }
 
+    /// Returns true if the node is overloaded or a limit has been reached.
+    pub(crate) fn is_full(&self) -> bool {
+        self.kind == "full"
+    }
+
     /// Names the place in the request where the problem is.
     pub(crate) fn within(mut self, place: &str) -> Self {
         self.detail = format!("{place}: {}", self.detail);
@@ -104,6 +113,10 @@ impl Problem {
 
 impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Self {
+        // The RPC reports this overload as an internal error, because released clients retry only that kind.
+        if error.kind == ApiErrorKind::Internal && error.message.contains(TOO_MANY_READS) {
+            return Self::full("too many concurrent reads of task output: retry later");
+        }
         let (status, kind) = match error.kind {
             _ if error.is_forbidden() => (StatusCode::FORBIDDEN, "forbidden"),
             ApiErrorKind::Invalid => (StatusCode::BAD_REQUEST, "invalid"),
@@ -147,6 +160,9 @@ impl IntoResponse for Problem {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         if no_leader {
             headers.insert(header::RETRY_AFTER, LEADER_AFTER_SECONDS);
+        }
+        if status == StatusCode::TOO_MANY_REQUESTS {
+            headers.insert(header::RETRY_AFTER, FULL_AFTER_SECONDS);
         }
         if status == StatusCode::UNAUTHORIZED {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));

@@ -5,25 +5,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::HttpBody as _;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use client::net::Budget;
+use http_body_util::BodyExt as _;
 use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
+use crate::activity::Activity;
 use crate::backend::Backend;
 use crate::browser::{self, Names};
 use crate::hub::Hub;
 use crate::patient::Patient;
 use crate::problem::{Answer, Problem};
 use crate::read::Reserved;
+use crate::slots::Slot;
 use crate::{api, health, metrics, page};
 
 /// Upper bounds on the time and the bytes for discarding the rest of a rejected request.
@@ -37,8 +40,11 @@ pub struct Limits {
     pub body_bytes_max: usize,
     /// Upper bound on the first line and the headers of a request, in bytes.
     pub head_bytes_max: usize,
-    /// Time within which a request's headers have to arrive. An idle connection is closed after the same time.
+    /// Time within which a request's headers have to arrive, counted from their first byte.
     pub head_within: Duration,
+    /// Time after which an idle connection is closed. Longer than the 60 s for which proxies and client pools commonly keep one,
+    /// so that the client closes it first and no request races with the close.
+    pub idle_max: Duration,
     /// Time after which a client that takes nothing of its answer loses the connection.
     pub read_within: Duration,
     /// Upper bound on the answers without an end of their own that are sent at a time: events, and output that is followed.
@@ -51,6 +57,7 @@ impl Default for Limits {
             body_bytes_max: 8 << 20,
             head_bytes_max: 16 << 10,
             head_within: Duration::from_secs(5),
+            idle_max: Duration::from_secs(75),
             read_within: Duration::from_secs(30),
             streams_max: 64,
         }
@@ -78,6 +85,7 @@ pub(crate) struct Site {
     pub(crate) budget: Budget,
     /// True if the last request was rejected and has a body, which the client may still be sending.
     rejected_body: Arc<AtomicBool>,
+    activity: Arc<Activity>,
     pub(crate) streams: Streams,
     pub(crate) hub: Hub,
     pub(crate) ending: CancellationToken,
@@ -138,63 +146,57 @@ impl Server {
     ///
     /// # Cancel safety
     /// Cancelling the call closes the connection.
-    pub async fn serve<S>(&self, mut stream: S, backend: Arc<dyn Backend>)
+    pub async fn serve<S>(&self, mut stream: S, backend: Arc<dyn Backend>, slot: &Slot)
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let site = self.site(backend);
-        self.run(&mut stream, app(site.clone()), true).await;
+        let site = self.site(backend, slot);
+        let routes = if slot.is_overflow { overflow_routes() } else { routes(&site) };
+        let app = routes.layer(middleware::from_fn_with_state(site.clone(), track)).with_state(site.clone());
+        self.run(&mut stream, app, slot).await;
         if site.rejected_body.load(Ordering::Relaxed) {
             self.ending.run_until_cancelled(tokio::time::timeout(LINGER_WITHIN, linger(stream))).await;
         }
     }
 
-    /// Answers one request, which has to be a health check: for clients that find all places taken.
-    ///
-    /// # Cancel safety
-    /// Cancelling the call closes the connection.
-    pub async fn serve_check<S>(&self, stream: S, backend: Arc<dyn Backend>)
-    where
-        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    {
-        let others =
-            async || Problem::full("too many connections to this node: retry later, or use another node");
-        self.run(stream, health::routes().fallback(others).with_state(self.site(backend)), false).await;
-    }
-
-    fn site(&self, backend: Arc<dyn Backend>) -> Site {
+    fn site(&self, backend: Arc<dyn Backend>, slot: &Slot) -> Site {
         Site {
             backend,
             names: self.names.clone(),
             body_bytes_max: self.limits.body_bytes_max,
             budget: self.budget(),
             rejected_body: Arc::default(),
+            activity: Arc::clone(&slot.activity),
             streams: self.streams.clone(),
             hub: self.hub.clone(),
             ending: self.ending.clone(),
         }
     }
 
-    async fn run<S>(&self, stream: S, app: Router, keep_alive: bool)
+    async fn run<S>(&self, stream: S, app: Router, slot: &Slot)
     where
         S: AsyncRead + AsyncWrite + Send + Unpin,
     {
         let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .keep_alive(keep_alive)
-            .header_read_timeout(self.limits.head_within)
+            .keep_alive(!slot.is_overflow)
+            .header_read_timeout(None)
             .max_buf_size(self.limits.head_bytes_max)
             .serve_connection(
-                TokioIo::new(Patient::new(stream, self.limits.read_within)),
+                TokioIo::new(Patient::new(stream, self.limits.read_within, Arc::clone(&slot.activity))),
                 TowerToHyperService::new(app),
             );
         tokio::pin!(connection);
-        let ended = tokio::select! {
-            ended = &mut connection => ended,
-            () = self.ending.cancelled() => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
+        let served = async {
+            if let Some(ended) = self.ending.run_until_cancelled(&mut connection).await {
+                return ended;
             }
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = served => ended,
+            () = slot.activity.timed_out(self.limits.idle_max, self.limits.head_within) => Ok(()),
         };
         if let Err(error) = ended {
             tracing::debug!(%error, "HTTP connection closed with an error");
@@ -210,7 +212,13 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let _ = tokio::io::copy(&mut stream.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await;
 }
 
-fn app(site: Site) -> Router {
+fn overflow_routes() -> Router<Site> {
+    health::routes().fallback(async || {
+        Problem::full("too many connections to this node: retry later, or use another node")
+    })
+}
+
+fn routes(site: &Site) -> Router<Site> {
     let app = Router::new()
         .merge(metrics::routes())
         .merge(page::routes())
@@ -229,7 +237,22 @@ fn app(site: Site) -> Router {
         })
         .layer(middleware::from_fn_with_state(site.clone(), guard));
     // Load balancers may name no host, or any.
-    health::routes().merge(app).with_state(site)
+    health::routes().merge(app)
+}
+
+/// Keeps the connection busy until the response has been sent, and records whether a request body was left unread.
+async fn track(State(site): State<Site>, request: Request, next: Next) -> Response {
+    let responding = site.activity.respond();
+    let has_body = !request.body().is_end_stream();
+    let response = next.run(request).await;
+    site.rejected_body.store(has_body && !response.status().is_success(), Ordering::Relaxed);
+    // The body owns the guard. Unlike `map_frame`, `map_err` preserves the length.
+    response.map(|body| {
+        Body::new(body.map_err(move |error| {
+            let _ = &responding;
+            error
+        }))
+    })
 }
 
 /// Refuses requests from other web sites, and tells browsers to run and load nothing else than the page. Holds the budget
@@ -237,15 +260,13 @@ fn app(site: Site) -> Router {
 async fn guard(State(site): State<Site>, mut request: Request, next: Next) -> Response {
     let reserved = Reserved::default();
     request.extensions_mut().insert(reserved.clone());
-    let has_body = !request.body().is_end_stream();
     let host = request.uri().authority().map(|authority| authority.as_str().to_owned());
-    let mut response = match browser::check(request.method(), host.as_deref(), request.headers(), &site.names)
-    {
+    let is_own = |host: &str| site.names.has(host) || browser::covers(&site.backend.certificate_names(), host);
+    let mut response = match browser::check(request.method(), host.as_deref(), request.headers(), is_own) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
     drop(reserved);
-    site.rejected_body.store(has_body && !response.status().is_success(), Ordering::Relaxed);
     let headers = response.headers_mut();
     for (name, value) in [
         (

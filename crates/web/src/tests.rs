@@ -1,7 +1,9 @@
 //! The translation of requests, with a node that writes down what it is asked.
 
 mod bodies;
+mod connections;
 mod graphs;
+mod streams;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio_util::task::TaskTracker;
 
-use crate::{Backend, Calls, Check, Intent, Limits, Permits, Right, Server, Session};
+use crate::{Backend, Calls, Check, Intent, Limits, Permits, Right, Server, Session, Slot};
 
 const TASK: &str = "0123456789abcdef0123456789abcdef";
 
@@ -27,6 +29,8 @@ type Asked = Arc<Mutex<Vec<ApiRequest>>>;
 struct Node {
     asked: Asked,
     encrypted: bool,
+    /// Replaces the responses to reads of output while it returns one.
+    output: Option<Arc<dyn Fn() -> Option<Result<OutputChunk, ApiError>> + Send + Sync>>,
 }
 
 impl Permits for Role {
@@ -98,14 +102,16 @@ impl Backend for Node {
     }
 
     fn enter(&self, token: Option<String>) -> BoxFuture<'_, Result<Session, BadToken>> {
-        let asked = Arc::clone(&self.asked);
+        let (asked, output) = (Arc::clone(&self.asked), self.output.clone());
         let calls = Calls::new(move |_, request| {
             let asked = Arc::clone(&asked);
+            let output = output.as_ref().filter(|_| matches!(request, ApiRequest::Output { .. }));
+            let output = output.and_then(|output| output()).map(ApiResponse::Output);
             Box::pin(async move {
                 // What waits for changes waits for ever.
                 let waits = matches!(&request, ApiRequest::Changes { patience_ms: 1.., .. });
                 let changes = matches!(&request, ApiRequest::Changes { .. });
-                let response = (!changes).then(|| answer(&request));
+                let response = (!changes).then(|| output.unwrap_or_else(|| answer(&request)));
                 asked.lock().unwrap().push(request);
                 if waits {
                     std::future::pending::<()>().await;
@@ -155,6 +161,19 @@ impl Scene {
         Self { node: Node::default(), server, connections: TaskTracker::new() }
     }
 
+    /// Opens a connection that buffers up to `capacity` bytes in each direction.
+    fn connect(&self, slot: Slot, capacity: usize) -> DuplexStream {
+        let (client, stream) = tokio::io::duplex(capacity);
+        let (server, node) = (self.server.clone(), Arc::new(self.node.clone()));
+        self.connections.spawn(async move {
+            tokio::select! {
+                () = slot.evicted() => {}
+                () = server.serve(stream, node, &slot) => {}
+            }
+        });
+        client
+    }
+
     /// Sends a request, whose headers say where it goes and that the connection ends with it.
     async fn send(&self, head: &str, body: &str) -> DuplexStream {
         self.send_part(head, body.len(), body).await
@@ -162,9 +181,7 @@ impl Scene {
 
     /// Sends a request that declares a body of `length` bytes, and the beginning of that body.
     async fn send_part(&self, head: &str, length: usize, body: &str) -> DuplexStream {
-        let (mut client, stream) = tokio::io::duplex(1 << 20);
-        let (server, node) = (self.server.clone(), Arc::new(self.node.clone()));
-        self.connections.spawn(async move { server.serve(stream, node).await });
+        let mut client = self.connect(Slot::default(), 1 << 20);
         let (first, more) = head.split_once('\n').unwrap_or((head, ""));
         let more: String = more.lines().map(|line| format!("{line}\r\n")).collect();
         let request = format!(
@@ -248,6 +265,7 @@ async fn requests_become_calls() {
             503,
             json!({ "ConfigChange": { "change": { "text": "[vip]", "expected": 7, "dry_run": false } } }),
         ),
+        ("PUT /v1/config\nif-match: W/\"8\"", "[vip]", 503, json!({ "ConfigChange": { "change": { "expected": 8 } } })),
         (
             "PUT /v1/config?dry_run=true",
             "[vip]",
@@ -329,6 +347,19 @@ async fn errors_say_what_to_do() {
 }
 
 #[tokio::test]
+async fn weak_and_listed_entity_tags_match() {
+    let scene = Scene::new();
+    let (_, headers, _) = scene.ask("GET /page/app.js", "").await;
+    let tag = headers.lines().find_map(|line| line.strip_prefix("etag: ")).expect("a tag");
+    for (condition, status) in
+        [(tag, 304), (&format!("W/{tag}"), 304), (&format!("\"0\", W/{tag}"), 304), ("*", 304), ("W/\"0\"", 200)]
+    {
+        let (got, ..) = scene.ask(&format!("GET /page/app.js\nif-none-match: {condition}"), "").await;
+        assert_eq!(got, status, "{condition}");
+    }
+}
+
+#[tokio::test]
 async fn output_is_text_and_ends() {
     let scene = Scene::new();
     let chunked = |body: &str| body.lines().skip(1).collect::<Vec<_>>().join("\n");
@@ -342,7 +373,7 @@ async fn output_is_text_and_ends() {
         assert_eq!(status, 200, "{body}");
         assert!(chunked(&body).starts_with(expected.trim_end()), "{query}: {body:?}");
         for header in
-            ["text/plain; charset=utf-8", "taskd-attempt: 2", "nosniff", &format!("taskd-offset: {offset}")]
+            ["text/plain; charset=utf-8", "taskd-attempt: 2", "nosniff", "x-accel-buffering: no", &format!("taskd-offset: {offset}")]
         {
             assert!(headers.contains(header), "{query}: {headers}");
         }

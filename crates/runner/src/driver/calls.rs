@@ -276,7 +276,7 @@ impl Driver {
         self.ledger.read(attempt, read, self.options.clock.wall().0);
         if self.reading >= READING_MAX {
             let _ =
-                reply.send(Err(Refusal::Failed("too many reads of output at a time: ask again".to_owned())));
+                reply.send(Err(Refusal::Failed(proto::runner::TOO_MANY_READS.to_owned())));
             return;
         }
         self.reading += 1;

@@ -1,9 +1,8 @@
 //! `/v1/events`: what happens, as it happens.
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, header};
+use axum::http::HeaderMap;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use futures::stream;
@@ -12,6 +11,7 @@ use serde::Deserialize;
 use crate::problem::Answer;
 use crate::read::Asked;
 use crate::server::Site;
+use crate::sse;
 use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router<Site> {
@@ -52,7 +52,7 @@ async fn listen(
 ) -> Answer<impl IntoResponse> {
     visitor.may_look()?;
     let place = site.streams.begin()?;
-    let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()).filter(|id| !id.is_empty());
+    let last = sse::last_event_id(&headers);
     let listener = site.hub.listen(visitor, last.map(str::to_owned).or(query.after));
     let events = stream::unfold((listener, place, site.ending), |(mut listener, place, ending)| async move {
         let events = tokio::select! {
@@ -60,9 +60,7 @@ async fn listen(
             () = ending.cancelled() => None,
             events = listener.next() => events,
         };
-        events.map(|events| (Ok::<_, std::convert::Infallible>(events), (listener, place, ending)))
+        events.map(|events| (events, (listener, place, ending)))
     });
-    // Some proxies would keep events until there are enough of them.
-    let headers = [(header::CONTENT_TYPE.as_str(), "text/event-stream"), ("x-accel-buffering", "no")];
-    Ok((headers, Body::from_stream(events)))
+    Ok(sse::response(events))
 }

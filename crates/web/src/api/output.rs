@@ -1,14 +1,15 @@
 //! `/v1/tasks/ID/output`: what an attempt has written, as it is written.
 
+mod events;
 mod reader;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::header;
-use axum::response::IntoResponse;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use futures::stream;
+use futures::{TryStreamExt as _, stream};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
@@ -16,6 +17,7 @@ use self::reader::Reader;
 use crate::problem::Answer;
 use crate::read::{Asked, Flag, Named};
 use crate::server::Site;
+use crate::sse;
 use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router<Site> {
@@ -50,13 +52,16 @@ struct Query {
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/tasks/{id}/output",
-    params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits"), Query),
+    params(
+        ("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits"),
+        Query,
+        ("last-event-id" = Option<String>, Header, description = "ID of the last `output` event received; overrides `attempt`, `offset` and `tail`"),
+    ),
     responses(
         (
             status = 200,
             description = "The output",
-            body = String,
-            content_type = "text/plain; charset=utf-8",
+            content((String = "text/plain; charset=utf-8"), (String = "text/event-stream")),
             headers(
                 ("taskd-attempt" = u32, description = "Attempt number"),
                 ("taskd-offset" = u64, description = "Offset of the first byte"),
@@ -68,22 +73,28 @@ async fn read(
     visitor: Visitor,
     Named(id): Named<String>,
     Asked(query): Asked<Query>,
+    headers: HeaderMap,
     State(site): State<Site>,
-) -> Answer<impl IntoResponse> {
-    let Query { attempt, offset, tail, follow: Flag(follow) } = query;
+) -> Answer<Response> {
+    let Query { mut attempt, mut offset, mut tail, follow: Flag(follow) } = query;
+    let as_events = sse::is_requested(&headers);
+    if let Some(last) = sse::last_event_id(&headers).filter(|_| as_events) {
+        ((attempt, offset), tail) = (events::position(last)?, None);
+    }
     let place = follow.then(|| site.streams.begin()).transpose()?;
     let mut reader = Reader::open(visitor, id, attempt, follow).await?;
     reader.seek(offset, tail).await?;
-    let headers = [
-        (header::CONTENT_TYPE.as_str(), "text/plain; charset=utf-8".to_owned()),
-        ("taskd-attempt", reader.attempt().to_string()),
-        ("taskd-offset", reader.offset().to_string()),
-    ];
+    let (attempt, offset) = (reader.attempt(), reader.offset());
+    let position = [("taskd-attempt", attempt.to_string()), ("taskd-offset", offset.to_string())];
     // What is there already is sent to its end.
     let ending = if follow { site.ending } else { CancellationToken::new() };
     let chunks = stream::unfold((reader, place, ending), |(mut reader, place, ending)| async move {
-        let chunk = reader.next(&ending).await?;
+        let chunk = reader.next(&ending).await?.map(|bytes| (bytes, reader.offset()));
         Some((chunk, (reader, place, ending)))
     });
-    Ok((headers, Body::from_stream(chunks)))
+    if as_events {
+        return Ok((position, sse::response(events::encode(attempt, offset, chunks))).into_response());
+    }
+    let headers = [(header::CONTENT_TYPE.as_str(), "text/plain; charset=utf-8"), sse::UNBUFFERED];
+    Ok((position, headers, Body::from_stream(chunks.map_ok(|(bytes, _)| bytes))).into_response())
 }

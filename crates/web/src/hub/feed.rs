@@ -6,6 +6,8 @@ use axum::body::Bytes;
 use proto::change::Changes;
 use serde::Serialize;
 
+use crate::sse::frame;
+
 /// Number of changes that are kept for listeners that come back, or are slow.
 const CHANGES_MAX: usize = 1_024;
 /// Number of changes that a new listener begins with.
@@ -144,12 +146,6 @@ impl Feed {
         let at = self.changes.iter().position(|frame| frame.id.as_deref() == Some(id))?;
         Some(self.first + at as u64 + 1)
     }
-}
-
-/// Writes an event. JSON has no line breaks, which would end the data.
-fn frame(event: &str, id: Option<&str>, data: &impl Serialize) -> Bytes {
-    let id = id.map_or_else(String::new, |id| format!("id: {id}\n"));
-    format!("event: {event}\n{id}data: {}\n\n", view::json(data)).into()
 }
 
 #[cfg(test)]

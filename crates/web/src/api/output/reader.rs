@@ -142,6 +142,12 @@ impl Reader {
                     }
                     self.complete |= !self.follow;
                 }
+                // Overload says nothing about the attempt, so it must not complete the response.
+                Err(problem) if problem.is_full() => {
+                    if self.failing_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE {
+                        return broken(&problem.detail);
+                    }
+                }
                 Err(problem) if !self.follow || problem.is_forbidden() => return broken(&problem.detail),
                 Err(problem) => {
                     let since = self.failing_since.get_or_insert_with(Instant::now).elapsed();
@@ -176,12 +182,19 @@ impl Reader {
         }
     }
 
+    /// Reads one chunk. Retries for a short time if the attempt's node is overloaded, which a burst of readers can cause.
     async fn chunk(&self, offset: u64, bytes_max: u32) -> Answer<OutputChunk> {
-        let (id, attempt) = (self.id.clone(), self.attempt);
-        self.visitor
-            .ask(READ_WITHIN, |api, context| async move {
+        let mut pause = PAUSE_FIRST;
+        loop {
+            let (id, attempt) = (self.id.clone(), self.attempt);
+            let chunk = self.visitor.ask(READ_WITHIN, |api, context| async move {
                 api.output(context, Via::Client, id, attempt, offset, bytes_max).await
-            })
-            .await
+            });
+            match chunk.await {
+                Err(problem) if problem.is_full() && pause <= PAUSE_MAX => tokio::time::sleep(pause).await,
+                chunk => return chunk,
+            }
+            pause *= 2;
+        }
     }
 }

@@ -1,0 +1,93 @@
+//! Tracks whether a connection is idle, for its timeouts and for eviction.
+//!
+//! ```text
+//! Idle ──first byte──► Receiving ──headers──► Responding ──body dropped──► Flushing ──flushed──► Idle
+//! ```
+//!
+//! hyper has a single timeout for the first two phases, which cannot be both long for idle clients and short for slow ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    Idle(Instant),
+    Receiving(Instant),
+    Responding,
+    Flushing,
+}
+
+/// The state of one connection.
+#[derive(Debug)]
+pub(crate) struct Activity {
+    phase: watch::Sender<Phase>,
+    pub(crate) evicted: CancellationToken,
+}
+
+impl Default for Activity {
+    fn default() -> Self {
+        Self { phase: watch::Sender::new(Phase::Idle(Instant::now())), evicted: CancellationToken::new() }
+    }
+}
+
+impl Activity {
+    /// Records that the client has sent data.
+    pub(crate) fn received(&self) {
+        self.advance(|phase| matches!(phase, Phase::Idle(_)).then(|| Phase::Receiving(Instant::now())));
+    }
+
+    /// Marks the connection as busy until the guard is dropped and the response is flushed.
+    pub(crate) fn respond(self: &Arc<Self>) -> Responding {
+        self.phase.send_replace(Phase::Responding);
+        Responding(Arc::clone(self))
+    }
+
+    /// Records that all pending output has been written.
+    pub(crate) fn flushed(&self) {
+        self.advance(|phase| matches!(phase, Phase::Flushing).then(|| Phase::Idle(Instant::now())));
+    }
+
+    /// Returns the time since which the connection has been waiting for its client, or `None` if a request is in progress.
+    pub(crate) fn idle_since(&self) -> Option<Instant> {
+        match *self.phase.borrow() {
+            Phase::Idle(since) | Phase::Receiving(since) => Some(since),
+            Phase::Responding | Phase::Flushing => None,
+        }
+    }
+
+    /// Completes when the connection has been idle for `idle`, or the headers of a request are incomplete after `head`.
+    pub(crate) async fn timed_out(&self, idle: Duration, head: Duration) {
+        let mut phases = self.phase.subscribe();
+        loop {
+            let deadline = match *phases.borrow_and_update() {
+                Phase::Idle(since) => Some(since + idle),
+                Phase::Receiving(since) => Some(since + head),
+                Phase::Responding | Phase::Flushing => None,
+            };
+            tokio::select! {
+                biased;
+                // Cannot fail, because `self` is the sender.
+                _ = phases.changed() => {}
+                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => return,
+            }
+        }
+    }
+
+    fn advance(&self, next: impl FnOnce(Phase) -> Option<Phase>) {
+        self.phase.send_if_modified(|phase| next(*phase).map(|next| *phase = next).is_some());
+    }
+}
+
+/// Guard for a request in progress.
+#[derive(Debug)]
+pub(crate) struct Responding(Arc<Activity>);
+
+impl Drop for Responding {
+    fn drop(&mut self) {
+        self.0.phase.send_replace(Phase::Flushing);
+    }
+}
