@@ -99,6 +99,7 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
             Some(bulk_order(order, &mut on))
         }
         ApiRequest::Show { .. }
+        | ApiRequest::CompareTasks { .. }
         | ApiRequest::List { .. }
         | ApiRequest::Why { .. }
         | ApiRequest::Watch { .. }
@@ -140,6 +141,7 @@ pub(crate) fn describe_refused(request: &ApiRequest) -> Description {
 pub fn via(request: &ApiRequest) -> Via {
     match request {
         ApiRequest::Submit { via, .. }
+        | ApiRequest::CompareTasks { via, .. }
         | ApiRequest::Show { via, .. }
         | ApiRequest::List { via, .. }
         | ApiRequest::Why { via, .. }
@@ -216,6 +218,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::SetPriority(answer) | ApiResponse::ForgetNode(answer) => {
             of(answer, |()| (Vec::new(), None))
         }
+        ApiResponse::CompareTasks(answer) => read(answer),
         ApiResponse::Show(answer) => read(answer),
         ApiResponse::List(answer) => read(answer),
         ApiResponse::Why(answer) => read(answer),

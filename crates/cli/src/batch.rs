@@ -66,9 +66,30 @@ pub(super) async fn run(
         done = client.submit_each(submissions, within, answered) => Some(done?),
     };
     match done {
-        Some(answers) => report(output, &items, &answers),
+        Some(answers) => report(output, &items, &answers, &compare(client, &items, &answers).await),
         None => interrupted(output, &items, &answers),
     }
+}
+
+/// Returns by line whether a task differs from the existing one with its idempotency key, and warns about those that do.
+async fn compare(client: &Client, items: &[Item], answers: &[Submitted]) -> BTreeMap<usize, bool> {
+    if !answers.iter().any(|answer| matches!(answer, Submitted::Existing { .. })) {
+        return BTreeMap::new();
+    }
+    let tasks = items.iter().map(|item| item.submission.clone()).collect();
+    let results = client::compare::differences(client, tasks, answers).await;
+    let differs = graph::differences(items.iter().map(|item| item.position), results);
+    let mut lines = differs.iter().filter_map(|(line, differs)| differs.then_some(line));
+    for line in lines.by_ref().take(10) {
+        output::say(&format!(
+            "taskd: warning: line {line}: the task differs from the existing task with the same idempotency key and was not queued; use a new key to run it"
+        ));
+    }
+    match lines.count() {
+        0 => {}
+        more => output::say(&format!("taskd: warning: this also applies to {more} more of the tasks")),
+    }
+    differs
 }
 
 /// Reads a batch file, and returns its tasks in an order in which they can be submitted.
@@ -99,7 +120,7 @@ fn interrupted(output: Output, items: &[Item], answers: &[Option<Submitted>]) ->
         Submitted::Refused(ApiError::new(ApiErrorKind::Unknown, message))
     };
     let all: Vec<_> = answers.iter().map(|answer| answer.clone().unwrap_or_else(unknown)).collect();
-    print(output, &ordered(items, &all))?;
+    print(output, &ordered(items, &all), &BTreeMap::new())?;
     output::say(&format!(
         "\ntaskd: interrupted: {known} of {} tasks were answered. Some of the others may have been accepted: taskd \
          task list --since 1m",
@@ -109,9 +130,9 @@ fn interrupted(output: Output, items: &[Item], answers: &[Option<Submitted>]) ->
 }
 
 /// Reports the result of each task, in the order of the file.
-fn report(output: Output, items: &[Item], answers: &[Submitted]) -> Result<Exit, Failure> {
+fn report(output: Output, items: &[Item], answers: &[Submitted], differs: &BTreeMap<usize, bool>) -> Result<Exit, Failure> {
     let rows = ordered(items, answers);
-    print(output, &rows)?;
+    print(output, &rows, differs)?;
     let mut worst = None;
     let mut refused = 0;
     for (item, answer) in &rows {
@@ -145,7 +166,7 @@ fn ordered<'a>(items: &'a [Item], answers: &'a [Submitted]) -> Vec<(&'a Item, &'
 }
 
 /// Prints the ids of the accepted tasks as text, or the result of every task as JSON.
-fn print(output: Output, rows: &[(&Item, &Submitted)]) -> Result<(), Failure> {
+fn print(output: Output, rows: &[(&Item, &Submitted)], differs: &BTreeMap<usize, bool>) -> Result<(), Failure> {
     let json = || {
         let tasks: Vec<Value> = rows
             .iter()
@@ -156,9 +177,10 @@ fn print(output: Output, rows: &[(&Item, &Submitted)]) -> Result<(), Failure> {
                     Submitted::Refused(error) => (None, false, Some(error)),
                 };
                 let id = id.map(ToString::to_string);
-                serde_json::json!({
+                let result = serde_json::json!({
                     "line": item.position, "ref": item.name, "id": id, "existing": existing, "error": error,
-                })
+                });
+                super::submit::with_differs(result, differs.get(&item.position).copied())
             })
             .collect();
         serde_json::json!({ "tasks": tasks })

@@ -48,8 +48,10 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
     let answer = tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c() => return Ok(interrupted(client, drawn).await),
-        answers = client.submit_all(vec![submission], args.submit_timeout) => answers?.into_iter().next(),
+        answers = client.submit_all(vec![submission.clone()], args.submit_timeout) => answers?.into_iter().next(),
     };
+    let results = answer.as_slice();
+    let differs = client::compare::differences(client, vec![submission], results).await.pop().flatten();
     let (id, existing) = match answer {
         Some(Submitted::Accepted { id }) => (id, None),
         // Accepted by an earlier attempt whose answer was lost.
@@ -61,9 +63,14 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
     if let Some(state) = existing {
         output::say(&format!("taskd: this key was submitted before, as task {id}, which is {state}"));
     }
+    if differs == Some(true) {
+        output::say(&format!(
+            "taskd: warning: this task differs from task {id}, which has the same idempotency key, and was not queued; use a new key to run it"
+        ));
+    }
     if !args.wait {
         output.either(
-            || serde_json::json!({ "id": id.to_string(), "existing": existing.is_some() }),
+            || with_differs(serde_json::json!({ "id": id.to_string(), "existing": existing.is_some() }), differs),
             || id.to_string(),
         )?;
         if output::progress_is_seen() {
@@ -89,6 +96,14 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
             Ok(exit)
         }
     }
+}
+
+/// Adds the field `differs` to the JSON result of a submission, if the task was compared with an existing one.
+pub(super) fn with_differs(mut result: serde_json::Value, differs: Option<bool>) -> serde_json::Value {
+    if let Some(differs) = differs.filter(|_| result["existing"] == true) {
+        result["differs"] = differs.into();
+    }
+    result
 }
 
 /// Reports whether a submission was accepted after the user interrupted it.

@@ -139,7 +139,7 @@ impl Client {
 
 /// Corrects the ids of tasks for which other tasks wait. Needed if the cluster already had a task with the same idempotency key,
 /// because that task has a different id.
-fn wait_for_known(tasks: &mut [Submission], known: &BTreeMap<TaskId, TaskId>) {
+pub(super) fn wait_for_known(tasks: &mut [Submission], known: &BTreeMap<TaskId, TaskId>) {
     if known.is_empty() {
         return;
     }
@@ -184,7 +184,7 @@ fn is_settled(answer: Option<&Submitted>) -> bool {
 }
 
 /// Splits the tasks at the positions `open` into groups that are small enough for one call.
-fn batches(tasks: &[Submission], open: &[usize]) -> Vec<Vec<usize>> {
+pub(super) fn batches(tasks: &[Submission], open: &[usize]) -> Vec<Vec<usize>> {
     let mut batches: Vec<Vec<usize>> = Vec::new();
     let mut bytes = 0;
     for &i in open {

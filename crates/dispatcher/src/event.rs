@@ -23,6 +23,8 @@ pub(crate) type Reply<T> = oneshot::Sender<T>;
 pub(crate) enum Event {
     /// Submits tasks. The permit limits how many bytes of submissions wait at the same time.
     Submit(Vec<Submission>, OwnedSemaphorePermit, Reply<Result<Vec<Submitted>, ApiError>>),
+    /// Compares submitted tasks with the existing tasks that have these IDs.
+    Compare(Vec<(TaskId, task_store::Fingerprint)>, Reply<Result<Vec<Option<bool>>, ApiError>>),
     Show(String, Reply<Result<TaskView, ApiError>>),
     List(ListFilter, Reply<Result<TaskPage, ApiError>>),
     Why(String, Reply<Result<Why, ApiError>>),

@@ -134,6 +134,16 @@ impl Api for ApiServer {
         at_leader!(self, context, via, Write, submit(tasks))
     }
 
+    async fn compare_tasks(
+        self,
+        context: Context,
+        via: Via,
+        tasks: Vec<Submission>,
+    ) -> Result<Vec<Option<bool>>, ApiError> {
+        self.leader_supports(level::THIRD, "compare tasks")?;
+        at_leader!(self, context, via, Read, compare_tasks(tasks))
+    }
+
     async fn show(self, context: Context, via: Via, id: String) -> Result<TaskView, ApiError> {
         at_leader!(self, context, via, Read, show(id))
     }

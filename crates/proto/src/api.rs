@@ -165,6 +165,14 @@ pub trait Api {
     /// and quotas are compared with those that exist, which may have been changed by hand. Releases before 0.2.0 do not know this
     /// call and close the connection.
     async fn config_change(via: Via, change: ConfigChange) -> Result<Applied, ApiError>;
+
+    /// Compares each submission with the existing task that has its ID, to detect that an idempotency key was reused for a different
+    /// task. Returns whether they differ, in the order of `tasks`.
+    ///
+    /// A result is `None` if the tasks cannot be compared: the existing task has no idempotency key, a release before 0.3.0 has
+    /// discarded its details, or the submission names a different owner. Callers other than operators can compare only their own
+    /// tasks. Releases before 0.3.0 do not support this call and close the connection.
+    async fn compare_tasks(via: Via, tasks: Vec<Submission>) -> Result<Vec<Option<bool>>, ApiError>;
 }
 
 /// Origin of a call: a client, or a peer that forwards it. A forwarded call is not forwarded again.

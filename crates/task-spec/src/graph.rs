@@ -134,6 +134,20 @@ pub fn build(entries: Vec<Entry>, source: Source) -> Result<Vec<Item>, String> {
     Ok(order.into_iter().filter_map(|index| items[index].take()).collect())
 }
 
+/// Returns by position whether a task differs from the existing one with its idempotency key, given the position and the result of
+/// each item. A task also differs if one of its joins does, because these hold its dependencies. Unknown results are left out.
+pub fn differences(positions: impl IntoIterator<Item = usize>, results: Vec<Option<bool>>) -> BTreeMap<usize, bool> {
+    let mut differs = BTreeMap::new();
+    for (position, result) in positions.into_iter().zip(results) {
+        // A task follows its joins, so its own result comes last.
+        match result {
+            Some(result) => *differs.entry(position).or_default() |= result,
+            None => drop(differs.remove(&position)),
+        }
+    }
+    differs
+}
+
 /// Returns the response for each item that is not a join, given each item's position and whether it is one, in submission order.
 /// If a task was rejected because one of its joins was, the task gets the join's error: that is the cause.
 pub fn without_joins<T>(

@@ -2,6 +2,7 @@
 
 mod compact;
 mod final_states;
+mod fingerprint;
 mod history;
 mod hook;
 mod keys;
@@ -20,6 +21,7 @@ use proto::task::TaskState;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::final_states::{FinalStates, final_states_key, final_states_page, purged_view};
+pub use self::fingerprint::Fingerprint;
 pub(crate) use self::hook::needs_hook;
 pub use self::hook::{hook_key, hook_of};
 pub(crate) use self::keys::{configured_key, key_key, pause_key, quota_key};
@@ -82,6 +84,9 @@ pub(crate) struct Key {
     pub(crate) finished_ms: u64,
     /// Number that grows with every change of the record.
     pub(crate) revision: u64,
+    /// Fingerprint of the purged task. None if a release before 0.3.0 wrote the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) spec: Option<Fingerprint>,
 }
 
 /// Reason why a record cannot be read.

@@ -77,6 +77,7 @@ fn answer(request: &ApiRequest) -> ApiResponse {
             };
             ApiResponse::Submit(Ok(tasks.iter().map(accepted).collect()))
         }
+        ApiRequest::CompareTasks { .. } => ApiResponse::CompareTasks(Err(unknown())),
         ApiRequest::Status { .. } => ApiResponse::Status(Err(unknown())),
         ApiRequest::Operate { .. } => ApiResponse::Operate(Err(unknown())),
         ApiRequest::Bulk { .. } => {
@@ -233,7 +234,7 @@ async fn requests_become_calls() {
             "PUT /v1/tasks/0123456789abcdef0123456789abcdef\nidempotency-key: twice",
             r#"{"kind":"noop"}"#,
             200,
-            json!({ "Submit": { "tasks": [{ "id": TASK, "spec": { "idempotency_key": "twice" } }] } }),
+            json!({ "CompareTasks": { "tasks": [{ "id": TASK, "spec": { "idempotency_key": "twice" } }] } }),
         ),
         (
             "POST /v1/tasks\nidempotency-key: k",

@@ -113,6 +113,7 @@ fn api() -> Vec<ApiRequest> {
         ApiRequest::Operations { via },
         ApiRequest::FinishUpgrade { via, order: FinishUpgrade::default() },
         ApiRequest::AcceptRollback { via },
+        ApiRequest::CompareTasks { via, tasks: vec![Submission { id: ATTEMPT.task, spec: spec() }] },
         ApiRequest::ReleaseNode { via, node: node.clone() },
         ApiRequest::ForgetNode { via, node },
         ApiRequest::Incarnation { via },

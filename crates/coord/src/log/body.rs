@@ -52,7 +52,7 @@ impl BodyRef {
     }
 
     /// CRC-32 of the payload.
-    pub(super) fn crc(&self) -> u32 {
+    pub fn crc(&self) -> u32 {
         self.crc
     }
 

@@ -80,7 +80,7 @@ impl Core {
                         task.note = Some(unfit_nodes(task).into());
                     }
                     if state == TaskState::Succeeded {
-                        return (next, task.body.take());
+                        return (next, task.take_body());
                     }
                 }
                 Next::Queue => task.state = TaskState::Queued,
@@ -131,7 +131,7 @@ impl Core {
                 (kept.end, kept.ended_ms) = (Some(end), Some(now.wall_ms));
             }
             task.finish(TaskState::Succeeded, now.wall_ms);
-            task.body.take()
+            task.take_body()
         });
         self.effects.extend(body.flatten().map(Effect::DeleteBody));
     }

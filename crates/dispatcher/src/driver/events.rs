@@ -90,6 +90,10 @@ impl Driver {
             }
             Event::Heartbeat(..) | Event::Outcomes(..) if suspended => refuse(&self.parts.node, event),
             Event::Submit(tasks, room, reply) => self.submit(now, tasks, room, reply),
+            Event::Compare(tasks, reply) => {
+                let results = tasks.into_iter().map(|(id, task)| self.core.db().differs(id, task)).collect();
+                self.tell(reply, Ok(results));
+            }
             Event::Show(id, reply) => {
                 let view = self.core.db().find(&id).map(|task| self.as_recorded(task.view(true)));
                 self.tell(reply, view);
@@ -375,6 +379,7 @@ pub(super) fn refuse(node: &NodeId, event: Event) {
             drop(reply.send(Err(error)))
         }
         Event::Requeue { reply, .. } => drop(reply.send(Err(error))),
+        Event::Compare(_, reply) => drop(reply.send(Err(error))),
         Event::List(_, reply) => drop(reply.send(Err(error))),
         Event::Why(_, reply) => drop(reply.send(Err(error))),
         Event::Bulk(.., reply) => drop(reply.send(Err(error))),

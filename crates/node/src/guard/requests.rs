@@ -48,6 +48,7 @@ macro_rules! table {
 
 table! {
     Submit: Submit,
+    CompareTasks: Submit,
     Show: Look,
     List: Look,
     Why: Look,

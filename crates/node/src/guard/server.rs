@@ -163,6 +163,9 @@ where
                     self.take(role, spec)?;
                 }
             }
+            ApiRequest::CompareTasks { tasks, .. } if role < Role::Operator => {
+                tasks.iter_mut().for_each(|task| task.spec.owner = Some(self.who().into()));
+            }
             ApiRequest::ScheduleOrder { order, .. } => {
                 if role < Role::Operator {
                     self.own_schedule(context, order).await?;

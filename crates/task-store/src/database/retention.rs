@@ -11,11 +11,11 @@ use proto::task::TaskState;
 use super::Database;
 use super::finished::End;
 use super::holds::Step;
-use crate::record::{self, Key, Task, key_key};
+use crate::record::{self, Fingerprint, Key, Task, key_key};
 use crate::retention::Retention;
 
 /// Bytes that the record of an idempotency key occupies in the log besides the key's text.
-const KEY_BYTES: u64 = 145;
+const KEY_BYTES: u64 = 166;
 
 impl Database {
     /// Returns the task that a new submission with this idempotency key would repeat, with its state. None if the key is free.
@@ -28,6 +28,15 @@ impl Database {
         }
         let kept = self.kept_keys.get(&key_key(key)).filter(|kept| taken(Some(kept.finished_ms)))?;
         Some((kept.task, kept.state))
+    }
+
+    /// Returns whether a submitted task differs from the task `id`. None if that is unknown, or if that task has no idempotency key.
+    pub fn differs(&self, id: TaskId, submitted: Fingerprint) -> Option<bool> {
+        let stored = match self.get(id) {
+            Some(task) => task.spec.idempotency_key.is_some().then(|| Fingerprint::of_stored(task)),
+            None => self.key_of(id)?.spec,
+        };
+        stored?.differs_from(submitted)
     }
 
     /// Returns the state of a task: from its record, or else the final state that remains after its purge. None if the task never
@@ -134,7 +143,8 @@ impl Database {
             self.keys.remove(key);
             if is_within(retention.idempotency_age) && retention.idempotency_count > 0 {
                 let (key, revision) = (key.clone(), self.revision_first);
-                self.keep_key(Key { key, task: id, state: task.state, finished_ms: at, revision });
+                let spec = Some(Fingerprint::of_stored(&task));
+                self.keep_key(Key { key, task: id, state: task.state, finished_ms: at, revision, spec });
             }
         }
         Some(*task)

@@ -32,6 +32,9 @@ pub struct Task {
     /// Location of the payload, if it is too large for the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<BodyRef>,
+    /// CRC-32 of the separately stored payload, once that has been deleted. Only kept for a task with an idempotency key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) deleted_body_crc: Option<u32>,
     /// Current state.
     pub state: TaskState,
     /// Time of submission, in milliseconds since 1970.
@@ -91,6 +94,7 @@ impl Task {
             order: 0,
             spec,
             body,
+            deleted_body_crc: None,
             state: TaskState::Queued,
             submitted_ms,
             finished_ms: None,
@@ -129,6 +133,13 @@ impl Task {
     /// Returns true if the task has failed and its hook has yet to be created.
     pub const fn hook_due(&self) -> bool {
         self.hook_due
+    }
+
+    /// Removes the reference to a separately stored payload, and returns it so that the caller can delete the payload.
+    pub fn take_body(&mut self) -> Option<BodyRef> {
+        let body = self.body.take()?;
+        self.deleted_body_crc = self.spec.idempotency_key.is_some().then(|| body.crc());
+        Some(body)
     }
 
     /// Puts the task into a final state, and clears the fields that only an unfinished task needs.

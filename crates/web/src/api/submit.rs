@@ -1,6 +1,7 @@
 //! Submissions: tasks as people write them with `curl`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::Json;
 use axum::http::{HeaderMap, StatusCode};
@@ -19,6 +20,9 @@ use crate::visitor::Visitor;
 /// Header with a key that makes a repeated submission safe.
 const KEY: &str = "idempotency-key";
 
+/// Timeout for comparing repeated submissions with the existing tasks. The response is valid without the result.
+const COMPARE_WITHIN: Duration = Duration::from_secs(3);
+
 /// Result of submitting one task.
 #[derive(Debug, Default, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -27,16 +31,21 @@ pub(super) struct Accepted {
     id: Option<TaskId>,
     /// True if a task with the same ID or idempotency key was submitted earlier.
     existing: bool,
+    /// Whether the submitted task differs from the existing task with the same idempotency key. The existing task is unchanged in
+    /// either case. Omitted if the tasks were not compared.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    differs: Option<bool>,
     /// Reason why the task was rejected. Only present in batch responses.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<ApiError>,
 }
 
-impl From<Submitted> for Accepted {
-    fn from(answer: Submitted) -> Self {
+impl Accepted {
+    fn new(answer: Submitted, differs: Option<bool>) -> Self {
         match answer {
             Submitted::Accepted { id } => Self { id: Some(id), ..Self::default() },
-            Submitted::Existing { id, .. } => Self { id: Some(id), existing: true, error: None },
+            Submitted::Existing { id, .. } => Self { id: Some(id), existing: true, differs, error: None },
             Submitted::Refused(error) => Self { error: Some(error), ..Self::default() },
         }
     }
@@ -122,12 +131,13 @@ pub(super) async fn many(visitor: Visitor, headers: HeaderMap, body: Unread) -> 
         .into_iter()
         .map(|item| (((item.position, item.name), item.position, item.join), item.submission))
         .unzip();
-    let answers = if tasks.is_empty() { Vec::new() } else { submit(&visitor, tasks).await? };
+    let (answers, differs) = if tasks.is_empty() { Default::default() } else { submit(&visitor, tasks).await? };
+    let differs = graph::differences(origins.iter().map(|(_, position, _)| *position), differs);
     let mut results: BTreeMap<_, Accepted> =
-        rejected.into_iter().map(|(position, error)| (position, Submitted::Refused(error).into())).collect();
+        rejected.into_iter().map(|(position, error)| (position, Accepted::new(Submitted::Refused(error), None))).collect();
     let mut refs = BTreeMap::new();
     for ((position, name), answer) in graph::without_joins(origins, &answers) {
-        let result = Accepted::from(answer.clone());
+        let result = Accepted::new(answer.clone(), differs.get(&position).copied());
         refs.extend(name.zip(result.id));
         results.insert(position, result);
     }
@@ -135,8 +145,8 @@ pub(super) async fn many(visitor: Visitor, headers: HeaderMap, body: Unread) -> 
 }
 
 async fn alone(visitor: &Visitor, task: Checked) -> Answer<Response> {
-    let answer = submit(visitor, vec![task?]).await?.into_iter().next();
-    let answer = answer.ok_or_else(|| {
+    let (answers, differs) = submit(visitor, vec![task?]).await?;
+    let answer = answers.into_iter().next().ok_or_else(|| {
         Problem::from(ApiError::new(
             ApiErrorKind::Internal,
             "the node returned no result for the task: check whether it was queued before retrying",
@@ -147,13 +157,26 @@ async fn alone(visitor: &Visitor, task: Checked) -> Answer<Response> {
         Submitted::Accepted { .. } => StatusCode::CREATED,
         Submitted::Existing { .. } => StatusCode::OK,
     };
-    Ok((status, Json(Accepted::from(answer))).into_response())
+    Ok((status, Json(Accepted::new(answer, differs.first().copied().flatten()))).into_response())
 }
 
-async fn submit(visitor: &Visitor, tasks: Vec<Submission>) -> Answer<Vec<Submitted>> {
-    visitor
+/// Submits tasks. Also returns for each whether it differs from an existing task with its idempotency key, if that is known.
+async fn submit(visitor: &Visitor, tasks: Vec<Submission>) -> Answer<(Vec<Submitted>, Vec<Option<bool>>)> {
+    let has_keys = tasks.iter().any(|task| task.spec.idempotency_key.is_some());
+    let copy = if has_keys { tasks.clone() } else { Vec::new() };
+    let answers = visitor
         .ask(WRITE_WITHIN, |api, context| async move { api.submit(context, Via::Client, tasks).await })
-        .await
+        .await?;
+    let mut differs = vec![None; answers.len()];
+    let (indices, tasks) = client::compare::repeated(copy, &answers);
+    if !tasks.is_empty() {
+        let compared = visitor
+            .ask(COMPARE_WITHIN, |api, context| async move { api.compare_tasks(context, Via::Client, tasks).await });
+        for (index, result) in indices.into_iter().zip(compared.await.unwrap_or_default()) {
+            differs[index] = result;
+        }
+    }
+    Ok((answers, differs))
 }
 
 fn key(headers: &HeaderMap) -> Answer<Option<String>> {

@@ -46,6 +46,7 @@ fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
             },
             Submitter,
         ),
+        (ApiRequest::CompareTasks { via, tasks: Vec::new() }, Submitter),
         (ApiRequest::Show { via, id: id.clone() }, Reader),
         (ApiRequest::List { via, filter: ListFilter::default() }, Reader),
         (ApiRequest::Why { via, id: id.clone() }, Reader),

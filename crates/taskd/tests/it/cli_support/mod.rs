@@ -388,6 +388,10 @@ impl Api for Fake {
         Err(ApiError::new(ApiErrorKind::NotFound, format!("no node {node} is missing")))
     }
 
+    async fn compare_tasks(self, _: Context, _: Via, tasks: Vec<Submission>) -> Result<Vec<Option<bool>>, ApiError> {
+        Ok(vec![None; tasks.len()])
+    }
+
     async fn release_node(self, _: Context, _: Via, node: NodeId) -> Result<NodeReleased, ApiError> {
         Err(ApiError::new(ApiErrorKind::NotFound, format!("no node {node} is missing")))
     }
