@@ -130,7 +130,12 @@ fn interrupted(output: Output, items: &[Item], answers: &[Option<Submitted>]) ->
 }
 
 /// Reports the result of each task, in the order of the file.
-fn report(output: Output, items: &[Item], answers: &[Submitted], differs: &BTreeMap<usize, bool>) -> Result<Exit, Failure> {
+fn report(
+    output: Output,
+    items: &[Item],
+    answers: &[Submitted],
+    differs: &BTreeMap<usize, bool>,
+) -> Result<Exit, Failure> {
     let rows = ordered(items, answers);
     print(output, &rows, differs)?;
     let mut worst = None;
@@ -166,7 +171,11 @@ fn ordered<'a>(items: &'a [Item], answers: &'a [Submitted]) -> Vec<(&'a Item, &'
 }
 
 /// Prints the ids of the accepted tasks as text, or the result of every task as JSON.
-fn print(output: Output, rows: &[(&Item, &Submitted)], differs: &BTreeMap<usize, bool>) -> Result<(), Failure> {
+fn print(
+    output: Output,
+    rows: &[(&Item, &Submitted)],
+    differs: &BTreeMap<usize, bool>,
+) -> Result<(), Failure> {
     let json = || {
         let tasks: Vec<Value> = rows
             .iter()

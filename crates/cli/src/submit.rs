@@ -70,7 +70,12 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
     }
     if !args.wait {
         output.either(
-            || with_differs(serde_json::json!({ "id": id.to_string(), "existing": existing.is_some() }), differs),
+            || {
+                with_differs(
+                    serde_json::json!({ "id": id.to_string(), "existing": existing.is_some() }),
+                    differs,
+                )
+            },
             || id.to_string(),
         )?;
         if output::progress_is_seen() {

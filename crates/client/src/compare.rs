@@ -28,7 +28,11 @@ pub fn repeated(tasks: Vec<Submission>, results: &[Submitted]) -> (Vec<usize>, V
 
 /// Returns for each of the submitted `tasks` whether it differs from the existing task that its idempotency key matched. `None` if
 /// the key matched no task, or if the result is unknown.
-pub async fn differences(client: &Client, tasks: Vec<Submission>, results: &[Submitted]) -> Vec<Option<bool>> {
+pub async fn differences(
+    client: &Client,
+    tasks: Vec<Submission>,
+    results: &[Submitted],
+) -> Vec<Option<bool>> {
     let mut differs = vec![None; tasks.len()];
     let (indices, tasks) = repeated(tasks, results);
     for batch in batches(&tasks, &(0..tasks.len()).collect::<Vec<_>>()) {

@@ -130,10 +130,12 @@ impl Handle {
     /// There are too many tasks, or this node is not the leader.
     pub async fn compare_tasks(&self, tasks: Vec<Submission>) -> Result<Vec<Option<bool>>, ApiError> {
         if tasks.len() > proto::BATCH_TASKS_MAX {
-            let message = format!("cannot compare {} tasks: the limit is {}", tasks.len(), proto::BATCH_TASKS_MAX);
+            let message =
+                format!("cannot compare {} tasks: the limit is {}", tasks.len(), proto::BATCH_TASKS_MAX);
             return Err(ApiError::new(ApiErrorKind::Invalid, message));
         }
-        let tasks = tasks.into_iter().map(|task| (task.id, task_store::Fingerprint::of(&task.spec))).collect();
+        let tasks =
+            tasks.into_iter().map(|task| (task.id, task_store::Fingerprint::of(&task.spec))).collect();
         self.ask(CALL_DEADLINE, |reply| Event::Compare(tasks, reply)).await
     }
 

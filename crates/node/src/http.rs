@@ -71,7 +71,8 @@ impl HttpPort {
                 tracing::info!(
                     "{scheme}://{at}/ shows the cluster; health checks, metrics and the API are there too"
                 );
-                let (slots, log_limiter) = (Slots::new(CONNECTIONS_MAX, CHECKS_MAX), LogLimiter::new(LOG_PERIOD));
+                let (slots, log_limiter) =
+                    (Slots::new(CONNECTIONS_MAX, CHECKS_MAX), LogLimiter::new(LOG_PERIOD));
                 Ok(Some(Self { acceptor, slots, waiting: None, log_limiter }))
             }
             Err(error) if http.optional => {

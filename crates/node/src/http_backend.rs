@@ -36,12 +36,7 @@ pub(crate) struct HttpConnection {
 }
 
 impl HttpConnection {
-    pub(crate) fn new(
-        node: NodeParts,
-        opener: Opener,
-        origin: Origin,
-        encrypted: bool,
-    ) -> Self {
+    pub(crate) fn new(node: NodeParts, opener: Opener, origin: Origin, encrypted: bool) -> Self {
         let from = match origin {
             Origin::Tcp { remote, .. } => format!("http {remote}"),
             Origin::Unix { .. } => "http unix".to_owned(),

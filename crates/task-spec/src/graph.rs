@@ -136,7 +136,10 @@ pub fn build(entries: Vec<Entry>, source: Source) -> Result<Vec<Item>, String> {
 
 /// Returns by position whether a task differs from the existing one with its idempotency key, given the position and the result of
 /// each item. A task also differs if one of its joins does, because these hold its dependencies. Unknown results are left out.
-pub fn differences(positions: impl IntoIterator<Item = usize>, results: Vec<Option<bool>>) -> BTreeMap<usize, bool> {
+pub fn differences(
+    positions: impl IntoIterator<Item = usize>,
+    results: Vec<Option<bool>>,
+) -> BTreeMap<usize, bool> {
     let mut differs = BTreeMap::new();
     for (position, result) in positions.into_iter().zip(results) {
         // A task follows its joins, so its own result comes last.

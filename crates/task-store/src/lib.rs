@@ -34,8 +34,8 @@
 
 mod record;
 pub use record::{
-    Fingerprint, Meta, NEVER_STARTED, Revocation, Schedule, ScheduleProgress, Spared, Task, Unreadable, hook_key, hook_of,
-    hook_task, node_key, record_bytes, rules_bytes, schedule_key, tick_task,
+    Fingerprint, Meta, NEVER_STARTED, Revocation, Schedule, ScheduleProgress, Spared, Task, Unreadable,
+    hook_key, hook_of, hook_task, node_key, record_bytes, rules_bytes, schedule_key, tick_task,
 };
 
 mod database;

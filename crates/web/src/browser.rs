@@ -61,7 +61,12 @@ pub(crate) fn covers(names: &[String], host: &str) -> bool {
 ///
 /// # Errors
 /// The request was meant for another host, or another web site has sent it.
-pub(crate) fn check(method: &Method, host: Option<&str>, headers: &HeaderMap, is_own: impl FnOnce(&str) -> bool) -> Answer<()> {
+pub(crate) fn check(
+    method: &Method,
+    host: Option<&str>,
+    headers: &HeaderMap,
+    is_own: impl FnOnce(&str) -> bool,
+) -> Answer<()> {
     let text = |name: header::HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = host.or_else(|| text(header::HOST)).unwrap_or_default();
     if !is_own(&without_port(host).trim_end_matches('.').to_ascii_lowercase()) {
@@ -104,7 +109,8 @@ mod tests {
             headers.insert(*name, value.parse().unwrap());
         }
         let names = Names::new(&["Taskd.Example.org".to_owned()]);
-        check(&method, None, &headers, |host| names.has(host)).map_or_else(|problem| problem.status(), |()| 200)
+        check(&method, None, &headers, |host| names.has(host))
+            .map_or_else(|problem| problem.status(), |()| 200)
     }
 
     #[test]
@@ -176,7 +182,8 @@ mod tests {
     #[test]
     fn a_unix_socket_may_be_called_by_any_short_name() {
         let headers = HeaderMap::new();
-        let answers = |host, names: Names| check(&Method::GET, Some(host), &headers, |host| names.has(host)).is_ok();
+        let answers =
+            |host, names: Names| check(&Method::GET, Some(host), &headers, |host| names.has(host)).is_ok();
         assert!(!answers("taskd", Names::default()));
         assert!(answers("taskd", Names::default().and_short_ones()));
         assert!(

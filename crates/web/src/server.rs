@@ -261,7 +261,8 @@ async fn guard(State(site): State<Site>, mut request: Request, next: Next) -> Re
     let reserved = Reserved::default();
     request.extensions_mut().insert(reserved.clone());
     let host = request.uri().authority().map(|authority| authority.as_str().to_owned());
-    let is_own = |host: &str| site.names.has(host) || browser::covers(&site.backend.certificate_names(), host);
+    let is_own =
+        |host: &str| site.names.has(host) || browser::covers(&site.backend.certificate_names(), host);
     let mut response = match browser::check(request.method(), host.as_deref(), request.headers(), is_own) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),

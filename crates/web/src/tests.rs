@@ -79,6 +79,7 @@ fn answer(request: &ApiRequest) -> ApiResponse {
         }
         ApiRequest::CompareTasks { .. } => ApiResponse::CompareTasks(Err(unknown())),
         ApiRequest::Status { .. } => ApiResponse::Status(Err(unknown())),
+        ApiRequest::Incarnation { .. } => ApiResponse::Incarnation(Err(unknown())),
         ApiRequest::Operate { .. } => ApiResponse::Operate(Err(unknown())),
         ApiRequest::Bulk { .. } => {
             ApiResponse::Bulk(Err(ApiError::new(ApiErrorKind::Conflict, "9 tasks match")))
@@ -266,7 +267,12 @@ async fn requests_become_calls() {
             503,
             json!({ "ConfigChange": { "change": { "text": "[vip]", "expected": 7, "dry_run": false } } }),
         ),
-        ("PUT /v1/config\nif-match: W/\"8\"", "[vip]", 503, json!({ "ConfigChange": { "change": { "expected": 8 } } })),
+        (
+            "PUT /v1/config\nif-match: W/\"8\"",
+            "[vip]",
+            503,
+            json!({ "ConfigChange": { "change": { "expected": 8 } } }),
+        ),
         (
             "PUT /v1/config?dry_run=true",
             "[vip]",
@@ -352,9 +358,13 @@ async fn weak_and_listed_entity_tags_match() {
     let scene = Scene::new();
     let (_, headers, _) = scene.ask("GET /page/app.js", "").await;
     let tag = headers.lines().find_map(|line| line.strip_prefix("etag: ")).expect("a tag");
-    for (condition, status) in
-        [(tag, 304), (&format!("W/{tag}"), 304), (&format!("\"0\", W/{tag}"), 304), ("*", 304), ("W/\"0\"", 200)]
-    {
+    for (condition, status) in [
+        (tag, 304),
+        (&format!("W/{tag}"), 304),
+        (&format!("\"0\", W/{tag}"), 304),
+        ("*", 304),
+        ("W/\"0\"", 200),
+    ] {
         let (got, ..) = scene.ask(&format!("GET /page/app.js\nif-none-match: {condition}"), "").await;
         assert_eq!(got, status, "{condition}");
     }
@@ -373,9 +383,13 @@ async fn output_is_text_and_ends() {
         let (status, headers, body) = scene.ask(&format!("GET /v1/tasks/{TASK}/output{query}"), "").await;
         assert_eq!(status, 200, "{body}");
         assert!(chunked(&body).starts_with(expected.trim_end()), "{query}: {body:?}");
-        for header in
-            ["text/plain; charset=utf-8", "taskd-attempt: 2", "nosniff", "x-accel-buffering: no", &format!("taskd-offset: {offset}")]
-        {
+        for header in [
+            "text/plain; charset=utf-8",
+            "taskd-attempt: 2",
+            "nosniff",
+            "x-accel-buffering: no",
+            &format!("taskd-offset: {offset}"),
+        ] {
             assert!(headers.contains(header), "{query}: {headers}");
         }
     }

@@ -23,7 +23,8 @@ pub(crate) struct TaskArgs {
 
 const JSON_HELP: &str = "\
 With -o json (stable: fields may be added, none is renamed or removed):
-  submit               {\"id\", \"existing\": bool}
+  submit               {\"id\", \"existing\": bool}, and \"differs\": bool if the
+                       task was compared with an existing one with the same key
   submit --batch       {\"tasks\": [{\"line\", \"ref\", \"id\", \"existing\",
                        \"error\"}…]}
   list                 {\"tasks\": [TASK…], \"total\": how many there are, or null

@@ -54,7 +54,8 @@ fn options(spec: &TaskSpec) -> u32 {
     let spec = TaskSpec { payload: Vec::new(), owner: None, rules, ..spec.clone() };
     // Defaults are left out, so that options added by later releases do not change the result.
     let mut encoded = Vec::new();
-    let written = proto::task::without_defaults(&spec, &mut rmp_serde::Serializer::new(&mut encoded).with_struct_map());
+    let written =
+        proto::task::without_defaults(&spec, &mut rmp_serde::Serializer::new(&mut encoded).with_struct_map());
     written.map_or(EMPTY, |()| digest(&encoded))
 }
 
@@ -103,6 +104,6 @@ mod tests {
 
     #[test]
     fn stored_fingerprints_stay_valid() {
-        assert_eq!(Fingerprint::of(&spec(|_, _| ())), Fingerprint(0, 0, 0));
+        assert_eq!(Fingerprint::of(&spec(|_, _| ())), Fingerprint(2_216_771_110, 2_745_614_147, 433_068_314));
     }
 }

@@ -249,6 +249,17 @@ async fn browsers_need_no_certificate() {
     plain.write_all(request.as_bytes()).await.unwrap();
     tokio::time::timeout(SOON, plain.read_to_string(&mut answer)).await.unwrap().unwrap();
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+
+    // The accepted host names follow the certificate.
+    let accepts = async |host: &str| {
+        let response = crate::http::ask_with(&http, "GET /v1/me", &[&format!("Host: {host}")], "").await;
+        !response.body.contains("misdirected")
+    };
+    assert!(accepts(NODE_NAME).await && !accepts("renewed").await);
+    std::fs::rename(bundle(dir.path(), &ca, "renewed"), &site).unwrap();
+    cluster.node("n1").signal(Signal::SIGHUP);
+    until("the new certificate is in use", SOON, async || accepts("renewed").await.then_some(())).await;
+    assert!(accepts("n1").await, "the node's ID");
 }
 
 #[tokio::test]

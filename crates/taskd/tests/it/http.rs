@@ -1,5 +1,6 @@
 //! The HTTP API as `curl` and browsers use it, on a node that does not lead.
 
+mod idempotency;
 mod load;
 
 use std::time::Duration;
@@ -138,6 +139,8 @@ async fn a_task_is_submitted_followed_listed_and_cancelled() {
     assert_eq!((refused.status, &refused.json()["done"]), (403, &"no".into()));
     let rebound = ask_with(at, &format!("GET /v1/tasks/{waiting}"), &["Host: evil.example"], "").await;
     assert_eq!(rebound.status, 421, "{rebound:?}");
+    let own_name = if leader == "n1" { "Host: n2:10680" } else { "Host: n1:10680" };
+    assert_eq!(ask_with(at, "GET /metrics", &[own_name], "").await.status, 200);
     assert_eq!(cluster.task(&waiting).await["state"], "queued", "nothing has changed");
     let cancelled = ask(at, &format!("POST /v1/tasks/{waiting}/cancel"), "").await;
     assert_eq!((cancelled.status, &cancelled.json()["state"]), (200, &"cancelled".into()));

@@ -1,5 +1,7 @@
 //! Writes `docs/openapi.json` from the handlers and their types.
 
+mod generators;
+
 use std::path::Path;
 
 use axum::http::StatusCode;
@@ -95,7 +97,9 @@ fn document() -> Value {
     document["components"]["securitySchemes"] = json!({ "token": { "type": "http", "scheme": "bearer" } });
     // Whoever opens a connection on the node's own machine is known without a token.
     document["security"] = json!([{}, { "token": [] }]);
-    inputs(document["components"]["schemas"].as_object_mut().expect("schemas"));
+    let schemas = document["components"]["schemas"].as_object_mut().expect("schemas");
+    inputs(schemas);
+    generators::name_variants(schemas);
     let mut responses = Map::new();
     for (status, description, _) in PROBLEMS {
         let schema = json!({ "schema": { "$ref": "#/components/schemas/Problem" } });
@@ -111,6 +115,9 @@ fn document() -> Value {
             complete(path, operation);
         }
     }
+    // The handler ignores the content type, and openapi-python-client cannot send `text/plain`.
+    paths["/v1/config"]["put"]["requestBody"]["content"]["application/octet-stream"] =
+        json!({ "schema": { "type": "string", "format": "binary" } });
     paths.extend(open_to_all());
     unlink(&mut document);
     document
@@ -138,11 +145,12 @@ fn inputs(schemas: &mut Map<String, Value>) {
     let fields = task["properties"].as_object_mut().expect("fields");
     fields.extend(command.as_object().expect("fields").clone());
     fields.insert("id".to_owned(), json!({ "$ref": "#/components/schemas/TaskId" }));
-    let payload = json!({ "type": "object", "description": "JSON input for the task's service." });
+    let payload = json!({ "type": "object", "additionalProperties": true, "description": "JSON input for the task's service." });
     fields["payload"]["oneOf"].as_array_mut().expect("forms").push(payload);
     fields.retain(|name, _| !["origin", "owner"].contains(&name.as_str()));
-    let document = task_spec::schema();
-    for (name, option) in document["properties"].as_object().expect("options") {
+    let mut document = task_spec::schema();
+    for (name, option) in document["properties"].as_object_mut().expect("options") {
+        generators::simplify_option(option);
         match fields.get_mut(name) {
             None => drop(fields.insert(name.clone(), option.clone())),
             // These have another type in a stored task.
@@ -157,20 +165,24 @@ fn inputs(schemas: &mut Map<String, Value>) {
          `rules` and others) are also accepted, but each option can be specified only once."
             .into();
     task["additionalProperties"] = false.into();
-    task["anyOf"] = json!([{ "required": ["command"] }, { "required": ["argv"] }, { "required": ["kind"] }]);
+    // At least one of these is required. Generators would turn the equivalent `anyOf` into an untyped union.
+    task["not"] =
+        json!({ "properties": { "command": { "not": {} }, "argv": { "not": {} }, "kind": { "not": {} } } });
     task.as_object_mut().expect("a schema").remove("required");
     let mut schedule = schemas["ScheduleSpec"].clone();
     schedule["properties"]["task"] = json!({ "$ref": "#/components/schemas/NewTask" });
     schedule["additionalProperties"] = false.into();
     let tasks = json!({ "type": "array", "maxItems": proto::BATCH_TASKS_MAX, "items": { "$ref": "#/components/schemas/NewTask" } });
     let several = json!({
+        "description": "A batch of tasks.",
         "type": "object", "required": ["tasks"], "additionalProperties": false, "properties": { "tasks": tasks }
     });
     schemas.insert("NewTask".to_owned(), task);
+    schemas.insert("NewBatch".to_owned(), several);
     schemas.insert("NewSchedule".to_owned(), schedule);
     schemas.insert(
         "NewTasks".to_owned(),
-        json!({ "oneOf": [{ "$ref": "#/components/schemas/NewTask" }, several] }),
+        json!({ "oneOf": [{ "$ref": "#/components/schemas/NewTask" }, { "$ref": "#/components/schemas/NewBatch" }] }),
     );
     let answers =
         json!([{ "$ref": "#/components/schemas/Accepted" }, { "$ref": "#/components/schemas/Batch" }]);

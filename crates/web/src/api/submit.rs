@@ -131,10 +131,13 @@ pub(super) async fn many(visitor: Visitor, headers: HeaderMap, body: Unread) -> 
         .into_iter()
         .map(|item| (((item.position, item.name), item.position, item.join), item.submission))
         .unzip();
-    let (answers, differs) = if tasks.is_empty() { Default::default() } else { submit(&visitor, tasks).await? };
+    let (answers, differs) =
+        if tasks.is_empty() { Default::default() } else { submit(&visitor, tasks).await? };
     let differs = graph::differences(origins.iter().map(|(_, position, _)| *position), differs);
-    let mut results: BTreeMap<_, Accepted> =
-        rejected.into_iter().map(|(position, error)| (position, Accepted::new(Submitted::Refused(error), None))).collect();
+    let mut results: BTreeMap<_, Accepted> = rejected
+        .into_iter()
+        .map(|(position, error)| (position, Accepted::new(Submitted::Refused(error), None)))
+        .collect();
     let mut refs = BTreeMap::new();
     for ((position, name), answer) in graph::without_joins(origins, &answers) {
         let result = Accepted::new(answer.clone(), differs.get(&position).copied());
@@ -170,8 +173,9 @@ async fn submit(visitor: &Visitor, tasks: Vec<Submission>) -> Answer<(Vec<Submit
     let mut differs = vec![None; answers.len()];
     let (indices, tasks) = client::compare::repeated(copy, &answers);
     if !tasks.is_empty() {
-        let compared = visitor
-            .ask(COMPARE_WITHIN, |api, context| async move { api.compare_tasks(context, Via::Client, tasks).await });
+        let compared = visitor.ask(COMPARE_WITHIN, |api, context| async move {
+            api.compare_tasks(context, Via::Client, tasks).await
+        });
         for (index, result) in indices.into_iter().zip(compared.await.unwrap_or_default()) {
             differs[index] = result;
         }

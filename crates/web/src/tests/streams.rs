@@ -19,7 +19,8 @@ fn overloaded(is_busy: fn(usize) -> bool) -> Scene {
 #[tokio::test(start_paused = true)]
 async fn silent_streams_outlast_the_timeouts_of_proxies() {
     let mut scene = Scene::new();
-    scene.node.output = Some(Arc::new(|| Some(Ok(OutputChunk { offset: 0, bytes: Vec::new(), complete: false }))));
+    scene.node.output =
+        Some(Arc::new(|| Some(Ok(OutputChunk { offset: 0, bytes: Vec::new(), complete: false }))));
     let paths = ["/v1/events".to_owned(), format!("/v1/tasks/{TASK}/output?follow=1")];
     for path in paths {
         let mut client = scene.send(&format!("GET {path}\n{EVENTS}"), "").await;
@@ -46,7 +47,8 @@ async fn output_events_resume_after_the_last_event() {
 
 #[tokio::test(start_paused = true)]
 async fn an_overloaded_runner_causes_429() {
-    let (status, headers, body) = overloaded(|_| true).ask(&format!("GET /v1/tasks/{TASK}/output?follow=1"), "").await;
+    let (status, headers, body) =
+        overloaded(|_| true).ask(&format!("GET /v1/tasks/{TASK}/output?follow=1"), "").await;
     assert!(status == 429 && headers.contains("retry-after: 1"), "{headers}\n{body}");
 }
 

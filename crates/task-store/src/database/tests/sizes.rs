@@ -33,6 +33,7 @@ fn stuffed(n: u64) -> Task {
         revision: u64::MAX / 2,
         order: 0,
         body: None,
+        deleted_body_crc: None,
         state: TaskState::Running,
         submitted_ms: u64::MAX,
         finished_ms: None,

@@ -388,7 +388,12 @@ impl Api for Fake {
         Err(ApiError::new(ApiErrorKind::NotFound, format!("no node {node} is missing")))
     }
 
-    async fn compare_tasks(self, _: Context, _: Via, tasks: Vec<Submission>) -> Result<Vec<Option<bool>>, ApiError> {
+    async fn compare_tasks(
+        self,
+        _: Context,
+        _: Via,
+        tasks: Vec<Submission>,
+    ) -> Result<Vec<Option<bool>>, ApiError> {
         Ok(vec![None; tasks.len()])
     }
 

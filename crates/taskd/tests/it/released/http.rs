@@ -60,6 +60,11 @@ impl<'a> Comparison<'a> {
         let fields = place.ends_with("/properties");
         for (key, value) in was.as_object().unwrap() {
             let is_required_list = key == "required" && value.is_array();
+            // Alternative lists of required fields, whose removal only allows more requests.
+            let is_requirement =
+                |form: &Value| form.as_object().is_some_and(|form| form.keys().eq(["required"]));
+            let is_required_list = is_required_list
+                || key == "anyOf" && value.as_array().is_some_and(|forms| forms.iter().all(is_requirement));
             if !fields && (PROSE.contains(&key.as_str()) || (request && is_required_list)) {
                 continue;
             }

@@ -14,9 +14,12 @@ use crate::sse::frame;
 /// # Errors
 /// The ID is malformed.
 pub(super) fn position(id: &str) -> Answer<(u32, u64)> {
-    let parsed = id.split_once('.').and_then(|(attempt, offset)| attempt.parse().ok().zip(offset.parse().ok()));
+    let parsed =
+        id.split_once('.').and_then(|(attempt, offset)| attempt.parse().ok().zip(offset.parse().ok()));
     parsed.ok_or_else(|| {
-        Problem::invalid(format!("invalid Last-Event-ID header {id:?}: expected the ID of an output event, such as 1.4096"))
+        Problem::invalid(format!(
+            "invalid Last-Event-ID header {id:?}: expected the ID of an output event, such as 1.4096"
+        ))
     })
 }
 
