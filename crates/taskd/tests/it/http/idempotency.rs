@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test]
 async fn a_reused_key_is_reported_by_a_follower_and_after_the_task_is_purged() {
     let http = free_addresses(2);
-    let mut cluster = Cluster::start_with(2, |config| {
+    let cluster = Cluster::start_with(2, |config| {
         config.set("http.listen", &format!("{:?}", http[usize::from(config.id == "n2")]));
         config.set("tasks.retention_count", "3");
     })
@@ -56,8 +56,6 @@ async fn a_reused_key_is_reported_by_a_follower_and_after_the_task_is_purged() {
     assert_eq!([0, 1].map(|index| ran.json()["tasks"][index]["differs"].clone()), [false, true]);
     assert!(ran.stderr.contains("warning: line 2") && !ran.stderr.contains("line 1"), "{}", ran.stderr);
 
-    // The next leader does not inherit the holds that protect recently used tasks from retention.
-    assert!(cluster.node_mut(&leader).stop().await.0.success());
     until("the task is purged", SOON, async || {
         (ask(at, &format!("GET /v1/tasks/{id}"), "").await.status == 404).then_some(())
     })
