@@ -23,6 +23,7 @@ use crate::{Backend, Calls, Check, Intent, Limits, Permits, Right, Server, Sessi
 const TASK: &str = "0123456789abcdef0123456789abcdef";
 
 type Asked = Arc<Mutex<Vec<ApiRequest>>>;
+type OutputOverride = Arc<dyn Fn() -> Option<Result<OutputChunk, ApiError>> + Send + Sync>;
 
 /// A node that knows one task, whose output is `a`, `b`, `c`, each on a line.
 #[derive(Clone, Default)]
@@ -30,7 +31,7 @@ struct Node {
     asked: Asked,
     encrypted: bool,
     /// Replaces the responses to reads of output while it returns one.
-    output: Option<Arc<dyn Fn() -> Option<Result<OutputChunk, ApiError>> + Send + Sync>>,
+    output: Option<OutputOverride>,
 }
 
 impl Permits for Role {
