@@ -14,8 +14,8 @@ use super::holds::Step;
 use crate::record::{self, Fingerprint, Key, Task, key_key};
 use crate::retention::Retention;
 
-/// Bytes that the record of an idempotency key occupies in the log besides the key's text.
-const KEY_BYTES: u64 = 166;
+/// Approximate bytes that the record of an idempotency key occupies in the log besides the key's text.
+const KEY_BYTES: u64 = 162;
 
 impl Database {
     /// Returns the task that a new submission with this idempotency key would repeat, with its state. None if the key is free.
