@@ -1,7 +1,9 @@
 //! The translation of requests, with a node that writes down what it is asked.
 
 mod bodies;
+mod connections;
 mod graphs;
+mod streams;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,17 +18,20 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio_util::task::TaskTracker;
 
-use crate::{Backend, Calls, Check, Intent, Limits, Permits, Right, Server, Session};
+use crate::{Backend, Calls, Check, Intent, Limits, Permits, Right, Server, Session, Slot};
 
 const TASK: &str = "0123456789abcdef0123456789abcdef";
 
 type Asked = Arc<Mutex<Vec<ApiRequest>>>;
+type OutputOverride = Arc<dyn Fn() -> Option<Result<OutputChunk, ApiError>> + Send + Sync>;
 
 /// A node that knows one task, whose output is `a`, `b`, `c`, each on a line.
 #[derive(Clone, Default)]
 struct Node {
     asked: Asked,
     encrypted: bool,
+    /// Replaces the responses to reads of output while it returns one.
+    output: Option<OutputOverride>,
 }
 
 impl Permits for Role {
@@ -73,7 +78,9 @@ fn answer(request: &ApiRequest) -> ApiResponse {
             };
             ApiResponse::Submit(Ok(tasks.iter().map(accepted).collect()))
         }
+        ApiRequest::CompareTasks { .. } => ApiResponse::CompareTasks(Err(unknown())),
         ApiRequest::Status { .. } => ApiResponse::Status(Err(unknown())),
+        ApiRequest::Incarnation { .. } => ApiResponse::Incarnation(Err(unknown())),
         ApiRequest::Operate { .. } => ApiResponse::Operate(Err(unknown())),
         ApiRequest::Bulk { .. } => {
             ApiResponse::Bulk(Err(ApiError::new(ApiErrorKind::Conflict, "9 tasks match")))
@@ -98,14 +105,16 @@ impl Backend for Node {
     }
 
     fn enter(&self, token: Option<String>) -> BoxFuture<'_, Result<Session, BadToken>> {
-        let asked = Arc::clone(&self.asked);
+        let (asked, output) = (Arc::clone(&self.asked), self.output.clone());
         let calls = Calls::new(move |_, request| {
             let asked = Arc::clone(&asked);
+            let output = output.as_ref().filter(|_| matches!(request, ApiRequest::Output { .. }));
+            let output = output.and_then(|output| output()).map(ApiResponse::Output);
             Box::pin(async move {
                 // What waits for changes waits for ever.
                 let waits = matches!(&request, ApiRequest::Changes { patience_ms: 1.., .. });
                 let changes = matches!(&request, ApiRequest::Changes { .. });
-                let response = (!changes).then(|| answer(&request));
+                let response = (!changes).then(|| output.unwrap_or_else(|| answer(&request)));
                 asked.lock().unwrap().push(request);
                 if waits {
                     std::future::pending::<()>().await;
@@ -155,6 +164,19 @@ impl Scene {
         Self { node: Node::default(), server, connections: TaskTracker::new() }
     }
 
+    /// Opens a connection that buffers up to `capacity` bytes in each direction.
+    fn connect(&self, slot: Slot, capacity: usize) -> DuplexStream {
+        let (client, stream) = tokio::io::duplex(capacity);
+        let (server, node) = (self.server.clone(), Arc::new(self.node.clone()));
+        self.connections.spawn(async move {
+            tokio::select! {
+                () = slot.evicted() => {}
+                () = server.serve(stream, node, &slot) => {}
+            }
+        });
+        client
+    }
+
     /// Sends a request, whose headers say where it goes and that the connection ends with it.
     async fn send(&self, head: &str, body: &str) -> DuplexStream {
         self.send_part(head, body.len(), body).await
@@ -162,9 +184,7 @@ impl Scene {
 
     /// Sends a request that declares a body of `length` bytes, and the beginning of that body.
     async fn send_part(&self, head: &str, length: usize, body: &str) -> DuplexStream {
-        let (mut client, stream) = tokio::io::duplex(1 << 20);
-        let (server, node) = (self.server.clone(), Arc::new(self.node.clone()));
-        self.connections.spawn(async move { server.serve(stream, node).await });
+        let mut client = self.connect(Slot::default(), 1 << 20);
         let (first, more) = head.split_once('\n').unwrap_or((head, ""));
         let more: String = more.lines().map(|line| format!("{line}\r\n")).collect();
         let request = format!(
@@ -216,7 +236,7 @@ async fn requests_become_calls() {
             "PUT /v1/tasks/0123456789abcdef0123456789abcdef\nidempotency-key: twice",
             r#"{"kind":"noop"}"#,
             200,
-            json!({ "Submit": { "tasks": [{ "id": TASK, "spec": { "idempotency_key": "twice" } }] } }),
+            json!({ "CompareTasks": { "tasks": [{ "id": TASK, "spec": { "idempotency_key": "twice" } }] } }),
         ),
         (
             "POST /v1/tasks\nidempotency-key: k",
@@ -247,6 +267,12 @@ async fn requests_become_calls() {
             "[vip]",
             503,
             json!({ "ConfigChange": { "change": { "text": "[vip]", "expected": 7, "dry_run": false } } }),
+        ),
+        (
+            "PUT /v1/config\nif-match: W/\"8\"",
+            "[vip]",
+            503,
+            json!({ "ConfigChange": { "change": { "expected": 8 } } }),
         ),
         (
             "PUT /v1/config?dry_run=true",
@@ -282,15 +308,15 @@ async fn errors_say_what_to_do() {
     let long = format!("{{\"argv\":[\"{}\"]}}", "x".repeat(5_000));
     let with = |head: &str| format!("{head}\n{JSON}");
     let rows = [
-        ("GET /v1/tasks?stat=failed".to_owned(), "", 400, "there is no field `stat`: did you mean `state`?"),
+        ("GET /v1/tasks?stat=failed".to_owned(), "", 400, "did you mean `state`?"),
         ("GET /v1/tasks?state=broken".to_owned(), "", 400, "\"broken\" is not a task state"),
         ("GET /v1/tasks?limit=many".to_owned(), "", 400, "limit"),
         ("GET /v1/tasks/zzzz".to_owned(), "", 404, "no such task"),
         ("GET /v1/tasks/zzzz/why".to_owned(), "", 403, "not for you"),
-        ("GET /v1/nothing".to_owned(), "", 404, "/openapi.json lists the calls"),
-        ("DELETE /v1/tasks".to_owned(), "", 405, "other methods"),
+        ("GET /v1/nothing".to_owned(), "", 404, "/openapi.json lists the API endpoints"),
+        ("DELETE /v1/tasks".to_owned(), "", 405, "method not allowed"),
         ("POST /v1/tasks".to_owned(), "{}", 415, "Content-Type: application/json"),
-        (with("POST /v1/tasks"), "{", 400, "the body is not valid JSON"),
+        (with("POST /v1/tasks"), "{", 400, "body is not valid JSON"),
         (with("POST /v1/tasks"), "{}", 400, "there is no command"),
         (
             with("POST /v1/tasks"),
@@ -303,7 +329,12 @@ async fn errors_say_what_to_do() {
         (with("POST /v1/cluster/pause"), r#"{"reasn":""}"#, 400, "did you mean `reason`?"),
         (with("POST /v1/login"), r#"{"token":"bad"}"#, 401, "does not know the token"),
         ("GET /v1/me\nauthorization: Bearer bad".to_owned(), "", 401, "does not know the token"),
-        (with("POST /v1/cluster/pause\norigin: http://evil.example"), "{}", 403, "another web site"),
+        (
+            with("POST /v1/cluster/pause\norigin: http://evil.example"),
+            "{}",
+            403,
+            "cross-site request rejected",
+        ),
     ];
     for (head, body, status, expected) in rows {
         let (got, headers, said) = scene.ask(&head, body).await;
@@ -324,6 +355,23 @@ async fn errors_say_what_to_do() {
 }
 
 #[tokio::test]
+async fn weak_and_listed_entity_tags_match() {
+    let scene = Scene::new();
+    let (_, headers, _) = scene.ask("GET /page/app.js", "").await;
+    let tag = headers.lines().find_map(|line| line.strip_prefix("etag: ")).expect("a tag");
+    for (condition, status) in [
+        (tag, 304),
+        (&format!("W/{tag}"), 304),
+        (&format!("\"0\", W/{tag}"), 304),
+        ("*", 304),
+        ("W/\"0\"", 200),
+    ] {
+        let (got, ..) = scene.ask(&format!("GET /page/app.js\nif-none-match: {condition}"), "").await;
+        assert_eq!(got, status, "{condition}");
+    }
+}
+
+#[tokio::test]
 async fn output_is_text_and_ends() {
     let scene = Scene::new();
     let chunked = |body: &str| body.lines().skip(1).collect::<Vec<_>>().join("\n");
@@ -336,9 +384,13 @@ async fn output_is_text_and_ends() {
         let (status, headers, body) = scene.ask(&format!("GET /v1/tasks/{TASK}/output{query}"), "").await;
         assert_eq!(status, 200, "{body}");
         assert!(chunked(&body).starts_with(expected.trim_end()), "{query}: {body:?}");
-        for header in
-            ["text/plain; charset=utf-8", "taskd-attempt: 2", "nosniff", &format!("taskd-offset: {offset}")]
-        {
+        for header in [
+            "text/plain; charset=utf-8",
+            "taskd-attempt: 2",
+            "nosniff",
+            "x-accel-buffering: no",
+            &format!("taskd-offset: {offset}"),
+        ] {
             assert!(headers.contains(header), "{query}: {headers}");
         }
     }

@@ -1,9 +1,8 @@
 //! `/v1/events`: what happens, as it happens.
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, header};
+use axum::http::HeaderMap;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use futures::stream;
@@ -12,6 +11,7 @@ use serde::Deserialize;
 use crate::problem::Answer;
 use crate::read::Asked;
 use crate::server::Site;
+use crate::sse;
 use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router<Site> {
@@ -22,22 +22,23 @@ pub(super) fn routes() -> Router<Site> {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Query {
-    /// Id of the last change that the client has seen. A browser sends it as `Last-Event-ID`.
+    /// ID of the last change that the client received. Browsers send it in `Last-Event-ID`.
     after: Option<String>,
 }
 
-/// Sends events until the client closes the connection.
+/// Streams server-sent events until the client closes the connection.
 ///
-/// `status` comes at once, when something other than its times has changed, and at least every 10 s. `change` is something that
-/// happened. `reset` says that changes were missed: read the lists again.
+/// `status` is sent immediately, whenever a field other than a time changes, and at least every 10 seconds. `change` reports one
+/// change in the cluster. `reset` indicates that changes were missed and that the client must reload its lists.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/events",
-    params(Query, ("last-event-id" = Option<String>, Header, description = "Like `after`")),
+    params(Query, ("last-event-id" = Option<String>, Header, description = "Equivalent to `after`")),
     responses(
         (
             status = 200,
-            description = "Events `status`, `change` and `reset`; `data` of a change is this",
+            description = "A stream of `status`, `change` and `reset` events. The schema describes the `data` of a \
+                 `change` event",
             body = proto::change::Change,
             content_type = "text/event-stream",
         ),
@@ -51,7 +52,7 @@ async fn listen(
 ) -> Answer<impl IntoResponse> {
     visitor.may_look()?;
     let place = site.streams.begin()?;
-    let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()).filter(|id| !id.is_empty());
+    let last = sse::last_event_id(&headers);
     let listener = site.hub.listen(visitor, last.map(str::to_owned).or(query.after));
     let events = stream::unfold((listener, place, site.ending), |(mut listener, place, ending)| async move {
         let events = tokio::select! {
@@ -59,9 +60,7 @@ async fn listen(
             () = ending.cancelled() => None,
             events = listener.next() => events,
         };
-        events.map(|events| (Ok::<_, std::convert::Infallible>(events), (listener, place, ending)))
+        events.map(|events| (events, (listener, place, ending)))
     });
-    // Some proxies would keep events until there are enough of them.
-    let headers = [(header::CONTENT_TYPE.as_str(), "text/event-stream"), ("x-accel-buffering", "no")];
-    Ok((headers, Body::from_stream(events)))
+    Ok(sse::response(events))
 }

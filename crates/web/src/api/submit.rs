@@ -1,6 +1,7 @@
 //! Submissions: tasks as people write them with `curl`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::Json;
 use axum::http::{HeaderMap, StatusCode};
@@ -19,50 +20,58 @@ use crate::visitor::Visitor;
 /// Header with a key that makes a repeated submission safe.
 const KEY: &str = "idempotency-key";
 
-/// What became of a submission.
+/// Timeout for comparing repeated submissions with the existing tasks. The response is valid without the result.
+const COMPARE_WITHIN: Duration = Duration::from_secs(3);
+
+/// Result of submitting one task.
 #[derive(Debug, Default, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Accepted {
-    /// Id of the task; none if it was refused.
+    /// Task ID. Null if the task was rejected.
     id: Option<TaskId>,
-    /// True if the task was submitted before, under the same id or key.
+    /// True if a task with the same ID or idempotency key was submitted earlier.
     existing: bool,
-    /// Why the task was refused. Only in answers about several tasks.
+    /// Whether the submitted task differs from the existing task with the same idempotency key. The existing task is unchanged in
+    /// either case. Omitted if the tasks were not compared.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    differs: Option<bool>,
+    /// Reason why the task was rejected. Only present in batch responses.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<ApiError>,
 }
 
-impl From<Submitted> for Accepted {
-    fn from(answer: Submitted) -> Self {
+impl Accepted {
+    fn new(answer: Submitted, differs: Option<bool>) -> Self {
         match answer {
             Submitted::Accepted { id } => Self { id: Some(id), ..Self::default() },
-            Submitted::Existing { id, .. } => Self { id: Some(id), existing: true, error: None },
+            Submitted::Existing { id, .. } => Self { id: Some(id), existing: true, differs, error: None },
             Submitted::Refused(error) => Self { error: Some(error), ..Self::default() },
         }
     }
 }
 
-/// What became of several submissions, in their order.
+/// Results of a batch submission, in request order.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Batch {
     tasks: Vec<Accepted>,
-    /// Id of each accepted task that has a `ref`, by that name. Omitted if there is none.
+    /// IDs of the accepted tasks that have a `ref`, keyed by that name. Omitted if there are none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(test, schema(required = false))]
     refs: BTreeMap<String, TaskId>,
 }
 
-/// Submits a task under an id that the client has drawn, 32 hexadecimal digits. The request may be repeated.
+/// Submits a task with a client-generated ID of 32 hexadecimal digits. The request is safe to retry.
 #[cfg_attr(test, utoipa::path(
     put,
     path = "/v1/tasks/{id}",
     params(
-        ("id" = TaskId, Path, description = "Id for the task, drawn at random"),
+        ("id" = TaskId, Path, description = "Randomly generated task ID"),
         (
             "idempotency-key" = Option<String>,
             Header,
-            description = "Key under which the task is accepted once",
+            description = "Key that prevents a repeated request from creating a second task",
         ),
     ),
     request_body(
@@ -71,7 +80,7 @@ pub(super) struct Batch {
     ),
     responses(
         (status = 201, description = "The task was accepted", body = Accepted),
-        (status = 200, description = "The task was accepted before", body = Accepted),
+        (status = 200, description = "The task was already submitted", body = Accepted),
     ),
 ))]
 pub(super) async fn one(
@@ -85,8 +94,10 @@ pub(super) async fn one(
     alone(&visitor, task).await
 }
 
-/// Submits a task, or several: `{"tasks": […]}`. Each of several is accepted or refused on its own, and may name others in `after`
-/// by their `ref`. With `Idempotency-Key`, the request may be repeated.
+/// Submits one task, or a batch: `{"tasks": […]}`.
+///
+/// Each task in a batch is accepted or rejected individually, and can refer to other tasks in `after` by their `ref`. With
+/// `Idempotency-Key`, the request is safe to retry.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/tasks",
@@ -94,7 +105,7 @@ pub(super) async fn one(
         (
             "idempotency-key" = Option<String>,
             Header,
-            description = "Key under which the tasks are accepted once",
+            description = "Key that prevents a repeated request from creating the tasks again",
         ),
     ),
     request_body(
@@ -105,7 +116,7 @@ pub(super) async fn one(
         (status = 201, description = "The task was accepted", body = Accepted),
         (
             status = 200,
-            description = "The task was accepted before; or what became of each of several",
+            description = "The results of a batch, or a single task that was already submitted",
             body = ref("#/components/schemas/Answers"),
         ),
     ),
@@ -120,12 +131,16 @@ pub(super) async fn many(visitor: Visitor, headers: HeaderMap, body: Unread) -> 
         .into_iter()
         .map(|item| (((item.position, item.name), item.position, item.join), item.submission))
         .unzip();
-    let answers = if tasks.is_empty() { Vec::new() } else { submit(&visitor, tasks).await? };
-    let mut results: BTreeMap<_, Accepted> =
-        rejected.into_iter().map(|(position, error)| (position, Submitted::Refused(error).into())).collect();
+    let (answers, differs) =
+        if tasks.is_empty() { Default::default() } else { submit(&visitor, tasks).await? };
+    let differs = graph::differences(origins.iter().map(|(_, position, _)| *position), differs);
+    let mut results: BTreeMap<_, Accepted> = rejected
+        .into_iter()
+        .map(|(position, error)| (position, Accepted::new(Submitted::Refused(error), None)))
+        .collect();
     let mut refs = BTreeMap::new();
     for ((position, name), answer) in graph::without_joins(origins, &answers) {
-        let result = Accepted::from(answer.clone());
+        let result = Accepted::new(answer.clone(), differs.get(&position).copied());
         refs.extend(name.zip(result.id));
         results.insert(position, result);
     }
@@ -133,11 +148,11 @@ pub(super) async fn many(visitor: Visitor, headers: HeaderMap, body: Unread) -> 
 }
 
 async fn alone(visitor: &Visitor, task: Checked) -> Answer<Response> {
-    let answer = submit(visitor, vec![task?]).await?.into_iter().next();
-    let answer = answer.ok_or_else(|| {
+    let (answers, differs) = submit(visitor, vec![task?]).await?;
+    let answer = answers.into_iter().next().ok_or_else(|| {
         Problem::from(ApiError::new(
             ApiErrorKind::Internal,
-            "the node did not answer for the task: look before you repeat it",
+            "the node returned no result for the task: check whether it was queued before retrying",
         ))
     })?;
     let status = match answer {
@@ -145,13 +160,27 @@ async fn alone(visitor: &Visitor, task: Checked) -> Answer<Response> {
         Submitted::Accepted { .. } => StatusCode::CREATED,
         Submitted::Existing { .. } => StatusCode::OK,
     };
-    Ok((status, Json(Accepted::from(answer))).into_response())
+    Ok((status, Json(Accepted::new(answer, differs.first().copied().flatten()))).into_response())
 }
 
-async fn submit(visitor: &Visitor, tasks: Vec<Submission>) -> Answer<Vec<Submitted>> {
-    visitor
+/// Submits tasks. Also returns for each whether it differs from an existing task with its idempotency key, if that is known.
+async fn submit(visitor: &Visitor, tasks: Vec<Submission>) -> Answer<(Vec<Submitted>, Vec<Option<bool>>)> {
+    let has_keys = tasks.iter().any(|task| task.spec.idempotency_key.is_some());
+    let copy = if has_keys { tasks.clone() } else { Vec::new() };
+    let answers = visitor
         .ask(WRITE_WITHIN, |api, context| async move { api.submit(context, Via::Client, tasks).await })
-        .await
+        .await?;
+    let mut differs = vec![None; answers.len()];
+    let (indices, tasks) = client::compare::repeated(copy, &answers);
+    if !tasks.is_empty() {
+        let compared = visitor.ask(COMPARE_WITHIN, |api, context| async move {
+            api.compare_tasks(context, Via::Client, tasks).await
+        });
+        for (index, result) in indices.into_iter().zip(compared.await.unwrap_or_default()) {
+            differs[index] = result;
+        }
+    }
+    Ok((answers, differs))
 }
 
 fn key(headers: &HeaderMap) -> Answer<Option<String>> {
@@ -159,7 +188,7 @@ fn key(headers: &HeaderMap) -> Answer<Option<String>> {
     let key = key.to_str().map(|key| key.trim().trim_matches('"')).unwrap_or_default();
     if key.is_empty() {
         return Err(Problem::invalid(
-            "Idempotency-Key is empty, or not ASCII: send a random text, such as a UUID",
+            "the Idempotency-Key header is empty or not ASCII: use a random string, such as a UUID",
         ));
     }
     Ok(Some(key.to_owned()))
