@@ -20,7 +20,8 @@ pub struct Http {
     pub cert: Option<PathBuf>,
     /// Private key file. If `None`, the key is read from `cert`.
     pub key: Option<PathBuf>,
-    /// Host names that clients may use to reach the node, in addition to its addresses and `localhost`.
+    /// Host names that clients may use to reach the node, in addition to its addresses, `localhost`, its ID, its advertised host
+    /// name and the names in its certificate.
     pub names: Vec<String>,
     /// Whether to start without the listener if its address is in use, instead of failing. Cannot be set in the file.
     #[serde(skip)]

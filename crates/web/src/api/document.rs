@@ -12,7 +12,7 @@ use super::{audit, cluster, config, events, login, nodes, output, schedules, sub
 use crate::problem::Problem;
 
 /// Variable with which the test writes the document instead of comparing it.
-const WRITE: &str = "TASKD_WRITE_OPENAPI";
+const WRITE: &str = "TASKD_WRITE_DOCS";
 
 #[derive(OpenApi)]
 #[openapi(

@@ -237,7 +237,7 @@ mod tests {
             ),
             (json!({ "argv": ["true"], "payload": "" }), "has a command instead of a payload"),
             (json!({ "argv": "true" }), "argv: invalid type: string \"true\", expected a sequence"),
-            (json!({ "argv": ["true"], "nam": "x" }), "there is no field `nam`: did you mean `name`?"),
+            (json!({ "argv": ["true"], "nam": "x" }), "unknown field `nam`: did you mean `name`?"),
             (json!({ "argv": ["true"], "id": 5 }), "id: invalid type"),
             (json!({ "argv": ["true"], "command": ["true"] }), "`argv` and `command` set the same option"),
             (

@@ -237,10 +237,10 @@ mod tests {
         };
         type Change<'a> = &'a dyn Fn(&mut Value);
         let rows: [(Change<'_>, &str); 5] = [
-            (&|task| task["Priority"] = json!(1), "there is no field `Priority`: did you mean `priority`?"),
+            (&|task| task["Priority"] = json!(1), "unknown field `Priority`: did you mean `priority`?"),
             (
                 &|task| task["rules"]["start_at"] = json!(1),
-                "rules: there is no field `start_at`: did you mean `start_at_ms`?",
+                "rules: unknown field `start_at`: did you mean `start_at_ms`?",
             ),
             (
                 &|task| task["rules"]["placing"]["slots"] = json!("two"),
