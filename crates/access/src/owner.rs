@@ -100,7 +100,7 @@ fn find(near: SocketAddr, far: SocketAddr) -> io::Result<Option<InetResponseHead
             let error = error.to_io();
             if error.raw_os_error() == Some(Errno::ENOENT as i32) { Ok(None) } else { Err(error) }
         }
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "the kernel's answer is about something else")),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "unexpected SOCK_DIAG response from the kernel")),
     }
 }
 

@@ -58,26 +58,33 @@ impl FromStr for Principal {
     type Err = NoPrincipal;
 
     fn from_str(text: &str) -> Result<Self, NoPrincipal> {
-        let wrong = |why: String| Err(NoPrincipal(format!("{text:?} {why}")));
-        let example = "write for example \"user:ada\", \"user:*\" or \"group:ops\"";
-        let Some((kind, name)) = text.trim().split_once(':') else {
-            return wrong(format!("does not say what it names: {example}"));
-        };
+        let wrong = |why: &str| Err(NoPrincipal(format!("invalid entry {text:?}: {why}")));
+        let expected = "expected KIND:NAME, such as \"user:ada\", \"user:*\" or \"group:ops\"";
+        let Some((kind, name)) = text.trim().split_once(':') else { return wrong(expected) };
         let (kind, name) = (kind.trim().to_ascii_lowercase(), name.trim());
-        let is_usable =
-            !name.is_empty() && !name.chars().any(|c| c.is_whitespace() || c.is_control() || c == ':');
+        let is_forbidden = |c: char| (c.is_whitespace() && c != ' ') || c.is_control() || c == ':';
+        let is_usable = !name.is_empty() && !name.contains(is_forbidden);
         if !KINDS.contains(&kind.as_str()) {
-            let meant = text::nearest(&kind, KINDS.into_iter()).filter(|_| is_usable);
-            return wrong(match meant {
-                Some(meant) => format!("is of no known kind: did you mean \"{meant}:{name}\"?"),
-                None => format!("is of no known kind: {example}"),
-            });
+            return match text::nearest(&kind, KINDS.into_iter()).filter(|_| is_usable) {
+                Some(meant) => wrong(&format!("unknown kind; did you mean \"{meant}:{name}\"?")),
+                None => wrong("unknown kind; expected user, group, cert or token"),
+            };
         }
         if !is_usable {
-            return wrong(format!("has no usable name: {example}"));
+            return wrong(
+                "the name is empty, or contains a colon, a control character or white space other than a space",
+            );
+        }
+        // Directory services such as Active Directory have users and groups with spaces in their names.
+        if name.contains(' ') && !matches!(kind.as_str(), "user" | "group") {
+            return wrong("only user and group names can contain spaces");
+        }
+        // Accepted as one name, a list would match no caller, and so deny none.
+        if name.contains(", ") {
+            return wrong("use a separate entry for each name");
         }
         if name == "*" && kind != "user" {
-            return wrong("is not possible: only \"user:*\" means everybody".to_owned());
+            return wrong("the wildcard is only supported in \"user:*\"");
         }
         let name = name.to_owned();
         Ok(match kind.as_str() {
@@ -117,12 +124,19 @@ mod tests {
             ("GROUP:ops", Ok("group:ops")),
             ("cert:Ops.Example.org", Ok("cert:ops.example.org")),
             ("token:ci", Ok("token:ci")),
-            ("ada", Err("\"ada\" does not say what it names")),
+            ("ada", Err("invalid entry \"ada\": expected KIND:NAME")),
             ("usr:ada", Err("did you mean \"user:ada\"?")),
-            ("usr:a\nb", Err("of no known kind: write for example")),
-            ("user:", Err("no usable name")),
-            ("user:ada lovelace", Err("no usable name")),
-            ("group:*", Err("only \"user:*\" means everybody")),
+            ("usr:a\nb", Err("unknown kind; expected user")),
+            ("user:", Err("the name is empty")),
+            ("user:ada lovelace", Ok("user:ada lovelace")),
+            ("group: domain admins@corp.example ", Ok("group:domain admins@corp.example")),
+            (r"group:CORP\domain users", Ok(r"group:CORP\domain users")),
+            ("group:domain\u{a0}admins", Err("white space other than a space")),
+            ("user:ada user:bob", Err("contains a colon")),
+            ("user:ada, bob", Err("a separate entry for each name")),
+            ("cert:ops example", Err("only user and group names")),
+            ("token:c i", Err("only user and group names")),
+            ("group:*", Err("only supported in \"user:*\"")),
         ] {
             match (text.parse::<Principal>(), expected) {
                 (Ok(read), expected) => assert_eq!(Ok(read.to_string().as_str()), expected, "{text}"),
@@ -138,7 +152,7 @@ mod tests {
             id: 1000,
             name: Some("ada".to_owned()),
             groups: vec![1000, 27],
-            group_names: vec!["ada".to_owned(), "sudo".to_owned()],
+            group_names: vec!["ada".to_owned(), "sudo".to_owned(), "domain admins".to_owned()],
             complete: true,
         });
         for (entry, expected) in [
@@ -147,6 +161,8 @@ mod tests {
             ("user:*", true),
             ("group:sudo", true),
             ("group:27", true),
+            ("group:domain admins", true),
+            ("group:domain", false),
             ("user:bob", false),
             ("user:27", false),
             ("group:1001", false),

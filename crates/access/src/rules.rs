@@ -36,7 +36,7 @@ pub struct Rules {
 #[derive(Debug, thiserror::Error)]
 pub enum AccessError {
     /// The file cannot be read.
-    #[error("{} cannot be read", path.display())]
+    #[error("cannot read {}", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -111,17 +111,15 @@ impl Rules {
 
     fn check(&self) -> Result<(), String> {
         if self.operator.is_empty() {
-            return Err("nobody is an operator, so that nobody could act in an emergency: add operator = [\"user:root\"]"
-                .to_owned());
+            return Err("at least one operator is required; add operator = [\"user:root\"]".to_owned());
         }
         if self.denied.contains(&Principal::Everybody) {
-            return Err(
-                "\"user:*\" is denied, which locks everybody out: name who is to be denied".to_owned()
-            );
+            return Err("denying \"user:*\" would lock out all users; deny specific users or groups instead"
+                .to_owned());
         }
         if self.denied.contains(&Principal::Certificate("node.taskd".to_owned())) {
             return Err(
-                "\"cert:node.taskd\" is denied, which shuts out every node: name the one that you mean, for example \"cert:n3\""
+                "denying \"cert:node.taskd\" would lock out all nodes; deny a specific node instead, such as \"cert:n3\""
                     .to_owned(),
             );
         }
@@ -129,8 +127,8 @@ impl Rules {
         if let Some(entry) = self.operator.iter().chain(&self.submitter).find(|entry| nobody.contains(entry))
         {
             return Err(format!(
-                "\"{entry}\" may only be a reader or denied: the kernel gives that name to users of containers that it \
-                 does not know"
+                "\"{entry}\" cannot be an operator or submitter, because the kernel reports unmapped container users \
+                 as this user"
             ));
         }
         let named = [&self.operator, &self.submitter, &self.reader, &self.denied].into_iter().flatten();
@@ -138,7 +136,9 @@ impl Rules {
             if let Principal::Token(name) = entry
                 && !self.tokens.contains_key(name)
             {
-                return Err(format!("\"{entry}\" has no [token.{name}] with its sha256"));
+                return Err(format!(
+                    "\"{entry}\" is not defined; add a [token.{name}] table with a sha256 key"
+                ));
             }
         }
         Ok(())
@@ -232,14 +232,14 @@ fn principals(key: &str, value: &Spanned<DeValue<'_>>) -> Result<BTreeSet<Princi
         let at = entry.span().start;
         match entry.get_ref() {
             DeValue::String(text) => text.parse().map_err(|error: NoPrincipal| (at, error.to_string())),
-            _ => Err((at, format!("{key} is a list of texts, for example {key} = [\"user:ada\"]"))),
+            _ => Err((at, format!("{key} must be a list of strings, such as {key} = [\"user:ada\"]"))),
         }
     };
     entries.into_iter().map(read).collect()
 }
 
 fn tokens(at: usize, value: &Spanned<DeValue<'_>>) -> Result<BTreeMap<String, Token>, Slip> {
-    let shape = |at: usize| (at, "a token is a table [token.NAME] with its sha256".to_owned());
+    let shape = |at: usize| (at, "a token must be a [token.NAME] table with a sha256 key".to_owned());
     let DeValue::Table(named) = value.get_ref() else { return Err(shape(at)) };
     let mut tokens = BTreeMap::new();
     for (name, value) in named {
@@ -251,7 +251,7 @@ fn tokens(at: usize, value: &Spanned<DeValue<'_>>) -> Result<BTreeMap<String, To
             let text = match value.get_ref() {
                 DeValue::String(text) => text.to_string(),
                 DeValue::Datetime(date) => date.to_string(),
-                _ => return Err((at, format!("{:?} is a text in quotes", key.get_ref()))),
+                _ => return Err((at, format!("{:?} must be a quoted string", key.get_ref()))),
             };
             match key.get_ref().as_ref() {
                 "sha256" => sha256 = Some(text.to_ascii_lowercase()),
@@ -269,8 +269,8 @@ fn tokens(at: usize, value: &Spanned<DeValue<'_>>) -> Result<BTreeMap<String, To
 
 fn unknown_key(key: &str, known: &[&'static str]) -> String {
     let meant = text::nearest(&key.to_ascii_lowercase(), known.iter().copied());
-    let meant = meant.map(|meant| format!(": did you mean {meant}?")).unwrap_or_default();
-    format!("{key:?} is no key of this file{meant}")
+    let meant = meant.map(|meant| format!("; did you mean {meant}?")).unwrap_or_default();
+    format!("unknown key {key:?}{meant}")
 }
 
 #[cfg(test)]
@@ -361,26 +361,22 @@ expires = \"2027-03-01\"
             (
                 format!("{good}readers = [\"user:*\"]"),
                 Some(2),
-                "\"readers\" is no key of this file: did you mean reader?",
+                "unknown key \"readers\"; did you mean reader?",
             ),
             (format!("{good}reader = [“user:*”]"), Some(2), "typographic quote"),
-            (format!("{good}reader = user:ada"), Some(2), "text stands in quotes"),
-            (
-                format!("{good}reader = [\n \"user:ada\",\n \"bob\"]"),
-                Some(4),
-                "\"bob\" does not say what it names",
-            ),
-            (format!("{good}reader = 5"), Some(2), "reader is a list of texts"),
+            (format!("{good}reader = user:ada"), Some(2), "quote"),
+            (format!("{good}reader = [\n \"user:ada\",\n \"bob\"]"), Some(4), "invalid entry \"bob\""),
+            (format!("{good}reader = 5"), Some(2), "reader must be a list of strings"),
             (String::new(), None, "add operator = [\"user:root\"]"),
-            (format!("{good}denied = [\"user:*\"]"), None, "locks everybody out"),
-            (format!("{good}denied = [\"cert:node.taskd\"]"), None, "shuts out every node"),
-            (format!("{good}submitter = [\"user:nobody\"]"), None, "may only be a reader or denied"),
-            (format!("{good}reader = [\"token:ci\"]"), None, "has no [token.ci]"),
-            (format!("{good}[token.ci]\nsha256 = \"abc\""), Some(2), "not a hash of 64"),
+            (format!("{good}denied = [\"user:*\"]"), None, "lock out all users"),
+            (format!("{good}denied = [\"cert:node.taskd\"]"), None, "lock out all nodes"),
+            (format!("{good}submitter = [\"user:nobody\"]"), None, "cannot be an operator or submitter"),
+            (format!("{good}reader = [\"token:ci\"]"), None, "add a [token.ci] table"),
+            (format!("{good}[token.ci]\nsha256 = \"abc\""), Some(2), "expected 64 hexadecimal"),
             (
                 format!("{good}[token.ci]\nsha256 = \"{}\"\nexpires = \"1.3.2027\"", "0".repeat(64)),
                 Some(2),
-                "token \"ci\": expires = \"1.3.2027\" is no date",
+                "token \"ci\": invalid expires value \"1.3.2027\"",
             ),
         ] {
             let (at, message) = Rules::parse(&text).unwrap_err();

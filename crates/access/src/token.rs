@@ -22,10 +22,10 @@ pub(crate) struct Token {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadToken {
     /// No token of the rules has this secret.
-    #[error("this node does not know the token: compare [token.NAME] in access.file, which every node needs")]
+    #[error("unknown token; check that access.file on every node contains its [token.NAME] table")]
     Unknown,
     /// The token is too old.
-    #[error("the token {name} has expired ({expired}): make another with taskd token new {name}")]
+    #[error("token {name} has expired ({expired}); create a new one with taskd token new {name}")]
     Expired {
         /// The token's name.
         name: String,
@@ -41,11 +41,12 @@ impl Token {
     /// `sha256` is no hash, or `expires` no date.
     pub(crate) fn new(sha256: String, expires: Option<String>) -> Result<Self, String> {
         if sha256.len() != 64 || !sha256.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err("its sha256 is not a hash of 64 hexadecimal digits".to_owned());
+            return Err("invalid sha256: expected 64 hexadecimal digits".to_owned());
         }
         let end = |text: String| {
-            let end = end_of(text.trim())
-                .ok_or_else(|| format!("expires = {text:?} is no date: write it as 2027-03-01"))?;
+            let end = end_of(text.trim()).ok_or_else(|| {
+                format!("invalid expires value {text:?}: expected a date, such as 2027-03-01")
+            })?;
             Ok::<_, String>((end, text))
         };
         Ok(Self { sha256, expires: expires.map(end).transpose()? })

@@ -301,8 +301,8 @@ async fn errors_say_what_to_do() {
         (with("POST /v1/tasks"), long.as_str(), 413, "too large"),
         (with("POST /v1/nodes/N_1/drain"), "{}", 400, "is not a node id"),
         (with("POST /v1/cluster/pause"), r#"{"reasn":""}"#, 400, "did you mean `reason`?"),
-        (with("POST /v1/login"), r#"{"token":"bad"}"#, 401, "does not know the token"),
-        ("GET /v1/me\nauthorization: Bearer bad".to_owned(), "", 401, "does not know the token"),
+        (with("POST /v1/login"), r#"{"token":"bad"}"#, 401, "unknown token"),
+        ("GET /v1/me\nauthorization: Bearer bad".to_owned(), "", 401, "unknown token"),
         (with("POST /v1/cluster/pause\norigin: http://evil.example"), "{}", 403, "another web site"),
     ];
     for (head, body, status, expected) in rows {

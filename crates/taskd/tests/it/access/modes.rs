@@ -46,7 +46,7 @@ async fn rules_are_read_again_and_nodes_that_differ_are_named() {
     // A file that cannot be read changes nothing.
     std::fs::write(&rules, "operators = [\"user:root\"]").unwrap();
     cluster.nodes[0].signal(nix::sys::signal::Signal::SIGHUP);
-    cluster.nodes[0].logged("\"operators\" is no key of this file: did you mean operator?", 1, SOON).await;
+    cluster.nodes[0].logged("unknown key \"operators\"; did you mean operator?", 1, SOON).await;
     assert_eq!(taskd.run(NOBODY, &address, &["task", "submit", "--", "true"]).code, 77);
 }
 
