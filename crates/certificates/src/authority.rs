@@ -17,7 +17,6 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData as _, SanType,
 };
-use rustls_pki_types::PrivateKeyDer;
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 use time::{Duration, OffsetDateTime};
@@ -25,7 +24,7 @@ use time::{Duration, OffsetDateTime};
 use crate::bundle::Bundle;
 use crate::error::ReadError;
 use crate::facts::{Facts, read};
-use crate::key::{belongs_to, read_key};
+use crate::key::{belongs_to, paired, read_key};
 use crate::participant::Participant;
 use crate::pem::{self, CERTIFICATE, PRIVATE_KEY};
 use crate::secret::{self, read_credentials};
@@ -60,7 +59,7 @@ pub enum NoAuthority {
     #[error(transparent)]
     Unreadable(#[from] ReadError),
     /// The certificate that belongs to the key may not sign others.
-    #[error("its certificate may not sign others: it is of a node or a client")]
+    #[error("the certificate is not a CA certificate")]
     NotCa,
 }
 
@@ -68,14 +67,20 @@ pub enum NoAuthority {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum MakeError {
     /// The CA's own certificate has ended, so that nobody would accept what it signs.
-    #[error("the CA ended on {0}")]
+    #[error("the CA expired on {0}")]
     Ended(String),
     /// The key could not be drawn, or does not sign.
-    #[error("the certificate cannot be made")]
+    #[error("cannot create the certificate")]
     Signing(#[from] rcgen::Error),
     /// The new certificate cannot be read again.
-    #[error("the certificate that was made is damaged")]
+    #[error("cannot parse the newly created certificate")]
     Damaged,
+    /// The CA's name cannot be reproduced as the issuer, so peers would not find the CA.
+    #[error(
+        "cannot sign with this CA: its subject repeats an attribute, such as DC or OU; issue the certificate with \
+         the tool that created the CA"
+    )]
+    IssuerName,
 }
 
 impl Authority {
@@ -95,9 +100,9 @@ impl Authority {
     /// # Errors
     /// Fails if the file has no key, or no CA certificate that belongs to it.
     pub fn read(file: &[u8]) -> Result<Self, NoAuthority> {
-        let PrivateKeyDer::Pkcs8(key) = read_key(file)? else { return Err(ReadError::KeyKind.into()) };
+        let key = read_key(file)?;
         let (of_key, others): (Vec<_>, Vec<_>) =
-            read(file)?.into_iter().partition(|one| belongs_to(&PrivateKeyDer::Pkcs8(key.clone_key()), one));
+            read(file)?.into_iter().partition(|one| belongs_to(&key, one));
         let (own, cross): (Vec<_>, Vec<_>) = of_key.into_iter().partition(|one| one.is_self_signed);
         // A CA below another one has no certificate that it signed itself.
         let own = own.into_iter().next().or_else(|| cross.first().cloned()).ok_or(ReadError::Mismatch)?;
@@ -108,6 +113,7 @@ impl Authority {
             let own = others.iter().find(|ca| ca.is_self_signed && cross.is_signed_by(ca))?.clone();
             Some(Former { own, cross })
         });
+        let key = paired(&key, &own).ok_or(ReadError::Mismatch)?;
         let key = KeyPair::try_from(&key).map_err(|_| ReadError::KeyKind)?;
         Ok(Self { key, own, former, credentials: read_credentials(file) })
     }
@@ -116,7 +122,7 @@ impl Authority {
     pub fn to_pem(&self) -> String {
         let Facts { subject, not_after_ms, .. } = &self.own;
         let mut file = format!(
-            "# {subject}, until {}. Whoever has this file can make himself a node: nobody needs it but `taskd cert`.\n{}",
+            "# {subject}, expires {}. Keep this file secret: it can issue node certificates. Only `taskd cert` reads it.\n{}",
             day(*not_after_ms),
             pem::encode(PRIVATE_KEY, self.key.serialized_der())
         );
@@ -196,10 +202,13 @@ impl Authority {
         };
         let certificate = wanted.signed_by(&key, &self.issuer()?)?;
         let facts = facts(&certificate)?;
+        if !facts.is_signed_by(&self.own) {
+            return Err(MakeError::IssuerName);
+        }
         let until = day(facts.not_after_ms);
         let mut bundle = format!(
-            "# taskd: {to}, until {until}. Whoever has this file is {to}: let only its owner read it.\n{}\
-             # Certificate of {to}, until {until}, signed by {}\n{}",
+            "# taskd bundle for {to}, expires {until}. Contains a private key: make it readable by its owner only.\n{}\
+             # Certificate for {to}, expires {until}, signed by {}\n{}",
             pem::encode(PRIVATE_KEY, key.serialized_der()),
             self.own.subject,
             pem::encode(CERTIFICATE, certificate.der()),
@@ -231,15 +240,15 @@ impl Authority {
     fn append_certificates(&self, file: &mut String) {
         let mut add = |comment: String, one: &Facts| {
             let pem = one.to_pem();
-            file.push_str(&format!("# {comment}, until {}\n{pem}", day(one.not_after_ms)));
+            file.push_str(&format!("# {comment}, expires {}\n{pem}", day(one.not_after_ms)));
         };
         let own = &self.own.subject;
         if let Some(Former { own: former, cross }) = &self.former {
-            add(format!("{own}, for those that trust only {}", former.subject), cross);
+            add(format!("{own}, cross-signed for peers that trust only {}", former.subject), cross);
         }
         add(format!("Trusted: {own}"), &self.own);
         if let Some(Former { own: former, .. }) = &self.former {
-            add(format!("Trusted until it is retired: {}", former.subject), former);
+            add(format!("Trusted until retired: {}", former.subject), former);
         }
     }
 
@@ -297,4 +306,10 @@ fn moment(ms: u64) -> OffsetDateTime {
 /// Formats `ms` since 1970 as a day: `2027-03-01`.
 pub fn day(ms: u64) -> String {
     moment(ms).date().to_string()
+}
+
+/// Formats `ms` since 1970 as a time: `2027-03-01 08:00:00 UTC`.
+pub fn timestamp(ms: u64) -> String {
+    let (hour, minute, second) = moment(ms).to_hms();
+    format!("{} {hour:02}:{minute:02}:{second:02} UTC", day(ms))
 }

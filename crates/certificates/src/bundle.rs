@@ -1,10 +1,13 @@
 //! Bundles: key and certificates of one participant, sorted from one file or from three.
 
+use std::collections::HashSet;
+
 use rustls_pki_types::PrivateKeyDer;
 
+use crate::chain::Chain;
 use crate::error::ReadError;
 use crate::facts::{Facts, read};
-use crate::key::{belongs_to, read_key};
+use crate::key::{paired, read_key};
 
 /// Key and certificates of one node or client.
 #[derive(Debug)]
@@ -31,7 +34,11 @@ impl Bundle {
     /// # Errors
     /// Fails if none of the certificates belongs to the key.
     pub fn of(key: PrivateKeyDer<'static>, mut certificates: Vec<Facts>) -> Result<Self, ReadError> {
-        let own = certificates.iter().position(|one| belongs_to(&key, one)).ok_or(ReadError::Mismatch)?;
+        // Vault lists the issuing CA twice.
+        let mut seen = HashSet::new();
+        certificates.retain(|one| seen.insert(one.fingerprint.clone()));
+        let found = certificates.iter().enumerate().find_map(|(at, one)| Some((at, paired(&key, one)?)));
+        let (own, key) = found.ok_or(ReadError::Mismatch)?;
         let own = certificates.remove(own);
         let (trusted, between): (Vec<_>, Vec<_>) =
             certificates.into_iter().partition(|one| one.is_self_signed);
@@ -41,5 +48,11 @@ impl Bundle {
     /// Returns the certificate that belongs to the key.
     pub fn own(&self) -> Option<&Facts> {
         self.chain.first()
+    }
+
+    /// Returns the path from the key's certificate to one of the CAs in `trusted`.
+    pub fn path_to<'a>(&'a self, trusted: &'a [Facts]) -> Option<Chain<'a>> {
+        let (own, intermediates) = self.chain.split_first()?;
+        Some(Chain::find(own, intermediates, trusted))
     }
 }

@@ -12,6 +12,8 @@
 //! | `facts` | [`read`]: what the certificates of a file say |
 //! | `key` | [`read_key`], and whether a key belongs to a certificate |
 //! | `bundle` | [`Bundle`]: everything that one participant presents and trusts |
+//! | `chain` | [`Chain`]: the path from a certificate to a trusted CA, and its expiry |
+//! | `pkcs8` | converts the key encodings of other tools |
 //! | `authority` | [`Authority`]: the cluster's own CA, and its renewal without an outage |
 //! | `participant` | [`Participant`]: nodes and clients, and the names in their certificates |
 //! | `error` | [`ReadError`]: names the cause and the remedy |
@@ -23,15 +25,18 @@
 
 mod authority;
 mod bundle;
+mod chain;
 mod error;
 mod facts;
 mod key;
 mod participant;
 mod pem;
+mod pkcs8;
 mod secret;
 
-pub use authority::{Authority, Issued, MakeError, NoAuthority, day};
+pub use authority::{Authority, Issued, MakeError, NoAuthority, day, timestamp};
 pub use bundle::Bundle;
+pub use chain::Chain;
 pub use error::{BinaryForm, ReadError};
 pub use facts::{Facts, Usages, read};
 pub use key::{belongs_to, read_key};

@@ -68,12 +68,12 @@ pub struct ClientName(String);
 pub enum NoClientName {
     /// The text is no DNS name.
     #[error(
-        "{0:?} cannot stand in a certificate: use up to {NAME_BYTES_MAX} letters, digits, '-' and '.', with a letter in the last \
-         part, for example ada or ops.example.org"
+        "invalid certificate name {0:?}: expected up to {NAME_BYTES_MAX} letters, digits, '-' and '.', with a letter in \
+         the last label, such as ada or ops.example.org"
     )]
     NotDns(String),
     /// The name would let the client pose as a node.
-    #[error("{0:?} is the name of nodes: `taskd cert node` makes certificates for these")]
+    #[error("the name {0:?} is reserved for nodes; use `taskd cert node` to create a node certificate")]
     OfNodes(String),
 }
 

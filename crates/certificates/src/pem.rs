@@ -140,7 +140,8 @@ fn line_of(text: &str, at: usize) -> usize {
 fn binary_form(file: &[u8]) -> Option<BinaryForm> {
     /// The object identifier of signed data, 1.2.840.113549.1.7.2.
     const SIGNED_DATA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02";
-    if file.starts_with(b"\xfe\xed\xfe\xed") {
+    // JKS and JCEKS.
+    if file.starts_with(b"\xfe\xed\xfe\xed") || file.starts_with(b"\xce\xce\xce\xce") {
         return Some(BinaryForm::Jks);
     }
     // Everything else is one sequence, and its first element tells which.

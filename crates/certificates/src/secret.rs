@@ -17,7 +17,7 @@ pub(crate) fn draw() -> Option<String> {
 /// Returns the block with the credentials.
 pub(crate) fn block(credentials: &str) -> String {
     format!(
-        "# What lets nodes into ZooKeeper, the same for all: coordination.auth_file\n{}",
+        "# ZooKeeper credentials, shared by all nodes (see coordination.auth_file)\n{}",
         pem::encode(LABEL, credentials.as_bytes())
     )
 }

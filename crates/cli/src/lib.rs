@@ -7,6 +7,7 @@ mod audit;
 mod batch;
 mod bulk;
 mod cert;
+mod certificate_dates;
 mod cluster;
 mod config;
 mod coordination;

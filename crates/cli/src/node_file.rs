@@ -60,8 +60,9 @@ pub(super) fn check(output: Output, path: &Path) -> Result<Exit, Failure> {
         }
     }
     let file = path.display();
-    config::load(Some(path), &flags)
+    let loaded = config::load(Some(path), &flags)
         .map_err(|error| Failure::new(Exit::Usage, format!("{file} is a node's own file: {error}")))?;
+    super::certificate_dates::check(&loaded)?;
     output.either(
         || serde_json::json!({ "node_file": true, "warnings": missing }),
         || format!("{file}: fine: a node's own file"),

@@ -110,7 +110,7 @@ impl Encryption {
             insecure: config.node.insecure,
         };
         let (credentials, site) = settings.read();
-        let (credentials, site) = (credentials?, site?);
+        let (credentials, site) = (self.unless_worse(credentials?)?, site?);
         let dialing = match settings.step {
             None | Some(TlsPeers::Accept) => Dialing::Plain,
             Some(TlsPeers::Dial) => Dialing::Preferred,
@@ -125,9 +125,21 @@ impl Encryption {
             *present = settings;
             is_other
         });
+        if let Some(Err(why)) = self.tls.credentials().map(|credentials| credentials.check_dates()) {
+            tracing::error!("peers will reject connections with this node: tls.cert: {why}");
+        }
         self.network.set(dialing);
         self.publish();
         Ok(())
+    }
+
+    /// Rejects a certificate that has expired or is not yet valid, if the one in use is valid.
+    fn unless_worse(&self, new: Option<Credentials>) -> Result<Option<Credentials>, Problem> {
+        let is_valid = || self.tls.credentials().is_some_and(|present| present.check_dates().is_ok());
+        match new.as_ref().map(Credentials::check_dates) {
+            Some(Err(why)) if is_valid() => Err(Problem::at("tls.cert", why)),
+            _ => Ok(new),
+        }
     }
 
     /// Passes the present TLS state to the quorum, which treats each call as a reload.
@@ -161,7 +173,7 @@ impl Encryption {
         self.settings.send_if_modified(|present| {
             // A reload may have come while the files were read.
             if present == settings {
-                match credentials {
+                match credentials.and_then(|credentials| self.unless_worse(credentials)) {
                     Ok(credentials) => is_new |= self.tls.set(credentials),
                     Err(problem) => problems.push(problem),
                 }
@@ -385,6 +397,34 @@ mod tests {
         }
         assert!(is_far(from("10.0.0.2:4000"), |_| Ok(Opener::Elsewhere)));
         assert!(!is_far(from("10.0.0.1:4000"), |_| Ok(Opener::User(0))));
+    }
+
+    #[tokio::test]
+    async fn an_expired_certificate_allows_a_start_but_never_replaces_a_valid_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let now_ms = u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+        let (ca, path) = (certificates::Authority::new(now_ms).unwrap(), dir.path().join("node.pem"));
+        let issue = |at_ms| {
+            let n1 = certificates::Participant::Node("n1".parse().unwrap());
+            std::fs::write(&path, ca.issue(&n1, 1, at_ms).unwrap().bundle).unwrap();
+        };
+        let (past, future) = (now_ms - 2 * 86_400_000, now_ms + 86_400_000);
+        let mut config = Config::new("n1".parse().unwrap(), "zk:2181");
+        config.tls.cert = Some(path.clone());
+        issue(past);
+        let encryption = Encryption::new(client::net::Tcp::shared(), &config).unwrap();
+        encryption.apply(&config).unwrap();
+        issue(now_ms);
+        encryption.apply(&config).unwrap();
+        let (valid, settings) = (encryption.expires_ms(), encryption.settings.borrow().clone());
+        assert!(valid > Some(now_ms));
+        for (at_ms, expected) in [(past, "expired at"), (future, "not valid before")] {
+            issue(at_ms);
+            let problem = encryption.apply(&config).unwrap_err();
+            assert!(problem.message.contains(expected), "{problem}");
+            assert_eq!(encryption.take_up(&settings, settings.read()), (false, vec![problem]));
+            assert_eq!(encryption.expires_ms(), valid);
+        }
     }
 
     #[tokio::test]

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::ensemble::ServerOrNode;
-use certificates::{Facts, NODE_NAME};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use certificates::{Bundle, Facts, NODE_NAME};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -14,6 +14,9 @@ use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig, RootCertStore, ServerConfig};
+
+use crate::alert::reason;
+use crate::ensemble::ServerOrNode;
 
 /// Own key and certificate, and the CAs whose certificates are accepted.
 pub struct Credentials {
@@ -69,18 +72,30 @@ pub(crate) enum Part {
 /// Reason why key, certificate and CA give no credentials.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unusable {
-    #[error(
-        "the CA beside it has not signed the certificate: put the CA there that has, or have a new one made"
-    )]
-    OtherCa,
-    #[error(
-        "it may not be used at this end of a connection: have one made with the usage clientAuth, and for a node with serverAuth too"
-    )]
-    Usage,
-    #[error("it cannot be used: {0}")]
-    Part(#[from] rustls::Error),
-    #[error("{0:?} is no name that a certificate could have")]
+    #[error("{}{}", reason(.0), hint(.0))]
+    Rejected(#[from] rustls::Error),
+    #[error("invalid node certificate name {0:?}: expected a DNS name")]
     Name(String),
+}
+
+/// Returns a hint that applies to the local files, but not to the certificate of a peer.
+fn hint(error: &rustls::Error) -> &'static str {
+    match error {
+        rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        ) => "; add the issuing CA and any intermediate certificates, or create a new certificate",
+        _ => "",
+    }
+}
+
+/// Returns true if verification failed only because of the time at which it was done.
+fn is_temporal(error: &rustls::Error) -> bool {
+    matches!(
+        error,
+        rustls::Error::InvalidCertificate(
+            CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. }
+        )
+    )
 }
 
 impl Certificate {
@@ -114,20 +129,20 @@ impl Certificate {
         self.names.iter().find(is_denied).map(String::as_str)
     }
 
-    /// Returns the time at which the certificate expires, in milliseconds since 1970.
+    /// Returns the time at which the certificate expires, in milliseconds since 1970. For [`Credentials::own`], this is the
+    /// expiry of the whole chain.
     pub fn expires_ms(&self) -> u64 {
         self.expires_ms
     }
 }
 
 impl Credentials {
-    /// Creates credentials from a private key, its certificate with those between it and the CA, and the accepted CAs.
-    pub(crate) fn new(
-        key: PrivateKeyDer<'static>,
-        chain: Vec<Facts>,
-        trusted: &[Facts],
-        name: &str,
-    ) -> Result<Self, Unusable> {
+    /// Creates credentials from the key and chain of `bundle`, and the accepted CAs.
+    pub(crate) fn new(bundle: Bundle, trusted: &[Facts], name: &str) -> Result<Self, Unusable> {
+        let expires_ms = bundle.path_to(trusted).map_or(0, |path| path.expires_ms());
+        let Bundle { key, chain, .. } = bundle;
+        let start = |one: &Facts| UnixTime::since_unix_epoch(Duration::from_millis(one.not_before_ms));
+        let starts: Vec<_> = chain.iter().map(start).collect();
         let provider = provider();
         let name = ServerName::try_from(name.to_owned()).map_err(|_| Unusable::Name(name.to_owned()))?;
         let mut roots = RootCertStore::empty();
@@ -161,7 +176,7 @@ impl Credentials {
             .with_client_auth_cert(chain.clone(), key)?;
 
         let source = chain.iter().chain(trusted.iter().map(|ca| &ca.der)).cloned().collect();
-        let own = Certificate::new(chain);
+        let own = Certificate { expires_ms, ..Certificate::new(chain) };
         let credentials = Self {
             server: Arc::new(server),
             client: Arc::new(client),
@@ -172,25 +187,29 @@ impl Credentials {
             own,
             source,
         };
-        let parts = if credentials.is_node() { &[Part::Caller, Part::Node][..] } else { &[Part::Caller] };
-        for part in parts {
-            let Err(rustls::Error::InvalidCertificate(wrong)) =
-                credentials.accepts(&credentials.own, *part, UnixTime::now())
-            else {
-                continue;
-            };
-            match wrong {
-                CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                    return Err(Unusable::OtherCa);
-                }
-                CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-                    return Err(Unusable::Usage);
-                }
-                // Whether it has expired is a question of today, and not of the file.
-                _ => {}
-            }
-        }
+        // The verifier checks dates first, so an expired chain is verified at a time at which it was valid.
+        let mut times = std::iter::once(UnixTime::now()).chain(starts);
+        let verdict = times.find_map(|at| match credentials.verify_own(at) {
+            Err(error) if is_temporal(&error) => None,
+            verdict => Some(verdict),
+        });
+        verdict.unwrap_or_else(|| credentials.verify_own(UnixTime::now()))?;
         Ok(credentials)
+    }
+
+    /// Verifies the own certificate with the verifiers that peers use: as a client and, for a node, as a server.
+    fn verify_own(&self, at: UnixTime) -> Result<(), rustls::Error> {
+        self.accepts(&self.own, Part::Caller, at)?;
+        if self.is_node() { self.accepts(&self.own, Part::Node, at) } else { Ok(()) }
+    }
+
+    /// Checks that peers accept the own certificate now. Loading has checked everything but the dates, so that a node can start
+    /// with an expired certificate or a wrong clock, and recover without a restart.
+    ///
+    /// # Errors
+    /// A certificate of the chain has expired or is not yet valid.
+    pub fn check_dates(&self) -> Result<(), String> {
+        self.verify_own(UnixTime::now()).map_err(|error| reason(&error))
     }
 
     /// Returns the own certificate.

@@ -43,19 +43,19 @@ impl Files {
     /// # Errors
     /// A file cannot be read, lacks a part, or the parts do not belong together.
     pub fn load(&self, name: &str) -> Result<Credentials, FilesError> {
-        let Bundle { key, chain, trusted } = own(&self.cert, self.key.as_deref())?;
+        let bundle = own(&self.cert, self.key.as_deref())?;
         let (ca_path, mut trusted) = match &self.ca {
             Some(path) => (path, read(&content(path)?).map_err(|error| unusable(path, &error))?),
-            None => (&self.cert, trusted),
+            None => (&self.cert, bundle.trusted.clone()),
         };
         // Whose certificate were trusted like a CA's could make others. CAs of old do not say that they are some.
         trusted.retain(|one| one.is_ca || one.is_self_signed);
         if trusted.is_empty() {
-            let what =
-                "it has a certificate and no CA: add the CA's certificate to it, or name the CA's own file";
+            let what = "no trusted CA certificate found; append the root CA certificate to this file, or specify a CA file \
+                 (tls.ca or TASKD_CA)";
             return Err(FilesError::new(ca_path, what));
         }
-        Credentials::new(key, chain, &trusted, name)
+        Credentials::new(bundle, &trusted, name)
             .map_err(|error| FilesError::new(&self.cert, error.to_string()))
     }
 }
@@ -91,11 +91,11 @@ fn content(path: &Path) -> Result<Vec<u8>, FilesError> {
     };
     match read(path) {
         Ok(bytes) if bytes.len() > BYTES_MAX => {
-            Err(FilesError::new(path, format!("it has more than {BYTES_MAX} bytes: is it another file?")))
+            Err(FilesError::new(path, format!("the file exceeds the limit of {BYTES_MAX} bytes")))
         }
         Ok(bytes) => Ok(bytes),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            let what = "this user may not read it: give it to the user as whom this program runs, with chown";
+            let what = "permission denied; use chown to give the file to the user that runs taskd";
             Err(FilesError::new(path, what))
         }
         Err(error) => Err(FilesError::new(path, error.to_string())),

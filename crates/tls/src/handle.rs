@@ -8,9 +8,9 @@ use rustls_pki_types::{ServerName, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector, rustls};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::alert::not_accepted;
+use crate::alert::{not_accepted, reason};
 use crate::credentials::{Part, shown, spellings};
 use crate::{Certificate, Credentials, Session};
 
@@ -40,11 +40,12 @@ impl Accepted {
             return refused(format!("the certificate of {name} is denied"));
         }
         match &self.credentials {
-            None => refused("this process has no certificates any more".to_owned()),
+            None => refused("TLS is no longer configured".to_owned()),
             Some(credentials) => credentials.accepts(other, part, since).or_else(|error| {
                 refused(format!(
-                    "the certificate of {} is not accepted any more: {error}",
-                    other.names().join(", ")
+                    "the certificate of {} is no longer accepted: {}",
+                    other.names().join(", "),
+                    reason(&error)
                 ))
             }),
         }
@@ -155,8 +156,5 @@ pub fn denied_names(tls: &Tls) -> BTreeSet<String> {
 }
 
 fn none() -> io::Error {
-    io::Error::new(
-        io::ErrorKind::Unsupported,
-        rustls::Error::General("this process has no certificate".to_owned()),
-    )
+    io::Error::new(io::ErrorKind::Unsupported, "no certificate is configured")
 }

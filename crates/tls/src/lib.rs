@@ -16,7 +16,7 @@
 //! | `site` | [`Site`]: encryption for browsers, which have no certificate |
 //! | `session` | [`Session`]: an encrypted connection that ends when its other end is not accepted any more |
 //! | `ensemble` | whom ZooKeeper's servers may prove to be |
-//! | `alert` | what the other end objected to, in words |
+//! | `alert` | messages for TLS errors |
 
 mod alert;
 mod credentials;
@@ -28,7 +28,7 @@ mod site;
 #[cfg(test)]
 mod tests;
 
-pub use alert::objection;
+pub use alert::{describe, objection};
 pub use certificates::NODE_NAME;
 pub use credentials::{Certificate, Credentials};
 pub use files::{Files, FilesError};

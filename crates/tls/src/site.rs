@@ -6,12 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use certificates::{Bundle, Facts};
+use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::server::TlsStream;
 
+use crate::alert::reason;
 use crate::credentials::provider;
 use crate::files::{FilesError, own};
 
@@ -20,6 +22,9 @@ use crate::files::{FilesError, own};
 pub struct Site {
     acceptor: TlsAcceptor,
     own: Facts,
+    /// The certificates that are sent to clients.
+    chain: Vec<CertificateDer<'static>>,
+    expires_ms: u64,
 }
 
 impl fmt::Debug for Site {
@@ -31,7 +36,7 @@ impl fmt::Debug for Site {
 /// Equal if the certificates are.
 impl PartialEq for Site {
     fn eq(&self, other: &Self) -> bool {
-        self.own == other.own
+        self.chain == other.chain && self.expires_ms == other.expires_ms
     }
 }
 
@@ -41,18 +46,20 @@ impl Site {
     /// # Errors
     /// A file cannot be read, lacks a part, or the parts do not belong together.
     pub fn load(cert: &Path, key: Option<&Path>) -> Result<Self, FilesError> {
-        let Bundle { key, chain, .. } = own(cert, key)?;
-        let unusable = |error| FilesError::new(cert, format!("it cannot be used: {error}"));
-        let own = chain.first().cloned().ok_or_else(|| FilesError::new(cert, "it has no certificate"))?;
-        let chain = chain.into_iter().map(|certificate| certificate.der).collect();
+        let bundle = own(cert, key)?;
+        let expires_ms = bundle.path_to(&bundle.trusted).map_or(0, |path| path.expires_ms());
+        let Bundle { key, chain, .. } = bundle;
+        let unusable = |error| FilesError::new(cert, reason(&error));
+        let own = chain.first().cloned().ok_or_else(|| FilesError::new(cert, "no certificate found"))?;
+        let chain: Vec<_> = chain.into_iter().map(|certificate| certificate.der).collect();
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13, &TLS12])
             .map_err(unusable)?
             .with_no_client_auth()
-            .with_single_cert(chain, key)
+            .with_single_cert(chain.clone(), key)
             .map_err(unusable)?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), own })
+        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), own, chain, expires_ms })
     }
 
     /// Returns the certificate's DNS names, in lower case.
@@ -60,9 +67,9 @@ impl Site {
         &self.own.names
     }
 
-    /// Returns the time at which the certificate expires, in milliseconds since 1970.
+    /// Returns the time at which the certificate chain expires, in milliseconds since 1970.
     pub fn expires_ms(&self) -> u64 {
-        self.own.not_after_ms
+        self.expires_ms
     }
 
     /// Encrypts a connection that a client has opened. Has no timeout of its own.

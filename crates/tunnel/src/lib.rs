@@ -43,7 +43,7 @@ const WARN_EVERY: Duration = Duration::from_secs(10);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Encrypted ways to the servers of an ensemble. Dropping it closes them.
+/// Local ports that forward connections to the servers of a ZooKeeper ensemble over TLS. Dropping the tunnel closes them.
 #[derive(Debug)]
 pub struct Tunnel {
     /// Each server with the address at which this process can reach it.
@@ -53,10 +53,10 @@ pub struct Tunnel {
 }
 
 impl Tunnel {
-    /// Opens the ways that a configuration asks for, for a program that is no node. `None` if it asks for none.
+    /// Opens a tunnel for a program that does not run a node. Returns `None` unless `coordination.tls` is set.
     ///
     /// # Errors
-    /// The certificate cannot be used, or the system has no thread or no port left.
+    /// Fails if the certificate is invalid, or if a thread or a port cannot be allocated.
     pub async fn of(config: &Config) -> Result<Option<Self>, Problem> {
         let credentials = node_config::tls_credentials(&config.tls, &config.node.id)?;
         open(config, credentials.map(Tls::new).unwrap_or_default()).await
@@ -81,7 +81,7 @@ impl Tunnel {
         Ok(Self { ways, ending, thread: Some(thread) })
     }
 
-    /// Returns the addresses for the ZooKeeper client, `HOST:PORT,HOST:PORT`.
+    /// Returns the local addresses for the ZooKeeper client, as `HOST:PORT,HOST:PORT`.
     pub fn hosts(&self) -> String {
         self.ways.iter().map(|(_, near)| near.to_string()).collect::<Vec<_>>().join(",")
     }
@@ -109,7 +109,7 @@ pub async fn open(config: &Config, tls: Tls) -> Result<Option<Tunnel>, Problem> 
     let hosts: Hosts =
         config.coordination.servers().parse().map_err(|error: InvalidHosts| failed(error.to_string()))?;
     let opened = Tunnel::open(&hosts, tls).await;
-    opened.map(Some).map_err(|error| failed(format!("no way to ZooKeeper can be opened: {error}")))
+    opened.map(Some).map_err(|error| failed(format!("cannot open the TLS tunnel to ZooKeeper: {error}")))
 }
 
 /// Returns each address of [`Tunnel::hosts`] with the server that is reached there.
@@ -155,8 +155,8 @@ async fn accept(server: Server, mut port: Box<dyn Acceptor>, tls: Tls) {
             if let Ok(Err(error)) = ended
                 && let Some(suppressed) = log_limiter.due(Instant::now())
             {
-                let why = tls::objection(&error).unwrap_or_else(|| error.to_string());
-                tracing::warn!(target: LOG_TARGET, %server, suppressed, "an encrypted connection to ZooKeeper has failed: {why}");
+                let why = tls::describe(&error);
+                tracing::warn!(target: LOG_TARGET, %server, suppressed, "TLS connection to ZooKeeper failed: {why}");
             }
         }
         let Ok((stream, _, origin)) = port.accept_with_origin().await else {

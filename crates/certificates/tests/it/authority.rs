@@ -126,3 +126,29 @@ fn openssl_accepts_and_names_everything() {
     }
     assert_eq!(printed.matches(".pem: OK").count(), 6, "{printed}");
 }
+
+/// Creates a CA with OpenSSL. `key` is a command that prints its key.
+fn foreign(key: &str, subject: &str) -> Authority {
+    let dir = tempfile::tempdir().unwrap();
+    let file = sh(dir.path(), &format!("{key} | tee key; openssl req -x509 -key key -subj {subject}"));
+    Authority::read(file.as_bytes()).unwrap()
+}
+
+#[test]
+fn a_ca_from_another_tool_signs_whatever_the_encoding_of_its_key() {
+    for key in [
+        "openssl ecparam -name prime256v1 -genkey",
+        "openssl ecparam -name secp384r1 -genkey | openssl ec -no_public | openssl pkcs8 -topk8 -nocrypt",
+        "openssl genrsa -traditional 2048",
+    ] {
+        let n1 = node(&stored(&foreign(key, "/O=Example/CN=CA")), "n1");
+        assert_eq!(connect(&n1, &n1), Ok(()), "{key}");
+    }
+}
+
+#[test]
+fn a_ca_whose_name_cannot_be_reproduced_issues_nothing() {
+    let ca = foreign("openssl ecparam -name prime256v1 -genkey", "/DC=org/DC=example/CN=CA");
+    let issued = ca.issue(&Participant::Node("n1".parse().unwrap()), 365, now());
+    assert_eq!(issued.unwrap_err(), MakeError::IssuerName);
+}

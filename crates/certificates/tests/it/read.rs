@@ -84,6 +84,28 @@ fn a_key_that_tls_cannot_use_is_rejected() {
 }
 
 #[test]
+fn an_unsupported_key_encoding_is_rejected_with_a_working_conversion() {
+    let dir = pki(P256);
+    let certificate = read(&file(&dir, "n1.pem")).unwrap().remove(0);
+    for option in ["-param_enc explicit", "-conv_form compressed"] {
+        sh(dir.path(), &format!("openssl ec {option} -in n1.key -out FILE"));
+        let error = read_key(&file(&dir, "FILE")).unwrap_err();
+        assert_eq!(error, ReadError::KeyEncoding, "{option}");
+        sh(dir.path(), error.to_string().split_once("with: ").unwrap().1);
+        assert!(belongs_to(&read_key(&file(&dir, "KEY.pem")).unwrap(), &certificate), "{option}");
+    }
+}
+
+#[test]
+fn a_key_without_its_public_half_matches_only_its_own_certificate() {
+    let dir = pki(P256);
+    let key = sh(dir.path(), "openssl ec -no_public -in n1.key | openssl pkcs8 -topk8 -nocrypt");
+    let key = read_key(key.as_bytes()).unwrap();
+    let matches = ["n1.pem", "ca.pem"].map(|name| belongs_to(&key, &read(&file(&dir, name)).unwrap()[0]));
+    assert_eq!(matches, [true, false]);
+}
+
+#[test]
 fn a_bundle_is_sorted_whatever_its_order() {
     let dir = pki(P256);
     for order in ["ca.pem n1.pem n1.key", "n1.key n1.pem ca.pem", "n1.pem ca.pem n1.key"] {
@@ -150,7 +172,7 @@ fn other_files_are_refused_with_their_kind_and_the_way_to_convert_them() {
     // The commands that the texts name do what they say.
     for name in ["n1.der", "n1.p12", "n1.p7b", "n1.p7"] {
         let said = error_of(&dir, name).to_string();
-        let (_, command) = said.split_once("convert it: ").unwrap();
+        let (_, command) = said.split_once("convert it with: ").unwrap();
         let command = command.replace("<FILE", &format!("<{name}")).replace("pkcs12", "pkcs12 -passin pass:");
         sh(dir.path(), &command);
         let made = dir.path().join(command.split_once(">").unwrap().1);

@@ -148,7 +148,7 @@ impl Hall {
                 let encrypted = match encrypted {
                     Ok(Ok(encrypted)) => encrypted,
                     Ok(Err(error)) => {
-                        let why = tls::objection(&error).unwrap_or_else(|| error.to_string());
+                        let why = tls::describe(&error);
                         return Err(Rejection::Refused(format!("its encryption failed: {why}")));
                     }
                     Err(_) => {

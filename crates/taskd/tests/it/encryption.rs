@@ -79,7 +79,9 @@ async fn a_living_cluster_comes_to_encryption_in_steps() {
     // n3 has the certificate of another CA, and the cluster goes on.
     status(asked, "n3 is named", |status| {
         let summary = status["summary"].as_str().unwrap();
-        status["health"] == "degraded" && summary.contains("n3") && summary.contains("of another CA")
+        status["health"] == "degraded"
+            && summary.contains("n3")
+            && summary.contains("not signed by a trusted CA")
     })
     .await;
     bundle(bundles.path(), &ca, "n3");
@@ -271,6 +273,12 @@ async fn a_node_does_not_start_with_a_certificate_that_is_not_its_own() {
     std::fs::write(&ada, issued.bundle).unwrap();
     tried("n1", &ada).await.refused(78, &["not the certificate of a node", "taskd cert node"]);
     tried("n1", &dir.path().join("none.pem")).await.refused(78, &["none.pem", "No such file"]);
+
+    // An expired certificate fails the check, but does not prevent a start.
+    let expired = ca.issue(&Participant::Node("n1".parse().unwrap()), 1, now_ms() - 2 * 86_400_000).unwrap();
+    std::fs::write(&n1, expired.bundle).unwrap();
+    assert_eq!(tried("n1", &n1).await.code, 0);
+    run(&["config", "check", path.to_str().unwrap()]).await.refused(2, &["tls.cert", "expired at"]);
 }
 
 #[tokio::test]
@@ -305,7 +313,7 @@ async fn zookeeper_is_reached_by_tls_with_the_same_file() {
 
     cluster.node_mut("n2").spawn();
     until("the certificate of another CA is named", SOON, async || {
-        cluster.node("n2").log().contains("it is of another CA").then_some(())
+        cluster.node("n2").log().contains("not signed by a trusted CA").then_some(())
     })
     .await;
     drop(server);

@@ -106,7 +106,7 @@ fn a_certificate_that_others_refuse_or_soon_will_is_found() {
         mixed.concat()
     };
     let rows = [
-        (with_part(0), "the private key belongs to none of the certificates"),
+        (with_part(0), "the private key does not match"),
         (with_part(2), "CA"),
         (of(&ca, &node("n2"), 0), "this node is n1"),
         (of(&ca, &Participant::Client("ada".parse().unwrap()), 0), "node.taskd"),

@@ -12,6 +12,8 @@ use tokio::time::timeout;
 
 use super::*;
 
+mod foreign;
+
 type Ca = CertifiedIssuer<'static, KeyPair>;
 
 const SOON: Duration = Duration::from_secs(10);
@@ -75,7 +77,7 @@ async fn both_ends_know_the_names_of_the_other() {
 
     let (caller, _) = meet(&node, &ada).await;
     let says = objection(&caller.unwrap_err()).unwrap();
-    assert!(says.contains("no node's"), "{says}");
+    assert!(says.contains("not a node certificate"), "{says}");
 }
 
 #[tokio::test]
@@ -85,14 +87,17 @@ async fn certificates_of_another_ca_are_refused_at_both_ends() {
     let node = Tls::new(load(bundle(dir.path(), &[NODE_NAME], &[&ours])));
     let stranger = Tls::new(load(bundle(dir.path(), &["x", NODE_NAME], &[&theirs])));
     let (caller, _) = meet(&stranger, &node).await;
-    assert!(objection(&caller.unwrap_err()).unwrap().contains("another CA"));
+    assert!(objection(&caller.unwrap_err()).unwrap().contains("not signed by a trusted CA"));
 
     // Who accepts both CAs, and has a certificate of the wrong one, learns it when reading.
     let half = Tls::new(load(bundle(dir.path(), &["half"], &[&theirs, &ours])));
     let (caller, accepted) = meet(&half, &node).await;
     let mut byte = [0];
     let refused = timeout(SOON, caller.unwrap().read(&mut byte)).await.unwrap().unwrap_err();
-    assert_eq!(objection(&refused).unwrap(), "it does not accept this certificate: it is of another CA");
+    assert_eq!(
+        objection(&refused).unwrap(),
+        "rejected by the peer: the certificate is not signed by a trusted CA"
+    );
     assert!(accepted.is_err());
 }
 
@@ -128,7 +133,7 @@ async fn open_connections_end_when_a_name_is_denied_or_a_ca_is_gone() {
     let waiting = async { timeout(SOON, far.read_u8()).await.unwrap().unwrap_err() };
     let replaced = async { node.set(Some(load(bundle(dir.path(), &[NODE_NAME, "n1"], &[&new])))) };
     let (gone, _) = tokio::join!(waiting, replaced);
-    assert!(gone.to_string().contains("n2 is not accepted any more"), "{gone}");
+    assert!(gone.to_string().contains("n2 is no longer accepted"), "{gone}");
 }
 
 #[test]
@@ -165,11 +170,11 @@ fn files_that_give_no_certificate_say_why() {
         assert!(tried(same.as_bytes()).is_ok());
     }
     for (text, says) in [
-        (join(&[&good_parts[0], &good_parts[1]]), "it has a certificate and no CA"),
-        (join(&[&other_parts[0], &good_parts[1], &good_parts[2]]), "the private key belongs to none"),
-        (join(&[&good_parts[0], &good_parts[1], &other_parts[2]]), "has not signed the certificate"),
-        (good_parts[0].clone(), "it has no certificate"),
-        (String::new(), "it is empty"),
+        (join(&[&good_parts[0], &good_parts[1]]), "no trusted CA certificate found"),
+        (join(&[&other_parts[0], &good_parts[1], &good_parts[2]]), "the private key does not match"),
+        (join(&[&good_parts[0], &good_parts[1], &other_parts[2]]), "add the issuing CA"),
+        (good_parts[0].clone(), "expected a certificate"),
+        (String::new(), "the file is empty"),
     ] {
         let error = tried(text.as_bytes()).unwrap_err();
         assert!(
@@ -197,7 +202,7 @@ fn what_may_not_be_used_so_is_refused_before_others_do() {
     assert!(usages("ada", std::slice::from_ref(&client)).is_ok());
     for (name, usage) in [(NODE_NAME, &server), (NODE_NAME, &client), ("ada", &server)] {
         let refused = usages(name, std::slice::from_ref(usage)).unwrap_err();
-        assert!(refused.contains("have one made with the usage clientAuth"), "{name} {usage:?}: {refused}");
+        assert!(refused.contains("a client needs clientAuth"), "{name} {usage:?}: {refused}");
     }
 }
 
@@ -213,5 +218,5 @@ fn only_a_ca_is_trusted_to_make_certificates() {
     let text = std::fs::read_to_string(&ada).unwrap();
     let alone = text.rsplit_once("-----BEGIN").unwrap().0;
     std::fs::write(&ada, alone).unwrap();
-    assert!(files(&ada).load(NODE_NAME).unwrap_err().to_string().contains("no CA"));
+    assert!(files(&ada).load(NODE_NAME).unwrap_err().to_string().contains("no trusted CA"));
 }
