@@ -20,6 +20,10 @@ pub(crate) struct Certificate {
     pub(crate) own: Facts,
     /// The trusted CA that vouches for it.
     pub(crate) ca: Option<Facts>,
+    /// The intermediate CA that expires first.
+    pub(crate) intermediate: Option<Facts>,
+    /// Expiry of the whole chain, in milliseconds since 1970.
+    pub(crate) expires_ms: u64,
 }
 
 /// Reads what the configuration names. `None` if it names no certificate.
@@ -37,13 +41,19 @@ pub(crate) fn read(tls: &Tls) -> Result<Option<Certificate>, String> {
     let bundle = Bundle::of(private, certificates).map_err(|error| said(&path, &error))?;
     let trusted = match &tls.ca {
         Some(ca) => certificates::read(&contents(ca)?).map_err(|error| said(ca, &error))?,
-        None => bundle.trusted,
+        None => bundle.trusted.clone(),
     };
-    let Some(own) = bundle.chain.first().cloned() else { return Ok(None) };
-    // One of them may be a CA between the trusted one and the node.
-    let signs = |signed: &Facts| trusted.iter().find(|ca| signed.is_signed_by(ca)).cloned();
-    let ca = bundle.chain.iter().find_map(signs);
-    Ok(Some(Certificate { path, key, owner: found.uid(), mode: found.mode() & 0o7777, own, ca }))
+    let (Some(own), Some(chain)) = (bundle.own().cloned(), bundle.path_to(&trusted)) else { return Ok(None) };
+    Ok(Some(Certificate {
+        path,
+        key,
+        owner: found.uid(),
+        mode: found.mode() & 0o7777,
+        own,
+        ca: chain.root().cloned(),
+        intermediate: chain.first_expiring_intermediate().cloned(),
+        expires_ms: chain.expires_ms(),
+    }))
 }
 
 fn said(path: &Path, error: &dyn std::error::Error) -> String {

@@ -17,8 +17,9 @@ const RENEW_CA_WITHIN_MS: u64 = 90 * DAY_MS;
 
 /// Judges a certificate. `user` is the number and the name of the user as whom the node runs, if that is known.
 pub(crate) fn certificate(found: &Certificate, user: Option<(u32, &str)>, now_ms: u64) -> Report {
-    let findings = [lifetime(found, now_ms), ca(found, now_ms), rights(found, user)];
-    let fine = format!("{}, until {}", found.path.display(), day(found.own.not_after_ms));
+    let findings =
+        [lifetime(found, now_ms), intermediate(found, now_ms), ca(found, now_ms), rights(found, user)];
+    let fine = format!("{}, until {}", found.path.display(), day(found.expires_ms));
     Report::of(CHECK, findings.into_iter().flatten().collect(), fine)
 }
 
@@ -53,6 +54,27 @@ fn lifetime(found: &Certificate, now_ms: u64) -> Option<Finding> {
             "from then on, other nodes refuse every new connection of this one",
             remedy,
         )
+    })
+}
+
+fn intermediate(found: &Certificate, now_ms: u64) -> Option<Finding> {
+    let path = found.path.display();
+    let ca = found.intermediate.as_ref().filter(|ca| ca.not_after_ms < found.own.not_after_ms)?;
+    let (subject, date) = (format!("the intermediate CA {:?} in {path}", ca.subject), day(ca.not_after_ms));
+    let hint = format!("renew the intermediate CA, and replace the certificate chain in {path}");
+    let left = ca.not_after_ms.saturating_sub(now_ms);
+    if left == 0 {
+        let effect = "other nodes reject new connections with this node";
+        return Some(Finding::error(
+            "certificate-expired",
+            format!("{subject} expired on {date}"),
+            effect,
+            hint,
+        ));
+    }
+    (left < RENEW_WITHIN_MS).then(|| {
+        let effect = "after that date, other nodes will reject new connections with this node";
+        Finding::warning("certificate-expires", format!("{subject} expires on {date}"), effect, hint)
     })
 }
 
@@ -115,6 +137,8 @@ mod tests {
             mode: 0o600,
             own: bundle.chain[0].clone(),
             ca: bundle.trusted.first().cloned(),
+            intermediate: None,
+            expires_ms: issued.facts.not_after_ms,
         }
     }
 
@@ -135,6 +159,15 @@ mod tests {
         assert_eq!(ids(&Certificate { mode: 0o640, ..found.clone() }, 998, 0), none);
         assert_eq!(ids(&Certificate { owner: 998, ..found.clone() }, 998, 0), none);
         assert_eq!(ids(&sound(3_570), 0, 0), ["ca-expires"]);
+    }
+
+    #[test]
+    fn an_intermediate_ca_that_expires_first_is_reported() {
+        let mut found = sound(0);
+        found.intermediate = sound(3_610).ca;
+        assert!(ids(&found, 0, 9).is_empty());
+        assert_eq!(ids(&found, 0, 11), ["certificate-expires"]);
+        assert_eq!(ids(&found, 0, 40), ["certificate-expired"]);
     }
 
     #[test]
