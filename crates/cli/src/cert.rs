@@ -42,8 +42,8 @@ pub(super) fn ca(output: Output, args: &CaArgs) -> Result<Exit, Failure> {
         None if !issued.is_empty() => return Err(lost(folder.path())),
         None if args.dir.path.is_none() && Path::new(NODE).exists() => return Err(second()),
         None => {
-            let hint = "keep a copy of this folder in a safe place: whoever reads it can pose as a node. Next: \
-                        taskd cert node, with the id of each node";
+            let hint = "Back up this directory and keep it secret: anyone who can read it can impersonate a node.\n\
+                        Next, create the node certificates: taskd cert node ID...";
             (Authority::new(now_ms()).map_err(|error| not_made(&error))?, true, hint.to_owned())
         }
         Some(ca) if args.renew && ca.former().is_none() => {
@@ -58,15 +58,16 @@ pub(super) fn ca(output: Output, args: &CaArgs) -> Result<Exit, Failure> {
                 return Err(too_early(&gone, &folder.flag));
             }
             let hint = format!(
-                "until a machine has its new bundle, it trusts the former CA too.{}",
+                "Each machine continues to trust the previous CA until its bundle is replaced.{}",
                 commands(staying, &folder.flag)
             );
             (ca.retired(), true, hint)
         }
         Some(ca) if args.new_password => {
             let hint = format!(
-                "for nodes that run: taskd db protect --open --config /etc/taskd/taskd.toml, on one of them.{}\nWhen every node has its \
-                 new one and was restarted: the same without --open",
+                "If the cluster is running, first run this on one node:\n  \
+                 taskd db protect --open --config /etc/taskd/taskd.toml{}\n\
+                 After all nodes have restarted with their new bundles, run taskd db protect again without --open.",
                 commands(issued.iter().filter(|one| one.is_node()), &folder.flag)
             );
             (ca.with_new_credentials().map_err(|error| not_made(&error))?, true, hint)
@@ -87,8 +88,9 @@ pub(super) fn ca(output: Output, args: &CaArgs) -> Result<Exit, Failure> {
 /// Explains that this machine's node has a certificate by a CA that is elsewhere.
 fn second() -> Failure {
     let message = format!(
-        "this machine's node has a certificate already, {NODE}, and others by another CA would not accept each other: run this on \
-         the machine that has its CA (taskd cert show {NODE} names it). To begin anew, move the file away"
+        "this machine already has a node certificate, {NODE}, and certificates from a second CA would not work \
+         with it; run this command on the machine that has the existing CA (see taskd cert show {NODE}), or move \
+         the file to start over"
     );
     Failure::new(Exit::Failure, message)
 }
@@ -105,10 +107,11 @@ fn report(output: Output, ca: &Authority, path: &Path, changed: bool) -> Result<
         })
     };
     let text = || {
-        let unchanged = if changed { "" } else { "; nothing was changed" };
-        let former = ca.former().map(|former| format!(", and until it is retired {}", former.subject));
+        let unchanged = if changed { "" } else { " (unchanged)" };
+        let former =
+            ca.former().map(|former| format!("; previous CA {} is trusted until retired", former.subject));
         let (former, path) = (former.unwrap_or_default(), path.display());
-        format!("{}, until {}{former}, in {path}{unchanged}", own.subject, day(own.not_after_ms))
+        format!("{path}: {}, expires {}{former}{unchanged}", own.subject, day(own.not_after_ms))
     };
     Ok(output.either(json, text)?)
 }
@@ -123,8 +126,8 @@ fn too_early(left: &[&Issued], flag: &str) -> Failure {
     Failure::new(
         Exit::Failure,
         format!(
-            "nothing was retired: {} would be refused, because the new CA has signed no bundle for them yet.{}\nIf they are gone \
-             for good: taskd cert ca --retire --force{flag}",
+            "cannot retire the previous CA: the new CA has not issued certificates for {}.{}\n\
+             If these certificates are no longer needed, run: taskd cert ca --retire --force{flag}",
             text::and(&names),
             commands(left.iter().copied(), flag)
         ),
@@ -133,7 +136,7 @@ fn too_early(left: &[&Issued], flag: &str) -> Failure {
 
 fn first_round(issued: &[Issued], flag: &str) -> String {
     format!(
-        "old and new bundles accept each other.{}\nWhen every machine has its new one: taskd cert ca --retire{flag}",
+        "Old and new bundles remain compatible during the renewal.{}\nAfter all bundles are replaced, run: taskd cert ca --retire{flag}",
         commands(issued, flag)
     )
 }
@@ -149,7 +152,11 @@ fn commands<'a>(issued: impl IntoIterator<Item = &'a Issued>, flag: &str) -> Str
     for client in clients {
         lines.push_str(&format!("\n  taskd cert client {}{flag}", client.name));
     }
-    if lines.is_empty() { lines } else { format!(" Make each again, and bring it to its machine:{lines}") }
+    if lines.is_empty() {
+        lines
+    } else {
+        format!("\nReissue these bundles and copy each to its machine:{lines}")
+    }
 }
 
 /// Describes a folder whose CA has signed certificates and is not there.
@@ -158,8 +165,8 @@ fn lost(path: &Path) -> Failure {
     Failure::new(
         Exit::Failure,
         format!(
-            "{path}/ca.pem is missing, and certificates that it signed are in use: put its copy from your backup there. If there is \
-             none, remove {path}/issued, run this again, and replace all bundles at the same time"
+            "{path}/ca.pem is missing, but the CA has issued certificates; restore the file from a backup, or remove \
+             {path}/issued, run this command again, and replace all bundles at the same time"
         ),
     )
 }

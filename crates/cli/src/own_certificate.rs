@@ -34,7 +34,7 @@ pub(crate) fn client(addresses: Addresses) -> Result<Client, Failure> {
     let name = std::env::var(NAME).ok().filter(|name| !name.is_empty());
     let credentials = files
         .load(name.as_deref().unwrap_or(NODE_NAME))
-        .map_err(|error| Failure::new(Exit::Usage, format!("the certificate cannot be used: {error}")))?;
+        .map_err(|error| Failure::new(Exit::Usage, format!("cannot load the client certificate: {error}")))?;
     let network = Encrypted::new(Tcp::shared(), Tls::new(credentials), Dialing::Elsewhere);
     Ok(Client::over(std::sync::Arc::new(network), addresses))
 }

@@ -47,8 +47,8 @@ pub(crate) fn nodes(output: Output, args: &NodeCertArgs) -> Result<Exit, Failure
     if let Some(Done { order, .. }) = done.first().filter(|_| !output.is_json()) {
         let (path, id) = (order.path.display(), order.to.name());
         output::say(&format!(
-            "bring each to its machine, for example: scp {path} root@{id}:/etc/taskd/node.pem\n\
-             and name it in /etc/taskd/taskd.toml there: [tls] cert = \"/etc/taskd/node.pem\""
+            "Copy each bundle to its node, for example: scp {path} root@{id}:/etc/taskd/node.pem\n\
+             Then set its path in /etc/taskd/taskd.toml on that node: [tls] cert = \"/etc/taskd/node.pem\""
         ));
     }
     Ok(Exit::Ok)
@@ -65,12 +65,14 @@ pub(crate) fn client(output: Output, args: &ClientCertArgs) -> Result<Exit, Fail
     if let Some(Done { order, .. }) = done.first().filter(|_| !output.is_json()) {
         let name = order.to.name();
         let place = match is_own {
-            true => "your commands use it from now on".to_owned(),
+            true => "Your taskd commands will use this certificate automatically".to_owned(),
             false => {
-                format!("bring it to {name}, as ~/.config/taskd/client.pem or as the file in TASKD_CERT")
+                format!(
+                    "Install the bundle for {name} as ~/.config/taskd/client.pem, or set TASKD_CERT to its path"
+                )
             }
         };
-        output::say(&format!("{place}; access.toml on the nodes says what \"cert:{name}\" may do"));
+        output::say(&format!("{place}.\nTo grant a role, add \"cert:{name}\" to access.toml on the nodes."));
     }
     Ok(Exit::Ok)
 }
@@ -84,8 +86,9 @@ fn order(to: Participant, out: Option<&Path>) -> Order {
 fn own_name() -> Result<Participant, Failure> {
     let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten();
     let name = user.map(|user| user.name).unwrap_or_default();
-    let unfit =
-        |error| Failure::new(Exit::Usage, format!("your user name does not do: {error}; name the client"));
+    let unfit = |error| {
+        Failure::new(Exit::Usage, format!("cannot use your user name: {error}; specify a client name"))
+    };
     name.parse().map(Participant::Client).map_err(unfit)
 }
 
@@ -118,7 +121,7 @@ fn look(order: &Order, ca: &Authority, issued: &[Issued], new: bool) -> Result<P
     if let Some(last) = last.filter(|last| last.facts.names != to.dns_names()) {
         let kind = if last.is_node() { "node" } else { "client" };
         let message = format!(
-            "there is a {kind} {} already, and access rules could not tell them apart: take another name",
+            "a {kind} named {} already exists, and access rules cannot distinguish the two; choose another name",
             to.name()
         );
         return Err(Failure::new(Exit::Failure, message));
@@ -130,7 +133,7 @@ fn look(order: &Order, ca: &Authority, issued: &[Issued], new: bool) -> Result<P
         Present::Foreign(why) => Err(Failure::new(
             Exit::Failure,
             format!(
-                "{} is in the way: {why}. Nothing was written: move it, or name another folder with --out",
+                "cannot overwrite {}: {why}; no files were written. Move the file, or choose another directory with --out",
                 path.display()
             ),
         )),
@@ -140,7 +143,7 @@ fn look(order: &Order, ca: &Authority, issued: &[Issued], new: bool) -> Result<P
 fn write(order: &Order, folder: &Folder, ca: &Authority, days: u32) -> Result<Facts, Failure> {
     let issued = ca.issue(&order.to, days, now_ms()).map_err(|error| match error {
         MakeError::Ended(_) => {
-            Failure::new(Exit::Failure, format!("{error}: renew it: taskd cert ca --renew"))
+            Failure::new(Exit::Failure, format!("{error}; renew it with taskd cert ca --renew"))
         }
         error => not_made(&error),
     })?;
@@ -165,12 +168,12 @@ fn structured(Done { order, facts, place }: &Done) -> Value {
 fn describe(Done { order, facts, place }: &Done, ca: &Authority) -> String {
     let before = match place {
         Place::Empty => "",
-        Place::Earlier => ", in place of the earlier one",
-        Place::Good(_) => "; it was there already, and stays (--new makes another one)",
+        Place::Earlier => " (replaced)",
+        Place::Good(_) => " (unchanged; use --new to reissue)",
     };
     let end = match facts.not_after_ms >= ca.certificate().not_after_ms {
-        true => ", when the CA ends too: taskd cert ca --renew",
+        true => " with the CA (to renew the CA, run taskd cert ca --renew)",
         false => "",
     };
-    format!("{}: {}, until {}{end}{before}", order.path.display(), order.to, day(facts.not_after_ms))
+    format!("{}: {}, expires {}{end}{before}", order.path.display(), order.to, day(facts.not_after_ms))
 }

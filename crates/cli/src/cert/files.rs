@@ -19,7 +19,7 @@ pub(super) fn read(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
     let done = fs::File::open(path).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes));
     match done {
         Ok(_) if bytes.len() as u64 > BYTES_MAX => {
-            Err(failure("read", path, &io::Error::other("it has more than 1 MiB, so it is another file")))
+            Err(failure("read", path, &io::Error::other("the file exceeds the limit of 1 MiB")))
         }
         Ok(_) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -63,10 +63,10 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
 /// Describes a failure to `act` on a file.
 pub(super) fn failure(act: &str, path: &Path, error: &io::Error) -> Failure {
     let advice = match error.kind() {
-        io::ErrorKind::PermissionDenied => ": run this as its owner, or with sudo",
+        io::ErrorKind::PermissionDenied => "; run this command as the file's owner or with sudo",
         _ => "",
     };
-    Failure::new(Exit::Failure, format!("failed to {act} {}: {error}{advice}", path.display()))
+    Failure::new(Exit::Failure, format!("cannot {act} {}: {error}{advice}", path.display()))
 }
 
 #[cfg(test)]

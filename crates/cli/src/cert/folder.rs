@@ -70,7 +70,8 @@ impl Folder {
                     std::thread::sleep(Duration::from_millis(20));
                 }
                 Err(fs::TryLockError::WouldBlock) => {
-                    let message = format!("another `taskd cert` is at work in {}: try again", path.display());
+                    let message =
+                        format!("{} is locked by another `taskd cert` command; try again", path.display());
                     return Err(Failure::new(Exit::Failure, message));
                 }
                 Err(fs::TryLockError::Error(error)) => return Err(files::failure("lock", &path, &error)),
@@ -90,7 +91,7 @@ impl Folder {
         if fs::metadata(&file).is_ok_and(|file| file.mode() & 0o077 != 0) {
             let file = file.display();
             output::say(&format!(
-                "taskd: other users can read {file}, and so pose as nodes: chmod 600 {file}"
+                "taskd: warning: other users can read {file} and impersonate nodes; run chmod 600 {file}"
             ));
         }
         authority(&self.path)
@@ -128,8 +129,8 @@ pub(super) fn authority(path: &Path) -> Result<Option<Authority>, Failure> {
     let path = path.join("ca.pem");
     let Some(file) = files::read(&path)? else { return Ok(None) };
     let unusable = |error| {
-        let advice = "put its copy from your backup there";
-        Failure::new(Exit::Failure, format!("{} has no CA: {error}; {advice}", path.display()))
+        let advice = "restore the file from a backup";
+        Failure::new(Exit::Failure, format!("cannot load the CA from {}: {error}; {advice}", path.display()))
     };
     Authority::read(&file).map(Some).map_err(unusable)
 }
@@ -161,9 +162,9 @@ pub(super) fn issued(path: &Path) -> Result<Vec<Issued>, Failure> {
 /// Describes that there is no CA in the folder `path`.
 pub(super) fn no_authority(path: &Path) -> Failure {
     let elsewhere = match path == Path::new(SYSTEM) || !Path::new(SYSTEM).exists() {
-        true => "run this on the machine that has it, or make the cluster's first one with `taskd cert ca`"
+        true => "run this command on the machine that has the CA, or create one for a new cluster with `taskd cert ca`"
             .to_owned(),
-        false => format!("root has one in {SYSTEM}: use sudo, or make your own with `taskd cert ca`"),
+        false => format!("use sudo for the CA in {SYSTEM}, or create your own with `taskd cert ca`"),
     };
-    Failure::new(Exit::Failure, format!("there is no CA in {}: {elsewhere}", path.display()))
+    Failure::new(Exit::Failure, format!("no CA found in {}; {elsewhere}", path.display()))
 }

@@ -24,17 +24,17 @@ pub(super) fn judge(
 ) -> Present {
     let bundle = match Bundle::read(file) {
         Ok(bundle) => bundle,
-        Err(error) => return Present::Foreign(format!("it is no bundle: {error}")),
+        Err(error) => return Present::Foreign(format!("not a certificate bundle: {error}")),
     };
-    let Some(own) = bundle.own() else { return Present::Foreign("it is no bundle".to_owned()) };
+    let Some(own) = bundle.own() else { return Present::Foreign("not a certificate bundle".to_owned()) };
     if own.names != to.dns_names() {
-        return Present::Foreign(format!("it has the key of {}, and not of {to}", own.subject));
+        return Present::Foreign(format!("the file contains the key of {}, not of {to}", own.subject));
     }
     let signed_here =
         own.is_signed_by(ca.certificate()) || ca.former().is_some_and(|former| own.is_signed_by(former));
     if !signed_here && last != Some(own) {
         return Present::Foreign(format!(
-            "it was signed by another CA ({}), and the one here is {}",
+            "the certificate was signed by another CA ({}), not by {}",
             own.issuer,
             ca.certificate().subject
         ));

@@ -58,9 +58,7 @@ fn own(ca: &Path) -> Result<(Vec<Facts>, Key), Failure> {
 fn of(paths: &[PathBuf]) -> Result<(Vec<Facts>, Key), Failure> {
     let (mut certificates, mut keys) = (Vec::new(), Vec::new());
     for path in paths {
-        let missing = || {
-            Failure::new(Exit::Failure, format!("failed to read {}: there is no such file", path.display()))
-        };
+        let missing = || Failure::new(Exit::Failure, format!("cannot read {}: no such file", path.display()));
         let file = files::read(path)?.ok_or_else(missing)?;
         let key = read_key(&file);
         match read(&file) {
@@ -68,7 +66,7 @@ fn of(paths: &[PathBuf]) -> Result<(Vec<Facts>, Key), Failure> {
             // The certificate is in another file.
             Err(ReadError::NoCertificate { .. }) if key.is_ok() && paths.len() > 1 => {}
             Err(error) => {
-                let message = format!("failed to read {}: {error}", path.display());
+                let message = format!("cannot read {}: {error}", path.display());
                 return Err(Failure::new(Exit::Failure, message));
             }
         }
@@ -80,7 +78,7 @@ fn of(paths: &[PathBuf]) -> Result<(Vec<Facts>, Key), Failure> {
     let key = match keys.pop() {
         None => Key::None,
         Some(_) if !keys.is_empty() => {
-            Key::Unusable("there is more than one: show them one by one".to_owned())
+            Key::Unusable("the files contain more than one key; show each file separately".to_owned())
         }
         Some(Err(error)) => Key::Unusable(error.to_string()),
         Some(Ok(key)) => match certificates.iter().find(|one| belongs_to(&key, one)) {
@@ -104,8 +102,10 @@ impl Key {
     fn sentence(&self) -> String {
         match self {
             Self::None => String::new(),
-            Self::Of(subject) => format!("\n\nThe private key belongs to {}.", output::clean(subject)),
-            Self::Other => Tone::Bad.paint("\n\nThe private key belongs to none of these certificates."),
+            Self::Of(subject) => {
+                format!("\n\nThe private key matches the certificate of {}.", output::clean(subject))
+            }
+            Self::Other => Tone::Bad.paint("\n\nThe private key does not match any of these certificates."),
             Self::Unusable(why) => Tone::Bad.paint(&format!("\n\nThe private key cannot be used: {why}")),
         }
     }
@@ -118,16 +118,16 @@ fn table(certificates: &[Facts]) -> String {
         .map(|one| {
             let left = one.not_after_ms.saturating_sub(now);
             let (tone, left) = match left {
-                0 => (Tone::Bad, " (ended)".to_owned()),
+                0 => (Tone::Bad, " (expired)".to_owned()),
                 left if left < SOON_MS => (Tone::Busy, format!(" (in {} days)", left / 86_400_000)),
                 _ => (Tone::Plain, String::new()),
             };
             let names = if one.names.is_empty() { one.subject.clone() } else { one.names.join(", ") };
-            let issuer = if one.is_self_signed { "itself" } else { &one.issuer };
+            let issuer = if one.is_self_signed { "(self-signed)" } else { &one.issuer };
             (tone, vec![kind(one).to_owned(), names, day(one.not_after_ms) + &left, issuer.to_owned()])
         })
         .collect();
-    output::table(&["KIND", "NAMES", "UNTIL", "SIGNED BY"], &rows)
+    output::table(&["KIND", "NAMES", "EXPIRES", "ISSUER"], &rows)
 }
 
 fn kind(one: &Facts) -> &'static str {

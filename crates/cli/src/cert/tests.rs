@@ -80,11 +80,11 @@ fn a_name_means_one_participant_and_a_foreign_file_stays() {
     for line in ["ca", "node n1 --out @", "client ada --out @"] {
         cert(dir, line).unwrap();
     }
-    assert!(cert(dir, "client n1 --out @/x").unwrap_err().contains("there is a node n1 already"));
-    assert!(cert(dir, "node ada --out @/x").unwrap_err().contains("there is a client ada already"));
+    assert!(cert(dir, "client n1 --out @/x").unwrap_err().contains("a node named n1 already exists"));
+    assert!(cert(dir, "node ada --out @/x").unwrap_err().contains("a client named ada already exists"));
     // All places are looked at before anything is written.
     fs::write(dir.join("n3.pem"), "my notes").unwrap();
-    assert!(cert(dir, "node n2 n3 --out @ --new").unwrap_err().contains("n3.pem is in the way"));
+    assert!(cert(dir, "node n2 n3 --out @ --new").unwrap_err().contains("n3.pem: not a certificate bundle"));
     assert_eq!(read(&dir.join("n3.pem")), b"my notes");
     assert!(!dir.join("n2.pem").exists());
 }
@@ -102,7 +102,8 @@ fn the_ca_is_retired_when_nobody_needs_it() {
     cert(dir, "node n1 --out @").unwrap();
     let early = cert(dir, "ca --retire").unwrap_err();
     assert!(
-        early.contains("ada and n2 would be refused") && early.contains("taskd cert node n2 --dir"),
+        early.contains("not issued certificates for ada and n2")
+            && early.contains("taskd cert node n2 --dir"),
         "{early}"
     );
     assert_eq!(read(&dir.join("ca/ca.pem")), renewed);
@@ -124,8 +125,8 @@ fn a_lost_ca_is_not_replaced_in_silence() {
         cert(dir, line).unwrap();
     }
     fs::remove_file(dir.join("ca/ca.pem")).unwrap();
-    assert!(cert(dir, "ca").unwrap_err().contains("from your backup"));
-    assert!(cert(dir, "ca --renew").unwrap_err().contains("there is no CA"));
+    assert!(cert(dir, "ca").unwrap_err().contains("from a backup"));
+    assert!(cert(dir, "ca --renew").unwrap_err().contains("no CA found"));
     removal::remove(dir.join("ca/issued")).unwrap();
     cert(dir, "ca").unwrap();
     assert!(cert(dir, "node n1 --out @").unwrap_err().contains("signed by another CA"));
