@@ -99,7 +99,7 @@ impl Settings {
 
 /// Returns true if this user may not read the file of the node's certificate or key, as it should be.
 fn is_closed_key(problem: &Problem) -> bool {
-    problem.key.starts_with("tls.") && problem.message.contains("may not read it")
+    problem.key.starts_with("tls.") && problem.message.contains("permission denied")
 }
 
 /// Loads a file that may lack what the flags of `taskd serve` can say.
