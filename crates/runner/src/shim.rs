@@ -27,6 +27,7 @@ mod fork;
 mod init;
 mod orders;
 mod progress;
+mod reaper;
 mod reset;
 pub(crate) mod server;
 pub(crate) mod stage;
@@ -47,6 +48,7 @@ use nix::unistd::close;
 use rustix::io::Errno;
 use rustix::thread::{CapabilitySet, capabilities, clear_ambient_capability_set, set_capabilities};
 
+pub use self::reaper::reap_if_pid_1;
 use crate::proc;
 
 /// Time between the last SIGKILL and an attempt's deadline, so that all processes are really gone by the deadline.

@@ -34,6 +34,7 @@ mod node_faults;
 mod nodes;
 mod notify;
 mod operations;
+mod pid_1;
 mod planted;
 mod planted_tasks;
 mod private_keeper;
