@@ -15,10 +15,10 @@ const RENEW_WITHIN_MS: u64 = 30 * DAY_MS;
 /// The same for a CA, whose renewal needs two rounds over all machines.
 const RENEW_CA_WITHIN_MS: u64 = 90 * DAY_MS;
 
-/// Judges the validity periods of a certificate and its CA.
+/// Judges the validity periods of a certificate and its CAs.
 pub(crate) fn certificate(found: &Certificate, now_ms: u64) -> Report {
-    let findings = [lifetime(found, now_ms), ca(found, now_ms)];
-    let fine = format!("{} is valid until {}", found.path.display(), day(found.own.not_after_ms));
+    let findings = [lifetime(found, now_ms), intermediate(found, now_ms), ca(found, now_ms)];
+    let fine = format!("{} is valid until {}", found.path.display(), day(found.expires_ms));
     Report::of(CHECK, findings.into_iter().flatten().collect(), fine)
 }
 
@@ -57,6 +57,27 @@ fn lifetime(found: &Certificate, now_ms: u64) -> Option<Finding> {
     })
 }
 
+fn intermediate(found: &Certificate, now_ms: u64) -> Option<Finding> {
+    let path = found.path.display();
+    let ca = found.intermediate.as_ref().filter(|ca| ca.not_after_ms < found.own.not_after_ms)?;
+    let (subject, date) = (format!("the intermediate CA {:?} in {path}", ca.subject), day(ca.not_after_ms));
+    let hint = format!("renew the intermediate CA, and replace the certificate chain in {path}");
+    let left = ca.not_after_ms.saturating_sub(now_ms);
+    if left == 0 {
+        let effect = "other nodes reject new connections with this node";
+        return Some(Finding::error(
+            "certificate-expired",
+            format!("{subject} expired on {date}"),
+            effect,
+            hint,
+        ));
+    }
+    (left < RENEW_WITHIN_MS).then(|| {
+        let effect = "after that date, other nodes will reject new connections with this node";
+        Finding::warning("certificate-expires", format!("{subject} expires on {date}"), effect, hint)
+    })
+}
+
 fn ca(found: &Certificate, now_ms: u64) -> Option<Finding> {
     let path = found.path.display();
     let ca = found.ca.as_ref()?;
@@ -84,7 +105,13 @@ mod tests {
         let issued = ca.issue(&Participant::Node("n1".parse().unwrap()), 365, NOW).unwrap();
         let bundle = Bundle::read(issued.bundle.as_bytes()).unwrap();
         let path = std::path::PathBuf::from("/etc/taskd/node.pem");
-        Certificate { path, own: bundle.chain[0].clone(), ca: bundle.trusted.first().cloned() }
+        Certificate {
+            path,
+            own: bundle.chain[0].clone(),
+            ca: bundle.trusted.first().cloned(),
+            intermediate: None,
+            expires_ms: issued.facts.not_after_ms,
+        }
     }
 
     fn ids(found: &Certificate, after_days: u64) -> Vec<&'static str> {
@@ -100,6 +127,15 @@ mod tests {
         assert_eq!(ids(&found, 336), ["certificate-expires"]);
         assert_eq!(ids(&found, 365), ["certificate-expired"]);
         assert_eq!(ids(&sound(3_570), 0), ["ca-expires"]);
+    }
+
+    #[test]
+    fn an_intermediate_ca_that_expires_first_is_reported() {
+        let mut found = sound(0);
+        found.intermediate = sound(3_610).ca;
+        assert!(ids(&found, 0, 9).is_empty());
+        assert_eq!(ids(&found, 0, 11), ["certificate-expires"]);
+        assert_eq!(ids(&found, 0, 40), ["certificate-expired"]);
     }
 
     #[test]
