@@ -49,8 +49,8 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
         return Ok(if standing.is_whole() { Exit::Ok } else { Exit::Unhealthy });
     }
     if args.dir.is_none() && members.are_here() {
-        let message = "loopback addresses mean each machine itself: name the addresses at which the others reach it. To try servers \
-                       on one machine, write the files of each with --dir DIR";
+        let message = "the members are loopback addresses: use addresses that the other machines can reach. To test \
+             several servers on one machine, write the files of each with --dir DIR";
         return Err(Failure::new(Exit::Usage, message));
     }
     // Nothing may change between reading and writing. ZooKeeper's directory may not exist yet.
@@ -60,7 +60,9 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
     };
     let id = machine::id(&members, args.me.as_deref()).await?;
     let node_file = Path::new(node::FILE);
-    let needs = node::needs(files::read(node_file)?.as_deref());
+    let node_text = files::read(node_file)?;
+    let needs = node::needs(node_text.as_deref());
+    let hosts = connect_string(args, &members, node_text.as_deref());
     let plan = Plan {
         members: members.clone(),
         id,
@@ -75,8 +77,8 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
     let replaced = match args.dir {
         Some(_) => None,
         None if !service::is_debian() => {
-            let message = "this system has no update-alternatives, as Debian has: write the files with --dir DIR, and start \
-                           ZooKeeper with them";
+            let message = "update-alternatives not found, so this is not a Debian system: write the files with \
+                 --dir DIR, and start ZooKeeper with them";
             return Err(Failure::new(Exit::Failure, message));
         }
         None => zookeeper::foreign(Path::new(zookeeper::LINK), own, args.replace)?,
@@ -88,7 +90,6 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
         planned.push(zookeeper::unit()?);
     }
     if let Some(trust) = trust(args) {
-        let hosts = members.connect_string(args.ports.client);
         planned.push(node::file(node_file, me, &hosts, args.replace, trust)?);
     }
     let mut report = Report::default();
@@ -104,7 +105,7 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
     if trust(args) == Some(Trust::Certificates) {
         // The file may be that of another machine.
         let id = planned.last().and_then(|file| node::id(&file.wanted));
-        report.done.extend(id.map(|id| format!("this machine's node is {id}, by its certificate")));
+        report.done.extend(id.map(|id| format!("the node ID is {id}, as named in the certificate")));
     }
     let mut question = None;
     if args.dir.is_none() {
@@ -112,7 +113,7 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
         if !is_linked {
             service::link().await?;
             if let Some(former) = replaced {
-                report.done.push(format!("{} has no effect any more", former.display()));
+                report.done.push(format!("{} is no longer used", former.display()));
             }
         }
         question = apply(args, &answers, id, &mut report).await?;
@@ -129,26 +130,42 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
     }
     if is_silent && is_started {
         let why = "/var/log/zookeeper/zookeeper.log";
-        standing.problems.insert(0, format!("ZooKeeper does not answer on this machine: {why} says why"));
+        standing.problems.insert(0, format!("ZooKeeper is not responding on this machine: see {why}"));
     }
     let exit = if question.is_some() { Exit::Unhealthy } else { Exit::Ok };
     standing.problems.splice(..0, question);
-    report.next.extend(next(args, &members)?);
+    let previous = node_text.as_deref().and_then(node::hosts);
+    report.next.extend(next(&hosts, previous.as_deref(), trust(args).is_some()));
     print(output, &members, Some(me), &answers, &standing, &report)?;
     Ok(exit)
 }
 
-/// Returns the line that makes another machine a member, and its node one of the cluster if this machine's is.
+/// Returns the command that hints suggest for another member: one that sets it up in the same way as this machine.
 fn line(args: &SetupArgs, members: &Members) -> String {
-    let line = members.setup_line(args.ports);
-    let hosts = members.connect_string(args.ports.client);
-    // Who may not read the node's file gets the line without its node.
+    let mut line = members.setup_line(args.ports);
+    if let Some(bytes) = args.log_budget {
+        line += &format!(" --log-budget {bytes}");
+    }
+    // Servers on one machine each have a directory, and cannot be identified by their address.
+    if members.are_here() {
+        return line + " --me HOST --dir DIR";
+    }
+    if let Some(dir) = &args.dir {
+        return format!("{line} --dir {}", dir.display());
+    }
+    // A user who cannot read the node's file gets the command without the node option.
     let node = files::read(Path::new(node::FILE)).ok().flatten();
+    let hosts = connect_string(args, members, node.as_deref());
     match trust(args).or_else(|| node::trust(&node?, &hosts)) {
         Some(Trust::Certificates) => line + " --node",
         Some(Trust::Network) => line + " --insecure-node",
         None => line,
     }
+}
+
+/// Returns `coordination.hosts` for the node whose file currently contains `node_text`.
+fn connect_string(args: &SetupArgs, members: &Members, node_text: Option<&str>) -> String {
+    members.connect_string(node_text.and_then(node::secure_port).unwrap_or(args.ports.client))
 }
 
 /// Returns what this machine's node has to trust. `None` if it is not to be configured.
@@ -170,7 +187,7 @@ fn members(args: &SetupArgs) -> Result<Members, Failure> {
     let text = files::read(&path)?.unwrap_or_default();
     let hosts = zookeeper::hosts(&ZooCfg::parse(&text));
     if hosts.is_empty() {
-        let message = format!("{} names no members: say them with --members", path.display());
+        let message = format!("{} lists no members: specify them with --members", path.display());
         return Err(Failure::new(Exit::Usage, message));
     }
     Members::parse(&hosts.join(",")).map_err(usage)
@@ -184,7 +201,9 @@ async fn apply(
     report: &mut Report,
 ) -> Result<Option<String>, Failure> {
     if !service::is_installed() {
-        report.next.push("sudo apt install zookeeperd, which starts it with this configuration".to_owned());
+        report.next.push(
+            "install and start ZooKeeper with this configuration: sudo apt install zookeeperd".to_owned(),
+        );
         return Ok(None);
     }
     let own = usize::from(id) - 1;
@@ -254,17 +273,21 @@ fn written(planned: &[Planned]) -> Vec<String> {
     if lines.is_empty() { vec!["the configuration is unchanged".to_owned()] } else { lines }
 }
 
-/// Says how taskd gets to use the ensemble. `None` if this machine's node has these members already.
-fn next(args: &SetupArgs, members: &Members) -> Result<Option<String>, Failure> {
-    let hosts = members.connect_string(args.ports.client);
-    let is_named = files::read(Path::new(node::FILE))?.is_some_and(|text| node::has_hosts(&text, &hosts));
-    if !is_named {
-        let file = node::FILE;
-        return Ok(Some(format!("name the members in {file}, under [coordination]: hosts = \"{hosts}\"")));
-    }
-    let start =
-        "once all members serve, start the nodes, on each machine: sudo systemctl enable --now taskd-node";
-    Ok(trust(args).map(|_| start.to_owned()))
+/// Returns the step that makes this machine's node use the ensemble `hosts`, if one remains. `previous` is the ensemble that its file
+/// named before this run, and `configured` whether this run has configured the node.
+fn next(hosts: &str, previous: Option<&str>, configured: bool) -> Option<String> {
+    let file = node::FILE;
+    Some(match (configured, previous) {
+        (false, Some(previous)) if previous == hosts => return None,
+        (false, Some(_)) => format!("set hosts = \"{hosts}\" under [coordination] in {file}, and restart the node"),
+        (false, None) => format!("set hosts = \"{hosts}\" under [coordination] in {file}, and remove `embedded` if it is set"),
+        (true, Some(previous)) if previous != hosts => {
+            "when all members are serving, restart the nodes one at a time: sudo systemctl restart taskd-node".to_owned()
+        }
+        (true, _) => {
+            "when all members are serving, start the node on each machine: sudo systemctl enable --now taskd-node".to_owned()
+        }
+    })
 }
 
 /// Prints the files as they would be written.
@@ -335,17 +358,16 @@ fn print(
         lines.push(format!("\n{}\n", table(&["ID", "MEMBER", "STATE", "VERSION", ""], &rows)));
         let (serving, count) = (standing.serving, hosts.len());
         lines.push(match leader {
-            Some(leader) if standing.is_whole() => {
-                Tone::Good.paint(&format!("QUORUM: {leader} leads, {serving} of {count} members serve"))
-            }
-            Some(leader) => {
-                Tone::Busy.paint(&format!("QUORUM: {leader} leads, {serving} of {count} members serve"))
-            }
-            None => {
-                Tone::Bad.paint(&format!("NO QUORUM: {} of {count} members have to serve", count / 2 + 1))
-            }
+            Some(leader) if standing.is_whole() => Tone::Good.paint(&format!(
+                "QUORUM: {serving} of {count} members are serving, and the leader is {leader}"
+            )),
+            Some(leader) => Tone::Busy.paint(&format!(
+                "QUORUM: {serving} of {count} members are serving, and the leader is {leader}"
+            )),
+            None => Tone::Bad
+                .paint(&format!("NO QUORUM: at least {} of {count} members must be serving", count / 2 + 1)),
         });
-        lines.extend(standing.problems.iter().map(|problem| format!("what to do: {problem}")));
+        lines.extend(standing.problems.iter().map(|problem| format!("hint: {problem}")));
         lines.extend(members.odd_note().map(|note| format!("note: {note}")));
         lines.extend(report.next.iter().map(|next| format!("next: {next}")));
         lines.join("\n").trim_start().to_owned()
@@ -361,5 +383,48 @@ fn state(answer: &Answer) -> (String, Option<&str>) {
         Ok(Srvr::Forbidden | Srvr::Foreign) => ("unknown".to_owned(), None),
         Err(Silence::Refused) => ("not running".to_owned(), None),
         Err(_) => ("silent".to_owned(), None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Setup {
+        #[command(flatten)]
+        args: SetupArgs,
+    }
+
+    #[test]
+    fn the_suggested_command_is_accepted_and_keeps_the_options() {
+        let parse =
+            |options: &str| Setup::try_parse_from(format!("setup {options}").split(' ')).unwrap().args;
+        let rows = [
+            (
+                "--members a,b,c --node --me a --log-budget 1GiB",
+                "--members a,b,c --log-budget 1073741824 --node",
+            ),
+            ("--members a,b,c --dir /srv/zk --ports 1,2,3", "--members a,b,c --ports 1,2,3 --dir /srv/zk"),
+            (
+                "--members ::1,127.0.0.2,127.0.0.3 --check",
+                "--members ::1,127.0.0.2,127.0.0.3 --me HOST --dir DIR",
+            ),
+        ];
+        for (given, expected) in rows {
+            let args = parse(given);
+            let suggested = line(&args, &members(&args).unwrap());
+            assert_eq!(suggested.strip_prefix("sudo taskd coordination setup "), Some(expected));
+            assert_eq!(parse(expected).log_budget, args.log_budget);
+        }
+    }
+
+    #[test]
+    fn a_node_whose_ensemble_changed_needs_a_restart() {
+        assert!(next("a,b,d", Some("a,b,c"), true).unwrap().ends_with("restart taskd-node"));
+        assert!(next("a,b,c", None, true).unwrap().ends_with("enable --now taskd-node"));
+        assert_eq!(next("a,b,c", Some("a,b,c"), false), None);
     }
 }

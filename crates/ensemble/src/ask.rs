@@ -35,19 +35,19 @@ impl Word {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Silence {
     /// The name cannot be resolved on this machine.
-    #[error("its name is unknown here")]
+    #[error("cannot resolve the host name")]
     UnknownName,
     /// Nothing listens on the port.
-    #[error("nothing listens there")]
+    #[error("connection refused")]
     Refused,
     /// The network has no way to the machine.
-    #[error("the network has no way there")]
+    #[error("no route to host")]
     NoRoute,
     /// The connection was closed without an answer.
-    #[error("it closes the connection")]
+    #[error("connection closed without a response")]
     Closed,
     /// Nothing came before the deadline.
-    #[error("no answer in time")]
+    #[error("timed out")]
     Late,
 }
 

@@ -6,15 +6,18 @@ use crate::Members;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnsafeChange {
     /// A member would get another id, since that follows from its place. Contains a list in which nobody does.
-    #[error("members keep their places in the list as long as they belong to it: --members {}", .0.join(","))]
+    #[error("existing members must keep their positions in the list: use --members {}", .0.join(","))]
     Moved(Vec<String>),
     /// A member that stays has an id that the shorter list does not have.
-    #[error("members keep their places in the list, so that only the last ones can go without a successor")]
+    #[error(
+        "existing members must keep their positions in the list, so only the last members can be removed \
+         without a replacement"
+    )]
     Shifted,
     /// The machines that are added could agree on an empty state, or those that go on the present one.
     #[error(
-        "those that come or go could agree without the others, and what is stored would be lost: replace one machine at a time, \
-         and go on once all members serve"
+        "too many members change at once, so a quorum could form without the stored data: replace one \
+         machine at a time, and wait until each has joined"
     )]
     TooMany,
 }
@@ -32,13 +35,15 @@ impl Members {
             .iter()
             .filter_map(|(id, host)| Some((usize::from(*id).wrapping_sub(1), place(host)?, host)))
             .collect();
+        // Checked first, because no order of the list would be accepted then.
+        let majority = |count: usize| count / 2 + 1;
+        if staying.len() < majority(present.len()) || hosts.len() - staying.len() >= majority(hosts.len()) {
+            return Err(UnsafeChange::TooMany);
+        }
         if staying.iter().any(|(id, place, _)| id != place) {
             return Err(self.reordered(&staying).map_or(UnsafeChange::Shifted, UnsafeChange::Moved));
         }
-        let majority = |count: usize| count / 2 + 1;
-        let stays = staying.len() >= majority(present.len());
-        let outvoted = hosts.len() - staying.len() >= majority(hosts.len());
-        if stays && !outvoted { Ok(()) } else { Err(UnsafeChange::TooMany) }
+        Ok(())
     }
 
     /// Returns these hosts in an order that leaves those that stay at their ids. `None` if there is none.
@@ -71,6 +76,7 @@ mod tests {
             ("a,b,c,d,e", "c,d,e", Err(UnsafeChange::Shifted)),
             // Two machines with empty disks would be a majority.
             ("a,b,c", "a,d,e", Err(UnsafeChange::TooMany)),
+            ("a,b,c", "d,e,a", Err(UnsafeChange::TooMany)),
             ("a,b,c", "a,b,c,d,e,f,g", Err(UnsafeChange::TooMany)),
             ("a,b,c,d,e", "a,b,f", Err(UnsafeChange::TooMany)),
             ("a,b,c", "d,e,f", Err(UnsafeChange::TooMany)),

@@ -15,35 +15,34 @@ pub struct Members(Vec<String>);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMembers {
     /// The list is empty.
-    #[error("no member is named: name three machines, as in 10.0.0.1,10.0.0.2,10.0.0.3")]
+    #[error("the member list is empty: list three machines, such as 10.0.0.1,10.0.0.2,10.0.0.3")]
     Empty,
     /// The list has one machine.
     #[error(
-        "{0} alone is no ensemble: name three machines. One machine needs no ZooKeeper: taskd serve --embedded"
+        "{0} is the only member: list three machines, or run a single machine without ZooKeeper \
+         (taskd serve --embedded)"
     )]
     One(String),
     /// The list has two machines.
     #[error(
-        "two members stop as soon as one of them does, because the other is no majority: name a third machine. It needs \
-         ZooKeeper only, no taskd"
+        "an ensemble of two members loses its quorum if either one fails: add a third machine, which \
+         needs only ZooKeeper, not taskd"
     )]
     Two,
     /// The list is longer than [`PEERS_MAX`].
     #[error(
-        "{0} members are too many, because every write waits for a majority of them: name three or five. The other machines \
-         need no ZooKeeper, only `coordination.hosts`"
+        "too many members ({0}): list three or five, because every write waits for a majority; other \
+         machines need only `coordination.hosts`, not a ZooKeeper server"
     )]
     Many(usize),
     /// A machine is named twice.
-    #[error("{0} is named twice: each member is a machine of its own")]
+    #[error("{0} is listed twice: each member must be a separate machine")]
     Twice(String),
     /// An entry is neither a host name nor an IP address.
-    #[error(
-        "{0:?} is no host name or IP address: name the machines without ports, as in 10.0.0.1,10.0.0.2,10.0.0.3"
-    )]
+    #[error("invalid member {0:?}: expected a host name or an IP address without a port, such as 10.0.0.1")]
     Name(String),
     /// An entry is an address that means another machine on each machine.
-    #[error("{0} means each machine itself: name the addresses at which the others reach it")]
+    #[error("{0} is a loopback or wildcard address: use an address that the other machines can reach")]
     Loopback(String),
 }
 
@@ -102,7 +101,7 @@ impl Members {
         let count = self.0.len();
         (count.is_multiple_of(2)).then(|| {
             format!(
-                "{count} members survive the loss of {}, as {} do: an odd number is better",
+                "{count} members tolerate no more failures ({}) than {} members: use an odd number",
                 (count - 1) / 2,
                 count - 1
             )
@@ -179,19 +178,19 @@ mod tests {
     #[test]
     fn what_is_no_ensemble_says_why() {
         let rows = [
-            (" , ", "no member is named"),
-            ("n1", "n1 alone is no ensemble"),
-            ("n1,n2", "two members stop"),
-            ("a,b,c,d,e,f,g,h", "8 members are too many"),
-            ("n1,n2,N1", "n1 is named twice"),
-            ("[::1],n2,0:0::1", "::1 is named twice"),
-            ("n1:2181,n2,n3", "\"n1:2181\" is no host name"),
-            ("10.0.0.1,10.0.0.256,10.0.0.3", "\"10.0.0.256\" is no host name"),
-            ("10.0.0.1-3", "\"10.0.0.1-3\" is no host name"),
-            ("localhost,n2,n3", "localhost means each machine itself"),
-            ("0.0.0.0,n2,n3", "0.0.0.0 means each machine itself"),
-            ("10.66.0.1,10.66.0.2,127.0.0.1", "127.0.0.1 means each machine itself"),
-            ("n1,::ffff:127.0.0.2,n3", "::ffff:127.0.0.2 means each machine itself"),
+            (" , ", "the member list is empty"),
+            ("n1", "n1 is the only member"),
+            ("n1,n2", "an ensemble of two members"),
+            ("a,b,c,d,e,f,g,h", "too many members (8)"),
+            ("n1,n2,N1", "n1 is listed twice"),
+            ("[::1],n2,0:0::1", "::1 is listed twice"),
+            ("n1:2181,n2,n3", "invalid member \"n1:2181\""),
+            ("10.0.0.1,10.0.0.256,10.0.0.3", "invalid member \"10.0.0.256\""),
+            ("10.0.0.1-3", "invalid member \"10.0.0.1-3\""),
+            ("localhost,n2,n3", "localhost is a loopback or wildcard address"),
+            ("0.0.0.0,n2,n3", "0.0.0.0 is a loopback or wildcard address"),
+            ("10.66.0.1,10.66.0.2,127.0.0.1", "127.0.0.1 is a loopback or wildcard address"),
+            ("n1,::ffff:127.0.0.2,n3", "::ffff:127.0.0.2 is a loopback or wildcard address"),
         ];
         for (text, expected) in rows {
             let message = members(text).unwrap_err();
@@ -212,7 +211,7 @@ mod tests {
         assert_eq!(members.connect_string(2182), "n1:2182,[::2]:2182,10.0.0.3:2182,n4:2182");
         assert_eq!(
             members.odd_note().unwrap(),
-            "4 members survive the loss of 1, as 3 do: an odd number is better"
+            "4 members tolerate no more failures (1) than 3 members: use an odd number"
         );
         let three = Members::parse("a,b,c").unwrap();
         let line = "sudo taskd coordination setup --members a,b,c";

@@ -2,7 +2,7 @@
 
 /// Error for a `myid` without a number from 1 to 255.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no server's number: it takes 1 to 255")]
+#[error("invalid server ID {0:?}: expected a number from 1 to 255")]
 pub struct InvalidId(pub String);
 
 /// Reads the text of a `myid` file.

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use crate::{Conf, Members, Mode, Ports, Silence, Srvr, Word, ask};
+use crate::{Conf, Members, Mode, Peer, Ports, Silence, Srvr, Word, ask};
+
+/// Options without which the setup command does not change a server that is in use.
+const OVERWRITE: &str = "--replace --restart";
 
 /// Answers of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +68,13 @@ pub fn judge(members: &Members, ports: Ports, answers: &[Answer], line: &str) ->
     let leaders = with(&[Mode::Leader]);
     let serving = with(&[Mode::Leader, Mode::Follower]).len();
     let majority = hosts.len() / 2 + 1;
+    let leader = leaders.first().copied().filter(|_| leaders.len() == 1 && serving >= majority);
+    // The setup command rejects this list on every machine, so no hint may suggest it.
+    if let Some(problem) =
+        hosts.iter().zip(answers).find_map(|(host, answer)| conflict(members, host, answer))
+    {
+        return Standing { leader, serving, problems: vec![problem] };
+    }
     let mut problems = Vec::new();
     for (index, (host, answer)) in hosts.iter().zip(answers).enumerate() {
         problems.extend(problem(host, ports, answer, line));
@@ -73,7 +83,8 @@ pub fn judge(members: &Members, ports: Ports, answers: &[Answer], line: &str) ->
     if let [first, second, ..] = leaders[..] {
         let (first, second) = (&hosts[first], &hosts[second]);
         problems.push(format!(
-            "{first} and {second} both lead: they belong to different ensembles. On each machine, run: {line}"
+            "{first} and {second} are both leaders, so they belong to different ensembles: use the same member list on every \
+             machine"
         ));
     }
     let waiting = |answer: &Answer| answer.srvr == Ok(Srvr::NoQuorum);
@@ -82,15 +93,15 @@ pub fn judge(members: &Members, ports: Ports, answers: &[Answer], line: &str) ->
         let joining = hosts.iter().zip(answers).filter(|(_, answer)| waiting(answer));
         problems.extend(joining.map(|(host, _)| {
             format!(
-                "{host} runs and has not joined: wait while it receives the log; if that does not end, let ports {} and {} \
-                 through between it and {}",
+                "{host} is running but has not joined: wait for it to receive the log; if it still does not join, allow ports {} \
+                 and {} between it and {}",
                 ports.quorum, ports.election, hosts[*leader]
             )
         }));
     } else if silent >= majority {
         problems.push(format!(
-            "{silent} members run and do not find each other: their firewalls have to let ports {} and {} through, and each \
-             machine needs the same list of members",
+            "{silent} members are running but have not formed a quorum: allow ports {} and {} between them, and use the same \
+             member list on every machine",
             ports.quorum, ports.election
         ));
     }
@@ -102,10 +113,17 @@ pub fn judge(members: &Members, ports: Ports, answers: &[Answer], line: &str) ->
         })
         .collect();
     if let Some(old) = versions.iter().find(|version| is_old(version)) {
-        problems.push(format!("ZooKeeper {old} is too old: taskd needs 3.6 or newer"));
+        problems.push(format!("ZooKeeper {old} is too old: taskd requires 3.6 or later"));
     }
-    let leader = leaders.first().copied().filter(|_| leaders.len() == 1 && serving >= majority);
     Standing { leader, serving, problems }
+}
+
+/// Reports a server whose ensemble cannot safely be changed into `members`.
+fn conflict(members: &Members, host: &str, answer: &Answer) -> Option<String> {
+    let present = Peer::voters(&answer.conf.as_ref()?.peers);
+    let error = members.can_follow(&present).err().filter(|_| !present.is_empty())?;
+    let theirs: Vec<_> = present.iter().map(|(_, host)| host.as_str()).collect();
+    Some(format!("{host} belongs to the ensemble {}; {error}", theirs.join(",")))
 }
 
 /// Names what is wrong with a member's answer to `srvr`.
@@ -113,30 +131,35 @@ fn problem(host: &str, ports: Ports, answer: &Answer, line: &str) -> Option<Stri
     let port = ports.client;
     Some(match &answer.srvr {
         Ok(Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. } | Srvr::NoQuorum) => return None,
-        Ok(Srvr::Serves { mode: Mode::Standalone, .. }) => {
-            format!("{host} serves alone, not as a member. Run there: {line}")
+        // Nothing was ever written to the server that the package starts.
+        Ok(Srvr::Serves { mode: Mode::Standalone, zxid: 0, .. }) => {
+            format!("{host} is a standalone server. On that machine, run: {line}")
         }
+        Ok(Srvr::Serves { mode: Mode::Standalone, .. }) => format!(
+            "{host} is a standalone server whose data may be lost when it joins. Back up any data that you need, then run on that \
+             machine: {line} {OVERWRITE}"
+        ),
         Ok(Srvr::Serves { mode: Mode::ReadOnly, .. }) => {
-            format!("{host} has lost the others, and only answers reads")
+            format!("{host} has lost contact with the other members and is read-only")
         }
-        Ok(Srvr::Serves { mode: Mode::Observer, .. }) => format!("{host} is an observer, and has no vote"),
+        Ok(Srvr::Serves { mode: Mode::Observer, .. }) => format!("{host} is an observer and does not vote"),
         Ok(Srvr::Forbidden) => {
             format!(
-                "{host} may not say how it is: add srvr to 4lw.commands.whitelist in its zoo.cfg, and restart it"
+                "{host} rejects status queries: add srvr to 4lw.commands.whitelist in its zoo.cfg, and restart it"
             )
         }
-        Ok(Srvr::Foreign) => format!("what answers on {host}, port {port}, is not ZooKeeper"),
-        Err(Silence::Refused) => format!("{host} does not run ZooKeeper. Run there: {line}"),
+        Ok(Srvr::Foreign) => format!("the service on {host}, port {port}, is not ZooKeeper"),
+        Err(Silence::Refused) => format!("{host} is not running ZooKeeper. On that machine, run: {line}"),
         Err(Silence::UnknownName) => {
-            format!("{host} is unknown on this machine: add it to /etc/hosts, or use addresses")
+            format!("{host} cannot be resolved: add it to /etc/hosts, or use IP addresses")
         }
         Err(Silence::NoRoute | Silence::Late) => format!(
-            "{host} does not answer: start the machine, or have its firewall let ports {port}, {} and {} through",
+            "{host} is not responding: start the machine, or allow ports {port}, {} and {} in its firewall",
             ports.quorum, ports.election
         ),
         Err(Silence::Closed) => {
             format!(
-                "{host} closes connections to port {port}: its log says why, /var/log/zookeeper/zookeeper.log"
+                "{host} closes connections to port {port}: see /var/log/zookeeper/zookeeper.log on that machine"
             )
         }
     })
@@ -146,21 +169,18 @@ fn problem(host: &str, ports: Ports, answer: &Answer, line: &str) -> Option<Stri
 fn other_members(hosts: &[String], index: usize, conf: &Conf, line: &str) -> Option<String> {
     let host = &hosts[index];
     if conf.peers.is_empty() {
-        // It stands alone, which was said already.
+        // A standalone server has already been reported.
         return None;
     }
     let theirs: Vec<&str> = conf.peers.iter().map(|(_, peer)| peer.host.as_str()).collect();
-    if theirs != hosts.iter().map(String::as_str).collect::<Vec<_>>() {
-        let theirs = theirs.join(",");
-        return Some(format!("{host} has other members, {theirs}. On each machine, run: {line}"));
-    }
-    (usize::from(conf.id) != index + 1).then(|| {
-        format!(
-            "{host} calls itself member {}, and is number {} of the list. Run there: {line}",
-            conf.id,
-            index + 1
-        )
-    })
+    let difference = if theirs != hosts.iter().map(String::as_str).collect::<Vec<_>>() {
+        format!("uses a different member list ({})", theirs.join(","))
+    } else if usize::from(conf.id) != index + 1 {
+        format!("has server ID {}, but is number {} in the list", conf.id, index + 1)
+    } else {
+        return None;
+    };
+    Some(format!("{host} {difference}. On that machine, run: {line} {OVERWRITE}"))
 }
 
 /// True for versions before 3.6.
@@ -197,31 +217,35 @@ mod tests {
             (
                 [follower.clone(), leader.clone(), silent(Silence::Refused)],
                 Some(1),
-                "c does not run ZooKeeper. Run there: SETUP",
+                "c is not running ZooKeeper. On that machine, run: SETUP",
             ),
             (
                 [no_quorum.clone(), silent(Silence::Refused), silent(Silence::Late)],
                 None,
-                "b does not run ZooKeeper. Run there: SETUP; c does not answer: start the machine",
+                "b is not running ZooKeeper. On that machine, run: SETUP; c is not responding: start the machine",
             ),
             (
                 [no_quorum.clone(), no_quorum.clone(), no_quorum],
                 None,
-                "3 members run and do not find each other",
+                "3 members are running but have not formed a quorum",
             ),
+            ([leader.clone(), follower.clone(), no_quorum_again], Some(0), "c is running but has not joined"),
             (
-                [leader.clone(), follower.clone(), no_quorum_again],
+                [leader.clone(), serves(Mode::Standalone), follower.clone()],
                 Some(0),
-                "c runs and has not joined: wait while it receives the log",
+                "b is a standalone server. On that machine, run: SETUP",
             ),
-            ([leader.clone(), serves(Mode::Standalone), follower.clone()], Some(0), "b serves alone"),
-            ([leader.clone(), leader.clone(), follower.clone()], None, "a and b both lead"),
+            ([leader.clone(), leader.clone(), follower.clone()], None, "a and b are both leaders"),
             (
                 [leader.clone(), runs(2, &["a", "b", "c"]), runs(2, &["a", "b", "c"])],
                 Some(0),
-                "c calls itself member 2, and is number 3 of the list",
+                "c has server ID 2, but is number 3 in the list. On that machine, run: SETUP --replace --restart",
             ),
-            ([leader, runs(2, &["a", "b", "d"]), follower], Some(0), "b has other members, a,b,d"),
+            (
+                [leader, runs(2, &["a", "b", "d"]), follower],
+                Some(0),
+                "b uses a different member list (a,b,d). On that machine, run: SETUP --replace --restart",
+            ),
         ];
         let members = Members::parse("a,b,c").unwrap();
         for (answers, leader, problems) in rows {
@@ -229,6 +253,18 @@ mod tests {
             assert_eq!(standing.leader, leader, "{problems}");
             assert!(standing.problems.join("; ").starts_with(problems), "{:?}", standing.problems);
             assert_eq!(standing.is_whole(), problems.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_list_that_setup_rejects_is_not_suggested() {
+        let members = Members::parse("a,b,c").unwrap();
+        for (theirs, hint) in
+            [(["a", "c", "b"], "use --members a,c,b"), (["a", "d", "e"], "one machine at a time")]
+        {
+            let answers = [runs(1, &theirs), silent(Silence::Refused), serves(Mode::Standalone)];
+            let problems = judge(&members, Ports::default(), &answers, "SETUP").problems.join("; ");
+            assert!(problems.contains(hint) && !problems.contains("SETUP"), "{problems}");
         }
     }
 

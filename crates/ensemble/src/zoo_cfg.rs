@@ -183,9 +183,16 @@ pub struct Peer {
     pub client_port: Option<u16>,
 }
 
+impl Peer {
+    /// Returns the IDs and hosts of the members that vote.
+    pub fn voters(peers: &[(u8, Self)]) -> Vec<(u8, String)> {
+        peers.iter().filter(|(_, peer)| peer.votes).map(|(id, peer)| (*id, peer.host.clone())).collect()
+    }
+}
+
 /// Error for a `server.N=` line that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} names no member: it takes server.NUMBER=HOST:2888:3888")]
+#[error("invalid member {0:?}: expected server.NUMBER=HOST:2888:3888")]
 pub struct InvalidPeer(pub String);
 
 impl FromStr for Peer {

@@ -230,6 +230,16 @@ impl From<CallError> for JoinError {
 
 /// Names the servers that serve alone, and the command that makes them members of the ensemble of all `named` servers.
 fn alone(lone: &[Server], named: &[Server]) -> String {
+    // The setup command rejects other sizes, and assumes the default port.
+    if !(3..=7).contains(&named.len()) || named.iter().any(|server| server.port != 2181) {
+        let lone: Vec<_> = lone.iter().map(ToString::to_string).collect();
+        return format!(
+            "coordination.hosts lists {} servers, but includes standalone ones ({}): configure an ensemble of three or five \
+             servers; see taskd coordination setup --help",
+            named.len(),
+            lone.join(", ")
+        );
+    }
     let hosts = |servers: &[Server]| servers.iter().map(|server| server.host.clone()).collect::<Vec<_>>();
     let serve = if lone.len() == 1 { "serves" } else { "serve" };
     let (count, members, lone) = (named.len(), hosts(named).join(","), text::and(&hosts(lone)));

@@ -34,9 +34,12 @@ impl Planned {
             return Ok(());
         }
         let failed = |error: io::Error| {
-            let advice =
-                if error.kind() == io::ErrorKind::PermissionDenied { ": run this as root" } else { "" };
-            Failure::new(Exit::Failure, format!("{} cannot be written: {error}{advice}", self.path.display()))
+            let advice = if error.kind() == io::ErrorKind::PermissionDenied {
+                "; run the command as root"
+            } else {
+                ""
+            };
+            Failure::new(Exit::Failure, format!("cannot write {}: {error}{advice}", self.path.display()))
         };
         self.replace().map_err(failed)
     }
@@ -65,13 +68,12 @@ impl Planned {
 /// exists, and changes nothing.
 pub(super) fn lock(directory: &Path) -> Result<fs::File, Failure> {
     let place = directory.ancestors().find(|place| place.is_dir()).unwrap_or(Path::new("/"));
-    let failed =
-        |why: String| Failure::new(Exit::Failure, format!("{} cannot be locked: {why}", place.display()));
+    let failed = |why: String| Failure::new(Exit::Failure, format!("cannot lock {}: {why}", place.display()));
     let file = fs::File::open(place).map_err(|error| failed(error.to_string()))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(fs::TryLockError::WouldBlock) => {
-            Err(failed("another setup is at work on this machine".to_owned()))
+            Err(failed("another setup is running on this machine".to_owned()))
         }
         Err(fs::TryLockError::Error(error)) => Err(failed(error.to_string())),
     }
@@ -118,7 +120,7 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, Failure> {
     match text::read_utf8(path, BYTES_MAX) {
         Ok(text) => Ok(Some(text)),
         Err(text::Unreadable::Io(error)) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Failure::new(Exit::Failure, format!("{} cannot be read: {error}", path.display()))),
+        Err(error) => Err(Failure::new(Exit::Failure, format!("cannot read {}: {error}", path.display()))),
     }
 }
 

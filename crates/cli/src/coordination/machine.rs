@@ -28,7 +28,8 @@ pub(super) async fn id(members: &Members, me: Option<&str>) -> Result<u8, Failur
         .collect();
     if !unknown.is_empty() {
         return Err(usage(format!(
-            "{}: unknown on this machine. Add names to /etc/hosts on each machine, or name the members by their addresses",
+            "cannot resolve {}: add the names to /etc/hosts on each machine, or list the members by \
+             IP address",
             text::and(&unknown)
         )));
     }
@@ -47,16 +48,18 @@ pub(super) async fn id(members: &Members, me: Option<&str>) -> Result<u8, Failur
         [] => {
             let own: Vec<_> = own.iter().filter(|ip| !ip.is_loopback()).map(ToString::to_string).collect();
             Err(usage(format!(
-                "this machine is none of the members: its addresses are {}. Correct the list, or say which one it is with \
-                 --me. A machine that is no member needs no ZooKeeper, only `coordination.hosts` in /etc/taskd/taskd.toml",
+                "this machine is not in the member list: its addresses are {}. Correct the list, or \
+                 select its entry with --me. A machine that is not a member needs only \
+                 `coordination.hosts` in /etc/taskd/taskd.toml, not a ZooKeeper server",
                 text::and(&own)
             )))
         }
         several => {
             let several: Vec<_> = several.iter().map(|index| hosts[*index].clone()).collect();
             Err(usage(format!(
-                "{} are addresses of this machine: a member is a machine of its own. If the others have them too, say which \
-                 one this is: --me {}",
+                "{} are all addresses of this machine, but each member must be a separate machine. If \
+                 the other machines have these addresses too, select this machine's entry with --me \
+                 {}",
                 text::and(&several),
                 several[0]
             )))
@@ -69,12 +72,12 @@ pub(super) async fn id(members: &Members, me: Option<&str>) -> Result<u8, Failur
 fn named(hosts: &[String], mine: &[usize], me: &str) -> Result<u8, Failure> {
     let me = me.trim().trim_start_matches('[').trim_end_matches(']').to_ascii_lowercase();
     let Some(index) = hosts.iter().position(|host| *host == me) else {
-        return Err(usage(format!("--me {me} is none of the members, {}", text::and(hosts))));
+        return Err(usage(format!("--me {me} is not one of the members ({})", text::and(hosts))));
     };
     match mine.first() {
         // The line of another machine: two servers would have one id.
         Some(own) if !mine.contains(&index) => {
-            Err(usage(format!("--me {me} is another machine: this one is {}", hosts[*own])))
+            Err(usage(format!("--me {me} refers to another machine: this machine is {}", hosts[*own])))
         }
         _ => Ok(place(index)),
     }
@@ -119,7 +122,7 @@ mod tests {
         assert_eq!(id(&[1], "N2"), Ok(2));
         assert_eq!(id(&[], "[::3]"), Ok(3), "behind another address");
         assert_eq!(id(&[0, 1], "n2"), Ok(2), "an address that all of them have");
-        assert!(id(&[1], "n1").unwrap_err().contains("this one is n2"));
-        assert!(id(&[1], "n4").unwrap_err().contains("none of the members"));
+        assert!(id(&[1], "n1").unwrap_err().contains("this machine is n2"));
+        assert!(id(&[1], "n4").unwrap_err().contains("not one of the members"));
     }
 }

@@ -9,9 +9,7 @@ use toml_edit::{DocumentMut, Item, Table, value};
 use super::files::{Planned, read};
 use crate::exit::Exit;
 use crate::failure::Failure;
-
-/// Configuration of the package's node.
-pub(super) const FILE: &str = "/etc/taskd/taskd.toml";
+pub(super) use crate::store::NODE_FILE as FILE;
 
 /// Access rules, which the package delivers.
 const ACCESS: &str = "/etc/taskd/access.toml";
@@ -58,18 +56,18 @@ impl OwnBundle {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Err(failed(format!(
-                    "this machine's node has no certificate: make one where the CA is (taskd cert node NAME), and bring it here as \
-                     {at}. On a trusted network, --insecure-node does without"
+                    "node certificate {at} not found: run `taskd cert node NAME` on the machine that \
+                     has the CA, and copy the file to that path. On a trusted network, use \
+                     --insecure-node to run without TLS"
                 )));
             }
-            Err(error) => return Err(failed(format!("{at}: {error}"))),
+            Err(error) => return Err(failed(format!("cannot read {at}: {error}"))),
         };
         let bundle = certificates::Bundle::read(&bytes).map_err(|error| failed(format!("{at}: {error}")))?;
         let names = bundle.own().map(|own| own.names.as_slice()).unwrap_or_default();
         let (common, own): (Vec<_>, Vec<_>) = names.iter().partition(|name| *name == certificates::NODE_NAME);
         if common.is_empty() || own.is_empty() {
-            let message =
-                format!("{at} is not the certificate of a node: make one with taskd cert node NAME");
+            let message = format!("{at} is not a node certificate: create one with `taskd cert node NAME`");
             return Err(failed(message));
         }
         Ok(Self {
@@ -103,10 +101,22 @@ pub(super) fn needs(text: Option<&str>) -> Needs {
     }
 }
 
+/// Returns `coordination.hosts` of a node's file.
+pub(super) fn hosts(text: &str) -> Option<String> {
+    let file = text.parse::<DocumentMut>().ok()?;
+    file.get("coordination")?.get("hosts")?.as_str().map(str::to_owned)
+}
+
+/// Returns the port of the servers in a node's file if the node uses TLS to ZooKeeper. That is not the port that the setup configures.
+pub(super) fn secure_port(text: &str) -> Option<u16> {
+    let file = text.parse::<DocumentMut>().ok()?;
+    file.get("coordination")?.get("tls")?.as_bool().filter(|tls| *tls)?;
+    Some(hosts(text)?.parse::<coord::Hosts>().ok()?.servers.first()?.port)
+}
+
 /// True if a node's file names this ensemble.
-pub(super) fn has_hosts(text: &str, hosts: &str) -> bool {
-    let file = text.parse::<DocumentMut>().unwrap_or_default();
-    file.get("coordination").and_then(|section| section.get("hosts")?.as_str()) == Some(hosts)
+fn has_hosts(text: &str, wanted: &str) -> bool {
+    hosts(text).as_deref() == Some(wanted)
 }
 
 /// Returns the id in a node's file.
@@ -122,7 +132,8 @@ pub(super) fn trust(text: &str, hosts: &str) -> Option<Trust> {
     let certificate = file.get("tls").and_then(|tls| tls.get("cert"));
     match (certificate, insecure) {
         _ if !has_hosts(text, hosts) => None,
-        (Some(_), _) => Some(Trust::Certificates),
+        // `--node` requires the bundle at its default path.
+        (Some(path), _) => (path.as_str() == Some(BUNDLE)).then_some(Trust::Certificates),
         (None, Some(true)) => Some(Trust::Network),
         (None, _) => None,
     }
@@ -151,8 +162,9 @@ pub(super) fn file(
     if let Some(keeper) = present.as_deref().and_then(own_keeper).filter(|keeper| keeper.is_dir() && !replace)
     {
         let message = format!(
-            "this machine's node is a cluster of its own, whose tasks and settings stay behind in {}. Let its queue run empty, or \
-             save them (taskd snapshot --help); then stop it, move its data directory away, and add --replace",
+            "this machine runs a single-node cluster, whose tasks and settings in {} would be left \
+             behind. To keep them, follow /usr/share/doc/taskd-node/guides/grow-a-cluster.md. To discard them, stop the \
+             node, move its data directory aside, and run this command again",
             keeper.display()
         );
         return Err(Failure::new(Exit::Failure, message));
@@ -197,7 +209,7 @@ fn edited(
         .collect();
     if !differences.is_empty() && !replace {
         return Err(format!(
-            "{}. To change it, add --replace; the former file is kept",
+            "{}. Add --replace to overwrite these settings; the previous file is kept as a backup",
             text::and(&differences)
         ));
     }
@@ -211,8 +223,8 @@ fn edited(
         match node.get("id").and_then(Item::as_str) {
             Some(id) if !nodes.iter().any(|node| node == id) => {
                 return Err(format!(
-                    "node.id is \"{id}\", and {BUNDLE} is the certificate of {}: bring that of {id} here (taskd cert node {id}), \
-                     or change the id",
+                    "node.id is \"{id}\", but {BUNDLE} is the certificate of {}: install the \
+                     certificate of {id} (taskd cert node {id}), or change node.id",
                     text::and(nodes)
                 ));
             }
@@ -225,7 +237,7 @@ fn edited(
         }
     } else if node.get("insecure").and_then(Item::as_bool) != Some(true) {
         let mut yes = toml_edit::Value::from(true);
-        yes.decor_mut().set_suffix("      # nothing between nodes is encrypted: the network is trusted");
+        yes.decor_mut().set_suffix("      # trusted network: traffic between nodes is not encrypted");
         node.insert("insecure", Item::Value(yes));
     }
     let coordination = table(&mut file, "coordination")?;
@@ -250,7 +262,7 @@ fn edited(
 /// Returns a section of the file, which is made if it is missing.
 fn table<'a>(file: &'a mut DocumentMut, section: &str) -> Result<&'a mut Table, String> {
     let item = file.entry(section).or_insert_with(|| Item::Table(Table::new()));
-    item.as_table_mut().ok_or_else(|| format!("{section} is no section: write [{section}]"))
+    item.as_table_mut().ok_or_else(|| format!("{section} must be a table: use [{section}]"))
 }
 
 #[cfg(test)]
@@ -319,6 +331,8 @@ mod tests {
         assert_eq!(parsed["tls"]["cert"].as_str(), Some("/etc/taskd/node.pem"));
         assert_eq!(parsed["coordination"]["auth_file"].as_str(), Some("/etc/taskd/node.pem"));
         assert_eq!(trust(&file, "10.0.0.1,10.0.0.2"), Some(Trust::Certificates));
+        let own_ca = file.replace(BUNDLE, "/etc/taskd/n1.crt");
+        assert_eq!(trust(&own_ca, "10.0.0.1,10.0.0.2"), None, "--node would be rejected");
         assert_eq!(edited(Some(&file), "10.0.0.1", "10.0.0.1,10.0.0.2", false, &beside).unwrap(), file);
         let other = file.replace("id = \"n1\"", "id = \"n2\"");
         let other = edited(Some(&other), "10.0.0.1", "10.0.0.1,10.0.0.2", false, &beside).unwrap_err();
@@ -359,7 +373,7 @@ mod tests {
         let file = |replace| file(&path, "10.0.0.1", "10.0.0.1,10.0.0.2", replace, Trust::Network);
         assert!(file(false).is_ok(), "it has never run");
         std::fs::create_dir_all(data.join("keeper")).unwrap();
-        assert!(format!("{:?}", file(false).unwrap_err()).contains("stay behind"));
+        assert!(format!("{:?}", file(false).unwrap_err()).contains("left behind"));
         assert!(file(true).is_ok());
         assert_eq!(own_keeper(DELIVERED), Some("/var/lib/taskd/keeper".into()));
     }
@@ -372,6 +386,12 @@ mod tests {
         assert!(edited(None, "::1", "::1", false, &Beside::default()).unwrap().contains("\"[::1]:10601\""));
         assert!(edited(Some("node = 1"), "n1", "n1", false, &Beside::default()).is_err());
         assert!(edited(Some("[node\n"), "n1", "n1", false, &Beside::default()).is_err());
+    }
+
+    #[test]
+    fn a_node_with_tls_to_zookeeper_keeps_its_port() {
+        let port = |tls| secure_port(&format!("[coordination]\nhosts = \"a:2281,b:2281\"\ntls = {tls}\n"));
+        assert_eq!([port(true), port(false)], [Some(2281), None]);
     }
 
     #[test]

@@ -76,7 +76,7 @@ async fn run(program: &str, arguments: &[&str]) -> Result<(), Failure> {
         Ok(Ok(output)) if output.status.success() => Ok(()),
         Ok(Ok(output)) => Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
         Ok(Err(error)) => Err(failed(error.to_string())),
-        Err(_) => Err(failed(format!("it takes longer than {} s", COMMAND_WITHIN.as_secs()))),
+        Err(_) => Err(failed(format!("timed out after {}s", COMMAND_WITHIN.as_secs()))),
     }
 }
 
@@ -112,16 +112,21 @@ pub(super) fn decide(
         // The number of the last write: the server that a package has started has none.
         Ok(Srvr::Serves { mode: Mode::Standalone, zxid: 0, .. }) => Act::Restart,
         Ok(Srvr::Serves { mode: Mode::Standalone, .. }) if !may_restart => Act::Ask(
-            "ZooKeeper runs here by itself and is in use. What it stores may not move along: save it first if somebody needs \
-             it, and add --restart"
+            "ZooKeeper is in use as a standalone server on this machine, and its data may be lost \
+             when it joins the ensemble: back up any data that you need, and add --restart"
                 .to_owned(),
         ),
-        Ok(Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. }) if others < majority => Act::Ask(format!(
-            "ZooKeeper has to be restarted to apply the changes, but only {others} other members serve, and {majority} have to: \
-             start the others first. If they are lost: sudo systemctl restart zookeeper, which interrupts the rest for seconds"
-        )),
+        Ok(Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. }) if others < majority => {
+            Act::Ask(format!(
+                "ZooKeeper must be restarted to apply the changes, but that requires {majority} other \
+             members to be serving (currently {others}): start the other members first. If they are \
+             permanently lost, run `sudo systemctl restart zookeeper`, which interrupts the ensemble \
+             for a few seconds"
+            ))
+        }
         Ok(Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. }) if !may_restart => Act::Ask(
-            "ZooKeeper is in use, and has to be restarted to apply the changes: add --restart, on one machine after the other"
+            "ZooKeeper is in use and must be restarted to apply the changes: add --restart, on one \
+             machine at a time"
                 .to_owned(),
         ),
         // It may serve others, although not this question.
@@ -129,8 +134,8 @@ pub(super) fn decide(
             if !may_restart =>
         {
             Act::Ask(
-                "ZooKeeper has to be restarted to apply the changes, and does not say whether it is in use: add --restart, on one \
-                 machine after the other"
+                "ZooKeeper must be restarted to apply the changes, and may be in use: add --restart, \
+                 on one machine at a time"
                     .to_owned(),
             )
         }

@@ -46,7 +46,8 @@ pub(super) fn files(directory: &Path, plan: &Plan, replace: bool) -> Result<Vec<
     let named = parsed.as_ref().map(hosts).unwrap_or_default();
     if plan.members.is_reordered(&named) {
         differences.push(format!(
-            "the members' ids follow from their order, which is {} here: every machine needs the same one",
+            "the member order is {}; the order determines the server IDs and must be the same on \
+             every machine",
             named.join(",")
         ));
     }
@@ -95,7 +96,7 @@ pub(super) fn files(directory: &Path, plan: &Plan, replace: bool) -> Result<Vec<
     Err(Failure::new(
         Exit::Failure,
         format!(
-            "{} says something else, and nothing was changed:\n  {}\nTo change it, add --replace; the former files are kept",
+            "the configuration in {} differs, so nothing was changed:\n  {}\nAdd --replace to overwrite these settings; the previous files are kept as backups",
             directory.display(),
             differences.join("\n  ")
         ),
@@ -117,7 +118,7 @@ pub(super) fn keeps_data(effective: &Path, plan: &Plan, answers: &[Answer]) -> R
     // nobody else gets beyond a dry run.
     let epoch = match fs::read_to_string(data.join("currentEpoch")) {
         Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
-            return Err(Failure::new(Exit::Failure, format!("{} cannot be read: {error}", data.display())));
+            return Err(Failure::new(Exit::Failure, format!("cannot read {}: {error}", data.display())));
         }
         epoch => epoch.ok().and_then(|epoch| epoch.trim().parse::<u64>().ok()),
     };
@@ -127,32 +128,28 @@ pub(super) fn keeps_data(effective: &Path, plan: &Plan, answers: &[Answer]) -> R
     let agreeing = others.iter().filter(|(_, peers)| is_list(plan.members.hosts(), peers)).count();
     // What the others say comes first: this machine's list may be the wrong one.
     for (id, present) in others.iter().copied().chain(own) {
-        let present: Vec<_> = present
-            .iter()
-            .filter(|(_, peer)| peer.votes)
-            .map(|(id, peer)| (*id, peer.host.clone()))
-            .collect();
+        let present = Peer::voters(present);
         if present.is_empty() {
             continue;
         }
         plan.members.can_follow(&present).map_err(|error| {
             let hosts: Vec<_> = present.iter().map(|(_, host)| host.clone()).collect();
-            let empty = format!(
-                "sudo systemctl stop zookeeper; sudo rm -r {}; then run this line again with --replace",
-                data.display()
-            );
+            let erase = format!("`sudo systemctl stop zookeeper; sudo rm -r {}`", data.display());
             let message = if id == plan.id && agreeing > answers.len() / 2 {
                 format!(
-                    "this machine's server has stored something as a member of {}, and nothing was changed. {agreeing} others serve \
-                     with the list that you name, and have what is stored. To let this one receive it anew: {empty}",
+                    "this server has data from the ensemble {}, so nothing was changed. {agreeing} other members are serving with \
+                     the requested list and have the current data. To resynchronize this server from them, run {erase}, and repeat \
+                     this command with --replace",
                     hosts.join(",")
                 )
             } else {
+                // Erasing this machine's data does not help if another server reports the conflict.
+                let place = if id == plan.id { "this machine" } else { "every member" };
                 format!(
-                    "{} are an ensemble that has stored something, and nothing was changed: {error}\nIf they are the same machines \
-                     under other names, write these into {} on each of them first. If nobody needs what is stored on this machine: \
-                     {empty}",
-                    text::and(&hosts),
+                    "the ensemble {} already has data, so nothing was changed: {error}\nIf these are the same machines under \
+                     different names, first update the names in {} on each of them. To discard the data, run {erase} on {place}, \
+                     and repeat this command with --replace",
+                    hosts.join(","),
                     effective.join("zoo.cfg").display()
                 )
             };
@@ -182,7 +179,7 @@ fn differing(present: &ZooCfg, wanted: &ZooCfg) -> Vec<String> {
     changed
         .map(|(line, name, value)| match wanted.get(name) {
             Some(wanted) => format!("zoo.cfg, line {line}: {name} is {value}, not {wanted}"),
-            None => format!("zoo.cfg, line {line}: {name} is {value}, and would go"),
+            None => format!("zoo.cfg, line {line}: {name} is {value}, and would be removed"),
         })
         .collect()
 }
@@ -193,7 +190,8 @@ pub(super) fn foreign(link: &Path, own: &Path, replace: bool) -> Result<Option<P
     if link.symlink_metadata().is_ok_and(|found| found.is_dir()) {
         let link = link.display();
         let message = format!(
-            "{link} is a directory, where Debian's packages have a link: move it away, mv {link} {link}_old"
+            "{link} is a directory, but Debian's packages expect a symbolic link: move it aside with \
+             `mv {link} {link}_old`"
         );
         return Err(Failure::new(Exit::Failure, message));
     }
@@ -215,9 +213,7 @@ pub(super) fn foreign(link: &Path, own: &Path, replace: bool) -> Result<Option<P
     Err(Failure::new(
         Exit::Failure,
         format!(
-            "ZooKeeper is configured here already, and nothing was changed: {} has\n  {}\n\
-             taskd can use it as it is: name its servers in coordination.hosts. To use a new configuration instead, with an empty \
-             data directory, add --replace; the former one stays where it is",
+            "ZooKeeper is already configured on this machine, so nothing was changed. {} contains:\n  {}\nTo use the existing ensemble, list its servers in coordination.hosts. To switch to a new configuration with an empty data directory, add --replace; the existing files are left in place",
             target.join("zoo.cfg").display(),
             touched.join("\n  ")
         ),
@@ -295,7 +291,7 @@ mod tests {
         };
         write(false, "a,c,b", 3).unwrap();
         let message = format!("{:?}", write(false, "a,b,c", 2).unwrap_err());
-        assert!(message.contains("which is a,c,b here") && message.contains("add --replace"), "{message}");
+        assert!(message.contains("order is a,c,b") && message.contains("Add --replace"), "{message}");
         write(true, "a,b,c", 2).unwrap();
         let text = |name: &str| fs::read_to_string(directory.path().join(name)).unwrap();
         assert_eq!(hosts(&ZooCfg::parse(&text("zoo.cfg"))), ["a", "b", "c"]);
@@ -319,9 +315,10 @@ mod tests {
         let members = "server.1=a:2888:3888\nserver.2=b:2888:3888\nserver.3=c:2888:3888\n";
         fs::write(path.join("zoo.cfg"), members).unwrap();
         assert_eq!(check("a,d,e", ""), Ok(()), "a list with mistakes that was never in use");
+        let message = check("a,d,e", members).unwrap_err();
         assert!(
-            check("a,d,e", members).unwrap_err().contains("one machine at a time"),
-            "another server says so"
+            message.contains("one machine at a time") && message.contains("on every member"),
+            "{message}"
         );
         fs::create_dir_all(path.join("data/version-2")).unwrap();
         fs::write(path.join("data/version-2/currentEpoch"), "2").unwrap();
@@ -330,7 +327,7 @@ mod tests {
         assert_eq!(check("a,b,d", members), Ok(()));
         let other = "server.1=a:2888:3888\nserver.2=c:2888:3888\nserver.3=b:2888:3888\n";
         let message = check("a,c,b", other).unwrap_err();
-        assert!(message.contains("2 others serve with the list that you name"), "{message}");
+        assert!(message.contains("2 other members are serving with the requested list"), "{message}");
         assert!(check("a,c,b", members).unwrap_err().contains("--members a,b,c"), "the others know better");
     }
 

@@ -28,10 +28,15 @@ fn no_cluster_is_founded_in_one_of_several_servers() {
         let failure = connected.join(cancel).await.map(|_| ()).unwrap_err();
         assert!(started.elapsed() < Duration::from_secs(5), "said at once, not at the deadline");
         assert!(!failure.is_foreign_cluster(), "the node goes on trying");
-        let advice = "10.99.0.2 serves alone, although coordination.hosts names 2 servers: on 10.99.0.2, run taskd \
-                      coordination setup --members 10.99.0.1,10.99.0.2";
-        assert_eq!(failure.barrier().as_deref(), Some(advice));
-        assert!(matches!(failure, JoinFailure::Failed { source: JoinError::Alone { .. }, .. }), "{failure:?}");
+        let advice = failure.barrier().unwrap();
+        assert!(
+            advice.contains(&alone) && !advice.contains("--members"),
+            "setup rejects two members: {advice}"
+        );
+        assert!(
+            matches!(failure, JoinFailure::Failed { source: JoinError::Alone { .. }, .. }),
+            "{failure:?}"
+        );
 
         // A cluster that exists is joined, wherever it is.
         let founder = Node::start(&alone, "n2").await;

@@ -46,7 +46,7 @@ async fn three_servers_with_its_files_form_a_quorum() {
         let (me, dir) = (format!("127.0.0.2{id}"), place.to_str().unwrap());
         let arguments = ["--me", &me, "--dir", dir, "--timeout", "0s"];
         let ran = setup(&ports, &arguments).await;
-        assert!(ran.stdout.contains("NO QUORUM: 2 of 3 members have to serve"), "{ran:?}");
+        assert!(ran.stdout.contains("NO QUORUM: at least 2 of 3"), "{ran:?}");
         assert!(setup(&ports, &arguments).await.stdout.starts_with("the configuration is unchanged"));
         let mut server = Daemon::new(&me, place.join("output"));
         start(&mut server, &place);
@@ -59,9 +59,11 @@ async fn three_servers_with_its_files_form_a_quorum() {
         (ran.code, ran.json()["quorum"] == Value::Bool(true), problems)
     };
     let becomes = async |code: i32, quorum: bool, silent: &[u8]| {
-        let line = format!("sudo taskd coordination setup --members {MEMBERS} --ports {ports}");
-        let silent =
-            silent.iter().map(|id| format!("127.0.0.2{id} does not run ZooKeeper. Run there: {line}"));
+        let line =
+            format!("sudo taskd coordination setup --members {MEMBERS} --ports {ports} --me HOST --dir DIR");
+        let silent = silent
+            .iter()
+            .map(|id| format!("127.0.0.2{id} is not running ZooKeeper. On that machine, run: {line}"));
         let expected = (code, quorum, silent.collect::<Vec<_>>());
         until(&format!("the check says {expected:?}"), WITHIN, async || {
             (check().await == expected).then_some(())
