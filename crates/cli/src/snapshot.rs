@@ -1,5 +1,6 @@
 //! `taskd snapshot`: saves a cluster's state to a file, and restores it.
 
+mod embedded;
 mod file;
 mod restore;
 
@@ -14,6 +15,7 @@ use coord::{Layout, Link};
 use proto::ClusterId;
 use serde_json::{Value, json};
 
+use self::embedded::{Purpose, on_store};
 use self::file::{Copy, FORMAT, Header, Snapshot};
 use self::restore::Over;
 use super::args::{SnapshotArgs, SnapshotCommand};
@@ -21,7 +23,7 @@ use super::db::survey::{Found, Survey};
 use super::db::{self, unread};
 use super::failure::Failure;
 use super::output::{self, Output, ago, bytes, date, fields};
-use super::store::on_store;
+use super::store::settings;
 use crate::exit::Exit;
 
 /// Upper bound on the attempts to read the task log with its large payloads. An attempt fails if a task is removed together with
@@ -37,14 +39,14 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
             if path.exists() {
                 return Err(Failure::new(
                     Exit::Usage,
-                    format!("{} is there already: name a new file", path.display()),
+                    format!("{} already exists: specify a new file", path.display()),
                 ));
             }
-            let snapshot = on_store(&args.store, collect)?;
-            let bytes = snapshot.encode().map_err(|error| cannot(path, "written", &error))?;
+            let snapshot = on_store(settings(&args.store)?, Purpose::Save, collect)?;
+            let bytes = snapshot.encode().map_err(|error| cannot(path, "write", &error))?;
             let size = bytes.len() as u64;
-            file::check_size(size, snapshot.nodes.len()).map_err(|error| cannot(path, "written", &error))?;
-            store(path, &bytes).map_err(|error| cannot(path, "written", &error))?;
+            file::check_size(size, snapshot.nodes.len()).map_err(|error| cannot(path, "write", &error))?;
+            store(path, &bytes).map_err(|error| cannot(path, "write", &error))?;
             describe(output, path, size, &snapshot)
         }
         SnapshotCommand::Inspect(args) => {
@@ -55,11 +57,17 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
             let (snapshot, _) = load(&restore.file.file)?;
             let survey = survey(&snapshot);
             if let Some(problem) = survey.problems.first() {
-                let message = format!("{} cannot be restored: {problem}", restore.file.file.display());
+                let message = format!("cannot restore {}: {problem}", restore.file.file.display());
                 return Err(Failure::new(Exit::Failure, message));
             }
             let over = Over { replaces: restore.force, waits: !restore.stopped, fence: survey.fence() };
-            let restored = on_store(&args.store, async |link, layout| {
+            let config = settings(&args.store)?;
+            // An embedded node's data directory now contains the cluster, and must not be emptied.
+            let next = match config.coordination.embedded {
+                true => "start the node",
+                false => "start the nodes with empty data directories",
+            };
+            let restored = on_store(config, Purpose::Restore, async |link, layout| {
                 restore::restore(link, layout, &snapshot, over).await
             })?;
             let old = snapshot.header.cluster;
@@ -70,12 +78,7 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
                         "epoch": restored.epoch, "nodes": restored.nodes,
                     })
                 },
-                || {
-                    format!(
-                        "restored as cluster {}, which was {old}: start the nodes with empty data directories",
-                        restored.cluster
-                    )
-                },
+                || format!("restored cluster {old} with the new ID {}; {next}", restored.cluster),
             )?;
             Ok(Exit::Ok)
         }
@@ -90,7 +93,7 @@ async fn collect(link: &Link, layout: &Layout) -> Result<Snapshot, Failure> {
     let failed = |error: coord::CallError| unread(&error);
     let cluster = link.get(&layout.cluster()).await.map_err(failed)?;
     let Some(cluster) = cluster else {
-        let message = format!("there is no cluster under {root}: check --coordination HOSTS/ROOT");
+        let message = format!("no cluster found under {root}: check --config or --coordination HOSTS/ROOT");
         return Err(Failure::new(Exit::NotFound, message));
     };
     let mut nodes = vec![Copy { path: "cluster".to_owned(), data: cluster.data }];
@@ -112,7 +115,7 @@ async fn collect(link: &Link, layout: &Layout) -> Result<Snapshot, Failure> {
     }
     let record: Value = serde_json::from_slice(&nodes[0].data).unwrap_or_default();
     let cluster: ClusterId = serde_json::from_value(record["uuid"].clone())
-        .map_err(|_| Failure::new(Exit::Failure, format!("{} cannot be read", layout.cluster())))?;
+        .map_err(|_| Failure::new(Exit::Failure, format!("cannot parse {}", layout.cluster())))?;
     let by = env!("CARGO_PKG_VERSION").to_owned();
     let header = Header { saved_ms, by, root: root.to_owned(), cluster, epoch };
     Ok(Snapshot { header, nodes })
@@ -132,7 +135,7 @@ async fn tasks(link: &Link, layout: &Layout, nodes: &mut Vec<Copy>) -> Result<u6
                 let data = reading::body_part(link, layout, &part).await.map_err(|error| unread(&error))?;
                 let Some(data) = data else {
                     // The task was removed meanwhile, which the next reading of the log shows.
-                    missing = format!("part {part} of the payload of task {key:032x} is not there");
+                    missing = format!("part {part} of the payload of task {key:032x} is missing");
                     whole = false;
                     break 'bodies;
                 };
@@ -144,7 +147,7 @@ async fn tasks(link: &Link, layout: &Layout, nodes: &mut Vec<Copy>) -> Result<u6
         }
         if let Some(problem) = survey.problems.first() {
             let message = format!(
-                "the task log is damaged, and so would be the snapshot: {problem}. See taskd db verify"
+                "cannot save a snapshot because the task log is damaged: {problem}; run `taskd db verify`"
             );
             return Err(Failure::new(Exit::Failure, message));
         }
@@ -160,10 +163,10 @@ async fn tasks(link: &Link, layout: &Layout, nodes: &mut Vec<Copy>) -> Result<u6
         nodes.extend(parts);
         return Ok(found.epoch.unwrap_or(0));
     }
-    Err(Failure::new(Exit::Failure, format!("{missing}: see taskd db verify")))
+    Err(Failure::new(Exit::Failure, format!("{missing}: run `taskd db verify`")))
 }
 
-/// Analyses the task log that a snapshot contains.
+/// Analyzes the task log that a snapshot contains.
 fn survey(snapshot: &Snapshot) -> Survey {
     let mut segments: Vec<_> = snapshot
         .children("tasks")
@@ -216,7 +219,7 @@ fn load(path: &Path) -> Result<(Snapshot, u64), Failure> {
     let file = std::fs::File::open(path).map_err(|error| cannot(path, "read", &error))?;
     // The size of a pipe is checked while it is read.
     let size = file::check_size(file.metadata().map_or(0, |metadata| metadata.len()), 0);
-    size.and_then(|()| Snapshot::decode(BufReader::new(file))).map_err(|error| cannot(path, "used", &error))
+    size.and_then(|()| Snapshot::decode(BufReader::new(file))).map_err(|error| cannot(path, "load", &error))
 }
 
 /// Writes a file atomically: it exists completely or not at all, even after a crash.
@@ -227,5 +230,5 @@ fn store(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 }
 
 fn cannot(path: &Path, what: &str, error: &dyn std::fmt::Display) -> Failure {
-    Failure::new(Exit::Failure, format!("{} cannot be {what}: {error}", path.display()))
+    Failure::new(Exit::Failure, format!("cannot {what} {}: {error}", path.display()))
 }

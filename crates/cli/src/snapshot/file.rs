@@ -82,17 +82,15 @@ struct LastLine {
 /// Reasons why a file is not a snapshot that this release can read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Unusable {
-    #[error("it does not begin as a snapshot does")]
+    #[error("not a taskd snapshot")]
     Foreign,
-    #[error(
-        "it is of a format that this release does not know: use the release that wrote it, or a later one"
-    )]
+    #[error("unsupported snapshot format: use the release that wrote the file, or a later one")]
     Newer,
-    #[error("it is cut short, or was changed: {0}")]
+    #[error("the file is truncated or corrupted: {0}")]
     Damaged(String),
-    #[error("it was {0}: use the file exactly as taskd snapshot save wrote it")]
+    #[error("the file was {0}: use the unmodified output of `taskd snapshot save`")]
     Converted(&'static str),
-    #[error("it has more than {} GiB or {NODES_MAX} ZooKeeper nodes, which is the limit", FILE_BYTES_MAX >> 30)]
+    #[error("the snapshot exceeds the limit of {} GiB or {NODES_MAX} ZooKeeper nodes", FILE_BYTES_MAX >> 30)]
     TooLarge,
     #[error("{0}")]
     Unreadable(String),
@@ -136,14 +134,14 @@ impl Snapshot {
             let Ok(NodeLine { path, bytes }) = parse(&line) else {
                 let last: LastLine = parse(&line)?;
                 if hex(before) != last.sha256 {
-                    return Err(damaged("its checksum does not match"));
+                    return Err(damaged("checksum mismatch"));
                 }
                 if last.nodes != nodes.len() || !file.from.fill_buf()?.is_empty() {
-                    return Err(damaged("there is more or less than its last line counts"));
+                    return Err(damaged("the contents do not match the node count in the last line"));
                 }
                 return Ok((Self { header, nodes }, file.bytes));
             };
-            let invalid = || damaged(&format!("node {path:?}"));
+            let invalid = || damaged(&format!("invalid node {path:?}"));
             if bytes > NODE_BYTES_MAX || path.split('/').any(|name| matches!(name, "" | "." | "..")) {
                 return Err(invalid());
             }
@@ -195,7 +193,7 @@ impl<R: BufRead> Reader<R> {
         match self.from.read_exact(&mut data) {
             Ok(()) => Ok(self.count(data)),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(damaged("it ends within a node"))
+                Err(damaged("unexpected end of file inside a node"))
             }
             Err(error) => Err(error.into()),
         }
@@ -224,7 +222,7 @@ fn check_magic(line: &[u8]) -> Result<(), Unusable> {
 }
 
 fn parse<T: DeserializeOwned>(line: &[u8]) -> Result<T, Unusable> {
-    let line = line.strip_suffix(b"\n").ok_or_else(|| damaged("a line is missing or has no end"))?;
+    let line = line.strip_suffix(b"\n").ok_or_else(|| damaged("missing or unterminated line"))?;
     serde_json::from_slice(line).map_err(|error| damaged(&error.to_string()))
 }
 
@@ -286,9 +284,9 @@ mod tests {
     fn endless_and_converted_files_are_rejected_at_their_first_error() {
         let file = snapshot().encode().expect("encodes");
         for (start, expected) in [
-            (&b""[..], "does not begin as a snapshot"),
-            (MAGIC, "has no end"),
-            (&file, "more or less than its last line counts"),
+            (&b""[..], "not a taskd snapshot"),
+            (MAGIC, "unterminated line"),
+            (&file, "do not match the node count"),
             (b"taskd snapshot 1\r\n", "CRLF"),
             (b"\xEF\xBB\xBFtaskd snapshot 1\n", "byte order mark"),
             (b"\xFF\xFEt\0", "UTF-16"),

@@ -73,7 +73,8 @@ pub(super) async fn restore(
         refuse_the_living(link, layout).await?;
         if !over.replaces {
             let message = format!(
-                "{root} is not empty: it has {}. Name another root, or delete all of it and go on with --force",
+                "{root} is not empty (it contains {}): restore into another root, or add --force to \
+                 delete its contents first",
                 there.join(", ")
             );
             return Err(Failure::new(Exit::Failure, message));
@@ -124,7 +125,7 @@ async fn wait(fence: Duration) {
     }
     let span = fence + DRIFT;
     output::say(&format!(
-        "waiting {:.0} s until tasks of killed nodes have certainly ended; --stopped skips this",
+        "waiting {:.0}s for any tasks of the old cluster to terminate; use --stopped to skip this wait",
         span.as_secs_f64()
     ));
     tokio::time::sleep(span).await;
@@ -135,14 +136,15 @@ async fn wait(fence: Duration) {
 fn reborn(cluster: ClusterId, snapshot: &Snapshot) -> Result<Vec<u8>, Failure> {
     let record = snapshot.get("cluster");
     let record = record.ok_or_else(|| Failure::new(Exit::Failure, "the snapshot has no cluster record"))?;
-    let wrong = || Failure::new(Exit::Failure, "the snapshot's cluster record cannot be read");
+    let wrong = || Failure::new(Exit::Failure, "cannot parse the snapshot's cluster record");
     let mut record: Value = serde_json::from_slice(record).map_err(|_| wrong())?;
     let fields = record.as_object_mut().ok_or_else(wrong)?;
     let number = |name: &str| fields.get(name).and_then(Value::as_u64).unwrap_or(0);
     if number("format") > FORMAT.into() || number("feature_level") > FEATURE_LEVEL.into() {
         let by = &snapshot.header.by;
         let message = format!(
-            "the snapshot is of a cluster that this release does not know how to run: restore it with taskd {by} or later"
+            "this release does not support the snapshot's cluster format or feature level: restore it \
+             with taskd {by} or later"
         );
         return Err(Failure::new(Exit::Failure, message));
     }
@@ -164,8 +166,8 @@ async fn refuse_the_living(link: &Link, layout: &Layout) -> Result<(), Failure> 
         return Ok(());
     }
     let message = format!(
-        "{} has live members ({} ephemeral nodes): stop every node first. One that was killed is gone after its \
-         session timeout: try again in some seconds",
+        "{} has live members ({} ephemeral nodes): stop every node first. If a node was killed, wait \
+         a few seconds for its session to expire, and try again",
         layout.root(),
         living.len()
     );
@@ -204,10 +206,7 @@ async fn wipe(link: &Link, layout: &Layout) -> Result<(), Failure> {
             drop(write(link, ops, ReadBack::Gone { path: last.clone() }).await);
         }
     }
-    Err(Failure::new(
-        Exit::Failure,
-        format!("{root} could not be emptied: another process keeps writing there"),
-    ))
+    Err(Failure::new(Exit::Failure, format!("cannot empty {root}: another process keeps writing to it")))
 }
 
 /// Raises the cluster's epoch to `epoch`. The epoch is the version of a ZooKeeper node, which grows by one with each write, so
@@ -241,7 +240,7 @@ async fn write(link: &Link, ops: Vec<Op>, read_back: ReadBack) -> Result<(), Wri
 
 fn unwritten(path: &str, error: &WriteError) -> Failure {
     let message = format!(
-        "{path} could not be written: {}. What is there now is no cluster: restore it again with --force",
+        "cannot write {path}: {}. The restore is incomplete: run it again with --force",
         text::with_causes(error)
     );
     Failure::new(Exit::Failure, message)

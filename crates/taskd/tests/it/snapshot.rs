@@ -68,7 +68,7 @@ async fn a_cluster_comes_back_from_its_snapshot() {
     let saved = done(&cluster, &["snapshot", "save", file]).await;
     assert_eq!(saved["cluster"], before["cluster"], "{saved:#}");
     assert_eq!(std::fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
-    beside(&cluster, &["snapshot", "save", file]).await.refused(2, &["is there already"]);
+    beside(&cluster, &["snapshot", "save", file]).await.refused(2, &["already exists"]);
     beside(&cluster, &["snapshot", "restore", file]).await.refused(1, &["live members", "stop every node"]);
     // Nor by force: whoever lives would go on with what is taken away.
     let forced = beside(&cluster, &["snapshot", "restore", file, "--force"]).await;
@@ -96,9 +96,9 @@ async fn a_cluster_comes_back_from_its_snapshot() {
     let broken = broken.to_str().unwrap();
     beside(&cluster, &["snapshot", "restore", broken, "--force"])
         .await
-        .refused(1, &["cut short, or was changed"]);
+        .refused(1, &["truncated or corrupted"]);
     std::fs::write(broken, &std::fs::read(late).unwrap()[..middle]).unwrap();
-    run(&["snapshot", "inspect", broken]).await.refused(1, &["broken cannot be used", "cut short"]);
+    run(&["snapshot", "inspect", broken]).await.refused(1, &["cannot load", "broken", "truncated"]);
 
     let restored = until("the sessions of the killed nodes have ended", SOON, async || {
         beside(&cluster, &["snapshot", "restore", late]).await.refused(1, &[]);
@@ -182,6 +182,25 @@ async fn a_cluster_comes_back_from_its_snapshot() {
     let ran = run(&over).await;
     assert!(ran.code == 0 && ran.stderr.is_empty(), "{ran:?}");
     assert!(ran.json()["epoch"].as_u64() > copied["epoch"].as_u64(), "{ran:?}");
+}
+
+#[tokio::test]
+async fn a_stopped_embedded_node_is_saved_and_restored_without_a_separate_keeper() {
+    let mut cluster = Cluster::embedded(|_| ());
+    cluster.nodes[0].spawn();
+    cluster.healthy(1).await;
+    let task = cluster.submit(&["--delay", "1h", "--", "true"]).await;
+    cluster.nodes[0].stop().await;
+    let file = cluster.dir.path().join("snapshot");
+    let file = file.to_str().unwrap();
+    assert_eq!(done(&cluster, &["snapshot", "save", file]).await["tasks"]["scheduled"], 1);
+
+    beside(&cluster, &["snapshot", "restore", file, "--force"]).await.refused(1, &["move it aside"]);
+    std::fs::rename(&cluster.nodes[0].data_dir, cluster.dir.path().join("old")).unwrap();
+    let restored = done(&cluster, &["snapshot", "restore", file]).await;
+    cluster.nodes[0].spawn();
+    assert_eq!(cluster.healthy(1).await["cluster"], restored["cluster"]);
+    assert_eq!(cluster.task(&task).await["state"], "scheduled");
 }
 
 #[tokio::test]
