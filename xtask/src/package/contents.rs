@@ -17,6 +17,9 @@ use crate::workspace::Workspace;
 /// Longest time that the program may take to write its pages or a script.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(60);
 
+/// Entries of `docs/` that the package omits: pages for contributors, and mdBook's input and output.
+const NOT_SHIPPED: [&str; 4] = ["internals", "SUMMARY.md", "book.toml", "book"];
+
 /// Fields of the package that are the same for each release. `cargo deb` finds out which libraries the program needs.
 const FIELDS: &str = r#"
 changelog = "changelog"
@@ -26,12 +29,12 @@ conflicts = "taskd"
 suggests = "zookeeperd"
 maintainer-scripts = "scripts"
 extended-description = """
-taskd runs on every node of a cluster. Each task runs on a node with a free
-slot, and again elsewhere if that node is lost; each virtual IP address is on
-one healthy node. One machine needs only this package; several agree through
-ZooKeeper.
+taskd runs on every node of a cluster. It runs each task on a node with a free
+slot, reschedules the task if that node is lost, and keeps each virtual IP
+address on one healthy node. A single machine needs only this package; a
+cluster of several machines also needs ZooKeeper.
 
-The package taskd is another program, the server of Taskwarrior."""
+The package taskd is an unrelated program, the Taskwarrior server."""
 "#;
 
 /// The package's files, in a folder of their own.
@@ -78,23 +81,23 @@ impl Contents {
     }
 
     fn copy(&mut self, from: &Path, path: &str) -> Result<()> {
-        let text = fs::read_to_string(from).with_context(|| format!("failed to read {}", from.display()))?;
-        self.write(path, &text)
+        let place = self.place(path)?;
+        fs::copy(from, place).map(drop).with_context(|| format!("failed to copy {}", from.display()))
     }
 
     /// What people read, and copy.
     fn documents(&mut self, workspace: &Workspace, release: &Release) -> Result<()> {
         let (root, doc) = (&workspace.root, format!("usr/share/doc/{NAME}"));
         self.copy(&root.join("etc/debian/copyright"), &format!("{doc}/copyright"))?;
-        let Some(origins) = &release.origins else { return Ok(()) };
-        self.copy(&origins.list, &format!("{doc}/taskd.cdx.json"))?;
-        self.copy(&origins.licences, &format!("{doc}/third-party-licences"))?;
-        for entry in fs::read_dir(root.join("docs"))? {
-            let page = entry?.path();
-            if page.extension().is_some_and(|extension| extension == "md") {
-                let name = page.file_name().unwrap_or_default().to_string_lossy();
-                self.copy(&page, &format!("{doc}/{name}"))?;
-            }
+        if let Some(origins) = &release.origins {
+            self.copy(&origins.list, &format!("{doc}/taskd.cdx.json"))?;
+            self.copy(&origins.licences, &format!("{doc}/third-party-licences"))?;
+        }
+        if !release.is_current {
+            return Ok(());
+        }
+        for (source, name) in manual(root)? {
+            self.copy(&source, &format!("{doc}/{name}"))?;
         }
         for example in [
             "taskd.toml",
@@ -123,7 +126,7 @@ impl Contents {
         process::without_settings(&mut print).env("TASKD_ACCESS__FILE", etc.join("access.toml"));
         let known = process::output(&mut print, WRITTEN_WITHIN)?;
         if !known.status.success() {
-            println!("without a configuration: this program refuses etc/debian/taskd.toml");
+            println!("omitting the default configuration: this binary rejects etc/debian/taskd.toml");
             return Ok(());
         }
         self.copy(&config, &format!("usr/share/{NAME}/taskd.toml"))?;
@@ -135,7 +138,7 @@ impl Contents {
         let pages = self.stage.join("man1");
         let written = process::output(Command::new(program).arg("man").arg(&pages), WRITTEN_WITHIN)?;
         if !written.status.success() {
-            println!("without pages and completions, which this program does not write");
+            println!("omitting manual pages and completions: this binary does not generate them");
             return Ok(());
         }
         for entry in fs::read_dir(&pages)? {
@@ -182,11 +185,34 @@ impl Contents {
     }
 }
 
+/// Returns the files of the manual, each with its path below the package's documentation directory. The layout is that of `docs/`, so
+/// that links between pages work.
+fn manual(root: &Path) -> Result<Vec<(PathBuf, String)>> {
+    let docs = root.join("docs");
+    let mut files = Vec::from(["CHANGELOG.md", "SECURITY.md"].map(|name| (root.join(name), name.to_owned())));
+    let mut open = vec![docs.clone()];
+    while let Some(directory) = open.pop() {
+        for entry in
+            fs::read_dir(&directory).with_context(|| format!("failed to read {}", directory.display()))?
+        {
+            let path = entry?.path();
+            let name = path.strip_prefix(&docs)?.to_string_lossy().into_owned();
+            match path.is_dir() {
+                _ if NOT_SHIPPED.contains(&name.as_str()) => {}
+                true => open.push(path),
+                false => files.push((path, name)),
+            }
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
 /// The users that a unit needs: those of the tasks, and the daemon's own in units of older releases.
 fn users(unit: &str) -> String {
     let mut users =
-        "# Members may do everything on this machine's node: see /etc/taskd/access.toml.\ng taskd -\n\
-        u taskd-task - \"Tasks of taskd\" /nonexistent /usr/sbin/nologin\n"
+        "# Members of this group are operators of the local node: see /etc/taskd/access.toml.\ng taskd -\n\
+        u taskd-task - \"taskd tasks\" /nonexistent /usr/sbin/nologin\n"
             .to_owned();
     if let Some(user) = unit.lines().find_map(|line| line.strip_prefix("User=")) {
         let _ = writeln!(users, "u {user} - \"taskd\" /var/lib/taskd /usr/sbin/nologin");
@@ -214,4 +240,21 @@ fn changelog(version: &str) -> Result<String> {
         maintainer(),
         date.trim()
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_has_its_subdirectories_but_no_internals() {
+        let files = manual(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..")).unwrap();
+        let names: Vec<_> = files.iter().map(|(_, name)| name.as_str()).collect();
+        for name in
+            ["CHANGELOG.md", "SECURITY.md", "concepts/tasks.md", "guides/install.md", "reference/http.md"]
+        {
+            assert!(names.contains(&name), "{name} is missing from {names:?}");
+        }
+        assert!(!names.iter().any(|name| name.starts_with("internals")), "{names:?}");
+    }
 }

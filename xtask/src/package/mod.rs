@@ -26,17 +26,17 @@ pub(crate) const NAME: &str = "taskd-node";
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Build without optimisation and compress less, to try the package
+    /// Build without optimization and compress less, for testing
     #[arg(long)]
     dev: bool,
-    /// Pack this program of another release, instead of building one
-    #[arg(long, value_name = "FILE", requires = "version", requires = "unit")]
+    /// Pack this binary instead of building one. The package then has no list of dependencies
+    #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// The other release's version
-    #[arg(long, value_name = "VERSION", requires = "program")]
+    /// Version of the binary, if it belongs to another release
+    #[arg(long, value_name = "VERSION", requires = "program", requires = "unit")]
     version: Option<String>,
-    /// The other release's unit
-    #[arg(long, value_name = "FILE", requires = "program")]
+    /// Unit file of that release
+    #[arg(long, value_name = "FILE", requires = "version")]
     unit: Option<PathBuf>,
 }
 
@@ -46,6 +46,8 @@ pub(crate) struct Release {
     pub(crate) program: PathBuf,
     pub(crate) version: String,
     pub(crate) unit: PathBuf,
+    /// Whether this tree's manual and examples describe the program.
+    pub(crate) is_current: bool,
     /// What the program was built from, if that is known.
     pub(crate) origins: Option<Origins>,
     /// Whether the package is only tried, and may be larger if that is quicker.
@@ -53,15 +55,17 @@ pub(crate) struct Release {
 }
 
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
-    let release = match (&options.program, &options.version, &options.unit) {
-        (Some(program), Some(version), Some(unit)) => Release {
-            program: program.clone(),
-            version: version.clone(),
-            unit: unit.clone(),
-            origins: None,
-            is_trial: options.dev,
-        },
-        _ => this_release(workspace, Profile::from_dev_flag(options.dev))?,
+    let (program, origins) = match &options.program {
+        Some(program) => (program.clone(), None),
+        None => (build(workspace, Profile::from_dev_flag(options.dev))?, Some(sbom::write(workspace)?)),
+    };
+    let release = Release {
+        program,
+        version: options.version.clone().unwrap_or_else(|| env!("CARGO_PKG_VERSION").to_owned()),
+        unit: options.unit.clone().unwrap_or_else(|| workspace.root.join("etc/taskd-node.service")),
+        is_current: options.version.is_none(),
+        origins,
+        is_trial: options.dev,
     };
     let package = pack(workspace, &release)?;
     // apt takes what does not begin like a path for the name of a package.
@@ -71,9 +75,9 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Builds this tree's program, and lists what it is made of.
-fn this_release(workspace: &Workspace, profile: Profile) -> Result<Release> {
-    let program = match profile {
+/// Builds this tree's binary and returns its path.
+fn build(workspace: &Workspace, profile: Profile) -> Result<PathBuf> {
+    Ok(match profile {
         Profile::Dev => workspace.build_taskd(profile)?,
         Profile::Release => {
             // The program then has the list of its dependencies in itself, where scanners look for it.
@@ -91,13 +95,6 @@ fn this_release(workspace: &Workspace, profile: Profile) -> Result<Release> {
             shell::run("cargo auditable build", command.current_dir(&workspace.root))?;
             workspace.target.join("release/taskd")
         }
-    };
-    Ok(Release {
-        program,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        unit: workspace.root.join("etc/taskd-node.service"),
-        origins: Some(sbom::write(workspace)?),
-        is_trial: profile == Profile::Dev,
     })
 }
 
