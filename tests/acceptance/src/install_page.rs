@@ -1,245 +1,216 @@
-//! `cargo xtask acceptance install`: three bare machines, and docs/guides/install.md typed on them word for word.
+//! `cargo xtask acceptance install`: runs the procedures of `docs/guides/` as written, on freshly booted Debian machines.
 //!
-//! The section "Three machines" consists of steps: a paragraph that begins `**1. On each machine**` or `**1. On one machine**`, and
-//! what to type with what it prints. Every command has to succeed, and to print what the page says.
+//! [`guide`] describes how a page is read. Every command must succeed. The outcome of each procedure is then checked through JSON
+//! output and exit codes, never through the wording of a message.
+
+mod operator;
+mod workload;
 
 use std::fs;
-use std::path::PathBuf;
-use std::thread;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use clap::{Args, ValueEnum};
 use tooling::workspace::{Profile, Workspace};
 
-use super::machines::{Debian, Machines};
+use self::operator::{Operator, eventually, items};
+use self::workload::Workload;
+use crate::guide::{self, Step};
+use crate::machines::Debian;
 use crate::package;
 
-const PAGE: &str = "docs/guides/install.md";
-const SECTION: &str = "## Three machines";
-const MACHINES: u8 = 3;
-/// The page's promise, from the first command to the last.
+/// Time that the installation guide promises for three machines.
 const PROMISED: Duration = Duration::from_secs(600);
-/// Longest that one command may take: installing Java and ZooKeeper took 90 s on two busy cores.
-const TYPED_WITHIN: Duration = Duration::from_secs(400);
-/// Words of a step whose result takes time, and how long a person looks again.
-const LATER: &str = "after some seconds";
-const SOME_SECONDS: Duration = Duration::from_secs(30);
-/// Stands for any text, also of several lines if it is alone on its line.
-const ANYTHING: &str = "…";
+const ONE: &[u8] = &[1];
+const THREE: &[u8] = &[1, 2, 3];
+/// Exit code of `taskd task show` for an unknown task.
+const NOT_FOUND: i32 = 4;
 
-/// What the page has a person type, and what it says that this prints.
-#[derive(Debug, PartialEq, Eq)]
-struct Typed {
-    command: String,
-    printed: Vec<String>,
+/// A page in `docs/guides/`, and a heading on it.
+#[derive(Clone, Copy, Debug)]
+struct Procedure(&'static str, &'static str);
+
+const INSTALL_ONE: Procedure = Procedure("install.md", "One machine");
+const INSTALL_THREE: Procedure = Procedure("install.md", "Three machines");
+const ADD_NODE: Procedure = Procedure("install.md", "Add a node");
+const CONNECT: Procedure = Procedure("tls.md", "Connect from another machine");
+const RENEW: Procedure = Procedure("tls.md", "Renew certificates");
+const CHANGE_PASSWORD: Procedure = Procedure("zookeeper.md", "Change the password");
+const ZOOKEEPER_TLS: Procedure = Procedure("zookeeper.md", "TLS to ZooKeeper");
+const UPGRADE: Procedure = Procedure("upgrade.md", "Upgrade the nodes");
+const MONITOR: Procedure = Procedure("monitoring.md", "Set up Prometheus");
+const SAVE: Procedure = Procedure("backup.md", "Save a snapshot");
+const RESTORE_CLUSTER: Procedure = Procedure("backup.md", "Restore a cluster");
+const RESTORE_ONE: Procedure = Procedure("backup.md", "Restore a single machine");
+const REPLACE: Procedure = Procedure("replace-a-machine.md", "Replace the machine");
+const GROW_PREPARE: Procedure = Procedure("grow-a-cluster.md", "Prepare the machines");
+const GROW_MIGRATE: Procedure = Procedure("grow-a-cluster.md", "Migrate the cluster");
+
+impl Procedure {
+    fn steps(self, root: &Path, all: &[u8]) -> Result<Vec<Step>> {
+        let path = root.join("docs/guides").join(self.0);
+        let page = fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
+        guide::steps(&page, self.1, all).with_context(|| format!("failed to follow {}", path.display()))
+    }
 }
 
-/// A step of the page.
-#[derive(Debug, PartialEq, Eq)]
-struct Step {
-    title: String,
-    everywhere: bool,
-    typed: Vec<Typed>,
+#[derive(Args, Debug)]
+pub(super) struct Options {
+    /// Build without optimization
+    #[arg(long)]
+    dev: bool,
+    /// Package this binary instead of building one
+    #[arg(long, value_name = "FILE", conflicts_with = "dev")]
+    taskd: Option<PathBuf>,
+    /// Run only this scenario
+    #[arg(long, value_name = "SCENARIO")]
+    only: Option<Scenario>,
 }
 
-/// Follows the page with this tree's package.
-pub(super) fn run(workspace: &Workspace, profile: Profile) -> Result<()> {
-    let page = workspace.root.join(PAGE);
-    let page = fs::read_to_string(&page).with_context(|| format!("failed to read {}", page.display()))?;
-    let steps = steps(&page)?;
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Scenario {
+    /// Install three machines, monitor and maintain them, restore a backup, and replace a machine
+    Cluster,
+    /// Install one machine, restore a backup, grow to three machines, and add a node
+    Grow,
+}
+
+pub(super) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let debian = Debian::make(workspace)?;
-    let package = package::build(workspace, profile)?;
-    let machines = Machines::boot(&debian, MACHINES)?;
-    for number in 1..=MACHINES {
-        let name = package.file_name().context("the package is no file")?;
-        let there: PathBuf = machines.file(number, "root").join(name);
-        fs::copy(&package, &there).with_context(|| format!("failed to copy {}", package.display()))?;
-    }
-    let start = Instant::now();
-    for step in &steps {
-        println!("== {}", step.title);
-        for number in 1..=if step.everywhere { MACHINES } else { 1 } {
-            for Typed { command, printed } in &step.typed {
-                let began = Instant::now();
-                // Where the page says "after some seconds", a person looks again.
-                let patience = if step.title.contains(LATER) { SOME_SECONDS } else { Duration::ZERO };
-                loop {
-                    let output = machines.run(number, command, TYPED_WITHIN)?;
-                    let all = format!("{}{}", output.stdout, output.stderr);
-                    let is_as_said = resembles(printed, &output.stdout) || resembles(printed, &all);
-                    if !(output.status.success() && is_as_said) && began.elapsed() < patience {
-                        thread::sleep(Duration::from_secs(1));
-                        continue;
-                    }
-                    println!("n{number} $ {command}\n{}({:.1} s)", all, began.elapsed().as_secs_f32());
-                    ensure!(output.status.success(), "`{command}` failed on n{number} ({})", output.status);
-                    ensure!(
-                        is_as_said,
-                        "`{command}` printed something else on n{number} than the page says:\n{}",
-                        printed.join("\n")
-                    );
-                    break;
-                }
-            }
+    let package = match &options.taskd {
+        Some(binary) => package::around(workspace, binary)?,
+        None => package::build(workspace, Profile::from_dev_flag(options.dev))?,
+    };
+    for scenario in options.only.as_ref().map_or(Scenario::value_variants(), std::slice::from_ref) {
+        let start = Instant::now();
+        let operator = Operator::boot(&workspace.root, &debian, &package, 4)?;
+        match scenario {
+            Scenario::Cluster => cluster(&operator)?,
+            Scenario::Grow => grow(&operator)?,
         }
+        println!("scenario {scenario:?} passed in {} s", start.elapsed().as_secs());
     }
-    let took = start.elapsed();
-    ensure!(took < PROMISED, "that took {} s, and the page promises {}", took.as_secs(), PROMISED.as_secs());
-    println!("from {MACHINES} bare machines to the end of the page in {} s", took.as_secs());
     Ok(())
 }
 
-/// Finds the steps of the section.
-fn steps(page: &str) -> Result<Vec<Step>> {
-    let (_, section) =
-        page.split_once(SECTION).with_context(|| format!("{PAGE} has no section {SECTION:?}"))?;
-    let section = section.split("\n## ").next().unwrap_or_default();
-    let mut steps: Vec<Step> = Vec::new();
-    let mut lines = section.lines();
-    while let Some(line) = lines.next() {
-        if let Some(title) =
-            line.strip_prefix("**").filter(|title| title.starts_with(|c: char| c.is_ascii_digit()))
-        {
-            let title = title.replace("**", "");
-            let everywhere = title.contains("On each machine");
-            ensure!(everywhere || title.contains("On one machine"), "{PAGE}: where is this typed: {title}?");
-            steps.push(Step { title, everywhere, typed: Vec::new() });
-        }
-        if line == "```console" {
-            let step = steps
-                .last_mut()
-                .with_context(|| format!("{PAGE} has something to type before its first step"))?;
-            step.typed.extend(typed(lines.by_ref().take_while(|line| *line != "```")));
-        }
+fn cluster(operator: &Operator) -> Result<()> {
+    let start = Instant::now();
+    operator.follow(INSTALL_THREE, THREE)?;
+    operator.healthy(THREE)?;
+    let took = start.elapsed();
+    ensure!(took < PROMISED, "the installation took {took:?}, but the guide promises {PROMISED:?}");
+    operator.run(1, "cd /usr/share/doc/taskd-node && ls CHANGELOG.md SECURITY.md guides/install.md && ! test -e internals")?;
+
+    let workload = Workload::submit(operator, "maintenance", THREE)?;
+    for procedure in [CONNECT, MONITOR, RENEW, CHANGE_PASSWORD, UPGRADE] {
+        operator.follow(procedure, THREE)?;
+        operator.healthy(THREE)?;
     }
-    ensure!(steps.iter().any(|step| !step.typed.is_empty()), "{PAGE} has nothing to type below {SECTION:?}");
-    Ok(steps)
+    workload.verify(operator, THREE, &[])?;
+    monitored(operator)?;
+
+    restore(operator, RESTORE_CLUSTER, THREE)?;
+
+    let workload = Workload::submit(operator, "replace", THREE)?;
+    operator.machines.cut_power(3)?;
+    let nodes = &[1, 2, 4];
+    operator.follow(REPLACE, nodes)?;
+    operator.healthy(nodes)?;
+    workload.verify(operator, nodes, &[3])?;
+    // The new machine must count towards the quorum, so that the cluster tolerates the next failure.
+    operator.machines.cut_power(2)?;
+    eventually(|| runs_a_task(operator, 4))
 }
 
-/// Reads a console: lines after `$ ` are typed, as are those after `> ` that follow; all others are printed.
-fn typed<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<Typed> {
-    let mut all: Vec<Typed> = Vec::new();
-    for line in lines {
-        match (
-            line.strip_prefix("$ "),
-            line.strip_prefix("> ").or((line == ">").then_some("")),
-            all.last_mut(),
-        ) {
-            (Some(command), _, _) => all.push(Typed { command: command.to_owned(), printed: Vec::new() }),
-            (None, Some(more), Some(Typed { command, printed })) if printed.is_empty() => {
-                command.push('\n');
-                command.push_str(more);
-            }
-            (None, _, Some(last)) => last.printed.push(line.to_owned()),
-            (None, _, None) => {}
-        }
-    }
-    all
+fn grow(operator: &Operator) -> Result<()> {
+    operator.follow(INSTALL_ONE, ONE)?;
+    restore(operator, RESTORE_ONE, ONE)?;
+
+    let workload = Workload::submit(operator, "grow", ONE)?;
+    operator.follow(GROW_PREPARE, THREE)?;
+    operator.follow(GROW_MIGRATE, THREE)?;
+    operator.healthy(THREE)?;
+    workload.verify(operator, THREE, ONE)?;
+
+    let nodes = &[1, 2, 3, 4];
+    operator.follow(ADD_NODE, nodes)?;
+    operator.follow(ZOOKEEPER_TLS, THREE)?;
+    operator.healthy(nodes)?;
+    operator.run(1, "taskd db verify")?;
+    nodes.iter().try_for_each(|&number| runs_a_task(operator, number))
 }
 
-/// Returns whether `printed` is what a page shows as `expected`. Numbers and the width of gaps may differ.
-fn resembles(expected: &[String], printed: &str) -> bool {
-    let printed: Vec<String> = printed.lines().map(shape).filter(|line| !line.is_empty()).collect();
-    let expected: Vec<String> =
-        expected.iter().map(|line| shape(line)).filter(|line| !line.is_empty()).collect();
-    matches(&expected, &printed)
+/// Saves a snapshot and restores it with `procedure`. The result must be a new cluster with the saved state.
+fn restore(operator: &Operator, procedure: Procedure, nodes: &[u8]) -> Result<()> {
+    let workload = Workload::submit(operator, "restore", nodes)?;
+    let before = operator.healthy(nodes)?;
+    operator.follow(SAVE, nodes)?;
+    let later = operator.run(1, "taskd task submit --delay 24h -- true")?;
+    operator.follow(procedure, nodes)?;
+    ensure!(operator.healthy(nodes)?["cluster"] != before["cluster"], "the cluster ID did not change");
+    operator
+        .run(1, &format!("taskd task show {later}; test $? = {NOT_FOUND}"))
+        .context("a task that is newer than the snapshot still exists")?;
+    workload.verify(operator, nodes, nodes)
 }
 
-fn matches(expected: &[String], printed: &[String]) -> bool {
-    match (expected.split_first(), printed.split_first()) {
-        (None, _) => true,
-        (Some((first, rest)), _) if first == ANYTHING => {
-            rest.is_empty() || (0..printed.len()).any(|from| matches(rest, &printed[from..]))
-        }
-        (Some(_), None) => false,
-        (Some((first, rest)), Some((line, more))) => line_matches(first, line) && matches(rest, more),
-    }
+/// Checks that Prometheus on n1 scrapes every node and evaluates every alert rule.
+fn monitored(operator: &Operator) -> Result<()> {
+    let get = |path: &str| {
+        operator.json(1, &format!("curl --silent --show-error --fail 'http://localhost:9090/api/v1/{path}'"))
+    };
+    let alerts: usize =
+        operator.run(1, "grep --count -e '- alert: ' /etc/prometheus/taskd.rules.yml")?.parse()?;
+    eventually(|| {
+        let targets = get("targets")?;
+        let up = items(&targets["data"]["activeTargets"]).filter(|target| target["health"] == "up");
+        ensure!(up.count() == THREE.len(), "not every target is up: {targets:#}");
+        let leaders = get("query?query=sum(taskd_leader)")?;
+        ensure!(leaders["data"]["result"][0]["value"][1] == "1", "expected one leader: {leaders:#}");
+        let rules = get("rules")?;
+        let quiet = items(&rules["data"]["groups"][0]["rules"])
+            .filter(|rule| rule["health"] == "ok" && rule["state"] == "inactive");
+        ensure!(quiet.count() == alerts, "expected {alerts} evaluated, inactive alerts: {rules:#}");
+        Ok(())
+    })?;
+    println!("Prometheus scrapes every node and evaluates {alerts} alert rules");
+    Ok(())
 }
 
-/// Compares one line, in which `…` stands for any text.
-fn line_matches(expected: &str, line: &str) -> bool {
-    let mut parts = expected.split(ANYTHING);
-    let Some(mut left) = parts.next().and_then(|first| line.strip_prefix(first)) else { return false };
-    let parts: Vec<_> = parts.collect();
-    let Some((last, middle)) = parts.split_last() else { return left.is_empty() };
-    for part in middle {
-        match left.split_once(part) {
-            Some((_, rest)) => left = rest,
-            None => return false,
-        }
-    }
-    left.ends_with(last)
-}
-
-/// A line without what differs between two runs: each number as one 0, each gap as one space.
-fn shape(line: &str) -> String {
-    let mut shape = String::new();
-    for word in line.split_whitespace() {
-        if !shape.is_empty() {
-            shape.push(' ');
-        }
-        for c in word.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }) {
-            if !(c == '0' && shape.ends_with('0')) {
-                shape.push(c);
-            }
-        }
-    }
-    shape
+fn runs_a_task(operator: &Operator, number: u8) -> Result<()> {
+    operator
+        .run(1, &format!("timeout 60 taskd task submit --wait --require node=n{number} -- true"))
+        .map(drop)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn lines(text: &str) -> Vec<String> {
-        text.lines().map(str::to_owned).collect()
-    }
-
+    /// Finds a renamed heading or an unplaced step without booting a machine.
     #[test]
-    fn a_page_is_read_as_a_person_reads_it() {
-        let page = "# Install\n## Three machines\nText.\n**1. On each machine**, this:\n\n```console\n$ a x\nsaid\n$ tee f <<'END'\n\
-            > [node]\n>\n> END\n```\n```toml\n$ no\n```\n**2. On one machine**\n```console\n$ b\n```\n## Next\n```console\n$ c\n```\n";
-        let typed =
-            |command: &str, printed: &str| Typed { command: command.to_owned(), printed: lines(printed) };
-        assert_eq!(
-            steps(page).unwrap(),
-            [
-                Step {
-                    title: "1. On each machine, this:".to_owned(),
-                    everywhere: true,
-                    typed: vec![typed("a x", "said"), typed("tee f <<'END'\n[node]\n\nEND", "")]
-                },
-                Step {
-                    title: "2. On one machine".to_owned(),
-                    everywhere: false,
-                    typed: vec![typed("b", "")]
-                },
-            ]
-        );
-        assert!(steps("## Three machines\n**1. Somewhere**\n```console\n$ a\n```\n").is_err());
-        assert!(steps("## Three machines\nnothing\n").is_err());
-    }
-
-    #[test]
-    fn numbers_may_differ_and_words_may_not() {
-        let printed = "HEALTHY: n3 leads (epoch 12), 3 members\n\n#  NODE   ADDRESS\n1  n1  10.0.0.1:10601\n2  n2  x\nlast\n";
-        for same in [
-            "",
-            "HEALTHY: n1 leads (epoch 1), 3 members",
-            "HEALTHY: … members\n…\nlast",
-            "…\n1 n1 10.0.0.2:10601\n…",
-            "HEALTHY: n1 leads (epoch 1), 3 members\n…",
-        ] {
-            assert!(resembles(&lines(same), printed), "{same}");
-        }
-        for other in [
-            "DEGRADED: n1 leads (epoch 1), 3 members",
-            "HEALTHY: … nodes",
-            "…\nnever",
-            "HEALTHY",
-            "…\nlast\nmore",
-        ] {
-            assert!(!resembles(&lines(other), printed), "{other}");
+    fn every_procedure_can_be_read() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let cluster = [
+            INSTALL_THREE,
+            ADD_NODE,
+            CONNECT,
+            RENEW,
+            CHANGE_PASSWORD,
+            ZOOKEEPER_TLS,
+            UPGRADE,
+            MONITOR,
+            SAVE,
+            RESTORE_CLUSTER,
+            REPLACE,
+            GROW_PREPARE,
+            GROW_MIGRATE,
+        ];
+        for (procedures, all) in [(&[INSTALL_ONE, RESTORE_ONE][..], ONE), (&cluster, THREE)] {
+            for procedure in procedures {
+                procedure.steps(&root, all).unwrap();
+            }
         }
     }
 }

@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use harness::namespace::Space;
 use harness::process::{self, Output};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use tooling::install;
 use tooling::shell;
 use tooling::workspace::Workspace;
@@ -23,13 +24,13 @@ use tooling::workspace::Workspace;
 const SUITE: &str = "trixie";
 /// What a fresh server has beyond the smallest Debian.
 const PACKAGES: &str =
-    "systemd,systemd-sysv,dbus,procps,iproute2,sudo,ca-certificates,less,openssh-server,openssh-client";
+    "systemd,systemd-sysv,dbus,procps,iproute2,sudo,ca-certificates,curl,less,openssh-server,openssh-client";
 /// Lets root of each machine reach the others by ssh, without a question: all have the same keys, and know them.
 const SSH: &str = "ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519 && \
     cp /root/.ssh/id_ed25519.pub /root/.ssh/authorized_keys && \
     cut -d ' ' -f 1,2 /etc/ssh/ssh_host_ed25519_key.pub | sed 's/^/* /' >/root/.ssh/known_hosts";
 /// What the machines may install.
-const OFFERED: &str = "zookeeper zookeeperd";
+const OFFERED: &str = "zookeeper zookeeperd prometheus jq";
 /// The folder of the offered packages, inside.
 const OFFERS: &str = "var/local/debian";
 /// Longest that making the system may take; from a mirror nearby it takes two minutes.
@@ -167,7 +168,9 @@ impl Machines {
         let mut command = Command::new("nsenter");
         command.arg("--target").arg(self.running[usize::from(number) - 1].init.to_string());
         command.args(["--all", "env", "--ignore-environment", "--chdir=/root"]).args(ENVIRONMENT);
-        process::output(command.args(["bash", "-c", lines]), within)
+        // Killing nsenter would leave the shell running, with its output pipes open.
+        command.args(["timeout", "--signal=KILL"]).arg(within.as_secs().to_string());
+        process::output(command.args(["bash", "-c", lines]), within + OFF_WITHIN)
     }
 
     /// Runs lines as [`run`](Self::run) does, and returns their output. If they fail, that is an error.
@@ -175,6 +178,12 @@ impl Machines {
         let Output { status, stdout, stderr } = self.run(number, lines, within)?;
         ensure!(status.success(), "on n{number}, `{lines}` failed ({status}): {stdout}{}", stderr.trim());
         Ok(stdout)
+    }
+
+    /// Kills every process of the machine `number`, as a power failure would.
+    pub(super) fn cut_power(&self, number: u8) -> Result<()> {
+        let init = Pid::from_raw(self.running[usize::from(number) - 1].init.try_into()?);
+        kill(init, Signal::SIGKILL).with_context(|| format!("failed to kill n{number}"))
     }
 
     /// The path, on this machine, of the file `path` on the machine `number`.

@@ -4,6 +4,7 @@ mod acl_rollout;
 mod chaos;
 mod demo;
 mod encryption;
+mod guide;
 mod install_page;
 mod machines;
 mod package;
@@ -47,12 +48,8 @@ enum What {
     /// A living cluster that comes to encrypted connections, renews its certificates and its CA, and shuts out a thief and other
     /// strangers, without the loss of a task. Needs root
     Encryption,
-    /// Three bare Debian machines with a systemd each, on which docs/guides/install.md is typed word for word. Needs root
-    Install {
-        /// Build without optimisation
-        #[arg(long)]
-        dev: bool,
-    },
+    /// Run the procedures of docs/guides as written, on freshly booted Debian machines. Needs root
+    Install(install_page::Options),
     /// The page in a real browser, by keyboard, in the dark, on a phone, and while the leader is killed
     Page {
         #[command(flatten)]
@@ -103,7 +100,7 @@ fn run(what: &What) -> Result<()> {
         What::Chaos { cluster, tasks } => chaos::run(workspace, cluster, *tasks),
         What::Demo { cluster, small } => demo::run(workspace, &cluster.plan(Profile::Dev), *small),
         What::Encryption => encryption::run(workspace),
-        What::Install { dev } => install_page::run(workspace, Profile::from_dev_flag(*dev)),
+        What::Install(options) => install_page::run(workspace, options),
         What::Package { dev } => package::run(workspace, Profile::from_dev_flag(*dev)),
         What::Page { cluster, smoke } => page::run(workspace, cluster, *smoke),
         What::Systemd { keep, dev } => systemd::run(workspace, Profile::from_dev_flag(*dev), *keep),
@@ -125,6 +122,7 @@ mod tests {
             "acceptance page --base-port 10901",
             "acceptance page --smoke",
             "acceptance encryption",
+            "acceptance install --taskd target/debug/taskd --only grow",
         ] {
             assert!(What::try_parse_from(line.split(' ')).is_ok(), "{line}");
         }
