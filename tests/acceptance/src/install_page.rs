@@ -99,7 +99,6 @@ fn cluster(operator: &Operator) -> Result<()> {
     operator.follow(INSTALL_THREE, THREE)?;
     operator.healthy(THREE)?;
     let took = start.elapsed();
-    ensure!(took < PROMISED, "the installation took {took:?}, but the guide promises {PROMISED:?}");
     operator.run(1, "cd /usr/share/doc/taskd-node && ls CHANGELOG.md SECURITY.md guides/install.md && ! test -e internals")?;
 
     let workload = Workload::submit(operator, "maintenance", THREE)?;
@@ -120,7 +119,10 @@ fn cluster(operator: &Operator) -> Result<()> {
     workload.verify(operator, nodes, &[3])?;
     // The new machine must count towards the quorum, so that the cluster tolerates the next failure.
     operator.machines.cut_power(2)?;
-    eventually(|| runs_a_task(operator, 4))
+    eventually(|| runs_a_task(operator, 4))?;
+    // Checked last, so that a slow machine does not hide other failures.
+    ensure!(took < PROMISED, "the installation took {took:?}, but the guide promises {PROMISED:?}");
+    Ok(())
 }
 
 fn grow(operator: &Operator) -> Result<()> {
