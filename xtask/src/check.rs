@@ -2,6 +2,7 @@
 
 mod linted;
 mod proofs;
+mod scripts;
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -37,6 +38,8 @@ enum Step {
     Lock,
     /// A plain `cargo build` has no fault injection
     Failpoints,
+    /// Python passes ruff, and JavaScript and TypeScript pass ESLint
+    Scripts,
     /// Licenses, banned crates, sources and advisories pass cargo-deny
     Deny,
     /// Reports newer time zone rules than those in Cargo.lock; never fails
@@ -91,6 +94,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
                 workspace.packages.iter().try_for_each(|package| alone(workspace, &package.name)).map(passed)
             }
             Step::Face => face(workspace, options.bless).map(passed),
+            Step::Scripts => scripts::run(workspace).map(passed),
             Step::Deny => deny(workspace),
             Step::Zones => zones(workspace),
         };

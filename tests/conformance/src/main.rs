@@ -1,5 +1,5 @@
 //! `cargo xtask conformance`: checks the keeper with kazoo's tests, Curator's recipes and Debian's ZooKeeper, and the HTTP API
-//! with schemathesis.
+//! with schemathesis, proxies, Prometheus and generated clients.
 
 mod bench;
 mod client;
@@ -7,6 +7,7 @@ mod crash;
 mod curator;
 mod differential;
 mod http;
+mod interop;
 mod kazoo;
 mod python;
 mod serve;
@@ -38,6 +39,8 @@ enum Command {
     Kazoo(kazoo::Options),
     /// Requests that schemathesis makes from docs/openapi.json: no error of the server, and no answer that is not documented
     Http(http::Options),
+    /// Run nginx, HAProxy, Prometheus and generated Python and TypeScript clients against a node
+    Interop(interop::Options),
     /// Curator's recipes, from Debian's packages: leader election, locks, queues, caches and more
     Curator(curator::Curator),
     /// Random operations on the keeper and on Debian's ZooKeeper; every answer is compared
@@ -64,6 +67,7 @@ fn run(command: Command) -> Result<()> {
     match command {
         Command::Kazoo(options) => kazoo::run(&Workspace::load()?, &options),
         Command::Http(options) => http::run(&Workspace::load()?, &options),
+        Command::Interop(options) => interop::run(&Workspace::load()?, &options),
         Command::Curator(options) => curator::run(&options),
         Command::Differential(options) => differential::run(&options),
         Command::Crash(args) => crash::run(&args),
@@ -86,6 +90,7 @@ mod tests {
             "conformance --against zookeeper --only lock",
             "conformance kazoo --jobs 1",
             "conformance differential --dev --ops 100 --seed 1",
+            "conformance interop --only nginx --only pool --taskd taskd --document openapi.json",
             "conformance bench --dev --keeper-only",
         ] {
             assert!(Cli::try_parse_from(line.split(' ')).is_ok(), "{line}");

@@ -1,5 +1,8 @@
 //! Installs what the checks and tests need beyond a Rust toolchain.
 
+mod pinned;
+mod unpacked;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -7,6 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use harness::process;
 
+pub use self::pinned::{npm_project, wheels};
+pub use self::unpacked::Unpacked;
 use crate::shell;
 use crate::workspace::Workspace;
 
@@ -153,28 +158,12 @@ impl Tool {
     }
 }
 
-/// Prometheus' `promtool`, from Debian's package `prometheus`: on the path, or unpacked under the target folder.
-///
-/// The package is not installed, because that would start a server. Its one program needs nothing else of it.
+/// Returns Prometheus' `promtool`: from the path, or from Debian's package `prometheus`.
 pub fn promtool(workspace: &Workspace) -> Result<PathBuf> {
-    let root = workspace.target.join("tools/promtool");
-    let unpacked = root.join("usr/bin/promtool");
-    let runs = |program: &PathBuf| process::succeeds(Command::new(program).arg("--version"));
-    if let Some(program) = [PathBuf::from("promtool"), unpacked.clone()].into_iter().find(runs) {
-        return Ok(program);
+    if process::succeeds(Command::new("promtool").arg("--version")) {
+        return Ok("promtool".into());
     }
-    println!("unpacking promtool from Debian's prometheus, which is not installed");
-    std::fs::create_dir_all(&root).with_context(|| format!("failed to create {}", root.display()))?;
-    if may_install() {
-        shell::run("apt-get", Command::new("apt-get").args(["-qq", "update"]))?;
-    }
-    let unpack = "apt-get -qq download prometheus && dpkg-deb --fsys-tarfile prometheus_*.deb | tar -x ./usr/bin/promtool && \
-        rm prometheus_*.deb";
-    let output = process::output(Command::new("sh").args(["-c", unpack]).current_dir(&root), FETCH_WITHIN)?;
-    if !runs(&unpacked) {
-        bail!("cannot download the Debian package prometheus: {}", output.stderr.trim());
-    }
-    Ok(unpacked)
+    Ok(Unpacked::ensure(workspace, "prometheus")?.path("usr/bin/promtool"))
 }
 
 /// The one command that installs ZooKeeper.
@@ -279,21 +268,26 @@ pub fn keepalived() -> Result<()> {
     apt_install(&["keepalived"])
 }
 
-/// The one command that installs what tests of the page need.
-pub const BROWSER_REMEDY: &str = "sudo apt-get install -y --no-install-recommends chromium nodejs npm";
-
 /// A browser, and Node.js with npm. Installs Debian's where this process may.
 pub fn browser() -> Result<()> {
-    let missing: Vec<&str> = [("chromium", "chromium"), ("node", "nodejs"), ("npm", "npm")]
-        .into_iter()
+    programs(&[("chromium", "chromium"), ("node", "nodejs"), ("npm", "npm")])
+}
+
+/// Installs the Debian package of each `(program, package)` whose program is missing, if this process is allowed to.
+pub fn programs(programs: &[(&str, &str)]) -> Result<()> {
+    let missing: Vec<&str> = programs
+        .iter()
         .filter(|(program, _)| !process::succeeds(Command::new(program).arg("--version")))
-        .map(|(_, package)| package)
+        .map(|(_, package)| *package)
         .collect();
     if missing.is_empty() {
         return Ok(());
     }
     if !may_install() {
-        bail!("missing {}; to install, run: {BROWSER_REMEDY}", missing.join(" and "));
+        bail!(
+            "required tools are missing; to install them, run: sudo apt-get install -y --no-install-recommends {}",
+            missing.join(" ")
+        );
     }
     println!("installing Debian's {}", missing.join(" and "));
     apt_install(&missing)

@@ -25,6 +25,7 @@ const PROOFS: &[Proof] = &[
     proof("Integration tests on Debian's ZooKeeper", "cargo xtask test --zookeeper"),
     proof("Web UI in Chromium", "cargo xtask acceptance page"),
     proof("HTTP API against its OpenAPI document", "cargo xtask conformance http"),
+    proof("nginx, HAProxy, Prometheus and generated clients", "cargo xtask conformance interop"),
     proof("kazoo's test suite against the keeper", "cargo xtask conformance kazoo"),
     proof("Failover demo from the README", "cargo xtask run --demo"),
     Proof {
