@@ -248,8 +248,11 @@ async fn wait(
     loop {
         let answers = look(members, ports, ANSWER_WITHIN).await;
         let standing = judge(members, ports, &answers, line);
+        // A starting server binds its port before it responds.
         let starts = begun.elapsed() < starts_within
-            && answers[starting.clone()].iter().any(|answer| answer.srvr == Err(Silence::Refused));
+            && answers[starting.clone()]
+                .iter()
+                .any(|answer| matches!(answer.srvr, Err(Silence::Refused | Silence::Late | Silence::Closed)));
         if standing.is_whole()
             || !(starts || is_moving(&answers, &standing))
             || begun.elapsed() + LOOK_EVERY >= timeout
