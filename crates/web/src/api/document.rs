@@ -100,6 +100,15 @@ fn document() -> Value {
     let schemas = document["components"]["schemas"].as_object_mut().expect("schemas");
     inputs(schemas);
     generators::name_variants(schemas);
+    // openapi-python-client confuses a class with a field of the same name, unless a title gives the class another one.
+    for (name, title) in [
+        ("Nodes", "NodeList"),
+        ("Schedules", "ScheduleList"),
+        ("Steps", "StepList"),
+        ("Timeline", "TaskTimeline"),
+    ] {
+        schemas[name]["title"] = title.into();
+    }
     let mut responses = Map::new();
     for (status, description, _) in PROBLEMS {
         let schema = json!({ "schema": { "$ref": "#/components/schemas/Problem" } });
@@ -118,6 +127,7 @@ fn document() -> Value {
     // The handler ignores the content type, and openapi-python-client cannot send `text/plain`.
     paths["/v1/config"]["put"]["requestBody"]["content"]["application/octet-stream"] =
         json!({ "schema": { "type": "string", "format": "binary" } });
+    paths["/v1/tasks"]["post"]["requestBody"]["required"] = true.into();
     paths.extend(open_to_all());
     unlink(&mut document);
     document
