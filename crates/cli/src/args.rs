@@ -88,9 +88,8 @@ Examples:
 
 With --embedded, the node runs its own coordination service. This is a
 single-machine setup and is not highly available. For high availability, start
-a ZooKeeper ensemble and pass it with --coordination instead. Existing tasks are
-not migrated: wait until the queue is empty, then start with an empty data
-directory.
+a ZooKeeper ensemble and pass it with --coordination instead. To migrate
+existing tasks, see docs/guides/grow-a-cluster.md.
 
 Every configuration key can also be set in the environment as
 TASKD_<SECTION>__<KEY>, for example TASKD_EXEC__ALLOW=true. Flags override the
@@ -116,8 +115,8 @@ Examples:
 The keeper is a single server and is not highly available. While it is down, the
 cluster has no leader and no new tasks start; running tasks continue until they
 are fenced. For high availability, start a ZooKeeper ensemble and pass it with
---coordination instead. Existing tasks are not migrated: wait until the queue is
-empty, then start with empty data directories.
+--coordination instead. To migrate existing tasks, see
+docs/guides/grow-a-cluster.md.
 
 The keeper works with ZooKeeper clients and tools and supports container nodes.
 It does not support reconfig, quotas, SASL or TTL nodes.

@@ -136,7 +136,8 @@ pub(crate) struct StoreArgs {
     /// ZooKeeper servers and the root path of the cluster's data [default: from --config, or 127.0.0.1:2181/taskd]
     #[arg(long, global = true, value_name = "HOSTS[/ROOT]")]
     pub(crate) coordination: Option<String>,
-    /// Node configuration file to read the servers and credentials from
+    /// Node configuration file to read the servers and credentials from. If omitted, /etc/taskd/taskd.toml is used if it
+    /// exists, unless a standalone server is listening on 127.0.0.1:2181
     #[arg(long, global = true, value_name = "FILE", env = "TASKD_CONFIG", value_parser = path())]
     pub(crate) config: Option<PathBuf>,
     /// Output format; use `json` in scripts

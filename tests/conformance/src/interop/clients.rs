@@ -41,9 +41,15 @@ pub(super) fn python(workspace: &Workspace, document: PathBuf) -> Result<Check> 
             command.current_dir(&site.dir).env("PATH", &path).args(args);
             command
         };
-        let mut generator = python(&["-m", "openapi_python_client", "generate", "--fail-on-warning"]);
+        let mut generator = python(&["-m", "openapi_python_client", "generate"]);
         generator.args(["--meta", "none", "--output-path", "taskd_client", "--path"]).arg(document);
-        step(site, "openapi-python-client", &mut generator)?;
+        let log = step(site, "openapi-python-client", &mut generator)?;
+        // The generator cannot send this released media type, and uses the alternative that the document offers.
+        let expected = log.matches("Unsupported content type text/plain").count();
+        ensure!(
+            log.matches("WARNING").count() <= expected.min(1),
+            "openapi-python-client printed warnings:\n{log}"
+        );
         step(site, "mypy", &mut python(&["-m", "mypy", "client.py", "taskd_client"]))?;
         step(site, "client.py", &mut python(&["client.py"])).map(drop)
     }))
