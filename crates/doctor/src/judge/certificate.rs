@@ -133,9 +133,9 @@ mod tests {
     fn an_intermediate_ca_that_expires_first_is_reported() {
         let mut found = sound(0);
         found.intermediate = sound(3_610).ca;
-        assert!(ids(&found, 0, 9).is_empty());
-        assert_eq!(ids(&found, 0, 11), ["certificate-expires"]);
-        assert_eq!(ids(&found, 0, 40), ["certificate-expired"]);
+        assert!(ids(&found, 9).is_empty());
+        assert_eq!(ids(&found, 11), ["certificate-expires"]);
+        assert_eq!(ids(&found, 40), ["certificate-expired"]);
     }
 
     #[test]
