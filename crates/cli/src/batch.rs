@@ -76,12 +76,16 @@ pub(super) async fn run(
 }
 
 /// Returns by line whether a task differs from the existing one with its idempotency key, and warns about those that do.
+/// Ctrl-C skips the comparison.
 async fn compare(client: &Client, items: &[Item], answers: &[Submitted]) -> BTreeMap<usize, bool> {
     if !answers.iter().any(|answer| matches!(answer, Submitted::Existing { .. })) {
         return BTreeMap::new();
     }
     let tasks = items.iter().map(|item| item.submission.clone()).collect();
-    let results = client::compare::differences(client, tasks, answers).await;
+    let comparison = client::compare::differences(client, tasks, answers);
+    let Some(results) = super::submit::unless_interrupted(tokio::signal::ctrl_c(), comparison).await else {
+        return BTreeMap::new();
+    };
     let differs = graph::differences(items.iter().map(|item| item.position), results);
     let mut lines = differs.iter().filter_map(|(line, differs)| differs.then_some(line));
     for line in lines.by_ref().take(10) {

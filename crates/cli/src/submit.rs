@@ -49,7 +49,10 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
         answers = client.submit_all(vec![submission.clone()], args.submit_timeout) => answers?.into_iter().next(),
     };
     let results = answer.as_slice();
-    let differs = client::compare::differences(client, vec![submission], results).await.pop().flatten();
+    let comparison = client::compare::differences(client, vec![submission], results);
+    let compared = unless_interrupted(tokio::signal::ctrl_c(), comparison).await;
+    let skipped = compared.is_none();
+    let differs = compared.and_then(|mut differs| differs.pop()).flatten();
     let (id, existing) = match answer {
         Some(Submitted::Accepted { id }) => (id, None),
         // Accepted by an earlier attempt whose answer was lost.
@@ -81,9 +84,15 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
         }
         return Ok(Exit::Ok);
     }
+    // Ctrl-C during the comparison also ends the wait.
+    let interrupt = async {
+        if !skipped {
+            drop(tokio::signal::ctrl_c().await);
+        }
+    };
     tokio::select! {
         biased;
-        _ = tokio::signal::ctrl_c() => {
+        () = interrupt => {
             output::say(&format!("\ntaskd: stopped waiting; task {id} is still active\nhint: to cancel it, run taskd task \
                  cancel {id}"));
             Ok(Exit::Interrupted)
@@ -99,6 +108,18 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
             }
             Ok(exit)
         }
+    }
+}
+
+/// Returns the result of `work`, or `None` if `interrupt` completes first.
+pub(super) async fn unless_interrupted<T>(
+    interrupt: impl Future,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        _ = interrupt => None,
+        result = work => Some(result),
     }
 }
 
@@ -245,4 +266,17 @@ fn read(name: &str, from: impl Read) -> Result<Vec<u8>, String> {
         .read_to_end(&mut payload)
         .map_err(|error| format!("cannot read the payload: {name}: {error}"))?;
     Ok(payload)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::unless_interrupted;
+
+    #[tokio::test]
+    async fn an_interrupt_skips_pending_work() {
+        assert_eq!(unless_interrupted(ready(()), pending::<u8>()).await, None);
+        assert_eq!(unless_interrupted(pending::<()>(), ready(1)).await, Some(1));
+    }
 }

@@ -4,11 +4,16 @@
 //! a node is too old for it, the result is unknown.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use proto::api::{Submission, Submitted, Via};
+use tokio::time::{Instant, timeout_at};
 
 use crate::submit::{batches, wait_for_known};
 use crate::{Client, Repeat, TimeLimits};
+
+/// Time limit for the whole comparison, which delays the report of tasks that are already acknowledged.
+const COMPARE_WITHIN: Duration = Duration::from_secs(3);
 
 /// Returns the submissions with an idempotency key that matched an existing task, and their indices in `tasks`. They are prepared for
 /// [`Api::compare_tasks`](proto::api::Api::compare_tasks): their IDs and dependencies name the existing tasks.
@@ -27,7 +32,7 @@ pub fn repeated(tasks: Vec<Submission>, results: &[Submitted]) -> (Vec<usize>, V
 }
 
 /// Returns for each of the submitted `tasks` whether it differs from the existing task that its idempotency key matched. `None` if
-/// the key matched no task, or if the result is unknown.
+/// the key matched no task, or if the result is unknown. Results that do not arrive within 3 seconds in total are unknown.
 pub async fn differences(
     client: &Client,
     tasks: Vec<Submission>,
@@ -35,15 +40,50 @@ pub async fn differences(
 ) -> Vec<Option<bool>> {
     let mut differs = vec![None; tasks.len()];
     let (indices, tasks) = repeated(tasks, results);
-    for batch in batches(&tasks, &(0..tasks.len()).collect::<Vec<_>>()) {
+    let batches = batches(&tasks, &(0..tasks.len()).collect::<Vec<_>>());
+    let tasks = &tasks;
+    let compared = until_deadline(batches, move |batch| async move {
         let compared = client.call_since("0.3.0", TimeLimits::short(), Repeat::No, |api, context| {
             let tasks = batch.iter().map(|&i| tasks[i].clone()).collect();
             async move { api.compare_tasks(context, Via::Client, tasks).await }
         });
-        let Ok(compared) = compared.await else { break };
-        for (&i, result) in batch.iter().zip(compared) {
-            differs[indices[i]] = result;
-        }
+        compared.await.ok()
+    });
+    for (i, result) in compared.await {
+        differs[indices[i]] = result;
     }
     differs
+}
+
+/// Compares one batch after another until one fails or [`COMPARE_WITHIN`] has passed. Returns the results so far with their indices.
+async fn until_deadline<F>(
+    batches: Vec<Vec<usize>>,
+    compare: impl Fn(Vec<usize>) -> F,
+) -> Vec<(usize, Option<bool>)>
+where
+    F: Future<Output = Option<Vec<Option<bool>>>>,
+{
+    let deadline = Instant::now() + COMPARE_WITHIN;
+    let mut results = Vec::new();
+    for batch in batches {
+        let Ok(Some(compared)) = timeout_at(deadline, compare(batch.clone())).await else { break };
+        results.extend(batch.into_iter().zip(compared));
+    }
+    results
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn all_batches_share_one_deadline() {
+        let begun = Instant::now();
+        let results = until_deadline(vec![vec![0], vec![1], vec![2]], |_| async {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            Some(vec![Some(true)])
+        });
+        assert_eq!(results.await, [(0, Some(true))]);
+        assert_eq!(begun.elapsed().as_secs(), 3);
+    }
 }

@@ -76,7 +76,9 @@ async function* resuming(path, signal) {
       }
       throw new Error("the connection was closed");
     } catch (error) {
-      const permanent = error.status >= 400 && error.status < 500 && error.status !== 429;
+      // A resumed stream gets 404 while the attempt's node is unreachable.
+      const transient = error.status === 429 || (error.status === 404 && Boolean(last));
+      const permanent = error.status >= 400 && error.status < 500 && !transient;
       if (signal.aborted || permanent || failures >= (last ? RESUMES_MAX : FIRST_RETRIES_MAX)) throw error;
     }
     const pause = Math.min(RESUME_PAUSE_MAX, 250 * 2 ** failures) * (0.75 + Math.random() / 2);

@@ -32,11 +32,13 @@ impl Database {
 
     /// Returns whether a submitted task differs from the task `id`. None if that is unknown, or if that task has no idempotency key.
     pub fn differs(&self, id: TaskId, submitted: Fingerprint) -> Option<bool> {
-        let stored = match self.get(id) {
-            Some(task) => task.spec.idempotency_key.is_some().then(|| Fingerprint::of_stored(task)),
-            None => self.key_of(id)?.spec,
+        let (stored, state) = match self.get(id) {
+            Some(task) => {
+                (task.spec.idempotency_key.is_some().then(|| Fingerprint::of_stored(task)), task.state)
+            }
+            None => self.key_of(id).map(|kept| (kept.spec, kept.state))?,
         };
-        stored?.differs_from(submitted)
+        stored?.differs_from(submitted, state)
     }
 
     /// Returns the state of a task: from its record, or else the final state that remains after its purge. None if the task never

@@ -1,7 +1,7 @@
 //! Detects that an idempotency key was reused for a different task, even after the first task has been purged.
 
 use proto::placing::Placing;
-use proto::task::{Rules, TaskSpec};
+use proto::task::{Rules, TaskSpec, TaskState};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -31,13 +31,15 @@ impl Fingerprint {
 
     /// Returns whether a submitted task differs from this stored one, or `None` if that is unknown. If the submitted task has an
     /// owner, it is compared only with that owner's tasks, so that the result reveals nothing about those of others.
-    pub(crate) fn differs_from(self, submitted: Self) -> Option<bool> {
+    /// `state` is the state of the stored task.
+    pub(crate) fn differs_from(self, submitted: Self, state: TaskState) -> Option<bool> {
         let (Self(options, payload, owner), Self(new_options, new_payload, new_owner)) = (self, submitted);
         if new_owner != EMPTY && new_owner != owner {
             return None;
         }
-        // Releases before 0.3.0 deleted large payloads without keeping their checksum.
-        let is_known = options != new_options || payload != EMPTY || new_payload == EMPTY;
+        // Releases before 0.3.0 deleted large payloads without keeping their checksum, but only when the task succeeded.
+        let may_be_deleted = payload == EMPTY && state == TaskState::Succeeded;
+        let is_known = options != new_options || !may_be_deleted || new_payload == EMPTY;
         is_known.then_some(options != new_options || payload != new_payload)
     }
 }
@@ -91,15 +93,31 @@ mod tests {
             (spec(|_, rules| rules.after[0].on = Condition::Always), Some(true)),
             (spec(|spec, _| spec.owner = Some("user:bob".into())), None),
         ] {
-            assert_eq!(stored.differs_from(Fingerprint::of(&submitted)), differs, "{submitted:?}");
+            assert_eq!(
+                stored.differs_from(Fingerprint::of(&submitted), TaskState::Succeeded),
+                differs,
+                "{submitted:?}"
+            );
         }
     }
 
     #[test]
     fn a_payload_that_an_earlier_release_deleted_is_not_a_difference() {
         let stored = Fingerprint::of(&spec(|spec, _| spec.payload.clear()));
-        assert_eq!(stored.differs_from(Fingerprint::of(&spec(|_, _| ()))), None);
-        assert_eq!(stored.differs_from(Fingerprint::of(&spec(|spec, _| spec.priority = 1))), Some(true));
+        assert_eq!(stored.differs_from(Fingerprint::of(&spec(|_, _| ())), TaskState::Succeeded), None);
+        assert_eq!(
+            stored.differs_from(Fingerprint::of(&spec(|spec, _| spec.priority = 1)), TaskState::Succeeded),
+            Some(true)
+        );
+    }
+
+    #[test]
+    fn an_empty_payload_is_compared_unless_the_task_succeeded() {
+        let stored = Fingerprint::of(&spec(|spec, _| spec.payload.clear()));
+        for state in [TaskState::Queued, TaskState::Failed, TaskState::Dead] {
+            assert_eq!(stored.differs_from(Fingerprint::of(&spec(|_, _| ())), state), Some(true));
+            assert_eq!(stored.differs_from(stored, state), Some(false));
+        }
     }
 
     #[test]

@@ -39,7 +39,52 @@ pub(super) struct Reader {
     begun: bool,
     complete: bool,
     pause: Duration,
-    failing_since: Option<Instant>,
+    failures: Failures,
+}
+
+/// What is known about the attempt after a failed read.
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    /// The output was not found, and the attempt has ended or will never begin.
+    Gone,
+    /// The output was not found, and the attempt waits for its start.
+    Waiting,
+    /// Anything else, such as overload or a failover. It says nothing about the output, so it must not complete the response.
+    Other,
+}
+
+/// What a reader does after a failed read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Retry,
+    Complete,
+    Abort,
+}
+
+/// Timers for consecutive failed reads.
+#[derive(Debug, Default)]
+struct Failures {
+    since: Option<Instant>,
+    /// Start of the current series of [`Failure::Gone`].
+    gone_since: Option<Instant>,
+}
+
+impl Failures {
+    /// Records a read that failed at the time `at`. `begun` is true if an earlier read succeeded.
+    fn record(&mut self, failure: Failure, begun: bool, at: Instant) -> Step {
+        match failure {
+            // The first of these reads may have preceded the end of the attempt, so it never completes the response.
+            Failure::Gone => match self.gone_since {
+                // What an attempt wrote before its node was lost may never come.
+                Some(since) if !begun || at.duration_since(since) >= REST_WITHIN => return Step::Complete,
+                Some(_) => {}
+                None => self.gone_since = Some(at),
+            },
+            Failure::Waiting => *self = Self::default(),
+            Failure::Other => self.gone_since = None,
+        }
+        if at.duration_since(*self.since.get_or_insert(at)) >= PATIENCE { Step::Abort } else { Step::Retry }
+    }
 }
 
 impl Reader {
@@ -59,7 +104,7 @@ impl Reader {
             begun: false,
             complete: false,
             pause: PAUSE_FIRST,
-            failing_since: None,
+            failures: Failures::default(),
         };
         match reader.chunk(0, 1).await {
             Ok(_) => reader.begun = true,
@@ -134,7 +179,7 @@ impl Reader {
             };
             match chunk {
                 Ok(chunk) => {
-                    (self.begun, self.complete, self.failing_since) = (true, chunk.complete, None);
+                    (self.begun, self.complete, self.failures) = (true, chunk.complete, Failures::default());
                     self.offset = chunk.offset + chunk.bytes.len() as u64;
                     if !chunk.bytes.is_empty() {
                         self.pause = PAUSE_FIRST;
@@ -142,24 +187,24 @@ impl Reader {
                     }
                     self.complete |= !self.follow;
                 }
-                // Overload says nothing about the attempt, so it must not complete the response.
-                Err(problem) if problem.is_full() => {
-                    if self.failing_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE {
-                        return broken(&problem.detail);
-                    }
+                Err(problem) if problem.is_forbidden() || !(self.follow || problem.is_full()) => {
+                    return broken(&problem.detail);
                 }
-                Err(problem) if !self.follow || problem.is_forbidden() => return broken(&problem.detail),
                 Err(problem) => {
-                    let since = self.failing_since.get_or_insert_with(Instant::now).elapsed();
-                    match tasks::task(&self.visitor, self.id.clone()).await {
-                        Ok(task) if self.is_over(&task) => {
-                            // What an attempt wrote before its node was lost may never come.
-                            self.complete = since >= REST_WITHIN || !self.begun;
+                    let at = Instant::now();
+                    let failure = if problem.kind == "not_found" {
+                        match tasks::task(&self.visitor, self.id.clone()).await {
+                            Ok(task) if self.is_over(&task) => Failure::Gone,
+                            Ok(_) if !self.begun => Failure::Waiting,
+                            _ => Failure::Other,
                         }
-                        // It waits for its start, for however long.
-                        Ok(_) if !self.begun => self.failing_since = None,
-                        _ if since >= PATIENCE => return broken(&problem.detail),
-                        _ => {}
+                    } else {
+                        Failure::Other
+                    };
+                    match self.failures.record(failure, self.begun, at) {
+                        Step::Retry => {}
+                        Step::Complete => self.complete = true,
+                        Step::Abort => return broken(&problem.detail),
                     }
                 }
             }
@@ -196,5 +241,51 @@ impl Reader {
             }
             pause *= 2;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Failure::{Gone, Other, Waiting};
+    use super::Step::{Abort, Complete, Retry};
+    use super::*;
+
+    /// Checks the step that follows each failure. Times are in seconds.
+    fn check(begun: bool, reads: &[(u64, Failure, Step)]) {
+        let (mut failures, start) = (Failures::default(), Instant::now());
+        for &(seconds, failure, step) in reads {
+            let at = start + Duration::from_secs(seconds);
+            assert_eq!(failures.record(failure, begun, at), step, "after {seconds} s");
+        }
+    }
+
+    #[test]
+    fn other_errors_do_not_count_towards_completion() {
+        check(
+            true,
+            &[
+                (0, Other, Retry),
+                (9, Other, Retry),
+                (10, Gone, Retry),
+                (14, Gone, Retry),
+                (15, Gone, Complete),
+            ],
+        );
+        check(true, &[(0, Gone, Retry), (1, Other, Retry), (9, Gone, Retry)]);
+    }
+
+    #[test]
+    fn persistent_errors_abort_the_response() {
+        for begun in [false, true] {
+            check(begun, &[(0, Other, Retry), (60, Gone, Retry), (120, Other, Abort)]);
+        }
+    }
+
+    #[test]
+    fn a_waiting_attempt_has_no_time_limit_and_is_read_again_after_its_end() {
+        check(
+            false,
+            &[(0, Waiting, Retry), (500, Waiting, Retry), (501, Gone, Retry), (502, Gone, Complete)],
+        );
     }
 }
