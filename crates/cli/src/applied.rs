@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::path::Path;
 
-use node_config::Applied;
+use node_config::{Accepted, Applied};
 use tokio::sync::watch;
 
 /// Tracks the settings that the node has applied from its configuration file, if it has one.
@@ -16,16 +16,15 @@ impl Recorder {
         Self(watch::Sender::new(file.and_then(Applied::of)))
     }
 
-    /// Runs `load` for a reload, and records the reloadable changes if it succeeds.
-    pub(super) fn reload<T, E>(&self, load: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+    /// Runs `reload`, and then records the changes that it has accepted. It returns `None` if the file could not be loaded.
+    pub(super) fn reload(&self, reload: impl FnOnce() -> Option<Accepted>) {
         let current = self.0.borrow().as_ref().and_then(|applied| Applied::of(&applied.file));
-        let loaded = load()?;
+        let Some(accepted) = reload() else { return };
         self.0.send_modify(|applied| {
             if let (Some(applied), Some(current)) = (applied, &current) {
-                applied.reload(current);
+                applied.reload(current, accepted);
             }
         });
-        Ok(loaded)
     }
 
     /// Writes the record now and after each reload. A blocked disk does not delay the caller's handling of signals.

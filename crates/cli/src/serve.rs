@@ -7,6 +7,7 @@ use std::time::Duration;
 use failpoints::Failpoints;
 use node::config::{self, Access, Config, ConfigError, Flags, HTTP_PORT, Http, OnStop};
 use node::{HangPolicy, Node, Reloaded, Reloader, StartError, StopCause, StopReport, Wedge, telemetry};
+use node_config::Accepted;
 use tokio::runtime::Runtime;
 use vip::guard::GuardProgram;
 
@@ -160,7 +161,7 @@ async fn run(
                     stop.request();
                 }
             }
-            () = hangup.next() => reload(&reloader, recorder.reload(&load)),
+            () = hangup.next() => recorder.reload(|| reload(&reloader, load())),
             never = &mut record => match never {},
             () = &mut show_status => {}
         }
@@ -176,15 +177,16 @@ fn stop_within(config: &Config) -> Duration {
 }
 
 /// Applies the changed configuration file to the running node, and logs each change. Warns about changes that need a restart.
-fn reload(reloader: &Reloader, loaded: Result<Config, ConfigError>) {
+/// Returns what the node has accepted, or `None` if the file could not be loaded.
+fn reload(reloader: &Reloader, loaded: Result<Config, ConfigError>) -> Option<Accepted> {
     let config = match loaded {
         Ok(config) => config,
         Err(error) => {
             tracing::error!("SIGHUP: reload failed, keeping the current configuration: {error}");
-            return;
+            return None;
         }
     };
-    let Reloaded { now, at_next_start } = reloader.reload(&config);
+    let (Reloaded { now, at_next_start }, accepted) = reloader.reload_reporting(&config);
     if now.is_empty() && at_next_start.is_empty() {
         tracing::info!("SIGHUP: configuration unchanged");
     }
@@ -194,6 +196,7 @@ fn reload(reloader: &Reloader, loaded: Result<Config, ConfigError>) {
     for line in at_next_start {
         tracing::warn!("SIGHUP: restart required to apply: {line}");
     }
+    Some(accepted)
 }
 
 fn exit_of(report: &StopReport, log: &telemetry::Queue, manager: &ServiceManager) -> Exit {

@@ -23,7 +23,7 @@ use super::db::survey::{Found, Survey};
 use super::db::{self, unread};
 use super::failure::Failure;
 use super::output::{self, Output, ago, bytes, date, fields};
-use super::store::settings;
+use super::store::{Effect, settings};
 use crate::exit::Exit;
 
 /// Upper bound on the attempts to read the task log with its large payloads. An attempt fails if a task is removed together with
@@ -42,7 +42,7 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
                     format!("{} already exists: specify a new file", path.display()),
                 ));
             }
-            let snapshot = on_store(settings(&args.store)?, Purpose::Save, collect)?;
+            let snapshot = on_store(settings(&args.store, Effect::Ordinary)?, Purpose::Save, collect)?;
             let bytes = snapshot.encode().map_err(|error| cannot(path, "write", &error))?;
             let size = bytes.len() as u64;
             file::check_size(size, snapshot.nodes.len()).map_err(|error| cannot(path, "write", &error))?;
@@ -61,7 +61,8 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
                 return Err(Failure::new(Exit::Failure, message));
             }
             let over = Over { replaces: restore.force, waits: !restore.stopped, fence: survey.fence() };
-            let config = settings(&args.store)?;
+            let effect = if restore.force { Effect::Destructive } else { Effect::Ordinary };
+            let config = settings(&args.store, effect)?;
             // An embedded node's data directory now contains the cluster, and must not be emptied.
             let next = match config.coordination.embedded {
                 true => "start the node",

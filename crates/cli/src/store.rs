@@ -1,5 +1,7 @@
 //! Sessions with the coordination service, for commands that talk to no node.
 
+use std::io::ErrorKind;
+use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,11 +10,12 @@ use clock::BootClock;
 use coord::{CallFailure, ClientRuntime, Layout, Link, Session};
 use ensemble::{Mode, Ports, Silence, Srvr, Word, ask};
 use node::Tunnel;
-use node::config::{self, Config, ConfigError, Coordination, Flags};
+use node::config::{Config, ConfigError, Coordination, Flags};
 use tokio::runtime::Runtime;
 
 use super::args::StoreArgs;
 use super::failure::Failure;
+use super::output;
 use crate::exit::Exit;
 
 /// Default address and root path of the coordination service, which is then on this machine.
@@ -33,12 +36,32 @@ const RETRY: Duration = Duration::from_millis(200);
 /// Timeout of closing a session.
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);
 
+/// Whether a command deletes or exposes a cluster's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    Ordinary,
+    Destructive,
+}
+
+/// What is listening at the [`DEFAULT`] address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Listener {
+    Nothing,
+    /// A member of a ZooKeeper ensemble.
+    Member,
+    /// A server that may be unrelated to the installed node: a keeper that was started to test a restore, for example. Commands
+    /// without options have always used such a server.
+    Separate,
+    /// A server that does not respond, and may still be starting.
+    Silent(Silence),
+}
+
 /// Opens a session with the coordination service, and runs `action` with it on the calling thread.
 pub(super) fn on_store<T>(
     args: &StoreArgs,
     action: impl AsyncFnOnce(&Link, &Layout) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    on_configured(&settings(args)?, action)
+    on_configured(&settings(args, Effect::Ordinary)?, action)
 }
 
 /// Does the same as [`on_store`], with settings that are already loaded.
@@ -65,31 +88,102 @@ pub(super) fn on_configured<T>(
 /// Does the same as [`on_store`], and passes the options of the session on.
 pub(super) fn on_store_with<T>(
     args: &StoreArgs,
+    effect: Effect,
     action: impl AsyncFnOnce(&Link, &coord::Options) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    in_session(&settings(args)?, action)
+    in_session(&settings(args, effect)?, action)
 }
 
 /// Returns the settings that the options select. Without options, they are those of the node that is installed on this machine.
-pub(super) fn settings(args: &StoreArgs) -> Result<Config, Failure> {
-    let installed = Path::new(NODE_FILE);
-    if args.config.is_none() && args.coordination.is_none() && installed.exists() {
+pub(super) fn settings(args: &StoreArgs, effect: Effect) -> Result<Config, Failure> {
+    let file = Path::new(NODE_FILE);
+    if args.config.is_none() && args.coordination.is_none() && is_readable(file) {
         let response =
             runtime()?.block_on(ask("127.0.0.1", Ports::default().client, Word::Srvr, PROBE_WITHIN));
-        if !is_separate(response) {
-            return config(Some(installed), None);
+        if let Some(config) = installed(file, listener(response), effect)? {
+            output::say(&format!("using {NODE_FILE}"));
+            return Ok(config);
         }
     }
     config(args.config.as_deref(), args.coordination.as_deref())
 }
 
-/// Returns whether the server at the [`DEFAULT`] address, given its response to `srvr`, may be unrelated to the installed node: a
-/// keeper that was started to test a restore, for example. Commands without options have always used such a server.
-fn is_separate(response: Result<String, Silence>) -> bool {
-    !matches!(
-        response.map(|text| Srvr::parse(&text)),
-        Err(Silence::Refused) | Ok(Srvr::NoQuorum | Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. })
-    )
+fn is_readable(file: &Path) -> bool {
+    file.exists() && !is_denied(file)
+}
+
+fn is_denied(file: &Path) -> bool {
+    std::fs::File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+}
+
+/// Classifies the response to `srvr`.
+fn listener(response: Result<String, Silence>) -> Listener {
+    match response.map(|text| Srvr::parse(&text)) {
+        Err(Silence::Refused) => Listener::Nothing,
+        Err(silence) => Listener::Silent(silence),
+        Ok(Srvr::NoQuorum | Srvr::Serves { mode: Mode::Leader | Mode::Follower | Mode::Observer, .. }) => {
+            Listener::Member
+        }
+        Ok(_) => Listener::Separate,
+    }
+}
+
+/// Returns the settings in the installed node's `file` for a command without options, or `None` if [`DEFAULT`] applies.
+fn installed(file: &Path, listener: Listener, effect: Effect) -> Result<Option<Config>, Failure> {
+    let path = file.display();
+    let choose =
+        format!("specify --config {path} for the installed node's cluster, or --coordination HOSTS/ROOT");
+    match listener {
+        Listener::Separate => return Ok(None),
+        Listener::Silent(silence) => {
+            let message = format!("cannot identify the server at 127.0.0.1:2181 ({silence}): {choose}");
+            return Err(Failure::new(Exit::Unavailable, message));
+        }
+        Listener::Nothing | Listener::Member => {}
+    }
+    // A user who cannot read the credentials can still use the same cluster if its data is open.
+    if node_config::declared(file).is_some_and(|Config { coordination, .. }| {
+        coordination.auth_file.as_deref().is_some_and(is_denied) && is_default(&coordination, listener)
+    }) {
+        return Ok(None);
+    }
+    let config = config(Some(file), None)?;
+    if effect == Effect::Destructive && !is_default(&config.coordination, listener) {
+        let message = format!(
+            "this operation is destructive, and {path} selects a target other than {DEFAULT}: {choose}"
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    Ok(Some(config))
+}
+
+/// Returns true if `coordination` selects the same data as [`DEFAULT`]: by that address, or by the ensemble of the server there.
+fn is_default(coordination: &Coordination, listener: Listener) -> bool {
+    // The data of a stopped embedded keeper is opened directly, not through an address.
+    if coordination.embedded {
+        return false;
+    }
+    let (servers, root) = (coordination.servers(), &coordination.root);
+    if format!("{servers}{root}") == DEFAULT {
+        return true;
+    }
+    // With TLS, the file lists the secure ports.
+    let is_listener = |address: SocketAddr| {
+        (coordination.tls || address.port() == Ports::default().client) && is_local(address)
+    };
+    listener == Listener::Member
+        && *root == Coordination::default().root
+        && servers.split(',').filter_map(|server| server.to_socket_addrs().ok()).flatten().any(is_listener)
+}
+
+/// Returns true if `address` belongs to this machine, which is then also the source of the route to it. Sends no packet.
+fn is_local(address: SocketAddr) -> bool {
+    let source = || -> std::io::Result<SocketAddr> {
+        let socket = UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+        socket.connect(address)?;
+        socket.local_addr()
+    };
+    address.ip().is_loopback() || source().is_ok_and(|source| source.ip() == address.ip())
 }
 
 pub(super) fn runtime() -> Result<Runtime, Failure> {
@@ -153,7 +247,7 @@ fn config(file: Option<&Path>, flag: Option<&str>) -> Result<Config, Failure> {
     let given = flag.or_else(|| file.is_none().then_some(DEFAULT));
     let mut flags = Flags { coordination: given.map(str::to_owned), ..Flags::default() };
     // The package's unit supplies a default for exec.user, so a file without that key is valid. No task runs here.
-    let load = |flags: &Flags| config::load_for(file, flags, Some("nobody"));
+    let load = |flags: &Flags| node_config::load_for_coordination(file, flags, Some("nobody"));
     let mut config = load(&flags);
     if config.as_ref().is_err_and(|ConfigError(problems)| problems.iter().any(|one| one.key == "node.id")) {
         // The name is not used, and this machine's host name may not be a valid one.
@@ -167,18 +261,69 @@ fn config(file: Option<&Path>, flag: Option<&str>) -> Result<Config, Failure> {
 mod tests {
     use super::*;
 
+    fn select(text: &str, listener: Listener, effect: Effect) -> Result<Option<Config>, Failure> {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("taskd.toml");
+        std::fs::write(&file, text).unwrap();
+        installed(&file, listener, effect)
+    }
+
     #[test]
-    fn a_standalone_server_at_the_default_address_takes_precedence_over_the_installed_node() {
+    fn the_server_at_the_default_address_is_classified() {
         let serves = |mode| Ok(format!("Zookeeper version: 3.8.0\nZxid: 0x1\nMode: {mode}\n"));
         let rows = [
-            (Err(Silence::Refused), false),
-            (serves("follower"), false),
-            (serves("leader"), false),
-            (serves("standalone"), true),
-            (Err(Silence::Closed), true),
+            (Err(Silence::Refused), Listener::Nothing),
+            (serves("follower"), Listener::Member),
+            (serves("leader"), Listener::Member),
+            (serves("standalone"), Listener::Separate),
+            (Err(Silence::Closed), Listener::Silent(Silence::Closed)),
+            (Err(Silence::Late), Listener::Silent(Silence::Late)),
         ];
         for (response, expected) in rows {
-            assert_eq!(is_separate(response.clone()), expected, "{response:?}");
+            assert_eq!(listener(response.clone()), expected, "{response:?}");
         }
+    }
+
+    #[test]
+    fn a_separate_server_takes_precedence_and_a_silent_one_is_an_error() {
+        let text = "coordination.hosts = '127.0.0.1:2181'";
+        assert!(matches!(select(text, Listener::Separate, Effect::Destructive), Ok(None)));
+        assert!(select(text, Listener::Silent(Silence::Late), Effect::Ordinary).is_err());
+    }
+
+    #[test]
+    fn a_destructive_command_uses_the_installed_file_only_for_the_default_target() {
+        let rows = [
+            ("hosts = '127.0.0.1:2181'", Listener::Nothing, true),
+            ("hosts = '127.0.0.1:2181,127.0.0.2:2181'", Listener::Member, true),
+            ("hosts = '127.0.0.1:2181,127.0.0.2:2181'", Listener::Nothing, false),
+            ("hosts = '127.0.0.1:2182'", Listener::Member, false),
+            ("hosts = '127.0.0.1:2181/production'", Listener::Member, false),
+            ("embedded = true", Listener::Nothing, false),
+        ];
+        for (line, listener, is_allowed) in rows {
+            let text = format!("coordination.{line}");
+            assert!(matches!(select(&text, listener, Effect::Ordinary), Ok(Some(_))), "{line}");
+            assert_eq!(select(&text, listener, Effect::Destructive).is_ok(), is_allowed, "{line}");
+        }
+    }
+
+    #[test]
+    fn files_that_the_connection_does_not_need_are_ignored() {
+        let text =
+            "coordination.hosts = '127.0.0.1:2181'\ntls.cert = '/missing/n.pem'\naccess.file = '/missing/a'";
+        assert!(matches!(select(text, Listener::Member, Effect::Ordinary), Ok(Some(_))));
+        assert!(
+            select(&format!("{text}\ncoordination.tls = true"), Listener::Member, Effect::Ordinary).is_err()
+        );
+    }
+
+    #[test]
+    fn an_unreadable_file_is_not_selected() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        assert!(is_readable(file.path()));
+        std::fs::set_permissions(file.path(), std::fs::Permissions::from_mode(0o000)).unwrap();
+        assert_eq!(is_readable(file.path()), std::fs::read(file.path()).is_ok());
     }
 }

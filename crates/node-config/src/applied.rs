@@ -48,6 +48,15 @@ pub struct Change {
     pub needs_restart: bool,
 }
 
+/// The parts of a reloaded configuration that a node has accepted. It keeps the previous settings for the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Accepted {
+    /// The access rules.
+    pub access: bool,
+    /// The TLS settings.
+    pub encryption: bool,
+}
+
 impl Applied {
     /// Reads the configuration in `file`. Returns `None` if it cannot be parsed.
     pub fn of(file: &Path) -> Option<Self> {
@@ -90,15 +99,22 @@ impl Applied {
         keys.into_iter().filter_map(change).collect()
     }
 
-    /// Takes over the changes in `current` that a reload applies.
-    pub fn reload(&mut self, current: &Self) {
-        for Change { key, .. } in self.changes(current).into_iter().filter(|change| !change.needs_restart) {
+    /// Takes over the changes in `current` that a reload has applied.
+    pub fn reload(&mut self, current: &Self, accepted: Accepted) {
+        for Change { key, needs_restart, .. } in self.changes(current) {
+            let is_rejected = (!accepted.access && key.starts_with("access."))
+                || (!accepted.encryption && is_encryption_key(&key));
+            if needs_restart || is_rejected {
+                continue;
+            }
             match current.values.get(&key) {
                 Some(value) => self.values.insert(key, value.clone()),
                 None => self.values.remove(&key),
             };
         }
-        self.rules.clone_from(&current.rules);
+        if accepted.access {
+            self.rules.clone_from(&current.rules);
+        }
     }
 
     fn reloads(&self, key: &str, current: &Self) -> bool {
@@ -152,6 +168,17 @@ impl Applied {
 mod tests {
     use super::*;
 
+    const ALL: Accepted = Accepted { access: true, encryption: true };
+
+    #[test]
+    fn rejected_tls_settings_remain_pending() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut applied = read(dir.path(), "");
+        let current = read(dir.path(), "tls.peers = 'dial'\nvip.scripts = true");
+        applied.reload(&current, Accepted { encryption: false, ..ALL });
+        assert_eq!(changes(&applied, &current), ["reload tls.peers"]);
+    }
+
     fn read(dir: &Path, text: &str) -> Applied {
         let file = dir.join("taskd.toml");
         fs::write(&file, text).unwrap();
@@ -189,7 +216,7 @@ mod tests {
         for (before, after, expected) in rows {
             let (mut applied, current) = (read(dir.path(), before), read(dir.path(), after));
             assert_eq!(changes(&applied, &current), expected, "{after}");
-            applied.reload(&current);
+            applied.reload(&current, ALL);
             let pending: Vec<_> = expected.iter().copied().filter(|it| it.starts_with("restart")).collect();
             assert_eq!(changes(&applied, &current), pending, "after a reload of {after}");
         }
@@ -206,7 +233,9 @@ mod tests {
         };
         let (mut applied, current) = (with("root", "first"), with("ada", "second"));
         assert_eq!(changes(&applied, &current), ["reload access.file", "restart coordination.auth_file"]);
-        applied.reload(&current);
+        applied.reload(&current, Accepted { access: false, ..ALL });
+        assert_eq!(changes(&applied, &current), ["reload access.file", "restart coordination.auth_file"]);
+        applied.reload(&current, ALL);
         assert_eq!(changes(&applied, &current), ["restart coordination.auth_file"]);
         assert!(!format!("{applied:?}").contains("first"));
     }

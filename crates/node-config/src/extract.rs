@@ -25,6 +25,15 @@ pub(crate) fn reference() -> Result<Value, ConfigError> {
 
 /// Reads the configuration from its layers (defaults, file, environment and flags). Replaces `~` in paths with `home`.
 pub(crate) fn extract(layers: &Layers, home: Option<&Path>) -> Result<Config, ConfigError> {
+    extract_ignoring(layers, home, |_, _| false)
+}
+
+/// Does the same as [`extract`], but accepts problems with the keys for which `is_ignored` returns true.
+pub(crate) fn extract_ignoring(
+    layers: &Layers,
+    home: Option<&Path>,
+    is_ignored: fn(&Config, &str) -> bool,
+) -> Result<Config, ConfigError> {
     let found: Dict = layers.figment.extract().map_err(|error| explain(layers, error))?;
     let known = reference()?.into_dict().unwrap_or_default();
     let mut problems = Vec::new();
@@ -51,6 +60,7 @@ pub(crate) fn extract(layers: &Layers, home: Option<&Path>) -> Result<Config, Co
             let origin = layers.origin(&problem.key);
             Problem { origin, ..problem }
         }));
+        problems.retain(|problem| !is_ignored(config, &problem.key));
     }
     match config {
         Ok(config) if problems.is_empty() => Ok(config),

@@ -6,7 +6,7 @@ use figment::value::Value;
 use proto::NodeId;
 
 use crate::config::DATA_DIR;
-use crate::extract::{extract, reference};
+use crate::extract::{extract, extract_ignoring, reference};
 use crate::file::File;
 use crate::layers::{Given, Layers};
 use crate::{Config, ConfigError};
@@ -44,6 +44,27 @@ pub fn load(file: Option<&Path>, flags: &Flags) -> Result<Config, ConfigError> {
 /// # Errors
 /// Returns every problem, each with its key, the source of its value and a hint.
 pub fn load_for(file: Option<&Path>, flags: &Flags, exec_user: Option<&str>) -> Result<Config, ConfigError> {
+    extract(&layers(file, flags, exec_user)?, std::env::home_dir().as_deref())
+}
+
+/// Loads the configuration like [`load_for`], for a command that only connects to the coordination service. Ignores problems in
+/// the sections that such a command does not use, because their files may be readable only by the node.
+///
+/// # Errors
+/// Returns every other problem.
+pub fn load_for_coordination(
+    file: Option<&Path>,
+    flags: &Flags,
+    exec_user: Option<&str>,
+) -> Result<Config, ConfigError> {
+    extract_ignoring(&layers(file, flags, exec_user)?, std::env::home_dir().as_deref(), |config, key| {
+        key.starts_with("http.")
+            || key.starts_with("access.")
+            || (key.starts_with("tls.") && !config.coordination.tls)
+    })
+}
+
+fn layers(file: Option<&Path>, flags: &Flags, exec_user: Option<&str>) -> Result<Layers, ConfigError> {
     let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let id = host_name.trim().split('.').next().unwrap_or_default().to_ascii_lowercase();
     let mut layers = Layers::new(defaults()?);
@@ -60,7 +81,7 @@ pub fn load_for(file: Option<&Path>, flags: &Flags, exec_user: Option<&str>) -> 
     }
     layers.add_environment();
     flags.add_to(&mut layers);
-    extract(&layers, std::env::home_dir().as_deref())
+    Ok(layers)
 }
 
 /// Returns the values in `file` over the built-in defaults, without validation. The result does not depend on the user, the host name

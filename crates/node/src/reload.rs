@@ -4,7 +4,7 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use client::net::Peers;
-use node_config::{is_encryption_key, is_vip_key, leaves};
+use node_config::{Accepted, is_encryption_key, is_vip_key, leaves};
 use tokio::sync::watch;
 
 use crate::config::{Access, Config, Exec, VipBackend};
@@ -53,6 +53,12 @@ impl Reloader {
     ///
     /// Obtain `new` from [`load`](crate::config::load), which validates the file.
     pub fn reload(&self, new: &Config) -> Reloaded {
+        self.reload_reporting(new).0
+    }
+
+    /// Does the same as [`reload`](Self::reload), and also returns which parts were accepted. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn reload_reporting(&self, new: &Config) -> (Reloaded, Accepted) {
         // Plain data, consistent even after a panic.
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         let mut new = new.clone();
@@ -63,11 +69,25 @@ impl Reloader {
         let (before, after) = (leaves(&running), leaves(&new));
         let was_open = *self.gate.mode() == Mode::Open;
         let mut reloaded = Reloaded::default();
-        match self.reload_access(&new.access, runs_as_root(&running.exec)) {
-            Some(Ok(line)) => reloaded.now.push(line),
-            Some(Err(line)) => reloaded.at_next_start.push(line),
-            None => {}
-        }
+        let access =
+            match Mode::of(&new.access).map(|mode| self.reload_access(mode, runs_as_root(&running.exec))) {
+                Ok(None) => true,
+                Ok(Some(Ok(line))) => {
+                    reloaded.now.push(line);
+                    true
+                }
+                Ok(Some(Err(line))) => {
+                    reloaded.at_next_start.push(line);
+                    false
+                }
+                Err(error) => {
+                    tracing::error!(
+                        "cannot reload the access rules; keeping the current ones: {}",
+                        text::with_causes(&error)
+                    );
+                    false
+                }
+            };
         if new.coordination.embedded && was_open != (*self.gate.mode() == Mode::Open) {
             reloaded.at_next_start.push("access to the embedded keeper's port".to_owned());
         }
@@ -122,24 +142,14 @@ impl Reloader {
                 changed
             });
         }
-        reloaded
+        (reloaded, Accepted { access, encryption: is_encrypted })
     }
 }
 
 impl Reloader {
     /// Puts the access rules into effect. Returns a line if they have changed, as an error if they have to wait for the next start:
-    /// `as_root` says that submitters would be root until then. Rules that cannot be read change nothing.
-    fn reload_access(&self, access: &Access, as_root: bool) -> Option<Result<String, String>> {
-        let mode = match Mode::of(access) {
-            Ok(mode) => mode,
-            Err(error) => {
-                tracing::error!(
-                    "cannot reload the access rules; keeping the current ones: {}",
-                    text::with_causes(&error)
-                );
-                return None;
-            }
-        };
+    /// `as_root` says that submitters would be root until then.
+    fn reload_access(&self, mode: Mode, as_root: bool) -> Option<Result<String, String>> {
         if *self.gate.mode() == mode {
             return None;
         }
@@ -270,7 +280,8 @@ mod tests {
         let mut new = running.clone();
         new.node.listen = "127.0.0.1:10601".parse().unwrap();
         new.tls.cert = None;
-        let reloaded = reloader.reload(&new);
+        let (reloaded, accepted) = reloader.reload_reporting(&new);
+        assert_eq!(accepted, Accepted { access: true, encryption: false });
         assert!(reloaded.now.is_empty() && reloaded.at_next_start.len() == 2, "{reloaded:?}");
         assert!(reloader.encryption.is_required());
 

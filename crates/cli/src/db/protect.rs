@@ -10,13 +10,14 @@ use crate::args::{ProtectArgs, StoreArgs};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{self, Output};
-use crate::store::on_store_with;
+use crate::store::{Effect, on_store_with};
 
 /// Time between two lines of progress.
 const TOLD_EVERY: Duration = Duration::from_secs(2);
 
 pub(super) fn main(store: &StoreArgs, args: &ProtectArgs) -> Result<Exit, Failure> {
-    let Changed { seen, changed } = on_store_with(store, async |link, options| {
+    let effect = if args.open { Effect::Destructive } else { Effect::Ordinary };
+    let Changed { seen, changed } = on_store_with(store, effect, async |link, options| {
         if options.auth.is_none() {
             let message = "ZooKeeper credentials are required; use --config FILE with a node configuration file \
                  that sets coordination.auth_file";

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use super::permissions::quoted;
 use crate::facts::directory::Directory;
 use crate::facts::volume::{Keeps, Volume};
 use crate::report::{Finding, Report};
@@ -83,6 +84,7 @@ pub(crate) fn speed(directory: &Path, median: Duration) -> Report {
 pub(crate) fn directory(found: &Directory, user: Option<(u32, &str)>) -> Report {
     const CHECK: &str = "data directory";
     let path = found.path.display();
+    let argument = quoted(&path.to_string());
     let mut findings = Vec::new();
     if found.copied == Some(true) {
         findings.push(Finding::error(
@@ -92,7 +94,7 @@ pub(crate) fn directory(found: &Directory, user: Option<(u32, &str)>) -> Report 
             ),
             "the node refuses to start, because it would terminate the original node's tasks",
             format!(
-                "run mv {path} {path}.old to start with an empty directory, and give the node a unique ID"
+                "run mv {argument} {argument}.old to start with an empty directory, and give the node a unique ID"
             ),
         ));
     }
@@ -105,7 +107,7 @@ pub(crate) fn directory(found: &Directory, user: Option<(u32, &str)>) -> Report 
                 found.owner
             ),
             "the node cannot start",
-            format!("run chown -R {name}: {path}"),
+            format!("run chown -R {}: {argument}", quoted(name)),
         ));
     }
     let mut report = Report::of(CHECK, findings, format!("{path} belongs to this node"));
@@ -176,6 +178,19 @@ mod tests {
         for (facts, user, expected) in rows {
             assert_eq!(ids(&directory(&facts, user)), expected, "{facts:?}");
         }
+    }
+
+    #[test]
+    fn the_chown_hint_is_quoted() {
+        let found = Directory {
+            path: "/my data".into(),
+            owner: 0,
+            mode: 0o711,
+            copied: Some(false),
+            is_private: false,
+        };
+        let report = directory(&found, Some((998, "task user")));
+        assert_eq!(report.findings[0].remedy, "run chown -R 'task user': '/my data'");
     }
 
     #[test]

@@ -88,8 +88,8 @@ fn finding(fault: Fault, paths: &[&Path], nouns: &[String]) -> Finding {
     }
 }
 
-/// Quotes a path for a shell. Hints are run as root, and other users may have chosen the name.
-fn quoted(path: &str) -> String {
+/// Quotes a path or a user name for a shell. Hints are run as root, and other users may have chosen the name.
+pub(super) fn quoted(path: &str) -> String {
     let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+@".contains(c));
     if is_plain { path.to_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
@@ -194,7 +194,7 @@ impl Judge<'_> {
             "file-owner",
             format!("owned by {owner}, but the node runs as {name}"),
             format!("user {owner} can modify {{}}"),
-            format!("run chown {new_owner} {{}}"),
+            format!("run chown {} {{}}", quoted(new_owner)),
         ))
     }
 
@@ -294,7 +294,7 @@ impl Judge<'_> {
             severity: Severity::Error,
             state: format!("not accessible to the node's user {name} (mode {:o})", entry.mode),
             impact: "the node cannot read {}".to_owned(),
-            hint: format!("run chown {name} {{}}"),
+            hint: format!("run chown {} {{}}", quoted(name)),
         })
     }
 
@@ -376,6 +376,13 @@ mod tests {
 
     fn ids(report: &Report) -> Vec<&'static str> {
         report.findings.iter().map(|finding| finding.id).collect()
+    }
+
+    #[test]
+    fn chown_hints_are_quoted() {
+        let rules = resolved(Kind::Rules, "my rules", DIR, (0, 0, 0o600));
+        let report = judged(vec![rules], Some((998, "task user")));
+        assert_eq!(report.findings[0].remedy, "run chown 'task user' '/d/my rules'");
     }
 
     #[test]

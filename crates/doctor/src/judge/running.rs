@@ -12,6 +12,9 @@ const LISTED_MAX: usize = 8;
 /// Upper bound on a printed value, in bytes.
 const VALUE_BYTES_MAX: usize = 200;
 
+/// Keys whose values are never printed, because a command line can contain a token. Other secrets are in referenced files.
+const CONFIDENTIAL: [&str; 1] = ["tasks.on_failure"];
+
 /// Judges the `changes` to `file` that the node with this `pid` has not applied. `unit` is the unit that runs the node.
 pub(crate) fn running(changes: &[Change], file: &str, pid: u32, unit: Option<&str>) -> Report {
     let finding = (!changes.is_empty()).then(|| {
@@ -49,6 +52,7 @@ pub(crate) fn running(changes: &[Change], file: &str, pid: u32, unit: Option<&st
 fn describe(Change { key, values, .. }: &Change) -> String {
     let short = |value| text::excerpt(value, VALUE_BYTES_MAX);
     match values {
+        Some(_) if CONFIDENTIAL.contains(&key.as_str()) => format!("{key} changed"),
         Some((old, new)) => format!("{key} changed from {} to {}", short(old), short(new)),
         None => format!("the contents of {key} changed"),
     }
@@ -57,6 +61,13 @@ fn describe(Change { key, values, .. }: &Change) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn confidential_values_are_not_printed() {
+        let values = Some(("notify --token old".to_owned(), "notify --token new".to_owned()));
+        let change = Change { key: "tasks.on_failure".to_owned(), values, needs_restart: true };
+        assert_eq!(describe(&change), "tasks.on_failure changed");
+    }
 
     #[test]
     fn the_hint_names_the_least_disruptive_action() {
