@@ -42,9 +42,12 @@ pub(super) fn ca(output: Output, args: &CaArgs) -> Result<Exit, Failure> {
         None if !issued.is_empty() => return Err(lost(folder.path())),
         None if args.dir.path.is_none() && Path::new(NODE).exists() => return Err(second()),
         None => {
-            let hint = "Back up this directory and keep it secret: anyone who can read it can impersonate a node.\n\
-                        Next, create the node certificates: taskd cert node ID...";
-            (Authority::new(now_ms()).map_err(|error| not_made(&error))?, true, hint.to_owned())
+            let hint = format!(
+                "Back up this directory and keep it secret: anyone who can read it can impersonate a node.\n\
+                        Next, create the node certificates: taskd cert node ID...{}",
+                folder.flag
+            );
+            (Authority::new(now_ms()).map_err(|error| not_made(&error))?, true, hint)
         }
         Some(ca) if args.renew && ca.former().is_none() => {
             let next = ca.renewed(now_ms()).map_err(|error| not_made(&error))?;
@@ -108,8 +111,9 @@ fn report(output: Output, ca: &Authority, path: &Path, changed: bool) -> Result<
     };
     let text = || {
         let unchanged = if changed { "" } else { " (unchanged)" };
-        let former =
-            ca.former().map(|former| format!("; previous CA {} is trusted until retired", former.subject));
+        let former = ca
+            .former()
+            .map(|former| format!("; the previous CA ({}) is trusted until retired", former.subject));
         let (former, path) = (former.unwrap_or_default(), path.display());
         format!("{path}: {}, expires {}{former}{unchanged}", own.subject, day(own.not_after_ms))
     };

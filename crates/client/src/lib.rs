@@ -128,7 +128,9 @@ impl std::fmt::Display for Unreachable {
                 write!(f, ": {source}")?;
             }
         }
-        f.write_str("\nspecify a running node with --addr HOST:PORT[,HOST:PORT] or TASKD_ADDR")
+        f.write_str(
+            "\nstart a node, or specify a running one with --addr HOST:PORT[,HOST:PORT] or TASKD_ADDR",
+        )
     }
 }
 

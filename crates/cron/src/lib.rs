@@ -46,7 +46,7 @@ pub enum Invalid {
     #[error(
         "invalid cron expression {expression:?}: {}; expected [SECOND] MINUTE HOUR DAY MONTH WEEKDAY, \
          for example \"30 3 * * *\", \"*/15 * * * MON-FRI\" or @hourly",
-        .reason.trim_end_matches('.')
+        .reason.trim_start_matches("Component error: ").trim_end_matches('.')
     )]
     Expression {
         /// The refused text.

@@ -111,7 +111,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
                 return condition(
                     ConditionKind::Rejoining,
                     format!(
-                        "it has been rejoining the cluster for {since} (attempt {tries}) because {why}: \
+                        "it has been trying to rejoin the cluster for {since} (attempt {tries}) because {why}: \
                          {problem}"
                     ),
                     Some(remedy.to_owned()),
@@ -120,7 +120,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
             return condition(
                 ConditionKind::Rejoining,
                 format!(
-                    "it has been rejoining the cluster for {} (attempt {tries}) because {why}{}{trouble}",
+                    "it has been trying to rejoin the cluster for {} (attempt {tries}) because {why}{}{trouble}",
                     span(*since),
                     in_brackets(&servers(&input.service))
                 ),

@@ -28,6 +28,7 @@ pub(crate) fn why_ended(task: &Task) -> (String, Option<String>) {
         _ if task.spec.retries.max > 0 => {
             (format!("the attempt failed with a non-retryable error ({end})"), retry)
         }
+        _ if end.starts_with("failed") => (format!("the attempt {end}; no retries are configured"), retry),
         _ => (format!("the attempt failed ({end}), and no retries are configured"), retry),
     }
 }

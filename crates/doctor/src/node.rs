@@ -126,7 +126,7 @@ impl Own {
             Ok(applied) => applied,
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return unchecked(format!(
-                    "process {pid} has not recorded its configuration; it may be an older release, or run without --config"
+                    "process {pid} has not recorded its configuration; it may be running an older release, or it may have been started without --config"
                 ));
             }
             Err(error) => {

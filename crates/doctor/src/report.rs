@@ -118,7 +118,7 @@ impl Report {
         match text::and(&counts.into_iter().flatten().collect::<Vec<_>>()) {
             counts if !counts.is_empty() => format!("PROBLEMS: {counts} for {of}"),
             _ if self.fine.is_empty() => format!("UNKNOWN: no checks could be run for {of}"),
-            _ => format!("SOUND: nothing is wrong with {of}"),
+            _ => format!("SOUND: no problems found for {of}"),
         }
     }
 }
@@ -131,7 +131,7 @@ mod tests {
     fn the_gravest_comes_first_and_all_are_counted() {
         let minor = Report::of("clock", vec![Finding::warning("a", "a is so", "b", "c")], "");
         let fine = Report::of("disk", Vec::new(), "has space");
-        assert_eq!(Report::all([fine.clone()]).summary("it"), "SOUND: nothing is wrong with it");
+        assert_eq!(Report::all([fine.clone()]).summary("it"), "SOUND: no problems found for it");
         assert_eq!(Report::all([minor.clone(), fine]).summary("it"), "PROBLEMS: 1 warning for it");
         let grave = Report::of("unit", vec![Finding::error("b", "b is so", "c", "d")], "");
         let all = Report::all([minor.clone(), grave, minor, Report::unchecked("zone", "no")]);

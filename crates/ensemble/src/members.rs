@@ -101,8 +101,7 @@ impl Members {
         let count = self.0.len();
         (count.is_multiple_of(2)).then(|| {
             format!(
-                "{count} members tolerate no more failures ({}) than {} members: use an odd number",
-                (count - 1) / 2,
+                "an ensemble of {count} members tolerates no more failures than one of {}: use an odd number",
                 count - 1
             )
         })
@@ -211,7 +210,7 @@ mod tests {
         assert_eq!(members.connect_string(2182), "n1:2182,[::2]:2182,10.0.0.3:2182,n4:2182");
         assert_eq!(
             members.odd_note().unwrap(),
-            "4 members tolerate no more failures (1) than 3 members: use an odd number"
+            "an ensemble of 4 members tolerates no more failures than one of 3: use an odd number"
         );
         let three = Members::parse("a,b,c").unwrap();
         let line = "sudo taskd coordination setup --members a,b,c";

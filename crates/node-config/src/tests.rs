@@ -419,7 +419,7 @@ fn numbers_in_the_environment_are_text_where_text_is_wanted() {
         jail.set_env("TASKD_NODE__DATA_DIR", "~root/taskd");
         let error = load(None, &Flags::default()).unwrap_err().to_string();
         assert!(
-            error.contains("node.data_dir (from the environment variable TASKD_NODE__DATA_DIR): ~root/taskd"),
+            error.contains("node.data_dir (from the environment variable TASKD_NODE__DATA_DIR): cannot expand ~ in ~root/taskd"),
             "{error}"
         );
         Ok(())

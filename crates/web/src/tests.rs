@@ -309,7 +309,7 @@ async fn errors_say_what_to_do() {
     let with = |head: &str| format!("{head}\n{JSON}");
     let rows = [
         ("GET /v1/tasks?stat=failed".to_owned(), "", 400, "did you mean `state`?"),
-        ("GET /v1/tasks?state=broken".to_owned(), "", 400, "\"broken\" is not a task state"),
+        ("GET /v1/tasks?state=broken".to_owned(), "", 400, "invalid task state \"broken\""),
         ("GET /v1/tasks?limit=many".to_owned(), "", 400, "limit"),
         ("GET /v1/tasks/zzzz".to_owned(), "", 404, "no such task"),
         ("GET /v1/tasks/zzzz/why".to_owned(), "", 403, "not for you"),
@@ -317,7 +317,7 @@ async fn errors_say_what_to_do() {
         ("DELETE /v1/tasks".to_owned(), "", 405, "method not allowed"),
         ("POST /v1/tasks".to_owned(), "{}", 415, "Content-Type: application/json"),
         (with("POST /v1/tasks"), "{", 400, "body is not valid JSON"),
-        (with("POST /v1/tasks"), "{}", 400, "there is no command"),
+        (with("POST /v1/tasks"), "{}", 400, "missing command"),
         (
             with("POST /v1/tasks"),
             r#"{"tasks":[{"argv":["a"]},{"argv":[1]}]}"#,
@@ -325,7 +325,7 @@ async fn errors_say_what_to_do() {
             "tasks[1]: argv[0]: invalid type",
         ),
         (with("POST /v1/tasks"), long.as_str(), 413, "too large"),
-        (with("POST /v1/nodes/N_1/drain"), "{}", 400, "is not a node id"),
+        (with("POST /v1/nodes/N_1/drain"), "{}", 400, "invalid node ID"),
         (with("POST /v1/cluster/pause"), r#"{"reasn":""}"#, 400, "did you mean `reason`?"),
         (with("POST /v1/login"), r#"{"token":"bad"}"#, 401, "unknown token"),
         ("GET /v1/me\nauthorization: Bearer bad".to_owned(), "", 401, "unknown token"),

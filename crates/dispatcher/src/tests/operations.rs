@@ -320,7 +320,7 @@ async fn tasks_run_where_they_have_to_and_where_they_would_rather() {
     }
     let nowhere = submit(handle, placed(11, "noop", require(&["disk=ssd", "zone=a"]))).await;
     let (reason, remedy) = why(handle, nowhere).await;
-    assert!(reason.contains("carries disk=ssd, zone=a") && remedy.is_some(), "{reason}");
+    assert!(reason.contains("matches disk=ssd, zone=a") && remedy.is_some(), "{reason}");
     let huge = submit(handle, placed(12, "noop", Placing { slots: 10, ..Placing::default() })).await;
     let (reason, _) = why(handle, huge).await;
     assert!(reason.contains("needs 10 slots on one node") && reason.contains("more than 9"), "{reason}");

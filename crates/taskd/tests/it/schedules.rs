@@ -101,7 +101,7 @@ async fn a_schedule_from_its_beginning_to_its_end() {
     let shown = cluster.cli(&["schedule", "show", "nightly"]).await.stdout;
     for expected in ["30 3 * * * in Europe/Vilnius", "echo done", "once (grace period 1m00s)", "forbid"]
         .into_iter()
-        .chain(["tzdata version ", "3, after 1.0s", "tape", "disk!=ssd"])
+        .chain(["tzdata version ", "3, with a backoff of 1.0s", "tape", "disk!=ssd"])
     {
         assert!(shown.contains(expected), "{expected:?} in {shown}");
     }

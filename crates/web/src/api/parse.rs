@@ -92,7 +92,7 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
     items.retain(|item| !rejected.contains_key(&item.position));
     if items.len() > BATCH_TASKS_MAX {
         return Err(Problem::invalid(format!(
-            "the request contains {} tasks including the joins for long \"after\" lists, the limit is \
+            "the request contains {} tasks, including helper tasks for long \"after\" lists; the limit is \
              {BATCH_TASKS_MAX}: split it into several requests",
             items.len()
         )));
@@ -230,12 +230,12 @@ mod tests {
         // What `GET /v1/tasks/ID` shows can be submitted again.
         assert_eq!(spec(view::json(&short)), Ok(short));
         for (wrong, expected) in [
-            (json!({}), "there is no command"),
+            (json!({}), "missing command"),
             (
                 json!({ "argv": ["true"], "kind": "sleep" }),
-                "`argv` is for the command of kind exec: give kind \"sleep\"",
+                "`argv` applies only to kind exec: use a payload for kind \"sleep\"",
             ),
-            (json!({ "argv": ["true"], "payload": "" }), "has a command instead of a payload"),
+            (json!({ "argv": ["true"], "payload": "" }), "requires a command, not a payload"),
             (json!({ "argv": "true" }), "argv: invalid type: string \"true\", expected a sequence"),
             (json!({ "argv": ["true"], "nam": "x" }), "unknown field `nam`: did you mean `name`?"),
             (json!({ "argv": ["true"], "id": 5 }), "id: invalid type"),
@@ -245,9 +245,9 @@ mod tests {
                 "`rules.placing.slots` and `slots` set the same option",
             ),
             (json!({ "command": [] }), "the command is empty"),
-            (json!({ "command": ["true"], "secret": { "A": "" } }), "it is empty"),
+            (json!({ "command": ["true"], "secret": { "A": "" } }), "empty"),
             (json!({ "command": ["true"], "secret": { "A": "../f" } }), "dot"),
-            (json!({ "kind": "noop", "after": ["a"] }), "\"after\" \"a\" is not a whole task id"),
+            (json!({ "kind": "noop", "after": ["a"] }), "\"after\" \"a\" is not a full task ID"),
         ] {
             let said = spec(wrong).unwrap_err();
             assert!(said.contains(expected), "{said:?} should contain {expected:?}");
@@ -283,17 +283,17 @@ mod tests {
             (format!(r#"{{"kind": "k", "priority": "{long}"}}"#), "expected a number from -100 to 100"),
             (
                 format!(r#"{{"kind": "k", "name": "{}"}}"#, long.repeat(8)),
-                "name: the value has 1600002 bytes",
+                "name: the value is 1600002 bytes long",
             ),
             (
                 format!(r#"{{"argv": [{}""]}}"#, r#""","#.repeat(100_000)),
                 "argv: the list has more than 100000",
             ),
             (format!(r#"{{"kind": "k", "labels": {deep}}}"#), "labels: invalid type"),
-            (format!(r#"{{"kind": "k", "payload": {deep}}}"#), "payload: a list has to consist of bytes"),
+            (format!(r#"{{"kind": "k", "payload": {deep}}}"#), "payload: an array must contain only bytes"),
             (
                 format!(r#"{{"kind": "k", "payload": {{"a": "{long}{long}"}}}}"#),
-                "the payload has 400008 bytes",
+                "payload is too large (400008 bytes",
             ),
         ] {
             let said = parsed(&text).unwrap_err();

@@ -92,7 +92,7 @@ async fn a_task_beyond_a_limit_is_rejected_in_its_position() {
     let body = json!({ "tasks": [invalid, valid, invalid] }).to_string();
     let (status, _, text) = scene.ask(&head("POST /v1/tasks", "submitter"), &body).await;
     let rejected =
-        json!({ "id": null, "error": { "message": "priority 500 is out of range: use -100 to 100" } });
+        json!({ "id": null, "error": { "message": "priority 500 is out of range: expected -100 to 100" } });
     let expected = json!({ "tasks": [rejected, { "id": TASK }, rejected] });
     assert!(status == 200 && contains(&serde_json::from_str(&text).unwrap(), &expected), "{text}");
     assert!(contains(&scene.last(), &json!({ "Submit": { "tasks": [{ "id": TASK }] } })));
@@ -111,7 +111,7 @@ async fn a_byte_order_mark_is_ignored_and_utf16_is_named() {
     assert_eq!(scene.last()["ConfigChange"]["change"]["text"], "[vip]\r\n");
     for head in [submit, apply] {
         let (status, _, text) = scene.ask(&head, "{\0}\0").await;
-        assert!(status == 400 && text.contains("saved as UTF-16"), "{text}");
+        assert!(status == 400 && text.contains("encoded as UTF-16"), "{text}");
     }
 }
 

@@ -50,15 +50,15 @@ async fn an_invalid_graph_submits_nothing() {
     let noop = |name: &str, after: &str| json!({ "ref": name, "kind": "noop", "after": [after] });
     let all = |count| vec![json!({ "kind": "noop", "after": ["n*"] }); count];
     for (tasks, expected) in [
-        (vec![noop("a", "b"), noop("b", "a")], "tasks[0], tasks[1] wait for one another"),
+        (vec![noop("a", "b"), noop("b", "a")], "tasks[0], tasks[1] form a dependency cycle"),
         (vec![json!({ "command": ["true"], "umask": 22 })], "umask"),
-        (vec![noop("a", "a")], "tasks[0]: it waits for itself"),
-        (vec![noop("a", "x")], "tasks[0]: \"after\" \"x\" is neither a \"ref\" of this request"),
-        (vec![noop("a", TASK), noop("a", TASK)], "tasks[1]: \"ref\" \"a\" is tasks[0]'s already"),
-        ([noops(999), all(1)].concat(), "1016 tasks including the joins"),
+        (vec![noop("a", "a")], "tasks[0]: the task depends on itself"),
+        (vec![noop("a", "x")], "tasks[0]: \"after\" \"x\" is neither a \"ref\" in this request"),
+        (vec![noop("a", TASK), noop("a", TASK)], "tasks[1]: \"ref\" \"a\" is already used by tasks[0]"),
+        ([noops(999), all(1)].concat(), "1016 tasks, including helper tasks"),
         (
             [noops(500), all(500)].concat(),
-            "tasks[628]: the tasks up to here have more than 64000 dependencies",
+            "tasks[628]: the total number of dependencies exceeds the limit of 64000",
         ),
     ] {
         let (status, problem, submitted) = submit("", json!(tasks)).await;

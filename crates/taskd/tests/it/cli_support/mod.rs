@@ -448,7 +448,7 @@ impl Api for Fake {
         let found = found.ok_or_else(|| {
             ApiError::new(
                 ApiErrorKind::NotFound,
-                format!("there is no service {service}; there are iscsi, nfs"),
+                format!("service {service} not found; available services: iscsi, nfs"),
             )
         })?;
         Ok(VipWhy {

@@ -58,7 +58,7 @@ async fn a_sound_cluster_has_no_findings_and_each_fault_has_one() {
     let sound = finds(&[], doctor);
     assert_eq!(
         (sound.code, &sound.report["summary"]),
-        (0, &"SOUND: nothing is wrong with this machine and its cluster".into())
+        (0, &"SOUND: no problems found for this machine and its cluster".into())
     );
     let fine = sound.report["fine"].as_array().unwrap();
     for check in [

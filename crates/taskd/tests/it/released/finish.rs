@@ -90,7 +90,7 @@ async fn upgrade_and_finish(release: &Release) {
     node.spawn();
     let (ended, _) = node.ended(SOON).await;
     assert_eq!(ended.code(), Some(78), "the configuration does not fit the cluster");
-    let hint = if level == 1 { "run the same release as the other nodes" } else { "upgrade this node" };
+    let hint = if level == 1 { "run the release that the other nodes run" } else { "upgrade this node" };
     assert!(node.log().contains(hint));
     node.program = new.to_owned();
     node.spawn();
