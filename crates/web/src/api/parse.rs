@@ -287,7 +287,7 @@ mod tests {
             ),
             (
                 format!(r#"{{"argv": [{}""]}}"#, r#""","#.repeat(100_000)),
-                "argv: the list has more than 100000",
+                "argv: the array exceeds the limit of 100000",
             ),
             (format!(r#"{{"kind": "k", "labels": {deep}}}"#), "labels: invalid type"),
             (format!(r#"{{"kind": "k", "payload": {deep}}}"#), "payload: an array must contain only bytes"),
