@@ -90,7 +90,9 @@ async fn carry_out(
             }
         };
         if !again || begun.elapsed() > REPEAT_FOR {
-            return Err(Failure::from(error).look("taskd task list; the command is safe to repeat"));
+            return Err(
+                Failure::from(error).look("taskd task list; it is safe to rerun the original command")
+            );
         }
         if !std::mem::replace(&mut lost, true) {
             output::say(

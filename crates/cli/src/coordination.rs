@@ -50,7 +50,7 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
     }
     if args.dir.is_none() && members.are_here() {
         let message = "the members are loopback addresses: use addresses that the other machines can reach. To test \
-             several servers on one machine, write the files of each with --dir DIR";
+             several servers on one machine, use a separate --dir DIR for each server";
         return Err(Failure::new(Exit::Usage, message));
     }
     // Nothing may change between reading and writing. ZooKeeper's directory may not exist yet.

@@ -21,7 +21,7 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
         let rows: Vec<_> = now.nodes.iter().map(row).collect();
         let table = table(&["NODE", "STATE", "SLOTS", "RUNNING", "LAST SEEN", "LABELS", "DRAINED"], &rows);
         let paused = now.paused.iter().map(|said| {
-            format!("the cluster was paused {}; run taskd cluster resume to resume", words(said))
+            format!("the cluster was paused {}; to resume, run taskd cluster resume", words(said))
         });
         let unfit = now.nodes.iter().filter_map(|node| {
             let fault = node.fault.as_ref()?;
@@ -128,7 +128,7 @@ fn describe(now: &Operations, node: &NodeView) -> String {
         rows.push(("hint", format!("taskd node undrain {}", node.node)));
     }
     if let Some(said) = &now.paused {
-        rows.push(("paused", format!("{}; run taskd cluster resume to resume", words(said))));
+        rows.push(("paused", format!("{}; to resume, run taskd cluster resume", words(said))));
     }
     fields(&rows)
 }

@@ -150,7 +150,7 @@ fn installed(file: &Path, listener: Listener, effect: Effect) -> Result<Option<C
     let config = config(Some(file), None)?;
     if effect == Effect::Destructive && !is_default(&config.coordination, listener) {
         let message = format!(
-            "this operation is destructive, and {path} selects a target other than {DEFAULT}: {choose}"
+            "this operation is destructive, and {path} specifies a cluster other than {DEFAULT}: {choose}"
         );
         return Err(Failure::new(Exit::Usage, message));
     }

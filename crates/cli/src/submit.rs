@@ -189,7 +189,7 @@ pub(super) fn work<const SCHEDULE: bool>(
 ) -> Result<(TaskSpec, Vec<(String, Condition)>), String> {
     let explain = |problem: Invalid| match problem {
         Invalid::NoCommand => "no command given; put it after --, for example: -- uname -a".to_owned(),
-        Invalid::PayloadForExec => format!("{problem}: put it after --"),
+        Invalid::PayloadForExec => format!("{problem}; specify the command after --"),
         _ => problem.to_string(),
     };
     let mut document = Document::default();

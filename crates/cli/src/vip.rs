@@ -213,14 +213,14 @@ pub(super) async fn order(client: &Client, output: Output, order: VipOrder) -> R
     let look = match &order {
         // Repeating the order is harmless if it was executed.
         VipOrder::Move { service, to: Some(_) } => {
-            format!("taskd vip why {service}; the command is safe to repeat")
+            format!("taskd vip why {service}; it is safe to rerun the original command")
         }
         // Each repetition would move the service once more.
         VipOrder::Move { service, to: None } | VipOrder::Release { service } => {
-            format!("taskd vip why {service}; repeating the command may move the service again")
+            format!("taskd vip why {service}; rerunning the original command may move the service again")
         }
         VipOrder::Drain { .. } | VipOrder::Undrain { .. } => {
-            "taskd vip list; the command is safe to repeat".to_owned()
+            "taskd vip list; it is safe to rerun the original command".to_owned()
         }
     };
     let done = client.vip_order(order).await.map_err(|error| Failure::from(error).look(&look))?;

@@ -77,7 +77,7 @@ fn open_to_sessions(servers: &[Server]) -> Result<String, &'static str> {
         _ => false,
     };
     let open: Vec<_> = servers.iter().filter(is_open).map(|server| server.address.as_str()).collect();
-    if open.is_empty() { Err("no server is serving as a member of an ensemble") } else { Ok(open.join(",")) }
+    if open.is_empty() { Err("no server is an active member of an ensemble") } else { Ok(open.join(",")) }
 }
 
 /// Reads the ACLs in a session with `hosts`. The ZooKeeper client needs the tunnel for TLS.

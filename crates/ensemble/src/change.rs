@@ -16,8 +16,8 @@ pub enum UnsafeChange {
     Shifted,
     /// The machines that are added could agree on an empty state, or those that go on the present one.
     #[error(
-        "too many members change at once, so a quorum could form without the stored data: replace one \
-         machine at a time, and wait until each has joined"
+        "cannot change this many members at once, because a quorum could form without the stored data: \
+         replace one machine at a time, and wait until each has joined"
     )]
     TooMany,
 }

@@ -176,7 +176,7 @@ fn other_members(hosts: &[String], index: usize, conf: &Conf, line: &str) -> Opt
     let difference = if theirs != hosts.iter().map(String::as_str).collect::<Vec<_>>() {
         format!("uses a different member list ({})", theirs.join(","))
     } else if usize::from(conf.id) != index + 1 {
-        format!("has server ID {}, but is number {} in the list", conf.id, index + 1)
+        format!("has server ID {}, but is at position {} in the member list", conf.id, index + 1)
     } else {
         return None;
     };
@@ -239,7 +239,7 @@ mod tests {
             (
                 [leader.clone(), runs(2, &["a", "b", "c"]), runs(2, &["a", "b", "c"])],
                 Some(0),
-                "c has server ID 2, but is number 3 in the list. On that machine, run: SETUP --replace --restart",
+                "c has server ID 2, but is at position 3 in the member list. On that machine, run: SETUP --replace --restart",
             ),
             (
                 [leader, runs(2, &["a", "b", "d"]), follower],

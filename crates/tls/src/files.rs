@@ -95,7 +95,7 @@ fn content(path: &Path) -> Result<Vec<u8>, FilesError> {
         }
         Ok(bytes) => Ok(bytes),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            let what = "permission denied; use chown to give the file to the user that runs taskd";
+            let what = "permission denied; change the file's owner to the user that runs taskd";
             Err(FilesError::new(path, what))
         }
         Err(error) => Err(FilesError::new(path, error.to_string())),

@@ -120,7 +120,7 @@ fn copies(known: &[(&NodeId, &MachineStatus)]) -> Option<Finding> {
     let nodes = names(copies.into_values());
     Some(Finding::warning(
         "machine-id-copied",
-        format!("the machines of {nodes} have the same /etc/machine-id, as if cloned from one disk"),
+        format!("{nodes} have the same /etc/machine-id; their machines may have been cloned"),
         "taskd cannot detect a copied data directory, and DHCP may assign the machines the same address",
         "on each clone, stop taskd and run: rm /etc/machine-id DATA_DIR/machine-id; systemd-machine-id-setup; reboot",
     ))

@@ -31,7 +31,7 @@ pub(crate) fn volume(volume: &Volume) -> Report {
         Keeps::Nothing => findings.push(Finding::warning(
             "data-in-memory",
             format!("the data directory {path} is in memory ({kind})"),
-            "a reboot loses task output and any results that have not been reported to the leader",
+            "task output and any results not yet reported to the leader are lost on reboot",
             "set node.data_dir to a directory on a disk and restart the node",
         )),
         Keeps::Elsewhere => findings.push(Finding::warning(

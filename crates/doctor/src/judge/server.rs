@@ -147,7 +147,7 @@ pub(crate) fn exposure(exposed: &[String], settings: &Coordination, has_rules: b
     let found = if exposed.is_empty() {
         "only the nodes can modify the cluster's data"
     } else {
-        "unrestricted, like access to taskd itself"
+        "ZooKeeper access is unrestricted, and taskd has no access rules"
     };
     Report::of(CHECK, finding.into_iter().collect(), found)
 }

@@ -61,7 +61,7 @@ pub(crate) fn unit(unit: &Unit, config: &Config) -> Report {
         findings.push(Finding::warning(
             "unit-stays-down",
             format!("{name}.service does not restart the node after a crash (Restart=no)"),
-            "the node stays down until it is started manually, and its tasks are terminated at their fence",
+            "the node stays down until it is started manually, and its tasks are terminated when their fence expires",
             edit("Restart=on-failure"),
         ));
     }

@@ -54,11 +54,11 @@ fn an_order_whose_answer_is_lost() {
     for (args, says) in [
         (
             vec!["vip", "move", "nfs", "--to", "n2"],
-            "check the result with taskd vip why nfs; the command is safe to repeat",
+            "check the result with taskd vip why nfs; it is safe to rerun the original command",
         ),
         (
             vec!["vip", "move", "nfs"],
-            "check the result with taskd vip why nfs; repeating the command may move the service again",
+            "check the result with taskd vip why nfs; rerunning the original command may move the service again",
         ),
     ] {
         let (code, _, error) = node.run(&args);
