@@ -79,7 +79,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
         let because = ending.failure.as_ref().map(|why| format!(" because {why}")).unwrap_or_default();
         let remedy = match &ending.failure {
             Some(_) => "check the node's log, then restart the node",
-            None => "the shutdown was requested; restart the node if you still need it",
+            None => "the shutdown was requested; restart the node if this was not intended",
         };
         return condition(
             ConditionKind::Stopping,

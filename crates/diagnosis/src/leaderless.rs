@@ -128,7 +128,7 @@ fn cut_off(input: &StatusInput) -> Finding {
             if others.len() == 1 { "is" } else { "are" }
         )
     } else {
-        format!("; no response from {}, which may have a leader", names(&silent))
+        format!("; no response from {}; the rest of the cluster may have a leader", names(&silent))
     };
     let ask = others.first().filter(|_| !silent.is_empty()).map(|_| {
         let addresses: Vec<_> = silent.iter().map(|member| member.address.clone()).collect();

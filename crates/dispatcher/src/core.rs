@@ -216,7 +216,7 @@ impl Core {
             core.opened(now, id, &attempt, Sent::Unsure);
         }
         for id in bare {
-            tracing::error!(task = %id, "task is recorded as running but has no attempt, so it cannot be running");
+            tracing::error!(task = %id, "task is recorded as running but has no attempt; treating it as not running");
             let requeue = core.db.change(id, |task| {
                 let requeue = task.state == TaskState::Running;
                 if requeue {

@@ -81,7 +81,7 @@ impl std::fmt::Display for ResignReason {
             Self::EffectsEnded => f.write_str("its work as leader stopped unexpectedly"),
             Self::Handover { to } => write!(f, "it is handing over to {to}"),
             Self::Outdone { to, why } => write!(f, "{why}, so it is handing over to {to}"),
-            Self::Stalled => f.write_str("its task log did not commit"),
+            Self::Stalled => f.write_str("its task log commits stalled"),
             Self::SuspendedTooLong => f.write_str("it was suspended for too long"),
             Self::Stopping => f.write_str("the node is stopping"),
         }
@@ -346,8 +346,8 @@ impl Election {
                 }),
                 Some(ranked) if is_off(ranked) => Err(HandoverError::NotACandidate {
                     node: node.clone(),
-                    why: "its clock is skewed, so it leads only if no other node can; see taskd cluster \
-                         status for the offset"
+                    why: "its clock is skewed, so it becomes leader only if no other node can; see taskd \
+                         cluster status for the offset"
                         .into(),
                 }),
                 Some(ranked) => Ok(ranked.node.clone()),

@@ -157,8 +157,8 @@ impl Reloader {
         // Where everybody could do everything, submitters gain nothing.
         if as_root && !is_open && matches!(&mode, Mode::File(_, rules) if rules.has_submitters()) {
             return Some(Err(
-                "access: the new rules define submitters, whose commands would run as root before a \
-                 restart"
+                "access: the new rules define submitters, whose commands would run as root until \
+                 taskd is restarted"
                     .to_owned(),
             ));
         }
@@ -254,7 +254,9 @@ mod tests {
         std::fs::write(&rules, "operator = 'user:root'\nsubmitter = 'cert:ada'").unwrap();
         let reloaded = reloader.reload(&new);
         assert!(reloaded.now.is_empty() && *reloader.gate.mode() == Mode::Private, "{reloaded:?}");
-        assert!(reloaded.at_next_start.iter().any(|line| line.contains("run as root before a restart")));
+        assert!(
+            reloaded.at_next_start.iter().any(|line| line.contains("run as root until taskd is restarted"))
+        );
         std::fs::write(&rules, "operator = 'user:root'").unwrap();
         assert!(reloader.reload(&new).now[0].starts_with("access: rules from "));
     }

@@ -172,8 +172,7 @@ impl Servers {
     fn opener(&self, origin: Origin) -> Opener {
         guard::opener(origin).unwrap_or_else(|error| {
             if let Some(suppressed) = self.gate.warning_due() {
-                tracing::warn!(%error, suppressed, "cannot determine the user of a connection from the kernel; the connection has no \
-                     permissions");
+                tracing::warn!(%error, suppressed, "cannot identify the connecting user; the connection has no permissions");
             }
             Opener::Unknown
         })

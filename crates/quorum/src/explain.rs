@@ -117,7 +117,7 @@ fn why(view: &View, election: &Election, now: Instant) -> Option<String> {
         let failed = view.terms.failed.get(whose);
         let reason = failed.map(|failed| format!(" (epoch {}: {})", failed.epoch, failed.reason));
         return Some(format!(
-            "{whose} is first in line, but its last term failed{}; it can claim leadership in {}",
+            "{whose} is the first candidate, but its last term failed{}; it can claim leadership in {}",
             reason.unwrap_or_default(),
             seconds(held)
         ));
@@ -126,12 +126,13 @@ fn why(view: &View, election: &Election, now: Instant) -> Option<String> {
     Some(match next {
         Some((next, wait)) if wait > Duration::ZERO => {
             format!(
-                "{whose} is first in line but has not claimed leadership; {next} can claim it in {}",
+                "{whose} is the first candidate but has not claimed leadership; {next} can take over \
+                 in {}",
                 seconds(wait)
             )
         }
         Some((next, _)) => {
-            format!("{whose} is first in line but has not claimed leadership; {next} can now claim it too")
+            format!("{whose} is the first candidate but has not claimed leadership; {next} can now take over")
         }
         None => format!(
             "{whose}, the only candidate, has not claimed leadership for {}",

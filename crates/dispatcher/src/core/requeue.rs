@@ -115,8 +115,8 @@ impl Core {
         let (count, max) = (restorable.len(), self.settings.queue_tasks_max);
         if incomplete {
             return full(format!(
-                "too many cancelled tasks to search (more than {VISITS_MAX} after this one); select \
-                 the dependents with taskd task retry --state cancelled"
+                "too many cancelled tasks to search for dependents (limit {VISITS_MAX}); select the \
+                 dependents with taskd task retry --state cancelled"
             ));
         }
         if count > DEPENDENTS_MAX {

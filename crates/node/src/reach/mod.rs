@@ -139,7 +139,7 @@ impl Prober {
         if let (Err(error), false) = (&result, check.fails()) {
             tracing::warn!(
                 error,
-                "large requests to ZooKeeper fail; this node will delay claiming leadership"
+                "large requests to ZooKeeper are failing; this node will delay claiming leadership"
             );
         }
         check.finished(result.is_ok(), self.clock.now());
@@ -178,7 +178,7 @@ impl Prober {
             tracing::warn!(%node, error = failure.error, "the leader cannot reach a member");
         }
         if let (None, Some(failure)) = (&before.coordination, &stalls.coordination) {
-            tracing::warn!(error = failure.error, "large requests to the coordination service fail");
+            tracing::warn!(error = failure.error, "large requests to the coordination service are failing");
         }
         if before.commit_ms.is_none() && stalls.commit_ms.is_some() {
             tracing::warn!("task log commits are stalled");

@@ -137,9 +137,7 @@ impl Exclusion {
             }
         };
         if self.is_retained {
-            return format!(
-                "{fix}; if the nodes that reject it have left permanently, reload taskd on {node}"
-            );
+            return format!("{fix}; if the rejecting nodes have left permanently, reload taskd on {node}");
         }
         fix
     }

@@ -25,7 +25,7 @@ async fn a_stalled_leader_steps_down_and_a_forwarded_submission_reaches_its_succ
     let args = ["task", "submit", "--kind", "noop", "--wait"];
     let ran = crate::support::run_at(&cluster.addresses_from("n2"), &args).await;
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(cluster.nodes[0].log().contains("resigning leadership: its task log did not commit"));
+    assert!(cluster.nodes[0].log().contains("resigning leadership: its task log commits stalled"));
     assert_eq!(cluster.healthy(2).await["leader"]["node"], "n2");
 }
 

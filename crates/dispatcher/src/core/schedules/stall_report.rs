@@ -35,13 +35,14 @@ impl Core {
                         "{skipped} ticks were skipped because task {id} has been running for {minutes} min"
                     ),
                     format!(
-                        "if the task is hung, run taskd task cancel {id}; set a --run-timeout on the \
-                         schedule that exceeds its longest run"
+                        "if the task is hung, run taskd task cancel {id}; set the schedule's \
+                         --run-timeout to more than its longest expected run time"
                     ),
                 )
             }
             (StallCause::Expired, _) => (
-                "runs reach their queue timeout or are replaced before they get a slot or a lock".to_owned(),
+                "runs are timing out in the queue or being replaced while waiting for a slot or a lock"
+                    .to_owned(),
                 format!(
                     "free or add slots (taskd task list --state running), or raise the schedule's --priority or \
                      --queue-timeout; then run taskd schedule trigger {name}"
@@ -64,7 +65,7 @@ impl Core {
             }
             _ => {
                 let remedy = if self.schedules.loaded.contains_key(&schedule.key()) {
-                    "cancel queued tasks, or raise the exhausted limit"
+                    "cancel queued tasks, or raise the limit that was reached"
                 } else {
                     "replace the schedule with a valid expression and time zone"
                 };

@@ -252,7 +252,7 @@ fn give_up(state: &mut State, hang: Hang, limits: &Limits) {
 
 fn well_again(state: &mut State) {
     if let Some(hang) = state.hang.take() {
-        tracing::warn!("node recovered and is ready again after: {hang}");
+        tracing::warn!("node recovered and is ready again (previous error: {hang})");
         if let Some(quorum) = &state.quorum {
             quorum.take_back();
         }
