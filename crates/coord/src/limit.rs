@@ -31,7 +31,7 @@ pub enum Limit {
     LocalSession,
     /// Servers close the connection without an answer, as they do for requests above `jute.maxbuffer`.
     #[error(
-        "ZooKeeper closes the connection on every request of {bytes} bytes, which suggests that it \
+        "ZooKeeper closes the connection on every request of {bytes} bytes, a size that probably \
          exceeds jute.maxbuffer (raise that limit on every server; the default is 1048575)"
     )]
     RequestBytes {

@@ -147,8 +147,8 @@ impl Fault {
         match Errno::from_raw(self.errno) {
             Errno::ENOSPC | Errno::EDQUOT => format!("free up disk space: df -h {dir}; du -sh {dir}/*"),
             Errno::EAGAIN | Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM => {
-                "stop the processes that exhaust the resource, or raise the limits of the taskd unit \
-                 (TasksMax, LimitNPROC, LimitNOFILE, MemoryMax)"
+                "stop the processes that are exhausting the resource, or raise the limits of the \
+                 taskd unit (TasksMax, LimitNPROC, LimitNOFILE, MemoryMax)"
                     .to_owned()
             }
             Errno::ETIMEDOUT => {

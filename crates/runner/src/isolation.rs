@@ -33,8 +33,8 @@ pub(crate) fn choose(
         _ if pid_namespace => {}
         Ok(_) => said.extend((!said.is_empty()).then(|| "using one cgroup per task instead".to_owned())),
         Err(why) => said.push(format!(
-            "cgroups are unavailable for tasks ({why}): only the shim tracks a task's processes, so \
-             do not kill it"
+            "cgroups are unavailable for tasks ({why}): do not kill a task's shim, because nothing \
+             else tracks the task's processes"
         )),
     }
     let fallback = (!said.is_empty()).then(|| said.join("; "));

@@ -145,7 +145,8 @@ pub struct Handle(Arc<Shared>);
 /// Error of [`Handle::hold`]: the guard process has not confirmed in time that it watches the addresses.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the addresses are unguarded, so only the kernel's address lifetime removes them if taskd crashes: {0}"
+    "the addresses are unguarded and will remain until their kernel lifetime expires if taskd \
+     crashes: {0}"
 )]
 pub struct Unguarded(String);
 

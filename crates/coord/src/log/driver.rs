@@ -156,7 +156,9 @@ fn answered(shared: &Shared, sequence: u64, result: Result<(), Refusal>, refusal
         }
         Err(Refusal::Rejected { step, why }) => {
             let path = shared.names.segment(sequence);
-            return shared.fail(LogFailure::Corrupt(format!("step {step} of {path} was rejected: {why:?}")));
+            return shared.fail(LogFailure::Corrupt(format!(
+                "cannot write {path}: operation {step} of the transaction failed: {why:?}"
+            )));
         }
     };
     if answer == Answer::Deposed {

@@ -148,7 +148,7 @@ async fn attempt(
         | Err(Refusal::Rejected { step: CREATE, why: Why::NodeExists }) => Err(AttemptError::Stale),
         Err(Refusal::Rejected { why: Why::Limit(limit), .. }) => Err(AttemptError::Limit(limit)),
         Err(Refusal::Rejected { step, why }) => {
-            let why = format!("step {step} of the opening segment: {why:?}");
+            let why = format!("operation {step} of the transaction failed: {why:?}");
             Err(AttemptError::Fatal(OpenError::Refused { path: names.log.clone(), why }))
         }
         // The segment was written or not. The next attempt reads it or writes it.
@@ -166,8 +166,8 @@ async fn outranked(store: &dyn Store, names: &Names, latest: u64) -> Result<Open
     }
     let (epoch_path, ours) = (&names.epoch_path, names.epoch);
     let why = format!(
-        "the log contains segments from term {latest}, but {epoch_path} is at {ours}, so that znode was \
-         recreated"
+        "the log contains segments from term {latest}, but {epoch_path} is at {ours}, which indicates \
+         that the znode was recreated"
     );
     Ok(OpenError::Corrupt { path: names.log.clone(), why })
 }

@@ -167,7 +167,7 @@ pub enum OpResult {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
     /// ZooKeeper refused the write, and none of its ops was done.
-    #[error("the write was rejected: step {op} failed because {reason}")]
+    #[error("the write was rejected: operation {op} failed because {reason}")]
     Rejected {
         /// Index of the failed op, from 0.
         op: usize,
@@ -241,7 +241,10 @@ impl Drop for Done {
         let Some(unwanted) = self.unwanted.take() else { return };
         // A closed queue means that the session has ended, which deletes the ephemeral nodes.
         if let Err(TrySendError::Full(results)) = unwanted.try_send(std::mem::take(&mut self.results)) {
-            tracing::error!(?results, "too many writes to undo; these remain until the session is closed");
+            tracing::error!(
+                ?results,
+                "too many writes to undo; their ephemeral znodes will remain until the session is closed"
+            );
         }
     }
 }

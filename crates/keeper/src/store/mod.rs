@@ -370,7 +370,7 @@ impl Store {
     /// Treats the running [`SnapshotJob`] as failed, when its thread ended without a result.
     pub fn lost_snapshot(&mut self) {
         self.snapshot_running = false;
-        tracing::warn!("a snapshot was lost; keeping the log until the next snapshot");
+        tracing::warn!("a snapshot did not complete; keeping the log until the next snapshot");
     }
 
     /// Makes the running [`SnapshotJob`] and all later jobs fail soon, so that the server can end.

@@ -227,8 +227,8 @@ fn torn_bytes(
         }
         Unreadable::Torn | Unreadable::DamagedLast => {
             let problem = format!(
-                "the record after transaction {last:#x} is complete but its contents have changed, so \
-                 this is not a write interrupted by a crash"
+                "the record after transaction {last:#x} is complete but its contents have changed; \
+                 the damage was not caused by an interrupted write"
             );
             let mut error = OpenError::damaged(path, end, problem);
             if let OpenError::Damaged { remedy, .. } = &mut error

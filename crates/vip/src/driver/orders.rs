@@ -161,8 +161,8 @@ fn aftermath(cluster: &Cluster, me: &NodeId, node: &NodeId) -> String {
     let takes_part = node == me || cluster.reports.contains_key(node);
     match (held.is_empty(), takes_part) {
         (false, _) => format!(
-            "still moving {} to other nodes; before rebooting it, wait until taskd vip list no longer \
-             shows it as a holder",
+            "still moving {} to other nodes; before rebooting the node, wait until taskd vip list no \
+             longer shows it as a holder",
             text::and(&held)
         ),
         (true, true) => "it holds no services and will not acquire any".to_owned(),
@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(
             said,
             [
-                "still moving iscsi and nfs to other nodes; before rebooting it, wait until taskd vip \
+                "still moving iscsi and nfs to other nodes; before rebooting the node, wait until taskd vip \
                  list no longer shows it as a holder",
                 "it holds no services and will not acquire any",
                 "no node with this name is currently active; it will not acquire services if it \

@@ -169,9 +169,9 @@ impl<'a> StatusInput<'a> {
             && *grace > config.takeover_grace
         {
             more.push(format!(
-                "if {node} fails without releasing the service, the next holder waits {} instead of \
-                 {}, because that takeover grace applied when {node} acquired it; to apply the \
-                 current value, run: taskd vip move {}",
+                "{node} acquired the service with a takeover grace of {}, but the configured value is \
+                 now {}; the old value still applies if {node} fails without releasing the service; \
+                 to apply the new value, run: taskd vip move {}",
                 seconds(*grace),
                 seconds(config.takeover_grace),
                 self.name
@@ -217,8 +217,8 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Diagnosis {
             unknown(
                 input,
                 &format!(
-                    "the last holder known to {me} is {holder}, whose lease has expired unless it \
-                     still has a session"
+                    "the last holder known to {me} is {holder}; if {holder} has also lost its \
+                     session, its lease has expired"
                 ),
             )
         }
@@ -291,10 +291,7 @@ fn taken(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
             let (who, remedy) = match &local.conflict {
                 Some(conflict) => (
                     format!("{} is using {} on {}", conflict.mac, conflict.address, conflict.interface),
-                    evict(
-                        &conflict.mac,
-                        &format!("{holder} retries every second and continues automatically"),
-                    ),
+                    evict(&conflict.mac, &format!("{holder} retries every second until the address is free")),
                 ),
                 None => {
                     ("another machine is using one of them".to_owned(), "check the holder's log".to_owned())
@@ -313,7 +310,7 @@ fn taken(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
                 "{holder} removed the addresses because its lease expired while the coordination \
                  service was unreachable"
             ),
-            "the addresses are restored automatically, on this node or the next, when the \
+            "the addresses will be restored automatically on this node or its successor when the \
              coordination service responds; check taskd cluster status",
         ),
         LocalPhase::Idle => {
