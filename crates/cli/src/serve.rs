@@ -186,7 +186,7 @@ fn reload(reloader: &Reloader, loaded: Result<Config, ConfigError>) -> Option<Ac
             return None;
         }
     };
-    let (Reloaded { now, at_next_start }, accepted) = reloader.reload_reporting(&config);
+    let (Reloaded { now, at_next_start }, accepted) = node::reload_reporting(reloader, &config);
     if now.is_empty() && at_next_start.is_empty() {
         tracing::info!("SIGHUP: configuration unchanged");
     }

@@ -74,7 +74,7 @@ pub use config::Config;
 pub use data_dir::DataDirError;
 pub use error::StartError;
 pub use handle::NodeHandle;
-pub use reload::{Reloaded, Reloader};
+pub use reload::{Reloaded, Reloader, reload_reporting};
 pub use summary::Summaries;
 pub use supervisor::watchdog::{HangPolicy, Wedge};
 pub use supervisor::{StopCause, StopReport, StopRequester};

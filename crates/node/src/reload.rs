@@ -56,9 +56,7 @@ impl Reloader {
         self.reload_reporting(new).0
     }
 
-    /// Does the same as [`reload`](Self::reload), and also returns which parts were accepted. Not part of the stable API.
-    #[doc(hidden)]
-    pub fn reload_reporting(&self, new: &Config) -> (Reloaded, Accepted) {
+    fn reload_reporting(&self, new: &Config) -> (Reloaded, Accepted) {
         // Plain data, consistent even after a panic.
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         let mut new = new.clone();
@@ -171,6 +169,11 @@ impl Reloader {
 /// Returns true if commands that name no user run as root.
 fn runs_as_root(exec: &Exec) -> bool {
     exec.allow && exec.user.is_none() && nix::unistd::geteuid().is_root()
+}
+
+/// Does the same as [`Reloader::reload`], and also returns which parts were accepted. Not a method, to keep it out of the public API.
+pub fn reload_reporting(reloader: &Reloader, new: &Config) -> (Reloaded, Accepted) {
+    reloader.reload_reporting(new)
 }
 
 #[cfg(test)]
