@@ -43,7 +43,7 @@ pub(super) enum Effect {
     Destructive,
 }
 
-/// What is listening at the [`DEFAULT`] address.
+/// The kind of server that is listening at the [`DEFAULT`] address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Listener {
     Nothing,

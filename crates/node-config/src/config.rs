@@ -157,7 +157,7 @@ pub struct Tasks {
     pub on_failure: Option<String>,
     /// Number of retries for an `on_failure` command, whether it is set here or on the task.
     pub on_failure_retries: u32,
-    /// What happens to running tasks when this node stops.
+    /// The policy for running tasks when this node stops.
     pub on_stop: OnStop,
     /// Time in addition to `fence_after` that tasks keep running while the daemon restarts, with [`OnStop::Leave`]. At most 10
     /// minutes.

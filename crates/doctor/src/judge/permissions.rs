@@ -24,7 +24,7 @@ pub(crate) struct Users<'a> {
     pub(crate) tasks: &'a [Account],
 }
 
-/// What is wrong with an entry. Entries with equal faults share one finding.
+/// The fault of an entry. Entries with equal faults share one finding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Fault {
     id: &'static str,
