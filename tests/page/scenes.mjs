@@ -285,7 +285,7 @@ function leaderless() {
     ...calm(),
     leaderless: true,
     status: () => status("no_leader", `NO LEADER for ${Math.round((Date.now() - since) / 1000)} s: n1 is the first candidate, but it is not responding; n2 will take over in 4.1 s`, {
-      remedy: "wait, then check the process, machine and network of n1", leader: null, log: null, tasks: {},
+      remedy: "if the problem persists, check the process, machine and network of n1", leader: null, log: null, tasks: {},
       members: [{ ...member(1, "n1"), phase: "unreachable", slots: null, heard_ms: null, note: "not responding" }, member(2, "n2"), member(3, "n3")],
     }),
   };

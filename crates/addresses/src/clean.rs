@@ -118,8 +118,9 @@ fn say(cleaned: &Cleaned, nothing_tells: bool) {
     }
     if nothing_tells {
         tracing::warn!(
-            "the address database is lost, and this kernel (older than 5.18) does not support address \
-             tags: compare `ip address` with `taskd vip list`, and remove stale addresses manually"
+            "the address database is missing or unreadable, and this kernel (older than 5.18) does not \
+             support address tags: compare `ip address` with `taskd vip list`, and remove stale \
+             addresses manually"
         );
     }
 }

@@ -197,7 +197,8 @@ pub(super) struct ServeArgs {
     /// Run an embedded coordination service on 127.0.0.1:2181 (single machine, not highly available)
     #[arg(long, conflicts_with = "coordination")]
     pub(super) embedded: bool,
-    /// Directory for identity and output [default: /var/lib/taskd, or ~/.local/state/taskd if you do not own that directory]
+    /// Directory for the node's identity and task output [default: /var/lib/taskd, or ~/.local/state/taskd if you do not own that
+    /// directory]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub(super) data_dir: Option<PathBuf>,
     /// Allow tasks that run commands (kind exec) as the current user
@@ -211,7 +212,7 @@ pub(super) struct ServeArgs {
     /// with --allow-exec and without --config, if the port is free; otherwise off]
     #[arg(long, value_name = "IP:PORT")]
     pub(super) http: Option<String>,
-    /// How to handle running tasks on SIGTERM: `leave` keeps them running for the next start to adopt (for upgrades), `drain`
+    /// How to handle running tasks on SIGTERM: `leave` keeps them running across a restart (for upgrades), `drain`
     /// waits for them to finish, and `kill` terminates them so that they are immediately requeued to run on the remaining nodes
     /// [default: kill]
     #[arg(long, value_name = "leave|drain|kill", value_parser = ["leave", "drain", "kill"])]

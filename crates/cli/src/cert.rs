@@ -93,7 +93,7 @@ fn second() -> Failure {
     let message = format!(
         "this machine already has a node certificate, {NODE}, and certificates from a second CA would not work \
          with it; run this command on the machine that has the existing CA (see taskd cert show {NODE}), or move \
-         the file to start over"
+         the file aside to create a new CA"
     );
     Failure::new(Exit::Failure, message)
 }

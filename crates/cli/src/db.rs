@@ -144,7 +144,7 @@ fn verify(output: Output, survey: &Survey) -> Result<Exit, Failure> {
         lines.push(match sound {
             true => Tone::Good.paint(&format!("{verdict}: no problems found")),
             false => {
-                format!("{verdict}: the task log is damaged; a leader would reject it, or data has been lost")
+                format!("{verdict}: the task log is damaged; it cannot be loaded, or data has been lost")
             }
         });
         lines.join("\n")

@@ -253,7 +253,8 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
             client.show(&id.to_string()).await.map(|task| format!("{}; ", task.state)).unwrap_or_default();
         let text = || match dependents.len() {
             0 => format!(
-                "{id}  {state}no dependent task was requeued (any with another unmet dependency remain cancelled)"
+                "{id}  {state}no dependent task was requeued (tasks with another unmet dependency remain \
+                 cancelled)"
             ),
             1 => format!("{id}  {state}requeued 1 dependent task"),
             count => format!("{id}  {state}requeued {count} dependent tasks"),

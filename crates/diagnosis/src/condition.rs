@@ -60,7 +60,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
         return condition(
             ConditionKind::Wedged,
             format!(
-                "its {} has been blocked in phase {} for {}; the node is giving up leadership and \
+                "its {} has been blocked in phase {} for {}; the node is resigning as leader and \
                  will exit in {}",
                 wedged.component,
                 wedged.phase,
@@ -228,9 +228,9 @@ fn term_condition(input: &StatusInput) -> Option<Condition> {
             }
             TermState::Resigning { why, to, left, overdue } => {
                 let ending = if *overdue {
-                    "it did not stop its work by the deadline".to_owned()
+                    "its leader components did not stop by the deadline".to_owned()
                 } else {
-                    format!("it will stop its work within {}", span(*left))
+                    format!("its leader components will stop within {}", span(*left))
                 };
                 let (kind, words) = match to {
                     Some(to) => (

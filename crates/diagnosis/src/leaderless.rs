@@ -330,7 +330,7 @@ fn no_holder(input: &StatusInput) -> Finding {
         let told = input.member(node).and_then(|member| member.condition.clone());
         let remedy = match (silent, told.and_then(|condition| condition.remedy)) {
             (false, Some(remedy)) => on(node, &remedy),
-            _ => format!("wait, then check the process, machine and network of {node}"),
+            _ => format!("if the problem persists, check the process, machine and network of {node}"),
         };
         return Finding::new(format!("{node} is the first candidate, but {but}{next}"), remedy);
     }

@@ -18,7 +18,7 @@ const UNFIT_BEFORE: &str = "takes no tasks";
 pub(crate) const OPEN: &str = "open";
 
 /// Note in the list of members for nodes that have the same id by mistake.
-pub const TWINS: &str = "shares its id with another member";
+pub const TWINS: &str = "has the same node ID as another member";
 
 /// True if the node that gave this answer leads and serves now.
 fn leads(theirs: &ClusterStatus) -> bool {

@@ -687,7 +687,7 @@ fn rows() {
         [
             ("was leader", "Running", "lease expired; n1 has suspended its work"),
             ("candidate", "unreachable", "not responding at its address"),
-            ("candidate", "Running", "shares its id with another member"),
+            ("candidate", "Running", "has the same node ID as another member"),
         ]
     );
 }

@@ -78,7 +78,7 @@ impl std::fmt::Display for ResignReason {
             | Self::GivenUp(reason)
             | Self::Deposed(reason)
             | Self::SessionLost(reason) => f.write_str(reason),
-            Self::EffectsEnded => f.write_str("its work as leader stopped unexpectedly"),
+            Self::EffectsEnded => f.write_str("its leader components stopped unexpectedly"),
             Self::Handover { to } => write!(f, "it is handing over to {to}"),
             Self::Outdone { to, why } => write!(f, "{why}, so it is handing over to {to}"),
             Self::Stalled => f.write_str("its task log commits stalled"),
@@ -401,8 +401,10 @@ impl Election {
                 let how = if resignation.plain {
                     Release::Plain
                 } else if !resignation.ended && !matches!(resignation.why, ResignReason::GivenUp(_)) {
-                    let reason =
-                        format!("{}, and its work as leader did not stop by the deadline", resignation.why);
+                    let reason = format!(
+                        "{}, and its leader components did not stop by the deadline",
+                        resignation.why
+                    );
                     Release::Failed { reason }
                 } else {
                     resignation.why.release()

@@ -48,10 +48,13 @@ pub const HISTORY_VAR: &str = "TASKD_FAILPOINTS_HISTORY";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
     /// Faults or a history were asked for, but this is a product build, which has neither.
-    #[error("{SPEC_VAR} and {HISTORY_VAR} are for tests; this build has no faults to switch on: unset them")]
+    #[error(
+        "{SPEC_VAR} and {HISTORY_VAR} are for tests, and this build does not support fault injection: \
+         unset them"
+    )]
     Unarmed,
     /// One item of the specification is not valid.
-    #[error("\"{item}\" in {SPEC_VAR} is not understood: {why}")]
+    #[error("\"{item}\" in {SPEC_VAR} is invalid: {why}")]
     Item {
         /// Text of the invalid item.
         item: String,
@@ -59,7 +62,7 @@ pub enum SpecError {
         why: String,
     },
     /// The history's file cannot be opened.
-    #[error("the history cannot be written to {path}: {why}")]
+    #[error("cannot write the history to {path}: {why}")]
     History {
         /// Path of the file.
         path: String,

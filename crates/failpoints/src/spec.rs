@@ -30,24 +30,26 @@ pub(crate) fn parse(spec: &str) -> Result<Vec<Item>, SpecError> {
 
 fn item(text: &str) -> Result<Item, SpecError> {
     let wrong = |why: &str| SpecError::Item { item: text.to_owned(), why: why.to_owned() };
-    let (verb, rest) = text.split_once(':').ok_or_else(|| wrong("it has no \":\""))?;
+    let (verb, rest) = text.split_once(':').ok_or_else(|| wrong("missing \":\""))?;
     if verb == "plant" {
         let bug = Bug::EVERY.iter().find(|bug| bug.name() == rest);
         let names = || Bug::EVERY.iter().map(|bug| bug.name()).collect::<Vec<_>>().join(", ");
-        return bug.map(|bug| Item::Plant(*bug)).ok_or_else(|| wrong(&format!("the bugs are {}", names())));
+        return bug
+            .map(|bug| Item::Plant(*bug))
+            .ok_or_else(|| wrong(&format!("expected one of {}", names())));
     }
     let (place, time) = match rest.split_once('=') {
         Some((place, time)) => {
-            (place, Some(duration(time).ok_or_else(|| wrong("a time is like 200ms or 3s"))?))
+            (place, Some(duration(time).ok_or_else(|| wrong("expected a duration such as 200ms or 3s"))?))
         }
         None => (rest, None),
     };
     let (place, nth) = match place.split_once('@') {
-        Some((place, nth)) => (place, nth.parse().map_err(|_| wrong("@ wants a count"))?),
+        Some((place, nth)) => (place, nth.parse().map_err(|_| wrong("expected a count after @"))?),
         None => (place, 1),
     };
     if nth == 0 || place.is_empty() {
-        return Err(wrong("counts begin at 1, and a place has a name"));
+        return Err(wrong("the count must be at least 1, and the name must not be empty"));
     }
     let at = |action| Item::At { point: place.to_owned(), nth, action };
     match (verb, time) {
@@ -55,9 +57,9 @@ fn item(text: &str) -> Result<Item, SpecError> {
         ("block", Some(time)) => Ok(at(Action::Block(time))),
         ("hold", time) => Ok(at(Action::Hold(time))),
         ("stop", None) => Ok(Item::Stop { component: place.to_owned(), nth }),
-        ("wedge" | "stop", Some(_)) => Err(wrong("it takes no time")),
-        ("block", None) => Err(wrong("it wants a time: block:POINT=3s")),
-        _ => Err(wrong("it is none of plant, wedge, block, hold, stop")),
+        ("wedge" | "stop", Some(_)) => Err(wrong("this action does not accept a duration")),
+        ("block", None) => Err(wrong("missing duration: use block:POINT=3s")),
+        _ => Err(wrong("expected plant, wedge, block, hold or stop")),
     }
 }
 

@@ -41,7 +41,7 @@ pub struct LogOnly;
 
 impl HangPolicy for LogOnly {
     fn abandon(&self, wedge: &Wedge) {
-        tracing::error!(%wedge, "node is hung and cannot stop itself; terminate this process");
+        tracing::error!(%wedge, "node is hung and cannot shut down; terminate this process");
     }
 }
 
@@ -254,8 +254,8 @@ impl Builder {
             directory: data_dir.path().to_owned(),
         };
         if let Err(error) = owner.write(data_dir.path()) {
-            tracing::warn!(%error, "cannot record this node as the owner of its data directory; a running copy will not be \
-                 detected");
+            tracing::warn!(%error, "cannot record this node as the owner of its data directory; a node \
+                 started from a copy of the directory will not be detected");
         }
         let audit = audit::Writer::start(
             config.node.id.clone(),

@@ -42,8 +42,8 @@ const WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 const HTTPS_WITHIN: Duration = Duration::from_secs(5);
 
 /// Answer to an HTTP client on another machine that does without encryption.
-const HTTPS_ONLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\nContent-Length: 45\r\n\r\n\
-    this port speaks HTTPS: begin with https://.\n";
+const HTTPS_ONLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: \
+    text/plain\r\nContent-Length: 46\r\n\r\nthis port requires HTTPS: use an https:// URL\n";
 
 /// Encryption of a node's connections. Clones share it.
 #[derive(Clone, Debug)]

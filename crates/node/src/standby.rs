@@ -157,7 +157,7 @@ async fn follow(known: Option<(Standby, Instant)>, now: Instant) -> Option<(Stan
         Ok(_) if !over => Some((standby, since)),
         result => {
             if let Err(error) = result {
-                tracing::info!(error = %text::with_causes(&error), "standby can no longer follow the task log; discarding it");
+                tracing::info!(error = %text::with_causes(&error), "standby can no longer follow the task log; discarding the preloaded state");
             }
             standby.close(CLOSE_WITHIN).await;
             None

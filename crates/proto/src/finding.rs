@@ -45,11 +45,11 @@ pub fn further_remedies(status: &ClusterStatus) -> impl Iterator<Item = &str> {
 pub struct StalledWork {
     /// The number of schedules whose runs are not starting.
     pub schedules: u64,
-    /// The causes for the first few of these schedules, keyed by schedule name.
+    /// The cause of each stall, keyed by schedule name. Only the first few schedules are included.
     pub first_schedules: BTreeMap<ScheduleName, Finding>,
     /// The number of queued tasks that no available node can run, including runs of schedules.
     pub tasks: u64,
-    /// The cause for one of these tasks.
+    /// The reason that one of the queued tasks cannot run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_task: Option<Finding>,
 }

@@ -156,7 +156,7 @@ uuid_id!(
     "cluster ID"
 );
 uuid_id!(
-    /// The ID of one incarnation of a node, generated randomly each time the daemon starts.
+    /// The instance ID of a node, generated randomly each time the daemon starts.
     Incarnation,
     "incarnation"
 );

@@ -99,13 +99,13 @@ pub enum Refusal {
     #[error("the fencing token belongs to another cluster")]
     ForeignCluster,
     /// The runner's node has restarted since the leader last heard of it.
-    #[error("incarnation mismatch: the runner's current incarnation is {current}")]
+    #[error("the node has restarted since the leader last contacted it (new instance ID: {current})")]
     WrongIncarnation {
         /// The node's present incarnation, which changes with every restart.
         current: Incarnation,
     },
     /// The request does not name the runner's present grant, which has expired or was replaced by a new one.
-    #[error("the grant has expired or been replaced")]
+    #[error("the node's permission to run attempts has expired or been replaced")]
     WrongGrant {
         /// The present grant, if there is one.
         current: Option<Grant>,

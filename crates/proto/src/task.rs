@@ -353,11 +353,11 @@ pub struct Attempt {
     pub number: u32,
     /// The node that the attempt was assigned to.
     pub node: NodeId,
-    /// The incarnation of the node when the attempt was assigned.
+    /// The instance ID of the node when the attempt was assigned. This ID changes on every restart.
     pub incarnation: Incarnation,
     /// The fencing token of the leader that assigned the attempt.
     pub token: FencingToken,
-    /// The runner's grant when the attempt was assigned.
+    /// The ID of the node's permission to run attempts when the attempt was assigned.
     pub grant: Grant,
     /// The time of the assignment according to the leader's clock, in Unix milliseconds.
     pub assigned_ms: u64,

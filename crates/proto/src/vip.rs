@@ -31,7 +31,7 @@ pub enum Backend {
 pub struct NodeReport {
     /// The reporting node.
     pub node: NodeId,
-    /// The current incarnation of the node, which changes on every restart.
+    /// The current instance ID of the node, which changes on every restart.
     pub incarnation: Incarnation,
     /// The node's backend. A node in dry-run mode never acquires a service that a node with a real backend could hold.
     pub backend: Backend,

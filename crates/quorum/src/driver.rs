@@ -556,7 +556,7 @@ impl Driver {
             view.exposed.clone_from(&self.exposed);
             let limit = self.held.as_ref().and_then(|held| *held.calls.limit.borrow());
             if let Some(limit) = limit {
-                view.trouble = Some(format!("it cannot perform a leader's writes: {limit}"));
+                view.trouble = Some(format!("it cannot perform the writes required of a leader: {limit}"));
             }
             view.clock_off_ms = self.offset.off_ms();
             view.members = self.members.values().cloned().collect();
@@ -602,7 +602,8 @@ impl Driver {
             leading.lease.flag().drop_now();
         }
         let effects = self.election.effects_may_live();
-        let effects = effects.then(|| "work from its last term did not stop in time".to_owned());
+        let effects =
+            effects.then(|| "the leader components from its last term did not stop in time".to_owned());
         let remains = Remains {
             options: self.options.clone(),
             keep: effects.or_else(|| self.inbox.reported.borrow().keep.clone()),

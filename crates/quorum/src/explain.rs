@@ -89,7 +89,7 @@ fn why(view: &View, election: &Election, now: Instant) -> Option<String> {
     }
     if let Some(resignation) = election.resigning().filter(|resignation| !resignation.ended) {
         return Some(format!(
-            "this node resigned in epoch {} because {}, and its work as leader has not stopped{}",
+            "this node resigned in epoch {} because {}, and its leader components have not stopped{}",
             resignation.epoch,
             resignation.why,
             if resignation.overdue { " by the deadline" } else { " yet" }

@@ -317,12 +317,12 @@ async fn end_predecessor(
             let owner = link.exists(&path).await?.and_then(|stat| stat.ephemeral_owner);
             if owner == Some(id.session) {
                 delete(options, link, &path, Vec::new()).await?;
-                tracing::info!(%path, session = %id.session, "removed a stale znode from this node's previous incarnation");
+                tracing::info!(%path, session = %id.session, "removed a stale znode left by this node's previous process");
             }
         }
     }
     if delete_leader_of(options, link, layout, id.session, Some(id.member_uuid)).await? {
-        tracing::info!(session = %id.session, "removed the leader znode of this node's previous incarnation");
+        tracing::info!(session = %id.session, "removed the leader znode left by this node's previous process");
     }
     end_vips(options, link, layout, id.session).await
 }
@@ -358,7 +358,7 @@ async fn end_vips(
         if owned(&path).await?.is_some() {
             let guard = Op::Check { path: layout.vip_term(&service), version: term.version };
             delete(options, link, &path, vec![guard]).await?;
-            tracing::info!(%path, %session, "removed the holder znode of this node's previous incarnation");
+            tracing::info!(%path, %session, "removed the holder znode left by this node's previous process");
         }
     }
     let path = layout.vip_node(&options.node);

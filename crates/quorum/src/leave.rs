@@ -66,7 +66,8 @@ pub(crate) async fn leave(remains: Remains) -> Report {
         (Some((session, _)), Some(why)) => {
             session.abandon();
             tracing::error!(
-                "quorum: {why}; abandoning the session, which fences that work until this process exits"
+                "quorum: {why}; abandoning the session, which fences the leader components until this \
+                 process exits"
             );
             Report::Abandoned { why }
         }
@@ -88,7 +89,7 @@ pub(crate) async fn leave(remains: Remains) -> Report {
             let mark = tokio::time::timeout(share, async { calls.verifier().checkpoint().await });
             let (member, mark) = tokio::join!(tokio::time::timeout(share, member), mark);
             if !matches!(mark, Ok(Ok(()))) {
-                tracing::debug!(?mark, "cannot record the cluster's final position");
+                tracing::debug!(?mark, "cannot save the rollback detection state during shutdown");
             }
             match member {
                 Ok(Ok(Ok(()))) => tracing::info!(path = %calls.member.path, "left the cluster"),

@@ -60,7 +60,7 @@ impl Control {
             return Err(request.end);
         }
         deadline.filter(|deadline| self.clock.now() < *deadline).ok_or_else(|| AttemptEnd::Lost {
-            reason: "the grant expired before the attempt started".to_owned(),
+            reason: "the node's permission to run attempts expired before the attempt started".to_owned(),
         })
     }
 

@@ -80,7 +80,7 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
         let store = store.clone();
         blocking(move || begin(&store, &machine_id, incarnation))
             .await
-            .map_err(disk("record a new incarnation"))?
+            .map_err(disk("record the ID of the new daemon process"))?
     };
     check_cancelled()?;
     let Scanned { mut leftovers, unacknowledged, mut acknowledged } = {

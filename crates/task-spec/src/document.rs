@@ -39,7 +39,10 @@ pub enum Invalid {
         kind: String,
     },
     /// The user is blank, which usually comes from an unset shell variable.
-    #[error("the user is empty (is a shell variable unset?): omit it to use the node's default user")]
+    #[error(
+        "the user is empty: check for an unset shell variable, or omit the option to use the node's \
+         default user"
+    )]
     EmptyUser,
     /// The idempotency key is empty.
     #[error("{}", TaskSpec::EMPTY_KEY)]

@@ -64,8 +64,9 @@ impl Source {
             Err(format!("the task has {more} dependencies; the limit is {AFTER_MAX}"))
         } else if *total > total_max {
             Err(format!(
-                "the total number of dependencies exceeds the limit of {total_max}: make one task of \
-                 kind noop depend on a group, and make the other tasks depend on that task"
+                "the total number of dependencies exceeds the limit of {total_max}: add a task of \
+                 kind noop that depends on a group of tasks, and make the other tasks depend on that \
+                 task instead"
             ))
         } else {
             Ok(())

@@ -185,7 +185,9 @@ impl Dialect {
                 let bytes =
                     (!json.get().contains('"')).then(|| serde_json::from_str(json.get()).ok()).flatten();
                 bytes.ok_or_else(|| {
-                    "an array must contain only bytes (0 to 255): wrap other JSON in an object".into()
+                    "an array must contain only bytes (0 to 255): to pass any other array, wrap it in an \
+                     object"
+                        .into()
                 })
             }
             (Self::Http, _) => self.text(Form::Content, json).map(String::into_bytes),

@@ -51,8 +51,8 @@ declare! {
         set: |task| task.labels.insert(key.into(), value.into()),
         get: |task| task.labels.iter(),
     }
-    /// Number of times to retry a failed attempt. Attempts lost to a node failure are retried up to this many times, or 3 times
-    /// if that is more
+    /// Number of times to retry a failed attempt. Attempts lost to a node failure are retried up to this many times, or 3 times,
+    /// whichever is greater
     retries(retries: u32): One(range::<u32>(0, 1_000), "N") {
         set: |task| task.retries.max = retries,
         get: |task| [task.retries.max],
@@ -230,7 +230,7 @@ declare! {
         get: |command| command.task_limits.processes,
     }
     /// Process isolation: `auto` uses the node's setting; `never` lets the task see and signal the machine's processes, if
-    /// the node's `exec.machine_processes` permits that. Leftover processes are then terminated less reliably
+    /// the node's `exec.machine_processes` permits that. With `never`, cleanup of leftover processes is less reliable
     pid_namespace(isolation: PidNamespace): One(PID_NAMESPACE, "POLICY") {
         set: |command| command.pid_namespace = isolation,
         get: |command| [command.pid_namespace],

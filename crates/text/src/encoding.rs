@@ -57,7 +57,7 @@ pub enum NotText {
     #[error("the file is encoded as UTF-32: save it as UTF-8")]
     Utf32,
     /// The file contains bytes that no text has. It may be compressed, for example.
-    #[error("not a text file (is it compressed?): line {line} contains binary data")]
+    #[error("not a text file (possibly compressed): line {line} contains binary data")]
     Binary {
         /// Line of the first byte that no text contains, counted from 1.
         line: usize,

@@ -101,7 +101,7 @@ fn refuses_planted_faults(node: &mut Node) -> Result<()> {
     let ended = process.wait(STOP_WITHIN);
     process.kill()?;
     let log = process.last_words();
-    if ended?.is_none_or(|status| status.success()) || !log.contains("no faults to switch on") {
+    if ended?.is_none_or(|status| status.success()) || !log.contains("does not support fault injection") {
         bail!("a product build took TASKD_FAILPOINTS for something:\n{log}");
     }
     Ok(())

@@ -145,8 +145,8 @@ pub struct Handle(Arc<Shared>);
 /// Error of [`Handle::hold`]: the guard process has not confirmed in time that it watches the addresses.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the addresses are unguarded and will remain until their kernel lifetime expires if taskd \
-     crashes: {0}"
+    "the address guard is unavailable, so if taskd crashes, the addresses remain until their kernel lifetime \
+     expires: {0}"
 )]
 pub struct Unguarded(String);
 

@@ -174,7 +174,7 @@ impl Process {
             Ok(true) => report(&format!("vip-guard: removed {of}: {why}")),
             Ok(false) | Err(NetError::NoInterface(_)) => {}
             Err(error) if lapsed.tries >= TRIES => {
-                report(&format!("vip-guard: gave up removing {of}: {error}"));
+                report(&format!("vip-guard: stopped trying to remove {of}: {error}"));
             }
             Err(error) => {
                 if lapsed.tries == 0 {

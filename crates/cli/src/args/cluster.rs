@@ -86,7 +86,7 @@ pub(crate) struct HandoverArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct FinishUpgradeArgs {
-    /// Finish without this absent node, which still has an older release (repeatable)
+    /// Finish the upgrade even though this node is offline and last ran an older release (repeatable)
     #[arg(long, value_name = "NODE")]
     pub(crate) without: Vec<NodeId>,
 }

@@ -231,12 +231,12 @@ creates a new cluster with a new UUID, so attempts from the old cluster are not
 valid in it. Move each node's data directory aside and start the node with an
 empty one; a node with its old data directory cannot join. Tasks that were
 running when the snapshot was saved are treated as lost: they run again after
-the fence, or finish as lost if they were submitted with --on-lost fail.
+the fence expires, or finish as lost if submitted with --on-lost fail.
 
 Stop the old cluster before you restore, or both clusters may run the same
 tasks. If a daemon was killed, its tasks keep running until they are fenced
 (tasks.fence_after), even if they are not in the snapshot. --force waits for
-this period. If you restore into a different root path, wait for it yourself.
+this period. With a different root path, wait that long before you restore.
 
 To restore a node that uses coordination.embedded, stop the node, move DATA_DIR
 aside, and run `taskd keeper --data-dir DATA_DIR/keeper` as the node's user.

@@ -68,12 +68,12 @@ If a node disappears without a graceful shutdown, taskd cluster status reports
 DEGRADED until the node returns, is removed with this command, or has been
 absent for a week. A removed node rejoins the cluster if it is started again.")]
     Forget(NodeName),
-    /// Release the tasks of a powered-off node without waiting for its fence
+    /// Release the tasks of a powered-off node without waiting for its fence to expire
     #[command(after_help = "\
 Use this command only after you have made sure that the machine is powered off.
 taskd cannot check that. If the node is only disconnected, or only its daemon
-has died, its tasks are still running. Releasing them would run each task twice
-concurrently and give its locks two holders.
+has died, its tasks are still running. Releasing them would run two attempts of
+each task concurrently, and both attempts would hold the task's locks.
 
 Every unfinished attempt on the node counts as lost, including attempts with
 processes that the node could not kill. Their locks are freed, and each task
@@ -125,9 +125,9 @@ Examples:
   taskd cluster status
   taskd cluster resume
 
-Running tasks continue. New submissions and scheduled runs are accepted and
-wait, and queue timeouts still apply. The pause persists across leader changes
-until you run `taskd cluster resume`. Virtual IPs are not affected.")]
+Running tasks continue. New submissions and scheduled runs are accepted but
+not started. Queue timeouts still apply. The pause persists across leader
+changes until you run `taskd cluster resume`. Virtual IPs are not affected.")]
 pub(crate) struct PauseArgs {
     /// Reason for the pause, shown in the cluster status
     #[arg(long, value_name = "TEXT")]

@@ -53,14 +53,14 @@ seconds. Fields accept lists (1,15), ranges (MON-FRI), steps (*/7 is minutes 0,
 7, … 56 of each hour), L for the last day of the month, and FRI#2 for the second
 Friday. EXPR can also be @hourly, @daily, @weekly, @monthly or @yearly.
 
-Matching follows cron. If both DAY and WEEKDAY are set, a date matches if either
+As in cron, if both DAY and WEEKDAY are set, a date matches if either
 field does. If one of them starts with *, both must match: '0 3 1-7 * */7' is
 the first Sunday of the month. When clocks change, a fixed time still runs once:
 immediately after a skipped hour, or at its first occurrence in a repeated hour.
 If MINUTE or HOUR starts with *, the schedule runs in every elapsed hour.
 
 A run that is late by at most --misfire-grace, for example after a leader change,
-still starts. Later runs count as missed and are handled according to --misfire.
+still starts. After a longer delay, the run is missed and --misfire applies.
 `all` catches up on at most 10,000 consecutive runs, oldest first, and skips the
 rest. No run is repeated if the clock moves backward. Runs are delayed while the
 queue is full; pausing or replacing the schedule discards delayed runs.
@@ -100,7 +100,7 @@ pub(crate) struct AddArgs {
     /// Time zone, for example Europe/Vilnius
     #[arg(long = "tz", value_name = "ZONE", default_value = "UTC")]
     pub(crate) zone: String,
-    /// How to handle missed runs: `skip` them, run the most recent one `once`, or run them `all`
+    /// How to handle missed runs: `skip` runs none of them, `once` runs the most recent one, and `all` runs all of them
     #[arg(long, value_enum, default_value_t = MisfireArg::Once, value_name = "POLICY")]
     pub(crate) misfire: MisfireArg,
     /// Maximum delay before a late run counts as missed

@@ -161,9 +161,9 @@ pub(super) fn file(
     if let Some(keeper) = present.as_deref().and_then(own_keeper).filter(|keeper| keeper.is_dir() && !replace)
     {
         let message = format!(
-            "this machine runs a single-node cluster, whose tasks and settings in {} would be left \
-             behind. To keep them, follow /usr/share/doc/taskd-node/guides/grow-a-cluster.md. To discard them, stop the \
-             node, move its data directory aside, and run this command again",
+            "this machine runs a single-node cluster, whose tasks and settings in {} would not be migrated. \
+             To keep them, follow /usr/share/doc/taskd-node/guides/grow-a-cluster.md. To discard them, \
+             stop the node, move its data directory aside, and run this command again",
             keeper.display()
         );
         return Err(Failure::new(Exit::Failure, message));
@@ -372,7 +372,7 @@ mod tests {
         let file = |replace| file(&path, "10.0.0.1", "10.0.0.1,10.0.0.2", replace, Trust::Network);
         assert!(file(false).is_ok(), "it has never run");
         std::fs::create_dir_all(data.join("keeper")).unwrap();
-        assert!(format!("{:?}", file(false).unwrap_err()).contains("left behind"));
+        assert!(format!("{:?}", file(false).unwrap_err()).contains("would not be migrated"));
         assert!(file(true).is_ok());
         assert_eq!(own_keeper(DELIVERED), Some("/var/lib/taskd/keeper".into()));
     }

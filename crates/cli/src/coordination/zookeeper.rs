@@ -80,7 +80,7 @@ pub(super) fn files(directory: &Path, plan: &Plan, replace: bool) -> Result<Vec<
             text.replace('\r', "")
         }
         Some(text) => {
-            differences.push(format!("the heap in `environment` is below {heap_mib} MiB"));
+            differences.push(format!("the heap size in the `environment` file is below {heap_mib} MiB"));
             Environment::with_heap(text, heap_mib)
         }
     };

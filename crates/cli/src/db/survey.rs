@@ -107,7 +107,7 @@ impl Survey {
         if let Some(known) = found.epoch.filter(|known| *known < epoch) {
             self.problems.push(format!(
                 "the task log has segments from epoch {epoch}, but the cluster epoch is {known}: the \
-                 epoch counter was recreated, so no leader can fence this log"
+                 epoch counter was recreated, so a new leader cannot block writes from earlier leaders"
             ));
         }
     }

@@ -181,7 +181,7 @@ async fn resolve(shared: &Shared, doubtful: &[Sealed], refusals: &mut Refusals) 
                 tracing::info!(
                     doubtful = doubtful.len(),
                     landed,
-                    "resolved writes left unconfirmed by a lost connection"
+                    "determined the outcome of writes that were unconfirmed when the connection was lost"
                 );
                 let done = shared.core().resolved(landed);
                 Shared::tell(done);
@@ -243,7 +243,7 @@ async fn look_up(shared: &Shared, doubtful: &[Sealed]) -> Result<Found, ReadErro
                 tracing::warn!(
                     path,
                     ?by,
-                    "found a segment from another writer in place of this term's segment"
+                    "a segment that this leader tried to write contains data from another writer"
                 );
                 return Ok(Found::Foreign);
             }

@@ -87,10 +87,10 @@ pub enum AppendRefused {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommitError {
     /// The changes were not written and never will be, because another leader has been elected.
-    #[error("not written: a newer term has started")]
+    #[error("the change was not written because a newer term has started")]
     Deposed,
     /// The changes were not written and never will be, because the log stopped or failed first.
-    #[error("not written: the task log was stopped")]
+    #[error("the change was not written because the task log was stopped")]
     Stopped,
     /// The changes may have been written, or may still be. Nobody knows before the log is opened again.
     #[error("the outcome of the write is unknown")]
@@ -110,7 +110,7 @@ pub enum LogFailure {
     #[error("the data session was lost")]
     SessionEnded,
     /// The stored log is damaged, or differs from what this process has written.
-    #[error("the task log does not match what this term wrote: {0}")]
+    #[error("the task log differs from the data written in this term: {0}")]
     Corrupt(String),
 }
 
@@ -136,7 +136,9 @@ pub enum StopError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
     /// The log has used up its budget in bytes.
-    #[error("no space for a body of {bytes} bytes: the task log uses {used_bytes} of {budget_bytes} bytes")]
+    #[error(
+        "no space for a payload of {bytes} bytes: the task log uses {used_bytes} of {budget_bytes} bytes"
+    )]
     Full {
         /// Size of the payload in bytes.
         bytes: u64,
@@ -146,7 +148,7 @@ pub enum BodyError {
         budget_bytes: u64,
     },
     /// The payload is longer than allowed.
-    #[error("a body of {bytes} bytes exceeds the limit of {bytes_max} bytes")]
+    #[error("a payload of {bytes} bytes exceeds the limit of {bytes_max} bytes")]
     TooLarge {
         /// Size of the payload in bytes.
         bytes: u64,
@@ -154,10 +156,10 @@ pub enum BodyError {
         bytes_max: u64,
     },
     /// A part of the payload does not exist.
-    #[error("body {0} not found")]
+    #[error("payload {0} not found")]
     Missing(String),
     /// The stored payload differs from what was written.
-    #[error("body {0} is corrupt")]
+    #[error("payload {0} is corrupt")]
     Corrupt(String),
     /// Another leader has been elected.
     #[error("a newer term has started")]

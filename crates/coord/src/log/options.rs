@@ -65,10 +65,10 @@ impl LogOptions {
             return Err("linger must be at most 2 ms");
         }
         if self.queue_bytes_max < self.segment_bytes_max {
-            return Err("queue_bytes_max must hold at least one segment");
+            return Err("queue_bytes_max must be large enough for one segment");
         }
         if self.budget_bytes < 16 * self.segment_bytes_max as u64 {
-            return Err("budget_bytes must hold at least 16 segments");
+            return Err("budget_bytes must be large enough for 16 segments");
         }
         Ok(())
     }

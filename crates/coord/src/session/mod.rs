@@ -120,7 +120,7 @@ impl Session {
         let Some(Parts { link, closing, release, .. }) = self.parts.take() else { return };
         // The client would close the session if its last handle were dropped before its tasks have ended.
         std::mem::forget(link.take_client());
-        tracing::warn!(session = %link.session_id(), "ZooKeeper session left to expire");
+        tracing::warn!(session = %link.session_id(), "leaving the ZooKeeper session to expire");
         link.note("abandon");
         closing.cancel();
         link.publish_closed();

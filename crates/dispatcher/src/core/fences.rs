@@ -65,7 +65,7 @@ impl Core {
             *revoked == beat.incarnation || running.any(|open| open.incarnation == *revoked)
         });
         if !renewed.is_empty() {
-            tracing::info!(target: "dispatcher::fences", %node, "node is responding again; revocation withdrawn");
+            tracing::info!(target: "dispatcher::fences", %node, "node is responding again; restoring its permission to run attempts");
             renewed.into_iter().for_each(|incarnation| self.withdraw(node, incarnation));
             self.save_fences(now);
         }
@@ -109,7 +109,8 @@ impl Core {
             let silent = silent.filter(|(node, incarnation)| self.is_revocable(now, node, *incarnation));
             let silent = silent.take(REVOCATIONS_MAX.saturating_sub(busy.len()));
             for (node, incarnation) in silent.map(|(node, it)| (node.clone(), it)).collect::<Vec<_>>() {
-                tracing::info!(target: "dispatcher::fences", %node, "node is not sending heartbeats; recording a revocation so that its fence survives a \
+                tracing::info!(target: "dispatcher::fences", %node, "node is not sending heartbeats; \
+                     revoking its permission to run attempts, so that its fence remains in effect after a \
                      leader change");
                 self.attempts.fence_mut().revoke(&node, incarnation);
             }

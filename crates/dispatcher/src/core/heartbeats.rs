@@ -34,7 +34,7 @@ impl Core {
             beat;
         let farewell = beat.farewell;
         let Some(grant) = grant else {
-            tracing::warn!(target: "dispatcher::heartbeats", %node, %incarnation, "ignoring heartbeat: another incarnation of this node is an active member");
+            tracing::warn!(target: "dispatcher::heartbeats", %node, %incarnation, "ignoring heartbeat: another process with this node ID is an active member");
             return None;
         };
         let mut offered = capacity.users.clone().unwrap_or_default();

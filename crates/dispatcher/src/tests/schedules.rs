@@ -110,7 +110,7 @@ async fn every_tick_is_one_task_under_every_leader() {
     assert_eq!(task.spec.name.as_deref(), Some(format!("nightly@1970-01-01T00:00:{last}Z").as_str()));
     let why = term.handle.why(task.id.to_string()).await.expect("it exists").reason;
     assert!(
-        why.contains(&format!("created by schedule nightly for the tick at 1970-01-01T00:00:{last}Z")),
+        why.contains(&format!("created by schedule nightly for the run due at 1970-01-01T00:00:{last}Z")),
         "{why}"
     );
 }
@@ -268,7 +268,7 @@ async fn ticks_overlap_or_are_skipped_or_take_over() {
                 );
                 assert_eq!(view.counts.overlapped, 2);
                 let why = handle.why(first.to_string()).await.expect("it exists").reason;
-                assert!(why.contains("the next 2 ticks were skipped"), "{why}");
+                assert!(why.contains("the next 2 runs were skipped"), "{why}");
                 let attempt = *runners[0].state().running.keys().next().expect("it runs");
                 runners[0].end(attempt, good.clone());
                 at(&clock, handle, &runners, 242).await;

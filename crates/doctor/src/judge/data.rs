@@ -92,7 +92,7 @@ pub(crate) fn directory(found: &Directory, user: Option<(u32, &str)>) -> Report 
             format!(
                 "the data directory {path} was created on another machine; the disk may have been cloned"
             ),
-            "the node refuses to start, because it would terminate the original node's tasks",
+            "the node cannot start, because it would terminate the original node's tasks",
             format!(
                 "run mv {argument} {argument}.old to start with an empty directory, and give the node a unique ID"
             ),

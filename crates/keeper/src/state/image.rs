@@ -215,7 +215,7 @@ fn read_tree(input: &mut Reader<impl Read>) -> Result<Tree, ReadError> {
     let mut acls = Vec::new();
     let (name, root, children_left) = read_node(&mut acls, input)?;
     if !name.is_empty() {
-        return Err(ReadError::Corrupt("the root has a name"));
+        return Err(ReadError::Corrupt("the root znode has a non-empty name"));
     }
     let mut tree = Tree::with_root(root);
     let mut path = String::new();

@@ -173,7 +173,8 @@ impl Context {
             let _hold = hold;
             work()
         });
-        done.await
-            .unwrap_or_else(|error| Err(TaskError::retryable(format!("blocking work crashed: {error}"))))
+        done.await.unwrap_or_else(|error| {
+            Err(TaskError::retryable(format!("a blocking operation crashed: {error}")))
+        })
     }
 }

@@ -208,7 +208,7 @@ impl Marks {
     fn report(&self, stored: &io::Result<()>, hung: bool) {
         let mut state = self.state();
         if let Some(error) = stored.as_ref().err().filter(|_| !state.failing) {
-            tracing::error!(%error, "failed to record the cluster's position");
+            tracing::error!(%error, "failed to save the rollback detection state");
         }
         (state.failing, state.hung) = (stored.is_err(), hung);
         let epoch = state.mark.map_or(Epoch(0), |mark| mark.epoch);

@@ -40,7 +40,7 @@ pub enum VerifyError {
     #[error("ZooKeeper does not contain this node's cluster")]
     Foreign,
     /// The node's mark was not read in time.
-    #[error("this node cannot read its recorded cluster position: {DISK_HANGS}")]
+    #[error("this node cannot read its rollback detection state: {DISK_HANGS}")]
     Disk,
     /// Other nodes kept changing the same records.
     #[error("the cluster's state was modified concurrently by other nodes")]

@@ -240,7 +240,7 @@ impl Driver {
             return;
         };
         if self.refusing >= REFUSING_MAX {
-            let busy = "too many concurrent writes of rejected attempts: try again";
+            let busy = "too many pending updates to the list of rejected attempts: try again";
             let _ = reply.send(Err(Refusal::Failed(busy.to_owned())));
             return;
         }

@@ -18,7 +18,8 @@ impl Driver {
             let attempts = self.live.len();
             tracing::warn!(
                 attempts,
-                "the grant expired without a response from a leader; terminating running attempts"
+                "no leader renewed this node's permission to run attempts in time; terminating \
+                 running attempts"
             );
             let reason = "the node received no response from a leader before the fence deadline".to_owned();
             let hard_at = gone_by - KILL_ALLOWANCE / 2;

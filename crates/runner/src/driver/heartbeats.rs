@@ -171,7 +171,7 @@ impl Driver {
         let before = self.fence.grant(now);
         let extends = self.fence.answered(sent, &reply, now);
         if !extends {
-            tracing::debug!(token = %reply.token, grant = reply.grant.0, "the heartbeat response did not extend the grant");
+            tracing::debug!(token = %reply.token, grant = reply.grant.0, "the heartbeat response did not renew this node's permission to run attempts");
         }
         if extends {
             self.surrender(before, sent, &reply);

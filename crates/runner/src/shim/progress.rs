@@ -150,7 +150,7 @@ impl Lines {
             if !self.skipping {
                 self.pending.extend_from_slice(part);
                 if self.pending.len() > LINE_BYTES_MAX {
-                    line(b"(a line of its progress was too long, and dropped)");
+                    line(b"(progress report dropped: the line is too long)");
                     self.skipping = true;
                 } else if whole {
                     line(&self.pending[..self.pending.len() - 1]);

@@ -84,7 +84,8 @@ pub(super) fn run(
         }),
         Err(NotStarted::Cancelled) => return Ok(ExitCode::SUCCESS),
         Err(NotStarted::TooLate) => {
-            let reason = "the grant expired before the attempt started".to_owned();
+            let reason =
+                "the node's permission to run attempts expired before the attempt started".to_owned();
             End { end: AttemptEnd::Lost { reason }, began: false, node_failed: true }
         }
         Err(NotStarted::Failed(fault)) => fault.into(),

@@ -97,7 +97,7 @@ impl Termination {
     pub(super) fn step(&mut self, now: Instant) -> Step {
         if self.ending.is_none() {
             if now >= self.fence_term() {
-                let reason = "the grant expired: the node received no response from a leader in time";
+                let reason = "no leader renewed the node's permission to run attempts in time";
                 self.end(now, self.grace, AttemptEnd::Lost { reason: reason.to_owned() });
             } else if self.timeout.is_some_and(|timeout| now >= timeout) {
                 self.end(now, self.grace, AttemptEnd::TimedOut);

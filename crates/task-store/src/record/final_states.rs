@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 const KEY_PREFIX: u128 = 0x9f1a_15e7_a7e5_0003;
 
 /// Note in the view of a purged task.
-pub(super) const PURGED_NOTE: &str = "details purged by retention";
+pub(super) const PURGED_NOTE: &str = "details no longer retained";
 
 /// One page of purged tasks, as it is stored in the log. Releases before 0.3.0 reject this kind of record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

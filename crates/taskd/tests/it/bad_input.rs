@@ -295,7 +295,7 @@ async fn two_nodes_of_one_name_are_told_apart_and_shown() {
     for asked in [&cluster.nodes[0].address, &cluster.nodes[1].address, &address] {
         until("the status says what is wrong", SOON, async || {
             let ran = run_at(asked, &["cluster", "status"]).await;
-            let said = ran.stdout.starts_with("DEGRADED") && ran.stdout.contains("shares its id");
+            let said = ran.stdout.starts_with("DEGRADED") && ran.stdout.contains("has the same node ID");
             (ran.code == 3 && said).then_some(())
         })
         .await;

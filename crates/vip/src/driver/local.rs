@@ -382,7 +382,7 @@ impl Driver {
                         && let Err(error) = backend.remove(link, *address)
                     {
                         // The core tries again.
-                        tracing::warn!(%error, "cannot immediately remove an address that was added too late");
+                        tracing::warn!(%error, "cannot immediately remove an address that was added after the lease expired");
                     }
                 }
             }

@@ -102,7 +102,7 @@ async fn undrain(
     operate(&visitor, OperateOrder::Undrain { node }).await
 }
 
-/// Releases the tasks of a powered-off node without waiting for its fence.
+/// Releases the tasks of a powered-off node without waiting for its fence to expire.
 ///
 /// An attempt that is still running on the node will overlap with the next attempt of its task. The request is rejected while
 /// the node is a member or is sending heartbeats.

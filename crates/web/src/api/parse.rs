@@ -57,7 +57,7 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
     let list = raw::items(list).map_err(|error| Problem::invalid(error).within("tasks"))?;
     if list.len() > BATCH_TASKS_MAX {
         return Err(Problem::invalid(format!(
-            "the request contains {} tasks, the limit is {BATCH_TASKS_MAX}: split it into several \
+            "the request contains {} tasks, but the limit is {BATCH_TASKS_MAX}: split it into several \
              requests",
             list.len()
         )));
@@ -84,7 +84,7 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
     }
     if bytes > BATCH_BYTES_MAX {
         return Err(Problem::invalid(format!(
-            "the payloads total {bytes} bytes, the limit per request is {BATCH_BYTES_MAX}: split it \
+            "the payloads total {bytes} bytes, but the limit per request is {BATCH_BYTES_MAX}: split it \
              into several requests"
         )));
     }

@@ -80,7 +80,7 @@ async fn change(
     order(&visitor, VipOrder::Move { service, to }).await
 }
 
-/// Makes the current holder release a virtual IP service temporarily.
+/// Temporarily releases a virtual IP service from its current holder.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/vips/{name}/release",

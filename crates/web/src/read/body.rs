@@ -179,7 +179,7 @@ pub(crate) fn json(bytes: &[u8]) -> Answer<&RawValue> {
 
 fn too_large(bytes_max: usize) -> Problem {
     let detail = format!(
-        "the request body is too large, the limit for this endpoint is {bytes_max} bytes: split it \
+        "the request body is too large (the limit for this endpoint is {bytes_max} bytes): split it \
          into several requests, and keep large data on shared storage"
     );
     Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "invalid", detail)

@@ -101,7 +101,7 @@ impl Core {
             (_, TaskState::Cancelled) => "were cancelled",
             (_, TaskState::Failed) => "failed",
             (_, TaskState::TimedOut) => "timed out",
-            (_, TaskState::Lost) => "were lost with their nodes",
+            (_, TaskState::Lost) => "were lost because their nodes failed",
             (_, TaskState::Dead) => "exhausted their attempts",
         };
         if common.is_empty() { format!("{tasks} {what}") } else { format!("{common}: {tasks} {what}") }
@@ -162,8 +162,10 @@ fn one(moved: &Moved, task: Option<&Task>, node: Option<&NodeId>, end: Option<&A
         (_, TaskState::Failed) => format!("{name} failed{on}{how}"),
         (_, TaskState::TimedOut) => format!("{name} timed out{on}"),
         (_, TaskState::Lost) => format!("{name} was lost{how}"),
-        (_, TaskState::Dead) if moved.attempt == 1 => format!("{name} is dead after 1 attempt{how}"),
-        (_, TaskState::Dead) => format!("{name} is dead after {} attempts{how}", moved.attempt),
+        (_, TaskState::Dead) if moved.attempt == 1 => {
+            format!("{name} failed permanently after 1 attempt{how}")
+        }
+        (_, TaskState::Dead) => format!("{name} failed permanently after {} attempts{how}", moved.attempt),
     }
 }
 

@@ -184,7 +184,9 @@ impl Core {
             ));
         }
         if self.db.get(TaskId::from_u128(key)).is_some() {
-            return Err(invalid("the schedule's key collides with a task ID; use another name"));
+            return Err(invalid(
+                "the storage key for this schedule name conflicts with a task ID; use another name",
+            ));
         }
         *room = room.checked_sub(schedule_bytes(&spec)).ok_or_else(full)?;
         if before {
@@ -341,8 +343,8 @@ impl Core {
         let loaded = self.schedules.loaded.get(&key);
         let ahead = self.is_ahead(now, schedule).then(|| {
             format!(
-                "suspended until {}: a former leader's clock was ahead, so ticks up to that time were \
-                 already processed. To resume now, run `taskd schedule resume {name}`; ticks that ran \
+                "suspended until {}: a former leader's clock was ahead, so runs up to that time were \
+                 already processed. To resume now, run `taskd schedule resume {name}`; runs that started \
                  early are not repeated",
                 cron::rfc3339(progress.until_ms)
             )
@@ -386,11 +388,11 @@ impl Core {
         let skipped = skipped.filter(|it| it.last_task == Some(task.id()) && it.skipped_for_it > 0);
         let skipped = skipped.map_or_else(String::new, |progress| {
             format!(
-                "; the next {} ticks were skipped because this run had not finished",
+                "; the next {} runs were skipped because this run had not finished",
                 progress.skipped_for_it
             )
         });
-        format!("; created by schedule {name} for the tick at {tick}{skipped}")
+        format!("; created by schedule {name} for the run due at {tick}{skipped}")
     }
 }
 

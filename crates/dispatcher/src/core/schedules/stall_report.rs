@@ -32,7 +32,7 @@ impl Core {
                 let (id, skipped) = (run.id(), self.ticks_skipped(schedule));
                 (
                     format!(
-                        "{skipped} ticks were skipped because task {id} has been running for {minutes} min"
+                        "{skipped} runs were skipped because task {id} has been running for {minutes} min"
                     ),
                     format!(
                         "if the task is hung, run taskd task cancel {id}; set the schedule's \

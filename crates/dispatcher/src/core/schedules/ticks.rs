@@ -86,7 +86,7 @@ impl Core {
                 self.arm(now, key);
             }
             Err(error) => {
-                tracing::error!(target: "dispatcher::schedules::ticks", schedule = %schedule.name(), %error, "cannot compute the ticks of the schedule");
+                tracing::error!(target: "dispatcher::schedules::ticks", schedule = %schedule.name(), %error, "cannot compute the run times of the schedule");
                 self.schedules.trouble.insert(key, error.to_string());
             }
         }

@@ -247,7 +247,7 @@ fn a_run_counts_as_hung_once_it_takes_much_longer_than_expected() {
     cluster.pass(900_000);
     assert_eq!(stall(&cluster), None, "the last success took 320 s");
     cluster.pass(140_000);
-    assert_stalled(&cluster, StallCause::Hung, "ticks were skipped");
+    assert_stalled(&cluster, StallCause::Hung, "runs were skipped");
 }
 
 #[test]
