@@ -25,6 +25,12 @@ fn collect(path: &str, table: &toml::Table, found: &mut BTreeMap<String, String>
     }
 }
 
+/// Returns true if the value of `key` must never be printed, because a command line can contain a token. Other secrets are in
+/// referenced files.
+pub fn is_confidential_key(key: &str) -> bool {
+    key == "tasks.on_failure"
+}
+
 /// Returns true if a reload applies `key` to the node's encryption.
 pub fn is_encryption_key(key: &str) -> bool {
     key.starts_with("tls.") || matches!(key, "node.insecure" | "http.cert" | "http.key")

@@ -53,7 +53,7 @@ pub use self::config::{Config, Election, Exec, OnStop, PidNamespace, Stop, Tasks
 pub use self::coordination::{Acl, COORDINATION_PORT, Coordination, protection};
 pub use self::error::{ConfigError, Problem};
 pub use self::http::{HTTP_PORT, Http, http_certificate};
-pub use self::keys::{is_encryption_key, is_vip_key, leaves};
+pub use self::keys::{is_confidential_key, is_encryption_key, is_vip_key, leaves};
 pub use self::load::{Flags, data_dir, declared, load, load_for, load_for_coordination};
 pub use self::log::{Log, LogFormat, directives};
 pub use self::node::{Node, all_labels};

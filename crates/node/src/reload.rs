@@ -4,7 +4,7 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use client::net::Peers;
-use node_config::{Accepted, is_encryption_key, is_vip_key, leaves};
+use node_config::{Accepted, is_confidential_key, is_encryption_key, is_vip_key, leaves};
 use tokio::sync::watch;
 
 use crate::config::{Access, Config, Exec, VipBackend};
@@ -115,7 +115,11 @@ impl Reloader {
                 continue;
             }
             let or_none = |value: Option<&String>| value.map_or("none", String::as_str).to_owned();
-            let line = format!("{key} {} → {}", or_none(old), or_none(new));
+            let line = if is_confidential_key(key) {
+                format!("{key} changed")
+            } else {
+                format!("{key} {} → {}", or_none(old), or_none(new))
+            };
             if is_encrypted && is_encryption_key(key) {
                 reloaded.now.push(line);
             } else if running.vip.backend == VipBackend::Off || !is_vip_key(key) {
@@ -301,6 +305,18 @@ mod tests {
         new.node.insecure = true;
         assert_eq!(reloader.reload(&new).now.len(), 2);
         assert!(!reloader.encryption.is_required());
+    }
+
+    #[tokio::test]
+    async fn confidential_values_are_not_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut running = config(&dir, VipBackend::Off);
+        running.tasks.on_failure = Some("notify --token old".to_owned());
+        let (facts, _seen) = watch::channel(vips::facts(&running));
+        let reloader = reloader(&running, facts, Mode::Open).await;
+        let mut new = running;
+        new.tasks.on_failure = Some("notify --token new".to_owned());
+        assert_eq!(reloader.reload(&new).at_next_start, ["tasks.on_failure changed"]);
     }
 
     #[tokio::test]

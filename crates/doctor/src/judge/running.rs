@@ -1,6 +1,6 @@
 //! Whether the running node has applied its current configuration file.
 
-use node_config::Change;
+use node_config::{Change, is_confidential_key};
 
 use crate::report::{Finding, Report};
 
@@ -11,9 +11,6 @@ const LISTED_MAX: usize = 8;
 
 /// Upper bound on a printed value, in bytes.
 const VALUE_BYTES_MAX: usize = 200;
-
-/// Keys whose values are never printed, because a command line can contain a token. Other secrets are in referenced files.
-const CONFIDENTIAL: [&str; 1] = ["tasks.on_failure"];
 
 /// Judges the `changes` to `file` that the node with this `pid` has not applied. `unit` is the unit that runs the node.
 pub(crate) fn running(changes: &[Change], file: &str, pid: u32, unit: Option<&str>) -> Report {
@@ -52,7 +49,7 @@ pub(crate) fn running(changes: &[Change], file: &str, pid: u32, unit: Option<&st
 fn describe(Change { key, values, .. }: &Change) -> String {
     let short = |value| text::excerpt(value, VALUE_BYTES_MAX);
     match values {
-        Some(_) if CONFIDENTIAL.contains(&key.as_str()) => format!("{key} changed"),
+        Some(_) if is_confidential_key(key) => format!("{key} changed"),
         Some((old, new)) => format!("{key} changed from {} to {}", short(old), short(new)),
         None => format!("the contents of {key} changed"),
     }
