@@ -4,6 +4,7 @@ use std::io;
 
 use client::CallError;
 use proto::api::{ApiError, ApiErrorKind};
+use proto::runner::TOO_MANY_READS;
 
 use crate::exit::Exit;
 use crate::own_unit::start_advice;
@@ -75,8 +76,13 @@ impl From<ApiError> for Failure {
             ApiErrorKind::Unknown => Exit::Unknown,
             ApiErrorKind::Conflict | ApiErrorKind::Full | ApiErrorKind::Internal => Exit::Failure,
         };
-        Self::new(exit, error.message)
+        Self::new(exit, reworded(&error.message))
     }
+}
+
+/// Replaces the text that nodes match on, and therefore cannot change, with the wording for users.
+pub(super) fn reworded(message: &str) -> String {
+    message.replace(TOO_MANY_READS, "too many concurrent reads of task output: retry later")
 }
 
 /// Converts an error of writing to stdout. Other I/O errors must not be converted in this way, because the message speaks of

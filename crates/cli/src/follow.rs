@@ -10,7 +10,7 @@ use proto::{NodeId, TaskId};
 use tokio::time::Instant;
 
 use super::args::LogsArgs;
-use super::failure::Failure;
+use super::failure::{Failure, reworded};
 use super::output::{self, Output, raw};
 use super::task::warn_of_leftovers;
 use crate::exit::Exit;
@@ -246,8 +246,9 @@ async fn print_more(client: &Client, view: &TaskView, printed: &mut Printed) -> 
                     // Only the newest attempt still writes. The node of an earlier one may be gone, so its output is
                     // skipped.
                     output::say(&format!(
-                        "taskd: cannot read the output of attempt {}: {error}",
-                        printed.attempt
+                        "taskd: cannot read the output of attempt {}: {}",
+                        printed.attempt,
+                        reworded(&error.to_string())
                     ));
                     printed.complete = true;
                 }

@@ -11,6 +11,7 @@ use proto::hello::{Hello, MAGIC, PROTOCOL, Service, Welcome};
 use proto::{ClusterId, NodeId};
 use serde::Deserialize;
 use tokio::sync::oneshot;
+use tokio_util::codec::LengthDelimitedCodecError;
 
 use super::codec::{decode, encode};
 use super::{VERSION, Wire};
@@ -225,6 +226,7 @@ pub(super) async fn introduce(
 ) -> Result<Peer, HandshakeError> {
     let failed = |error| match tls::objection(&error) {
         Some(objection) => HandshakeError::Refused(objection),
+        None if is_oversized(&error) => not_taskd(),
         None => HandshakeError::NotTaskd(error),
     };
     match send(wire, &identity.hello(service)).await {
@@ -237,7 +239,7 @@ pub(super) async fn introduce(
         Some(Err(error)) if !is_closed(&error) => return Err(failed(error)),
         _ => return Err(HandshakeError::Closed),
     };
-    match decode::<Welcome>(&frame).map_err(HandshakeError::NotTaskd)? {
+    match decode::<Welcome>(&frame).map_err(|_| not_taskd())? {
         Welcome::Accepted { magic, protocol, version, node, cluster }
             if magic == MAGIC && protocol == PROTOCOL =>
         {
@@ -249,8 +251,19 @@ pub(super) async fn introduce(
         Welcome::Refused { magic, reason } if magic == MAGIC => {
             Err(HandshakeError::Refused(printable(&reason)))
         }
-        _ => Err(HandshakeError::NotTaskd(io::ErrorKind::InvalidData.into())),
+        _ => Err(not_taskd()),
     }
+}
+
+/// Returns the error for a response that is not a taskd handshake.
+fn not_taskd() -> HandshakeError {
+    let message = "the peer did not respond with the taskd protocol";
+    HandshakeError::NotTaskd(io::Error::new(io::ErrorKind::InvalidData, message))
+}
+
+/// Returns true if a frame exceeds the size limit. The first bytes of most other protocols look like the length of such a frame.
+fn is_oversized(error: &io::Error) -> bool {
+    error.get_ref().and_then(|inner| inner.downcast_ref::<LengthDelimitedCodecError>()).is_some()
 }
 
 async fn send<T: serde::Serialize>(wire: &mut Wire, message: &T) -> io::Result<()> {

@@ -263,7 +263,8 @@ async fn a_refusal_is_read_even_if_the_node_has_not_waited_for_the_hello() {
     let closed = introduced(b"").await;
     assert!(matches!(closed, Err(HandshakeError::Closed)), "{closed:?}");
     let stranger = introduced(b"SSH-2.0-OpenSSH_9.2\r\n").await;
-    assert!(matches!(stranger, Err(HandshakeError::NotTaskd(_))), "{stranger:?}");
+    let Err(HandshakeError::NotTaskd(cause)) = &stranger else { panic!("{stranger:?}") };
+    assert_eq!(cause.to_string(), "the peer did not respond with the taskd protocol");
 }
 
 #[tokio::test]

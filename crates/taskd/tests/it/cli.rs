@@ -125,6 +125,7 @@ fn something_else_there() {
         let (code, stdout, stderr) = run(&["cluster", "status", "--addr", &address]);
         assert_eq!((code, stdout.as_str()), (5, ""), "{stderr}");
         assert!(stderr.contains(&format!("the server at {address} is not a taskd node")), "{stderr}");
+        assert!(!stderr.contains("frame size"), "{stderr}");
     });
 }
 
