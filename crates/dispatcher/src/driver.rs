@@ -401,7 +401,7 @@ impl Driver {
                 tracing::warn!(%error, "cannot remove unreferenced payloads from the task log; the next leader will retry");
             }
             Done::BodyDeleted(Ok(())) => {}
-            Done::BodiesCollected(Ok(count)) => tracing::debug!(count, "removed payloads of earlier terms"),
+            Done::BodiesCollected(Ok(count)) => tracing::debug!(count, "removed unreferenced payloads left by earlier leaders"),
         }
     }
 

@@ -16,6 +16,7 @@ use crate::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, S
 use crate::status::ClusterStatus;
 use crate::task::{TaskSpec, TaskState, TaskView};
 use crate::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPage, VipWhy};
+use crate::worker::{ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList};
 use crate::{Incarnation, NodeId, TaskId};
 
 /// RPC service for clients and peers, served by every node.
@@ -173,6 +174,16 @@ pub trait Api {
     /// discarded its details, or the submission names a different owner. Callers other than operators can compare only their own
     /// tasks. Releases before 0.3.0 do not support this call and close the connection.
     async fn compare_tasks(via: Via, tasks: Vec<Submission>) -> Result<Vec<Option<bool>>, ApiError>;
+
+    /// Reports a worker's state, renews its lease and fetches work. Requires feature level 3.
+    async fn worker_sync(via: Via, session: Session, request: SyncRequest) -> Result<SyncResponse, ApiError>;
+
+    /// Lists the workers and the backlog of worker tasks. Releases before 0.3.0 do not support this call and close the connection.
+    async fn workers(via: Via) -> Result<WorkerList, ApiError>;
+
+    /// Waits until one of the tasks has finished, and returns the results of all finished ones. Releases before 0.3.0 do not
+    /// support this call and close the connection.
+    async fn wait(via: Via, request: WaitRequest, access: ResultAccess) -> Result<WaitResponse, ApiError>;
 }
 
 /// Origin of a call: a client, or a peer that forwards it. A forwarded call is not forwarded again.

@@ -193,6 +193,7 @@ impl fmt::Display for FencingToken {
 
 /// The ID of one attempt of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct AttemptId {
     /// The ID of the task.
     pub task: TaskId,

@@ -51,6 +51,9 @@ pub const WORKLOAD: u32 = 2;
 /// Description of the feature behind [`WORKLOAD`], as an argument for [`Levels::require`].
 pub const WORKLOAD_ARE: &str = "schedules and quotas in the cluster configuration";
 
+/// Description of the worker protocol and of worker tasks, which require [`THIRD`], as an argument for [`Levels::require`].
+pub const WORKERS_ARE: &str = "workers";
+
 /// Upper bound on the nodes that a message lists by name. Further nodes are only counted, which keeps the message to one readable
 /// sentence.
 const NAMES_MAX: usize = 5;

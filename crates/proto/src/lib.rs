@@ -34,6 +34,7 @@ mod schema;
 pub mod status;
 pub mod task;
 pub mod vip;
+pub mod worker;
 
 pub use ids::{
     AttemptId, ClusterId, Epoch, FencingToken, Grant, Incarnation, InvalidId, NodeId, ScheduleId, TaskId,

@@ -22,6 +22,7 @@ pub use self::rules::{Condition, Dependency, Limit, Rules};
 use crate::history::Steps;
 use crate::progress::{Checkpoint, Progress};
 use crate::schedule::Origin;
+use crate::worker::TaskError;
 use crate::{FencingToken, Grant, Incarnation, NodeId, TaskId};
 
 /// The specification of a task, as submitted by the user. It cannot be changed after the task is accepted.
@@ -102,6 +103,7 @@ impl TaskSpec {
             progress_timeout_ms: None,
             placing: None,
             on_failure: None,
+            worker: false,
         };
         self.rules.as_deref().unwrap_or(&NONE)
     }
@@ -417,6 +419,12 @@ pub struct TaskView {
     /// The earlier state transitions. Omitted from task lists.
     #[serde(default)]
     pub steps: Steps,
+    /// The result that a worker returned. Omitted from task lists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<String>,
+    /// The error that a worker's handler raised in the latest failed attempt. Omitted from task lists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<Box<TaskError>>,
 }
 
 impl TaskView {

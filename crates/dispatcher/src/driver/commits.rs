@@ -75,7 +75,7 @@ impl Driver {
                 }
                 Err(Refused::Busy) => return,
                 Err(error @ Refused::Full) => {
-                    tracing::error!(%error, "results and assignments are delayed until the task log cleaner frees space");
+                    tracing::error!(%error, "results and assignments are delayed until compaction frees space in the task log");
                     return;
                 }
                 Err(error) => return self.fail(error.to_string()),

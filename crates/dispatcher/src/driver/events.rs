@@ -347,7 +347,7 @@ impl Driver {
         {
             Ok(self.views(&tasks))
         } else if self.watchers.is_full(tasks.len()) {
-            Err(ApiError::new(Full, "too many requests are waiting for tasks; try again later"))
+            Err(ApiError::new(Full, "too many clients are waiting for task updates; try again later"))
         } else {
             return self.watchers.insert(tasks, now.at + patience, reply);
         };

@@ -61,7 +61,7 @@ impl Driver {
                 Err(reply) => {
                     let error = ApiError::new(
                         ApiErrorKind::Full,
-                        "too many requests are waiting for changes; try again later",
+                        "too many clients are waiting for events; try again later",
                     );
                     let _ = reply.send(Err(error));
                     return;

@@ -45,6 +45,9 @@ pub struct Rules {
     /// command runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_failure: Option<String>,
+    /// True if the task runs on an external worker instead of a node. It waits while no worker for its kind is connected.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub worker: bool,
 }
 
 impl Rules {

@@ -50,5 +50,7 @@ pub(crate) fn purged_view(id: TaskId, state: TaskState) -> TaskView {
         progress: None,
         checkpoint: None,
         steps: Steps::default(),
+        result: None,
+        error: None,
     }
 }

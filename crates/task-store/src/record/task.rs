@@ -217,6 +217,8 @@ impl Task {
             waits_for: self.waits_for.clone(),
             note: self.note.as_deref().map(str::to_owned),
             steps: self.history.as_deref().filter(|_| payload).cloned().unwrap_or_default(),
+            result: None,
+            error: None,
             progress: self.progress.as_deref().cloned(),
             checkpoint: self.checkpoint.as_deref().filter(|_| payload).cloned(),
         }

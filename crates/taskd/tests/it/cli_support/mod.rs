@@ -168,6 +168,8 @@ impl Api for Fake {
                     progress: None,
                     checkpoint: None,
                     steps: proto::history::Steps::default(),
+                    result: None,
+                    error: None,
                 };
                 known.insert(id, view);
                 Submitted::Accepted { id }

@@ -1,0 +1,374 @@
+//! Version 1 of the worker protocol: sessions of external workers, and the results of their tasks.
+//!
+//! The JSON form of these types is the protocol, which `docs/reference/worker-protocol.md` specifies. Readers ignore unknown
+//! fields, so later releases can add optional ones. None of the types is stored, except [`TaskError`].
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::task::TaskState;
+use crate::{AttemptId, Incarnation, NodeId, TaskId};
+
+/// The maximum size of a result, in bytes.
+pub const RESULT_BYTES_MAX: usize = 256 * 1024;
+
+/// The maximum total size of the results that a task receives from its dependencies, in bytes.
+pub const INPUTS_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// The maximum total size of the results in one [`SyncRequest`], in bytes. It keeps a forwarded request within one frame.
+pub const SYNC_RESULTS_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// The maximum time for which a [`SyncRequest`] waits for work, in milliseconds.
+pub const SYNC_WAIT_MS_MAX: u64 = 2_000;
+
+/// The maximum number of slots of one session.
+pub const SLOTS_MAX: u32 = 4_096;
+
+/// The maximum number of kinds of one session.
+pub const KINDS_MAX: usize = 1_024;
+
+/// The maximum number of reports, and of ends, in one [`SyncRequest`].
+pub const ENTRIES_MAX: usize = 256;
+
+/// The maximum number of tasks in one [`WaitRequest`].
+pub const WAIT_TASKS_MAX: usize = 1_000;
+
+/// The maximum time for which a [`WaitRequest`] waits, in milliseconds. It is below the default timeouts of common proxies.
+pub const WAIT_MS_MAX: u64 = 25_000;
+
+/// A worker's session, as the node that authenticated the worker forwards it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Session {
+    /// The random ID that the worker has chosen.
+    pub id: Incarnation,
+    /// The caller, as named in access rules. The receiving node overwrites this field.
+    #[serde(default)]
+    pub principal: Option<Box<str>>,
+}
+
+/// A worker's state. One request reports finished attempts, renews the lease and fetches work.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct SyncRequest {
+    /// A number that increases with every request of the session, including retries.
+    pub seq: u64,
+    /// A name for display, such as the host name. It must not change during a session.
+    pub name: String,
+    /// The task kinds that the worker runs.
+    pub kinds: Vec<String>,
+    /// Labels that tasks can require.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// The total number of slots, including occupied ones. With zero, the worker receives no new attempts.
+    pub slots: u32,
+    /// The attempts that the worker has accepted and that have not ended.
+    #[serde(default)]
+    pub holding: Vec<AttemptId>,
+    /// New progress and checkpoints of attempts in `holding`.
+    #[serde(default)]
+    pub reports: Vec<WorkerReport>,
+    /// The attempts that have ended and have not been acknowledged.
+    #[serde(default)]
+    pub ends: Vec<WorkerEnd>,
+    /// The maximum time to wait for work, in milliseconds. A request with `ends` does not wait.
+    #[serde(default)]
+    pub wait_ms: u64,
+    /// True if the worker will never start another attempt.
+    #[serde(default)]
+    pub leaving: bool,
+}
+
+/// The progress and the checkpoint of a running attempt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct WorkerReport {
+    /// The attempt.
+    pub attempt: AttemptId,
+    /// The percentage of work completed, from 0 to 100.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub percent: Option<u8>,
+    /// A single-line message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// State for the next attempt, up to 4 KiB. An empty string clears the checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<String>,
+}
+
+/// The end of an attempt. No code of the attempt is running any more.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct WorkerEnd {
+    /// The attempt.
+    pub attempt: AttemptId,
+    /// How the attempt ended.
+    pub outcome: WorkerOutcome,
+    /// The result of a successful attempt, as text of up to 256 KiB. The SDKs use JSON.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<String>,
+    /// The cause of an unsuccessful outcome.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<TaskError>,
+    /// True if a failed attempt must not be retried.
+    #[serde(default)]
+    pub permanent: bool,
+    /// The delay before a failed attempt is retried, in milliseconds. It replaces the task's backoff.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_after_ms: Option<u64>,
+    /// The attempt's last checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<String>,
+    /// The start time of the handler according to the worker's clock, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
+}
+
+/// The outcome of an attempt on a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum WorkerOutcome {
+    /// The handler returned.
+    Succeeded,
+    /// The handler raised an error.
+    Failed,
+    /// The handler was stopped because it exceeded the run timeout.
+    TimedOut,
+    /// The handler was stopped because it exceeded the progress timeout.
+    NoProgress,
+    /// The handler was stopped because the leader requested that.
+    Cancelled,
+    /// The handler was stopped through no fault of the task, for example during a shutdown. This does not use up a retry.
+    Released,
+    /// The handler was never started. This does not use up a retry.
+    Declined,
+    /// The handler's process died, or the lease expired. An unknown outcome is treated like this one.
+    #[serde(other)]
+    Lost,
+}
+
+/// An error that a task's handler raised.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct TaskError {
+    /// The name of the error's type, truncated to 128 bytes.
+    #[serde(default, rename = "type")]
+    pub type_name: String,
+    /// The error message, truncated to 512 bytes.
+    #[serde(default)]
+    pub message: String,
+    /// The stack trace. The middle of a trace longer than 4 KiB is removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traceback: Option<String>,
+}
+
+/// The leader's response to a [`SyncRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct SyncResponse {
+    /// The name under which the worker appears in attempts and in the list of workers.
+    pub worker: String,
+    /// True if this is the current leader's first response to the session.
+    pub registered: bool,
+    /// The time for which the worker may run attempts, in milliseconds from when it sent the request.
+    pub lease_ms: u64,
+    /// The attempts to start.
+    pub starts: Vec<WorkerStart>,
+    /// The attempts to stop.
+    pub cancel: Vec<AttemptId>,
+    /// The ends that are stored and need not be repeated.
+    pub acknowledged: Vec<AttemptId>,
+}
+
+/// An attempt that a worker has to start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct WorkerStart {
+    /// The attempt.
+    pub attempt: AttemptId,
+    /// The task's kind.
+    pub kind: String,
+    /// The task's payload.
+    pub payload: String,
+    /// The fencing token, in the form `CLUSTER:EPOCH:TASK.ATTEMPT`.
+    pub token: String,
+    /// The number of retries that remain if this attempt fails.
+    pub retries_left: u32,
+    /// The time at which the task was accepted, in Unix milliseconds.
+    pub submitted_ms: u64,
+    /// The checkpoint that an earlier attempt saved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<String>,
+    /// The maximum duration of the attempt, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_timeout_ms: Option<u64>,
+    /// The maximum time between progress reports, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress_timeout_ms: Option<u64>,
+    /// The results of the task's dependencies, in the order of `after`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inputs: Vec<TaskResult>,
+}
+
+/// The final state of a task, with its result or error.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct TaskResult {
+    /// The ID of the task.
+    pub id: TaskId,
+    /// The state of the task.
+    pub state: TaskState,
+    /// The result, if the task succeeded and returned one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<String>,
+    /// The cause, if the task did not succeed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<TaskError>,
+    /// The reason why `result` and `error` are omitted, if they are not available.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unavailable: Option<Unavailable>,
+}
+
+/// The reason why the result of a finished task is not available.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Unavailable {
+    /// The task belongs to another owner.
+    Forbidden,
+    /// The task was purged, or the task log had no room for its result.
+    #[serde(other)]
+    Expired,
+}
+
+/// A request to wait until at least one of the tasks has finished.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct WaitRequest {
+    /// The IDs of up to 1,000 tasks.
+    pub ids: Vec<TaskId>,
+    /// The maximum time to wait, in milliseconds. Values above 25,000 are reduced to that.
+    #[serde(default)]
+    pub wait_ms: u64,
+}
+
+/// Restricts the results that a caller can read. The receiving node overwrites it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ResultAccess {
+    /// The caller can read all results.
+    All,
+    /// The caller can read the results of this owner's tasks.
+    Owner(Box<str>),
+    /// The caller can read no results.
+    None,
+}
+
+/// The response to a [`WaitRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct WaitResponse {
+    /// The finished tasks. If their results do not fit into one response, some are omitted; repeat the request for the rest.
+    pub tasks: Vec<TaskResult>,
+    /// The IDs that never existed, or whose final states have expired.
+    pub unknown: Vec<TaskId>,
+}
+
+/// The connected workers and the backlog of worker tasks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct WorkerList {
+    /// The workers, sorted by name. At most 2,000 are listed.
+    pub workers: Vec<WorkerView>,
+    /// The total number of workers.
+    pub total: u64,
+    /// The kinds that have a worker or an unfinished task, sorted by name. At most 2,000 are listed.
+    pub kinds: Vec<KindView>,
+    /// The age of the oldest retained result, in milliseconds. Not set if there is none.
+    #[serde(default)]
+    pub oldest_result_ms: Option<u64>,
+}
+
+/// A worker session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct WorkerView {
+    /// The worker's name, with a suffix that identifies the session. Attempts show it as their node.
+    pub worker: NodeId,
+    /// The caller that the worker authenticated as.
+    #[serde(default)]
+    pub principal: Option<String>,
+    /// The state of the session.
+    pub state: WorkerState,
+    /// The first 16 kinds that the worker runs.
+    pub kinds: Vec<String>,
+    /// The number of kinds that the worker runs.
+    pub kind_count: u64,
+    /// The number of slots.
+    pub slots: u32,
+    /// The number of occupied slots.
+    pub used: u32,
+    /// The time since the last contact, in milliseconds.
+    pub last_seen_ms: u64,
+}
+
+/// The state of a worker session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum WorkerState {
+    /// The worker accepts attempts.
+    Ready,
+    /// The worker is finishing its attempts and accepts no new ones.
+    Draining,
+    /// The worker is not responding. Its attempts are rescheduled when its lease expires.
+    #[serde(other)]
+    Unresponsive,
+}
+
+/// The workers and the backlog of one kind.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct KindView {
+    /// The task kind.
+    pub kind: String,
+    /// The number of ready workers that run the kind.
+    pub workers: u64,
+    /// The total number of slots of these workers. A worker shares its slots among its kinds.
+    pub slots: u64,
+    /// The number of tasks that are ready to start.
+    pub queued: u64,
+    /// The number of running tasks.
+    pub running: u64,
+    /// The number of tasks that are waiting for their start time, a dependency or a retry.
+    pub deferred: u64,
+}
+
+impl SyncRequest {
+    /// Validates the request against all limits.
+    ///
+    /// # Errors
+    /// Returns a message that names the first limit that is exceeded.
+    pub fn check(&self) -> Result<(), String> {
+        let results = self.ends.iter().filter_map(|end| end.result.as_ref()).map(String::len).sum();
+        let label_bytes = |part: fn((&String, &String)) -> usize| self.labels.iter().map(part).max();
+        let limits = [
+            ("slots", self.slots as usize, SLOTS_MAX as usize),
+            ("kinds", self.kinds.len(), KINDS_MAX),
+            ("labels", self.labels.len(), 32),
+            ("attempts in holding", self.holding.len(), 2 * SLOTS_MAX as usize),
+            ("reports", self.reports.len(), ENTRIES_MAX),
+            ("ends", self.ends.len(), ENTRIES_MAX),
+            ("bytes of results", results, SYNC_RESULTS_BYTES_MAX),
+            ("bytes in the name", self.name.len(), 256),
+            ("bytes in a label key", label_bytes(|(key, _)| key.len()).unwrap_or(0), 64),
+            ("bytes in a label value", label_bytes(|(_, value)| value.len()).unwrap_or(0), 256),
+        ];
+        if let Some((what, count, max)) = limits.into_iter().find(|(_, count, max)| count > max) {
+            return Err(format!("too many {what} ({count}, maximum {max})"));
+        }
+        self.kinds.iter().try_for_each(|kind| crate::operate::check_kind(kind))
+    }
+}
