@@ -30,6 +30,10 @@ pub(crate) enum Sent {
 pub(crate) struct Open {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
+    /// True if `node` and `incarnation` identify the session of a worker.
+    pub(crate) is_on_worker: bool,
+    /// The delay before a retry that the worker has requested, in milliseconds.
+    pub(crate) retry_after_ms: Option<u64>,
     pub(crate) sent: Sent,
     /// Number of slots that the attempt occupies on its node.
     pub(crate) slots: u32,

@@ -45,8 +45,13 @@ impl Attempts {
 
     /// Returns the unfinished attempts on a node, including those that earlier runs of its daemon started.
     pub(crate) fn on_node(&self, node: &NodeId) -> impl Iterator<Item = AttemptId> {
-        let of_node = self.on.iter().filter(move |((other, _), _)| other == node);
-        of_node.flat_map(|(_, attempts)| attempts.iter().copied())
+        let key = |bits| (node.clone(), Incarnation::from_u128(bits));
+        self.on.range(key(0)..=key(u128::MAX)).flat_map(|(_, attempts)| attempts.iter().copied())
+    }
+
+    /// Returns true if these attempts of one incarnation are on a worker.
+    pub(crate) fn are_on_worker(&self, attempts: &BTreeSet<AttemptId>) -> bool {
+        attempts.first().and_then(|attempt| self.open.get(attempt)).is_some_and(|open| open.is_on_worker)
     }
 
     /// Returns the unfinished attempts, grouped by node and incarnation, which is one run of the node's daemon.
@@ -142,6 +147,13 @@ impl Attempts {
     pub(crate) fn set_overdue_at(&mut self, attempt: AttemptId, at: Option<Instant>) {
         if let Some(open) = self.open.get_mut(&attempt) {
             open.overdue_at = at;
+        }
+    }
+
+    /// Sets the delay that replaces the backoff if the attempt's task is retried.
+    pub(crate) fn set_retry_after(&mut self, attempt: AttemptId, ms: Option<u64>) {
+        if let Some(open) = self.open.get_mut(&attempt) {
+            open.retry_after_ms = ms;
         }
     }
 

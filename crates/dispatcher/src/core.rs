@@ -42,6 +42,7 @@ mod tests;
 mod timers;
 mod unplaceable;
 mod why;
+mod workers;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -73,6 +74,7 @@ use crate::hook_slots::HookSlots;
 use crate::members::MemberInfo;
 use crate::metrics::{Counted, Metrics};
 use crate::queue::Queue;
+use crate::sessions::Sessions;
 use crate::users;
 use crate::waiting::Waiting;
 
@@ -83,6 +85,7 @@ pub use self::gauges::{Gauges, NodeGauge, RunnerSeen};
 pub(crate) use self::requests::Located;
 pub(crate) use self::requeue::Unmet;
 pub use self::schedules::stalls::StallCause;
+pub(crate) use self::workers::{LogState, WorkerSync, superseded};
 
 /// Number of heartbeat intervals after its last answered heartbeat for which a runner counts as present.
 pub(crate) const FRESH_HEARTBEATS: u32 = 3;
@@ -110,6 +113,7 @@ pub(crate) struct Core {
     db: Database,
     queue: Queue,
     fleet: Fleet,
+    sessions: Sessions,
     attempts: Attempts,
     waiting: Waiting,
     schedules: Schedules,
@@ -148,6 +152,7 @@ impl Core {
             db,
             queue: Queue::default(),
             fleet: Fleet::new(epoch, fresh, now.at + fresh / FRESH_HEARTBEATS),
+            sessions: Sessions::default(),
             attempts: Attempts::new(fence),
             waiting: Waiting::default(),
             schedules: Schedules::new(now),
@@ -172,13 +177,16 @@ impl Core {
         let mut running = Vec::new();
         let mut bare = Vec::new();
         let (mut scheduled, mut blocked) = (Vec::new(), Vec::new());
-        let mut made = Vec::new();
+        let (mut made, mut consumers) = (Vec::new(), Vec::new());
         for task in core.db.iter() {
             progress.step();
             if task.hook_due() {
                 core.hooks_due.insert(task.id());
             }
             made.extend(core.db.undecided_tick(task));
+            if task.is_for_worker() && !task.state.is_final() && !task.spec.rules().after.is_empty() {
+                consumers.push(task.id());
+            }
             let unended = task.attempts.iter().filter(|attempt| attempt.end.is_none());
             let before = running.len();
             running.extend(unended.map(|attempt| (attempt_id(task.id(), attempt.number), attempt.clone())));
@@ -189,11 +197,20 @@ impl Core {
                 TaskState::Retrying => {
                     let left = task.not_before_ms.unwrap_or(0).saturating_sub(now.wall_ms);
                     // The wall clock may have jumped: no pause is longer than the longest that was asked for.
-                    waiting.push((task.id(), left.min(task.spec.retries.backoff_ms_max)));
+                    let ended_ms = task.attempts.last().and_then(|attempt| attempt.ended_ms);
+                    let chosen =
+                        task.not_before_ms.zip(ended_ms).map_or(0, |(at, from)| at.saturating_sub(from));
+                    // A worker can request a delay beyond the backoff.
+                    let longest =
+                        if task.is_for_worker() { chosen } else { task.spec.retries.backoff_ms_max };
+                    waiting.push((task.id(), left.min(longest)));
                 }
                 TaskState::Running | TaskState::Cancelling if running.len() == before => bare.push(task.id()),
                 _ => {}
             }
+        }
+        for id in consumers {
+            core.db.retain_inputs(id);
         }
         core.recover_operations(now);
         for id in waiting.iter().map(|(id, _)| id).chain(&scheduled).chain(&blocked) {
@@ -212,7 +229,9 @@ impl Core {
             core.recover_blocked(id);
         }
         for (id, attempt) in running {
-            core.fleet.ensure(&attempt.node);
+            if !core.db.get(id.task).is_some_and(Task::is_for_worker) {
+                core.fleet.ensure(&attempt.node);
+            }
             core.opened(now, id, &attempt, Sent::Unsure);
         }
         for id in bare {
@@ -285,7 +304,12 @@ impl Core {
         self.clear_queue_deadline(id);
         let attempt_id = attempt_id(id, attempt.number);
         self.opened(now, attempt_id, &attempt, Sent::Unsent);
-        self.effects.push(Effect::Start(attempt_id));
+        if self.attempts.get(attempt_id).is_some_and(|open| open.is_on_worker) {
+            // The response waits for the commit.
+            self.sessions.wake(&attempt.node);
+        } else {
+            self.effects.push(Effect::Start(attempt_id));
+        }
     }
 
     /// Starts to keep track of an attempt that may run.
@@ -301,6 +325,8 @@ impl Core {
         let open = Open {
             node,
             incarnation,
+            is_on_worker: self.db.get(id.task).is_some_and(Task::is_for_worker),
+            retry_after_ms: None,
             sent,
             slots,
             evicted: false,

@@ -5,6 +5,7 @@ mod bulk;
 mod commits;
 mod events;
 mod feed;
+mod workers;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,6 +20,7 @@ use proto::api::{ApiError, Submitted};
 use proto::change::Changes;
 use proto::status::LogLimit;
 use proto::task::TaskView;
+use proto::worker::ResultAccess;
 use proto::{AttemptId, FencingToken, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::task::JoinSet;
@@ -28,12 +30,13 @@ use tokio_util::sync::CancellationToken;
 use self::bulk::Bulks;
 use self::commits::{Group, Release, first};
 use self::events::{Submissions, refuse};
+use self::workers::Syncs;
 use crate::attempt::{Answer, Ask, StartResult};
 use crate::changes::Journal;
 use crate::clients::{AskFailure, Clients};
-use crate::core::Core;
+use crate::core::{Core, WorkerSync};
 use crate::effect::{Effect, Now};
-use crate::event::{Event, Reply, not_leading};
+use crate::event::{Event, Reply, SyncReply, WaitReply, not_leading};
 use crate::failures::FailureLog;
 use crate::members::MemberInfo;
 use crate::metrics::{Metrics, Refusal};
@@ -66,10 +69,17 @@ enum Done {
         Result<(), BodyFailure>,
         Reply<Result<Vec<Submitted>, ApiError>>,
     ),
+    Results(Box<WorkerSync>, SyncReply),
     Started(NodeId, Vec<AttemptId>, StartResult),
     Asked(Box<(Ask, Result<Answer, AskFailure>)>),
     BodyDeleted(Result<(), BodyFailure>),
     BodiesCollected(Result<usize, BodyFailure>),
+}
+
+/// A call that waits for tasks.
+enum Watching {
+    Views(Reply<Result<Vec<TaskView>, ApiError>>),
+    Results(ResultAccess, WaitReply),
 }
 
 /// Everything that the owner loop needs from outside: channels, the log, connections and signals.
@@ -115,13 +125,16 @@ pub(crate) struct Driver {
     referenced: Vec<BodyRef>,
     body_batches: usize,
     bodies_named: u64,
-    watchers: Watchers<Reply<Result<Vec<TaskView>, ApiError>>>,
+    watchers: Watchers<Watching>,
+    syncs: Syncs,
     bulks: Bulks,
     journal: Journal<Reply<Result<Changes, ApiError>>>,
     failures: FailureLog,
     /// The reason why ZooKeeper takes no writes at the moment, if that is so. Meanwhile changes are refused, and reads are
     /// answered at once.
     refusing: Option<LogLimit>,
+    /// True while the log rejects changes because even its reserve is used up.
+    is_log_full: bool,
     /// Wall-clock time of the newest changes that were handed to the log, in milliseconds since 1970. `committed_ms` is the same
     /// for the newest committed changes.
     decided_ms: u64,
@@ -143,7 +156,7 @@ impl Driver {
     pub(crate) fn new(core: Core, parts: Parts) -> Self {
         let log_failure = parts.log.failure();
         // Taken from the log as it is: changes of this term may never commit, and the next term then needs these payloads.
-        let referenced = core.db().iter().filter_map(|task| task.body.clone()).collect();
+        let referenced = core.db().iter().flat_map(|task| task.bodies().cloned()).collect();
         let journal = Journal::new(parts.token.epoch, core.first_news());
         Self {
             core,
@@ -158,10 +171,12 @@ impl Driver {
             body_batches: 0,
             bodies_named: 0,
             watchers: Watchers::default(),
+            syncs: Syncs::new(),
             bulks: Bulks::default(),
             journal,
             failures: FailureLog::default(),
             refusing: None,
+            is_log_full: false,
             decided_ms: 0,
             committed_ms: 0,
             ticked_ms: 0,
@@ -314,6 +329,7 @@ impl Driver {
             self.send(now);
             self.ask(now);
         }
+        self.respond_to_workers(now);
         self.write();
         // Tasks may just have failed, and their hooks are due.
         self.behind |= decides && self.unwritten.is_empty() && self.core.has_pending_hooks();
@@ -346,9 +362,9 @@ impl Driver {
             self.core.maintain_fences(now);
         }
         self.expire_followers(now);
-        for (tasks, reply) in self.watchers.expire(now.at) {
-            let views = self.views(&tasks);
-            self.reply(reply, Ok(views));
+        self.drop_closed_syncs(now);
+        for (tasks, watching) in self.watchers.expire(now.at) {
+            self.respond_to_watcher(&tasks, watching);
         }
     }
 
@@ -385,6 +401,10 @@ impl Driver {
                 };
                 let _ = reply.send(Err(error));
             }
+            Done::Results(sync, reply) => {
+                self.body_batches -= 1;
+                self.open_sync(now, sync, reply);
+            }
             Done::Started(node, attempts, result) => {
                 if let Err(seen) = self.core.started(now, &node, attempts, result) {
                     self.fail(format!("node {node} reported a newer leader (epoch {seen})"));
@@ -401,7 +421,9 @@ impl Driver {
                 tracing::warn!(%error, "cannot remove unreferenced payloads from the task log; the next leader will retry");
             }
             Done::BodyDeleted(Ok(())) => {}
-            Done::BodiesCollected(Ok(count)) => tracing::debug!(count, "removed unreferenced payloads left by earlier leaders"),
+            Done::BodiesCollected(Ok(count)) => {
+                tracing::debug!(count, "removed unreferenced payloads left by earlier leaders")
+            }
         }
     }
 
@@ -435,6 +457,7 @@ impl Driver {
     /// answered.
     async fn finish(mut self) {
         self.dismiss_followers();
+        self.dismiss_workers();
         self.break_off_bulks("the leader is shutting down");
         for line in [&mut self.parts.reports, &mut self.parts.events] {
             line.close();

@@ -11,12 +11,16 @@ use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::status::{FenceStatus, LogLimit, LogStatus};
 use proto::task::{TaskState, TaskView};
+use proto::worker::{ResultAccess, SyncResponse, WaitResponse, WorkerList};
 use proto::{AttemptId, NodeId, TaskId};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::core::{Configuration, Examined, Gauges, Located, RunnerSeen, Step, Unmet};
+use crate::bodies::{InStart, InView, Incomplete};
+use crate::core::{Configuration, Examined, Gauges, Located, RunnerSeen, Step, Unmet, WorkerSync};
 
 pub(crate) type Reply<T> = oneshot::Sender<T>;
+pub(crate) type SyncReply = Reply<Result<Incomplete<SyncResponse, InStart>, ApiError>>;
+pub(crate) type WaitReply = Reply<Result<Incomplete<WaitResponse, usize>, ApiError>>;
 
 /// Requests that a [`Handle`](crate::Handle) sends.
 #[derive(Debug)]
@@ -25,7 +29,7 @@ pub(crate) enum Event {
     Submit(Vec<Submission>, OwnedSemaphorePermit, Reply<Result<Vec<Submitted>, ApiError>>),
     /// Compares submitted tasks with the existing tasks that have these IDs.
     Compare(Vec<(TaskId, task_store::Fingerprint)>, Reply<Result<Vec<Option<bool>>, ApiError>>),
-    Show(String, Reply<Result<TaskView, ApiError>>),
+    Show(String, Reply<Result<Incomplete<TaskView, InView>, ApiError>>),
     List(ListFilter, Reply<Result<TaskPage, ApiError>>),
     Why(String, Reply<Result<Why, ApiError>>),
     Cancel(String, Reply<Result<TaskView, ApiError>>),
@@ -58,6 +62,11 @@ pub(crate) enum Event {
     Locate(String, u32, Reply<Result<Located, ApiError>>),
     Heartbeat(Heartbeat, Reply<Result<HeartbeatReply, NotLeading>>),
     Outcomes(OutcomeReport, Reply<Result<Vec<AttemptId>, NotLeading>>),
+    Sync(Box<WorkerSync>, SyncReply),
+    /// The separately stored payload of an attempt on a worker no longer exists.
+    PayloadMissing(AttemptId),
+    Wait(Vec<TaskId>, Duration, ResultAccess, WaitReply),
+    Workers(Reply<Result<WorkerList, ApiError>>),
     Stats(Reply<(LogStatus, Vec<(TaskState, u64)>)>),
     Capacities(Reply<Vec<RunnerSeen>>),
     Fences(Reply<Vec<FenceStatus>>),

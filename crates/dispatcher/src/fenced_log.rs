@@ -206,6 +206,11 @@ impl Log for Fenced {
         async move { handle.put_body(key, data).await.map_err(body_failure) }.boxed()
     }
 
+    fn put_result(&self, key: u128, data: Bytes) -> BoxFuture<'static, Result<BodyRef, BodyFailure>> {
+        let handle = self.handle.clone();
+        async move { handle.put_urgent_body(key, data).await.map_err(body_failure) }.boxed()
+    }
+
     fn get_body(&self, body: BodyRef) -> BoxFuture<'static, Result<Bytes, BodyFailure>> {
         let handle = self.handle.clone();
         async move { handle.get_body(&body).await.map_err(body_failure) }.boxed()

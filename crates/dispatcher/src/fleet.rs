@@ -6,6 +6,7 @@ mod placing;
 mod quarantine;
 mod revocation;
 mod runner;
+mod workers;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,11 +20,12 @@ use proto::{AttemptId, Epoch, Grant, Incarnation, NodeId};
 
 use crate::attempt::Open;
 use crate::members::MemberInfo;
-use crate::queue::{ANY, ClassId, Label, Place};
+use crate::queue::{ANY, ClassId, Label, Place, worker_label};
 
 pub(crate) use self::calls::CallEnd;
 use self::quarantine::Quarantine;
 pub(crate) use self::runner::Runner;
+pub(crate) use self::workers::Seat;
 
 /// Number of attempts that the leader remembers per node in order to have their output deleted. If there are more, the output of
 /// the oldest stays until the node's own limits remove it.
@@ -34,6 +36,8 @@ const FORGOTTEN_MAX: usize = 65_536;
 #[derive(Debug)]
 pub(crate) struct Fleet {
     list: BTreeMap<NodeId, Runner>,
+    /// The entries of `list` that are nodes. The others are workers.
+    nodes: BTreeSet<NodeId>,
     /// Nodes with free slots, most free slots first.
     free: BTreeSet<(Reverse<u32>, NodeId)>,
     /// Nodes that an operator has drained, including nodes that are not known otherwise.
@@ -76,6 +80,7 @@ impl Fleet {
     pub(crate) fn new(epoch: Epoch, fresh: Duration, gone_from: Instant) -> Self {
         Self {
             list: BTreeMap::new(),
+            nodes: BTreeSet::new(),
             free: BTreeSet::new(),
             drained: BTreeSet::new(),
             reserved: BTreeMap::new(),
@@ -101,14 +106,15 @@ impl Fleet {
         self.list.get(node)
     }
 
+    /// Returns the runners of nodes, without workers.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&NodeId, &Runner)> {
-        self.list.iter()
+        self.nodes.iter().filter_map(|node| self.list.get_key_value(node))
     }
 
     /// Returns all kinds of tasks that the cluster can run, if it is certain that `kind` is not among them. Returns none if a
     /// node runs `kind`, or if a node has not yet reported what it runs.
     pub(crate) fn kinds_without(&self, kind: &str) -> Option<Vec<&str>> {
-        let members = || self.list.values().filter(|runner| runner.member.is_some());
+        let members = || self.iter().map(|(_, runner)| runner).filter(|runner| runner.member.is_some());
         let runs = |runner: &Runner| runner.capacity.kinds.iter().any(|known| known == kind);
         // Usually the first member runs the kind, so that the check is cheap for each submission.
         if members().any(|runner| runs(runner) || runner.answered.is_none()) || members().next().is_none() {
@@ -119,13 +125,12 @@ impl Fleet {
         Some(kinds.into_iter().collect())
     }
 
-    fn nodes(&self) -> Vec<NodeId> {
-        self.list.keys().cloned().collect()
-    }
-
     /// Adds the node, unless it is already known.
     pub(crate) fn ensure(&mut self, node: &NodeId) {
-        if !self.list.contains_key(node) {
+        if !self.nodes.contains(node) {
+            // A node takes precedence over a worker with the same name.
+            self.remove(node);
+            self.nodes.insert(node.clone());
             let drained = self.drained.contains(node);
             self.list.insert(node.clone(), Runner { drained, ..Runner::new() });
         }
@@ -191,7 +196,7 @@ impl Fleet {
         for member in members {
             self.ensure(&member.node);
         }
-        for node in self.nodes() {
+        for node in self.nodes.clone() {
             let member = members.iter().find(|member| member.node == node);
             let joined = self.change(&node, now, |runner| {
                 let incarnation = member.map(|member| member.incarnation);
@@ -327,7 +332,7 @@ impl Fleet {
     /// Forgets nodes that have left the cluster, are silent and have no calls under way. `is_busy` tells whether a node still has
     /// attempts, which prevents this.
     pub(crate) fn forget_idle(&mut self, now: Instant, is_busy: impl Fn(&NodeId) -> bool) {
-        let idle = self.list.iter().filter(|(node, runner)| {
+        let idle = self.iter().filter(|(node, runner)| {
             runner.member.is_none()
                 && runner.outbox.is_empty()
                 && runner.calls == 0
@@ -348,7 +353,8 @@ impl Fleet {
             runner.hold_until = None;
         }
         let ready = runner.ready(now, self.fresh);
-        let listed = Some(runner.free()).filter(|free| ready && runner.hold_until.is_none() && *free > 0);
+        let accepts = ready && runner.hold_until.is_none() && runner.seat != Some(Seat::Connected);
+        let listed = Some(runner.free()).filter(|free| accepts && *free > 0);
         if listed != runner.listed {
             if let Some(free) = runner.listed {
                 self.free.remove(&(Reverse(free), node.clone()));
@@ -380,7 +386,10 @@ impl Fleet {
     pub(crate) fn offer(&mut self, node: &NodeId, now: Instant, capacity: Capacity) {
         let Some(runner) = self.list.get_mut(node) else { return };
         let known = &runner.capacity;
-        let labels = known.labels != capacity.labels || runner.labels.is_empty();
+        let is_worker = runner.seat.is_some();
+        let labels = known.labels != capacity.labels
+            || runner.labels.is_empty()
+            || is_worker && known.kinds != capacity.kinds;
         if labels
             || known.kinds != capacity.kinds
             || known.slots != capacity.slots
@@ -392,7 +401,11 @@ impl Fleet {
         }
         if labels {
             let carried = capacity.labels.iter().map(|(key, value)| (key.clone(), value.clone()));
-            let carried: Vec<Label> = [ANY.clone()].into_iter().chain(carried).collect();
+            let mut implied = vec![ANY.clone()];
+            if is_worker {
+                implied = capacity.kinds.iter().map(|kind| worker_label(kind)).collect();
+            }
+            let carried: Vec<Label> = implied.into_iter().chain(carried).collect();
             let before = std::mem::replace(&mut runner.labels, carried.clone());
             self.uncarry(node, before);
             for label in carried {
@@ -425,6 +438,7 @@ impl Fleet {
     /// Removes a node's runner from memory and from the indices.
     fn remove(&mut self, node: &NodeId) {
         let Some(runner) = self.list.remove(node) else { return };
+        self.nodes.remove(node);
         if let Some(free) = runner.listed {
             self.free.remove(&(Reverse(free), node.clone()));
         }
@@ -502,6 +516,7 @@ mod tests {
             slots: 1,
             user: None,
             abilities: Vec::new(),
+            worker: None,
         };
         let mut placed = Vec::new();
         while let Some(node) = runners.best(&need("noop", None), None).cloned() {

@@ -1,6 +1,8 @@
 //! The dispatcher's API: a cheap clone whose calls go to the owner loop, each with a deadline.
 
-use std::sync::Arc;
+mod workers;
+
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Why};
@@ -20,6 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::clients::Clients;
 use crate::core::{Configuration, Examined, Gauges, Located, RunnerSeen, Step, Unmet};
 use crate::event::{Event, not_leading};
+use crate::storage::Log;
 
 /// Time limit for the dispatcher's answer to a request.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
@@ -51,6 +54,8 @@ pub struct Handle {
     pub(crate) failed: watch::Receiver<Option<String>>,
     pub(crate) progress_at: watch::Receiver<clock::Instant>,
     pub(crate) clients: Arc<Clients>,
+    /// The log, for reading large payloads and results. A handle can outlive its term, and must not keep the log open.
+    pub(crate) log: Weak<dyn Log>,
 }
 
 /// Reason why a request got no answer.
@@ -117,12 +122,12 @@ impl Handle {
     }
 
     /// Returns one task. `id` may be abbreviated as long as it fits only one task. A large payload, which is stored separately,
-    /// is left out.
+    /// is left out, except for a worker task.
     ///
     /// # Errors
     /// No task or several tasks match `id`, or this node is not the leader.
     pub async fn show(&self, id: String) -> Result<TaskView, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Show(id, reply)).await
+        self.ask(CALL_DEADLINE, |reply| Event::Show(id, reply)).await?.read(&self.log).await
     }
 
     /// Returns whether each submission differs from the existing task with its ID, or `None` where that is unknown.

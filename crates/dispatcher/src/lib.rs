@@ -13,8 +13,8 @@
 //!
 //! One value is one term of leadership: [`Dispatcher::new`] takes the term, [`Dispatcher::recover`] makes it serve, and a
 //! [`Handle`] sends requests to it. The driver alone touches the core, hands it the time, and never awaits a call or a commit
-//! inline. The core's state has five owners with private fields: the task database ([`task_store`]), the queue, open attempts,
-//! waiting tasks and the fleet of runners. Each sequence that touches several of them is a method of the core, in a file of its own
+//! inline. The core's state has six owners with private fields: the task database ([`task_store`]), the queue, open attempts,
+//! waiting tasks, the fleet of runners and the sessions of workers. Each sequence that touches several of them is a method of the core, in a file of its own
 //! under `core/`. No code outside of that module can modify them.
 //!
 //! **Invariant:** nothing is acknowledged, sent or shown before the changes that it depends on have committed. The
@@ -90,6 +90,7 @@ mod driver;
 
 // What the modules below speak of: attempts, the time, and effects.
 mod attempt;
+mod bodies;
 mod effect;
 mod failures;
 mod outcome;
@@ -105,6 +106,7 @@ mod fence;
 mod fleet;
 mod hook_slots;
 mod queue;
+mod sessions;
 mod waiting;
 mod watch;
 

@@ -177,6 +177,7 @@ async fn begin(
     let (failed, failures) = watch::channel(None);
     let (progressed, progress_at) = watch::channel(config.clock.now());
     let (drain, stop) = (CancellationToken::new(), CancellationToken::new());
+    let bodies = Arc::downgrade(&log);
     let parts = Parts {
         node: config.node.clone(),
         token,
@@ -208,6 +209,7 @@ async fn begin(
         failed: failures,
         progress_at,
         clients,
+        log: bodies,
     };
     Ok(Loop { epoch: token.epoch, handle, owner, drain, stop, config: config.clone() })
 }

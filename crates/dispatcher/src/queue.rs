@@ -25,7 +25,7 @@ use proto::{NodeId, TaskId};
 
 use self::parked::ParkedClasses;
 
-pub(crate) use self::need::{ANY, Label, Need, Place};
+pub(crate) use self::need::{ANY, Label, Need, Place, worker_label};
 pub(crate) use self::parked::Parked;
 
 /// Number of a class, which is a group of waiting tasks with the same requirements to their node. Numbers are never reused.

@@ -80,6 +80,11 @@ pub trait Log: Debug + Send + Sync {
     /// Stores a large payload separately. No payload may have been stored under this key before.
     fn put_body(&self, key: u128, data: Bytes) -> BoxFuture<'static, Result<BodyRef, BodyFailure>>;
 
+    /// Stores a large result like a payload. It may exceed the budget slightly, because a full log drains only if tasks can finish.
+    fn put_result(&self, key: u128, data: Bytes) -> BoxFuture<'static, Result<BodyRef, BodyFailure>> {
+        self.put_body(key, data)
+    }
+
     /// Reads a payload that was stored separately.
     fn get_body(&self, body: BodyRef) -> BoxFuture<'static, Result<Bytes, BodyFailure>>;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::task::TaskState;
+use crate::task::{TaskSpec, TaskState};
 use crate::{AttemptId, Incarnation, NodeId, TaskId};
 
 /// The maximum size of a result, in bytes.
@@ -36,6 +36,16 @@ pub const WAIT_TASKS_MAX: usize = 1_000;
 
 /// The maximum time for which a [`WaitRequest`] waits, in milliseconds. It is below the default timeouts of common proxies.
 pub const WAIT_MS_MAX: u64 = 25_000;
+
+/// The beginning of the name of a join: a `noop` task that stands for a part of a long list of dependencies.
+pub const JOIN_PREFIX: &str = "join for ";
+
+/// Returns true if the task is a join. Its dependents receive the results of its dependencies.
+pub fn is_join(spec: &TaskSpec) -> bool {
+    spec.kind == "noop"
+        && !spec.rules().after.is_empty()
+        && spec.name.as_deref().is_some_and(|name| name.starts_with(JOIN_PREFIX))
+}
 
 /// A worker's session, as the node that authenticated the worker forwards it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -338,11 +348,11 @@ pub struct KindView {
     pub workers: u64,
     /// The total number of slots of these workers. A worker shares its slots among its kinds.
     pub slots: u64,
-    /// The number of tasks that are ready to start.
+    /// The number of tasks that are ready to start or waiting for a retry.
     pub queued: u64,
     /// The number of running tasks.
     pub running: u64,
-    /// The number of tasks that are waiting for their start time, a dependency or a retry.
+    /// The number of tasks that are waiting for their start time or a dependency.
     pub deferred: u64,
 }
 

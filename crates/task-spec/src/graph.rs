@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::TaskId;
 use proto::api::{Submission, Submitted};
 use proto::task::{Condition, Dependency, Rules, TaskSpec};
+use proto::worker::JOIN_PREFIX;
 
 /// Upper bound on the dependencies of one task in a graph. If a task's own record cannot hold all of them, additional tasks
 /// (*joins*) are inserted that each wait for a part of the dependencies.
@@ -297,7 +298,7 @@ fn join(nodes: &mut Vec<Node>, index: usize) {
             let of = &nodes[index].submission.spec;
             let mut spec = TaskSpec::new("noop", Vec::new());
             let whose = of.name.as_deref().or(nodes[index].name.as_deref()).unwrap_or("a task");
-            spec.name = Some(format!("join for {}", whose.chars().take(40).collect::<String>()));
+            spec.name = Some(format!("{JOIN_PREFIX}{}", whose.chars().take(40).collect::<String>()));
             spec.priority = of.priority;
             // A repeated submission finds the joins of the first by their derived keys or ids. It must find them only if it
             // also finds their dependencies: otherwise the task would wait for those of the first submission.

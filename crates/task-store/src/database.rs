@@ -16,6 +16,7 @@ mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
 mod usage;
+mod worker_tasks;
 mod writing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,7 @@ use self::finished::Finished;
 use self::purged::Purged;
 use self::schedules::UnfinishedRuns;
 use self::usage::Usage;
+use self::worker_tasks::WorkerTasks;
 use crate::moved::Moved;
 use crate::record::{Key, Meta, Schedule, Task};
 use crate::tally::Tally;
@@ -38,6 +40,7 @@ pub use self::holds::{FRESH, READER, WAITER};
 pub use self::listing::Cursor;
 pub use self::settings::Settings;
 pub use self::usage::Used;
+pub use self::worker_tasks::{Backlog, INPUTS_MAX};
 
 /// Number of tasks from which a database is freed on a separate thread, because that takes long.
 const MANY: usize = 20_000;
@@ -94,6 +97,7 @@ pub struct Database {
     settings: Settings,
     /// For each kind of task with a quota, the number of waiting tasks and the payload bytes of all unfinished tasks.
     usage: Usage,
+    worker_tasks: WorkerTasks,
     meta: Meta,
     meta_dirty: bool,
     /// Counts of the changes since the last [`take_tally`](Self::take_tally).

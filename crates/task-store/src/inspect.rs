@@ -53,11 +53,11 @@ impl Inspected {
         }
     }
 
-    /// Returns where the task's payload is stored, if the record does not contain it.
-    pub fn body(&self) -> Option<&BodyRef> {
+    /// Returns where the task's payload and result are stored, if the record does not contain them.
+    pub fn bodies(&self) -> Vec<BodyRef> {
         match &self.0 {
-            Record::Task(task) => task.body.as_ref(),
-            _ => None,
+            Record::Task(task) => task.bodies().cloned().collect(),
+            _ => Vec::new(),
         }
     }
 }

@@ -34,12 +34,12 @@
 
 mod record;
 pub use record::{
-    Fingerprint, Meta, NEVER_STARTED, Revocation, Schedule, ScheduleProgress, Spared, Task, Unreadable,
-    hook_key, hook_of, hook_task, node_key, record_bytes, rules_bytes, schedule_key, tick_task,
+    Fingerprint, Meta, NEVER_STARTED, Returned, Revocation, Schedule, ScheduleProgress, Spared, Task,
+    Unreadable, hook_key, hook_of, hook_task, node_key, record_bytes, rules_bytes, schedule_key, tick_task,
 };
 
 mod database;
-pub use database::{Cursor, Database, FRESH, READER, Settings, Used, WAITER};
+pub use database::{Backlog, Cursor, Database, FRESH, INPUTS_MAX, READER, Settings, Used, WAITER};
 
 mod retention;
 pub use retention::Retention;

@@ -11,6 +11,7 @@ mod page;
 mod queries;
 #[cfg(test)]
 mod released;
+mod returned;
 mod schedule;
 mod settings;
 mod task;
@@ -30,6 +31,7 @@ pub use self::meta::{Meta, Revocation};
 pub(crate) use self::page::Page;
 pub use self::page::{record_bytes, rules_bytes};
 pub use self::queries::NEVER_STARTED;
+pub use self::returned::Returned;
 pub use self::schedule::{Schedule, ScheduleProgress};
 pub(crate) use self::settings::{Configured, DrainedNode, KindQuota, Pause};
 pub use self::task::{Spared, Task};

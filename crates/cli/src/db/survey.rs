@@ -191,7 +191,7 @@ impl Survey {
     pub(crate) fn references(&self) -> Vec<(u128, BodyRef)> {
         let live =
             self.keys.iter().filter_map(|(key, newest)| Some((key, newest.record.as_ref()?.as_ref().ok()?)));
-        live.filter_map(|(key, record)| Some((*key, record.body()?.clone()))).collect()
+        live.flat_map(|(key, record)| record.bodies().into_iter().map(|body| (*key, body))).collect()
     }
 
     /// Returns the size of all records that are still valid, in bytes.

@@ -93,12 +93,24 @@ impl LogHandle {
     /// # Cancel safety
     /// Safe: parts that were written use up space until [`collect_bodies`](Self::collect_bodies) deletes them.
     pub async fn put_body(&self, key: u128, data: Bytes) -> Result<BodyRef, BodyError> {
+        self.store_body(key, data, false).await
+    }
+
+    /// Like [`put_body`](Self::put_body), but may use a part of the reserve, so that a full log can still be drained.
+    ///
+    /// # Errors
+    /// See [`BodyError`].
+    pub async fn put_urgent_body(&self, key: u128, data: Bytes) -> Result<BodyRef, BodyError> {
+        self.store_body(key, data, true).await
+    }
+
+    async fn store_body(&self, key: u128, data: Bytes, urgent: bool) -> Result<BodyRef, BodyError> {
         let shared = &*self.shared;
         let bytes = data.len() as u64;
         if bytes > BODY_BYTES_MAX {
             return Err(BodyError::TooLarge { bytes, bytes_max: BODY_BYTES_MAX });
         }
-        let reserved = shared.core().reserve_body(bytes);
+        let reserved = shared.core().reserve_body(bytes, urgent);
         reserved.map_err(|(used_bytes, budget_bytes)| BodyError::Full { bytes, used_bytes, budget_bytes })?;
         let n = shared.bodies.fetch_add(1, Ordering::Relaxed);
         let name = format!("{key:032x}-{:010}-{n}-{bytes}", shared.opening);

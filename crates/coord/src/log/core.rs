@@ -414,10 +414,12 @@ impl<T> Core<T> {
         self.index.bytes() + self.queue_bytes as u64 + self.body_bytes
     }
 
-    /// Reserves space for a large payload. Fails with the used bytes and the budget if there is not enough.
-    pub(super) fn reserve_body(&mut self, bytes: u64) -> Result<(), (u64, u64)> {
+    /// Reserves space for a large payload; an urgent one may use a quarter of the reserve. Fails with the used bytes and the
+    /// budget if there is not enough.
+    pub(super) fn reserve_body(&mut self, bytes: u64, urgent: bool) -> Result<(), (u64, u64)> {
         let used = self.used_bytes();
-        if used + bytes > self.bounds.budget_bytes {
+        let extra = if urgent { self.bounds.reserve_bytes / 4 } else { 0 };
+        if used + bytes > self.bounds.budget_bytes + extra {
             return Err((used, self.bounds.budget_bytes));
         }
         self.body_bytes += bytes;

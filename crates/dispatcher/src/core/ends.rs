@@ -37,12 +37,13 @@ impl Core {
             && matches!(task.state, TaskState::Running | TaskState::Cancelling);
         if present {
             let overdue = open.as_ref().is_some_and(|open| open.overdue);
+            let retry_after_ms = open.as_ref().and_then(|open| open.retry_after_ms);
             let moved = open.filter(|open| budget == Budget::Counts && self.is_moved(open, &end));
             let (end, budget) = match moved {
                 Some(open) => (ended_for_a_drain(&open.node), Budget::Moved),
                 None => (end, budget),
             };
-            self.settle_present(now, attempt, end, budget, overdue);
+            self.settle_present(now, attempt, end, budget, overdue, retry_after_ms);
         } else if end.is_success() && task.state != TaskState::Succeeded {
             self.succeeded_after_all(now, attempt, end);
         } else if open.is_some() {
@@ -57,6 +58,7 @@ impl Core {
         end: AttemptEnd,
         budget: Budget,
         overdue: bool,
+        retry_after_ms: Option<u64>,
     ) {
         let jitter = self.rng.random::<f64>();
         let next = self.db.change(attempt.task, |task| {
@@ -66,7 +68,10 @@ impl Core {
                 // The success of an earlier attempt was acknowledged while this one ran.
                 Next::Final(TaskState::Succeeded)
             } else {
-                next(task, &end, budget, overdue, jitter)
+                match (next(task, &end, budget, overdue, jitter), &end) {
+                    (Next::Pause(ms), AttemptEnd::Failed { .. }) => Next::Pause(retry_after_ms.unwrap_or(ms)),
+                    (next, _) => next,
+                }
             };
             let end = budget.recorded_end(end, (task.failed, task.lost) != before);
             if budget == Budget::Free {
@@ -166,11 +171,17 @@ impl Core {
             }
         }
         for (node, incarnation, attempts) in over {
-            tracing::warn!(target: "dispatcher::ends", %node, attempts = attempts.len(), "node lost: its fence has expired");
-            self.fleet.revoke(&node, incarnation, now.at);
+            let first = attempts.first().and_then(|attempt| self.attempts.get(*attempt));
+            let reason = if first.is_some_and(|open| open.is_on_worker) {
+                tracing::warn!(target: "dispatcher::ends", worker = %node, attempts = attempts.len(), "worker lost: its lease has expired");
+                format!("worker {node} stopped responding and its lease expired")
+            } else {
+                tracing::warn!(target: "dispatcher::ends", %node, attempts = attempts.len(), "node lost: its fence has expired");
+                self.fleet.revoke(&node, incarnation, now.at);
+                format!("node {node} stopped sending heartbeats and its fence expired")
+            };
             for attempt in attempts {
-                let reason = format!("node {node} stopped sending heartbeats and its fence expired");
-                self.give_up(now, attempt, reason);
+                self.give_up(now, attempt, reason.clone());
             }
         }
     }
@@ -183,11 +194,17 @@ impl Core {
     /// Gives up attempts on nodes that have left the cluster, if their tasks have the policy `requeue-now` and hold no locks or
     /// limits.
     pub(super) fn requeue_gone_members(&mut self, now: Now) {
-        let gone = self.attempts.by_incarnation().filter(|(node, incarnation, _)| {
-            self.fleet.get(node).is_none_or(|runner| runner.member != Some(*incarnation))
+        let gone = self.attempts.by_incarnation().filter(|(node, incarnation, attempts)| {
+            !self.attempts.are_on_worker(attempts)
+                && self.fleet.get(node).is_none_or(|runner| runner.member != Some(*incarnation))
                 && !self.may_come_back(now, node)
         });
         let attempts: Vec<AttemptId> = gone.flat_map(|(_, _, attempts)| attempts.iter().copied()).collect();
+        self.requeue_now(now, attempts, "the node is no longer a cluster member");
+    }
+
+    /// Gives up those attempts whose tasks have the policy `requeue-now` and hold no locks or limits.
+    pub(super) fn requeue_now(&mut self, now: Now, attempts: Vec<AttemptId>, reason: &str) {
         for attempt in attempts {
             let task = self.db.get(attempt.task);
             if task.is_some_and(|task| {
@@ -196,7 +213,7 @@ impl Core {
                     // Locks are free only once nothing of the attempt can run any more.
                     && task.spec.rules().limits.is_empty()
             }) {
-                self.give_up(now, attempt, "the node is no longer a cluster member".to_owned());
+                self.give_up(now, attempt, reason.to_owned());
             }
         }
     }

@@ -17,6 +17,7 @@ use task_store::Revocation;
 use super::{Core, FRESH_HEARTBEATS};
 use crate::effect::{Effect, Now};
 use crate::fence::millis;
+use crate::sessions::WorkerId;
 
 /// Upper bound on the revocations in the log, which keeps their record below 64 KiB. The fences of further runners restart with
 /// each leader.
@@ -67,6 +68,16 @@ impl Core {
         if !renewed.is_empty() {
             tracing::info!(target: "dispatcher::fences", %node, "node is responding again; restoring its permission to run attempts");
             renewed.into_iter().for_each(|incarnation| self.withdraw(node, incarnation));
+            self.save_fences(now);
+        }
+    }
+
+    /// Prepares the renewal of a worker's lease, which counts from the sending of the request that has just arrived.
+    pub(super) fn renew_lease(&mut self, now: Now, worker: &WorkerId) {
+        let fence = self.attempts.fence_mut();
+        fence.answered(&worker.name, worker.incarnation, now.at);
+        if fence.is_revoked(&worker.name, worker.incarnation) {
+            self.withdraw(&worker.name, worker.incarnation);
             self.save_fences(now);
         }
     }
@@ -130,8 +141,11 @@ impl Core {
         let (silence, serving) = (fence.silence(node, incarnation, now.at), fence.serving_for(now.at));
         let is_member = self.fleet.get(node).is_some_and(|runner| runner.member == Some(incarnation));
         // Short terms must suffice for a node that was already dead when they began.
-        let limit =
-            if silence.is_none() && !is_member { self.heartbeat_interval() } else { self.fleet.fresh };
+        let limit = match silence {
+            None if !is_member => self.heartbeat_interval(),
+            _ if self.sessions.get(node).is_some() => self.worker_silence_max(),
+            _ => self.fleet.fresh,
+        };
         !fence.is_revoked(node, incarnation)
             && silence.map_or(serving, |silence| silence.min(serving)) > limit
     }

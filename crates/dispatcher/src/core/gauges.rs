@@ -8,6 +8,7 @@ use proto::operate::NodeState;
 use proto::runner::NodeFault;
 use proto::status::{LogStatus, Slots};
 use proto::task::TaskState;
+use proto::worker::WorkerList;
 use task_store::{Schedule, Task};
 
 use super::Core;
@@ -31,6 +32,8 @@ pub struct Gauges {
     pub log: LogStatus,
     /// Every node that the leader knows of.
     pub nodes: Vec<NodeGauge>,
+    /// The number of workers and the backlog of each kind, without the workers themselves.
+    pub workers: WorkerList,
     /// True while an operator has paused the cluster.
     pub paused: bool,
     /// For each schedule that is not paused, the ticks without a success since the last one with a success. After the first 500
@@ -102,6 +105,7 @@ impl Core {
             queue_oldest: self.queue_oldest(now),
             log,
             nodes: nodes.collect(),
+            workers: self.workers(now, false),
             paused: self.db.settings().paused().is_some(),
             since_success: self.since_success(now),
             tasks_without_node: self.nodeless.tasks(),

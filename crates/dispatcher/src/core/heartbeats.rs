@@ -168,7 +168,9 @@ impl Core {
     fn ask(&mut self, now: Now, attempt: AttemptId, cancel: bool) {
         let Some(open) = self.attempts.get(attempt) else { return };
         // An unsent attempt that is no longer wanted is dropped from the outbox instead.
-        if open.sent != Sent::Unsent {
+        if open.is_on_worker {
+            self.sessions.wake(&open.node);
+        } else if open.sent != Sent::Unsent {
             self.fleet.ask(&open.node, attempt, cancel, now.at);
         }
     }

@@ -47,10 +47,13 @@ impl Core {
         if self.fleet.get(node).is_some_and(|runner| runner.member.is_some()) {
             return rejected(format!("{node} is a member of the cluster"));
         }
-        if let Some(silence) = fence.silence_of_node(node, now.at).filter(|it| *it <= self.fleet.fresh) {
+        let is_worker =
+            self.attempts.on_node(node).any(|it| self.attempts.get(it).is_some_and(|it| it.is_on_worker));
+        let limit = if is_worker { self.worker_silence_max() } else { self.fleet.fresh };
+        if let Some(silence) = fence.silence_of_node(node, now.at).filter(|it| *it <= limit) {
             return rejected(format!("{node} sent a heartbeat {} ago", seconds(silence)));
         }
-        if fence.serving_for(now.at) <= self.fleet.fresh {
+        if fence.serving_for(now.at) <= limit {
             // The node that forwards the request retries it for some seconds.
             let message = format!(
                 "the leader was elected too recently to determine whether {node} is sending heartbeats"

@@ -66,8 +66,8 @@ impl Core {
                 "origin can be set only on tasks created by a schedule".to_owned(),
             );
         }
-        if let Err(message) = self.check_kind(&spec.kind) {
-            return refuse(ApiErrorKind::Invalid, message);
+        if let Err(error) = self.check_runnable(spec) {
+            return Some(Submitted::Refused(error));
         }
         let room = || self.check_room(&spec.kind, spec.payload.len() as u64);
         self.check_hook(spec)
@@ -75,6 +75,17 @@ impl Core {
             .and_then(|()| room())
             .err()
             .map(Submitted::Refused)
+    }
+
+    /// Checks whether a node or a worker could run the task. A worker task is accepted while no worker is connected.
+    ///
+    /// # Errors
+    /// See [`check_kind`](Self::check_kind) and [`check_worker_task`](Self::check_worker_task).
+    pub(super) fn check_runnable(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        if spec.rules().worker {
+            return self.check_worker_task(spec);
+        }
+        self.check_kind(&spec.kind).map_err(|message| ApiError::new(ApiErrorKind::Invalid, message))
     }
 
     /// Checks whether any node runs tasks of this kind. If that is not certain, the kind is accepted.
@@ -89,7 +100,7 @@ impl Core {
         let kinds = if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") };
         Err(format!(
             "no node runs tasks of kind {kind:?} (available kinds: {kinds}). Use an available kind, \
-             or enable this kind in a node configuration file and restart that node"
+             add --worker if a worker runs it, or enable this kind in a node configuration file and restart that node"
         ))
     }
 
@@ -302,6 +313,11 @@ impl Core {
         let task = self.task(id)?;
         let number = if number == 0 { task.attempt_count } else { number };
         let missing = |message| Err(ApiError::new(ApiErrorKind::NotFound, message));
+        if task.is_for_worker() {
+            return missing(format!(
+                "task {id} runs on a worker, which keeps its own logs; see its result with taskd task show {id}"
+            ));
+        }
         if task.attempt_count == 0 {
             return missing(format!(
                 "task {} has no attempts yet; see taskd task why {}",

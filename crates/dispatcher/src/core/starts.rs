@@ -168,7 +168,7 @@ impl Core {
     }
 
     /// Counts how long a task has waited for a slot, if this is its first attempt.
-    fn count_start(&mut self, now: Now, attempt: AttemptId) {
+    pub(super) fn count_start(&mut self, now: Now, attempt: AttemptId) {
         let Some(task) = self.db.get(attempt.task) else { return };
         // A task that has ended meanwhile no longer tells when it stopped waiting for others.
         let known = !task.state.is_final() || task.spec.rules().after.is_empty();

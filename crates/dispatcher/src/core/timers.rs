@@ -99,6 +99,7 @@ impl Core {
             self.forget_tasks(now);
         }
         self.forget_runners(now);
+        self.expire_sessions(now);
         let news = self.news_of_nodes(now);
         self.news.extend(news);
     }
@@ -118,7 +119,7 @@ impl Core {
                 let attempts = task.attempts.iter();
                 outputs.extend(attempts.map(|it| (it.node.clone(), attempt_id(task.id(), it.number))));
             }
-            self.effects.extend(task.body.map(Effect::DeleteBody));
+            self.effects.extend(task.bodies().cloned().map(Effect::DeleteBody));
         }
         if !outputs.is_empty() {
             self.effects.push(Effect::DeleteOutputs(outputs));

@@ -26,7 +26,7 @@ const AHEAD_MAX: usize = 10_000;
 /// Upper bound on the number of failed tasks that an explanation follows back to the one that failed first.
 const CAUSES_MAX: usize = 1_000;
 
-type Reason = (String, Option<String>);
+pub(super) type Reason = (String, Option<String>);
 
 impl Core {
     /// Explains why a task is in its present state. `suspended` is true if this node cannot be sure at the moment that it is the
@@ -108,7 +108,12 @@ impl Core {
         let Some((attempt, open)) = holder else {
             return ("the task is about to be assigned".to_owned(), None);
         };
-        let by = format!("task {} on node {}", attempt.task, open.node);
+        let by = format!(
+            "task {} on {} {}",
+            attempt.task,
+            if open.is_on_worker { "worker" } else { "node" },
+            open.node
+        );
         let reason = if max == 1 {
             format!("lock {key:?} is held by {by}")
         } else {
@@ -125,6 +130,9 @@ impl Core {
                 format!("the cluster was paused {}; no new tasks start", words(now, said)),
                 Some("taskd cluster resume".to_owned()),
             );
+        }
+        if need.worker.is_some() {
+            return self.why_no_worker(now, &need, task);
         }
         let present: Vec<_> = self.fleet.iter().filter(|(_, runner)| runner.member.is_some()).collect();
         if present.is_empty() {
@@ -182,20 +190,9 @@ impl Core {
             return ("the eligible nodes have no slots".to_owned(), None);
         }
         let Some(task) = task else { return ("no eligible node is accepting tasks".to_owned(), None) };
-        if let Some(reason) = self.why_quota(&need) {
+        if let Some(reason) = self.why_held(&need, task) {
             return reason;
         }
-        if let Some(limit) = self.exhausted(&task.spec.rules().limits) {
-            return self.why_limited(&limit.key, limit.max);
-        }
-        if let Some(other) = self.overlap_lock(task).and_then(|lock| self.waiting.holders(&lock.key).next()) {
-            return (
-                format!("the task's schedule forbids overlapping runs, and task {} is running", other.task),
-                Some(format!("taskd task why {}", other.task)),
-            );
-        }
-        let ahead = self.queue.ahead(self.place(task), AHEAD_MAX);
-        let many = if ahead >= AHEAD_MAX { "more than " } else { "" };
         let taking = || suiting.iter().filter(|(_, runner)| takes(runner)).map(|(_, runner)| runner.free());
         let slots = if taking().all(|free| free == 0) {
             format!("all {slots} slots on eligible nodes are busy")
@@ -213,9 +210,31 @@ impl Core {
             nodes => format!("; drained nodes (see taskd node list): {}", names(nodes.iter().copied())),
         };
         (
-            format!("{slots}; tasks ahead in the queue: {many}{ahead}{drained}"),
+            format!("{slots}; {}{drained}", self.tasks_ahead(task)),
             Some("submit the task with a higher --priority, or add nodes or slots".to_owned()),
         )
+    }
+
+    /// Explains why a queued task cannot start even with a free slot. `None` if it can.
+    pub(super) fn why_held(&self, need: &Need, task: &Task) -> Option<Reason> {
+        if let Some(reason) = self.why_quota(need) {
+            return Some(reason);
+        }
+        if let Some(limit) = self.exhausted(&task.spec.rules().limits) {
+            return Some(self.why_limited(&limit.key, limit.max));
+        }
+        let other = self.waiting.holders(&self.overlap_lock(task)?.key).next()?;
+        Some((
+            format!("the task's schedule forbids overlapping runs, and task {} is running", other.task),
+            Some(format!("taskd task why {}", other.task)),
+        ))
+    }
+
+    /// Describes the position of a task in the queue.
+    pub(super) fn tasks_ahead(&self, task: &Task) -> String {
+        let ahead = self.queue.ahead(self.place(task), AHEAD_MAX);
+        let many = if ahead >= AHEAD_MAX { "more than " } else { "" };
+        format!("tasks ahead in the queue: {many}{ahead}")
     }
 
     /// Explains that all `count` nodes that could run the task are drained, and names `node` as an example.
@@ -286,6 +305,9 @@ impl Core {
         let Some(open) = self.attempts.get(attempt) else {
             return ("the attempt has just finished".to_owned(), None);
         };
+        if open.is_on_worker {
+            return self.why_on_worker(now, task, open);
+        }
         let number = attempt.number;
         let node = &open.node;
         let cancelling = task.state == TaskState::Cancelling;
@@ -339,7 +361,7 @@ impl Core {
                 .iter()
                 .filter(|attempt| self.attempts.get(**attempt).is_some_and(|open| open.sent != Sent::Unsent))
                 .collect();
-            if !silent || sent.is_empty() {
+            if !silent || sent.is_empty() || self.attempts.are_on_worker(attempts) {
                 continue;
             }
             let runs_again = |attempt: &&&AttemptId| {

@@ -54,16 +54,17 @@ impl Driver {
         loop {
             // While the log takes nothing, repeated changes of a record stay one change.
             if self.unwritten.is_empty() && self.core.db().is_dirty() {
-                for (tasks, reply) in self.watchers.wake(self.core.db(), self.core.db().changed()) {
-                    let views = self.views(&tasks);
-                    self.reply(reply, Ok(views));
+                for (tasks, watching) in self.watchers.wake(self.core.db(), self.core.db().changed()) {
+                    self.respond_to_watcher(&tasks, watching);
                 }
                 self.decided_ms = self.core.db().wall_ms();
                 split(self.core.take_changes(), self.parts.append_bytes_max, &mut self.unwritten);
             }
             let Some(changes) = self.unwritten.front() else { break };
             // A refused append drops its changes, so it gets a copy. The records' bytes are shared.
-            match self.parts.log.append(changes.clone()) {
+            let appended = self.parts.log.append(changes.clone());
+            self.is_log_full = matches!(appended, Err(Refused::Full));
+            match appended {
                 Ok(commit) => {
                     self.unwritten.pop_front();
                     self.groups.push_back(Group {
@@ -163,6 +164,7 @@ impl Driver {
         self.unwritten.clear();
         self.watchers = Watchers::default();
         self.dismiss_followers();
+        self.dismiss_workers();
         self.break_off_bulks("the leader has failed");
     }
 }

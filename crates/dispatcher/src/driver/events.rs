@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use coord::log::BodyRef;
 use failpoints::Bug;
+use futures::{FutureExt, StreamExt, stream};
 use proto::api::{ApiError, Submission, Submitted};
 use proto::leader::NotLeading;
 use proto::status::LogLimit;
@@ -14,15 +15,17 @@ use proto::{NodeId, TaskId};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::commits::Release;
-use super::{Done, Driver};
+use super::{Done, Driver, Watching};
+use crate::bodies::{CONCURRENCY, InView, Incomplete};
 use crate::changes::{Entry, News};
 use crate::core::Core;
 use crate::effect::Now;
 use crate::event::{Event, Reply, not_leading};
 use crate::metrics::{Metrics, Refusal};
+use crate::storage::BodyFailure;
 
 /// Number of requests whose large payloads may be written at the same time.
-const BODY_BATCHES_MAX: usize = 64;
+pub(super) const BODY_BATCHES_MAX: usize = 64;
 
 pub(super) type Submissions = Vec<(Submission, Option<BodyRef>)>;
 
@@ -55,7 +58,7 @@ impl Driver {
     fn as_recorded(&self, mut view: TaskView) -> TaskView {
         let unrecorded = view.finished_ms.is_some_and(|at| at > self.committed_ms);
         if self.refusing.is_some() && unrecorded {
-            (view.state, view.finished_ms) = (TaskState::Running, None);
+            (view.state, view.finished_ms, view.result) = (TaskState::Running, None, None);
             view.note = Some(
                 "the task has finished; the result will be recorded when ZooKeeper accepts writes again"
                     .to_owned(),
@@ -91,14 +94,20 @@ impl Driver {
             {
                 refuse(&self.parts.node, event);
             }
-            Event::Heartbeat(..) | Event::Outcomes(..) if suspended => refuse(&self.parts.node, event),
+            Event::Heartbeat(..) | Event::Outcomes(..) | Event::Sync(..) if suspended => {
+                refuse(&self.parts.node, event)
+            }
             Event::Submit(tasks, room, reply) => self.submit(now, tasks, room, reply),
             Event::Compare(tasks, reply) => {
                 let results = tasks.into_iter().map(|(id, task)| self.core.db().differs(id, task)).collect();
                 self.tell(reply, Ok(results));
             }
             Event::Show(id, reply) => {
-                let view = self.core.db().find(&id).map(|task| self.as_recorded(task.view(true)));
+                let view = self.core.show(&id).map(|Incomplete { response, mut bodies }| {
+                    let response = self.as_recorded(response);
+                    bodies.retain(|(position, _)| *position == InView::Payload || response.state.is_final());
+                    Incomplete { response, bodies }
+                });
                 self.tell(reply, view);
             }
             Event::List(filter, reply) => {
@@ -202,6 +211,14 @@ impl Driver {
                 let ended = self.core.outcomes(now, report);
                 self.reply(reply, Ok(ended));
             }
+            Event::Sync(sync, reply) => self.sync(now, sync, reply),
+            Event::PayloadMissing(attempt) => {
+                self.core.fail_unsendable(now, attempt, BodyFailure::Missing.to_string());
+            }
+            Event::Wait(ids, timeout, access, reply) => self.wait(now, ids, timeout, access, reply),
+            Event::Workers(reply) => {
+                let _ = reply.send(Ok(self.core.workers(now, true)));
+            }
             Event::Stats(reply) => {
                 let _ =
                     reply.send((self.core.db().log_status(self.parts.log.status()), self.core.db().counts()));
@@ -239,32 +256,31 @@ impl Driver {
         }
         self.body_batches += 1;
         let mut tasks: Submissions = tasks.into_iter().map(|task| (task, None)).collect();
-        let mut wanted = Vec::new();
-        for (index, (task, _)) in tasks.iter_mut().enumerate() {
+        let mut writes = Vec::new();
+        for (index, (task, _)) in tasks.iter().enumerate() {
             if self.core.needs_body(task) {
-                self.bodies_named += 1;
-                let key = (u128::from(self.parts.token.epoch.0) << 64) | u128::from(self.bodies_named);
-                wanted.push((index, key, Bytes::copy_from_slice(&task.spec.payload)));
+                let (key, payload) = (self.next_body_key(), Bytes::copy_from_slice(&task.spec.payload));
+                writes.push(self.parts.log.put_body(key, payload).map(move |body| (index, body)).boxed());
             }
         }
-        let log = Arc::clone(&self.parts.log);
         self.spawn("a payload write", async move {
+            // Concurrent writes share the disk syncs of the coordination service.
+            let written: Vec<_> = stream::iter(writes).buffer_unordered(CONCURRENCY).collect().await;
             let mut result = Ok(());
-            for (index, key, data) in wanted {
-                match log.put_body(key, data).await {
-                    Ok(body) => {
-                        if let Some(task) = tasks.get_mut(index) {
-                            task.1 = Some(body);
-                        }
-                    }
-                    Err(error) => {
-                        result = Err(error);
-                        break;
-                    }
+            for (index, body) in written {
+                match (tasks.get_mut(index), body) {
+                    (Some(task), Ok(body)) => task.1 = Some(body),
+                    (_, body) => result = result.and(body.map(drop)),
                 }
             }
             Done::Bodies(tasks, room, result, reply)
         });
+    }
+
+    /// Returns a key under which nothing has been stored separately.
+    pub(super) fn next_body_key(&mut self) -> u128 {
+        self.bodies_named += 1;
+        (u128::from(self.parts.token.epoch.0) << 64) | u128::from(self.bodies_named)
     }
 
     pub(super) fn accept(
@@ -349,7 +365,7 @@ impl Driver {
         } else if self.watchers.is_full(tasks.len()) {
             Err(ApiError::new(Full, "too many clients are waiting for task updates; try again later"))
         } else {
-            return self.watchers.insert(tasks, now.at + patience, reply);
+            return self.watchers.insert(tasks, now.at + patience, Watching::Views(reply));
         };
         self.tell(reply, answer);
     }
@@ -381,9 +397,8 @@ pub(super) fn refuse(node: &NodeId, event: Event) {
     let not_leading = NotLeading { node: node.clone(), leader: None };
     match event {
         Event::Submit(_, _, reply) => drop(reply.send(Err(error))),
-        Event::Show(_, reply) | Event::Cancel(_, reply) | Event::Retry(_, reply) => {
-            drop(reply.send(Err(error)))
-        }
+        Event::Show(_, reply) => drop(reply.send(Err(error))),
+        Event::Cancel(_, reply) | Event::Retry(_, reply) => drop(reply.send(Err(error))),
         Event::Requeue { reply, .. } => drop(reply.send(Err(error))),
         Event::Compare(_, reply) => drop(reply.send(Err(error))),
         Event::List(_, reply) => drop(reply.send(Err(error))),
@@ -402,7 +417,10 @@ pub(super) fn refuse(node: &NodeId, event: Event) {
         Event::Locate(_, _, reply) => drop(reply.send(Err(error))),
         Event::Heartbeat(_, reply) => drop(reply.send(Err(not_leading))),
         Event::Outcomes(_, reply) => drop(reply.send(Err(not_leading))),
-        Event::VipMoved(..) => {}
+        Event::Sync(_, reply) => drop(reply.send(Err(error))),
+        Event::Wait(.., reply) => drop(reply.send(Err(error))),
+        Event::Workers(reply) => drop(reply.send(Err(error))),
+        Event::VipMoved(..) | Event::PayloadMissing(_) => {}
         Event::Stats(reply) => drop(reply),
         Event::Capacities(reply) => drop(reply),
         Event::Fences(reply) => drop(reply),

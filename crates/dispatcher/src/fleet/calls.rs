@@ -110,7 +110,7 @@ impl Fleet {
             if runner.ask.is_empty() && !runner.inventory_due && !quarantined {
                 continue;
             }
-            let spare = || self.list.values().any(|other| other.ready(now, self.fresh));
+            let spare = || self.iter().any(|(_, other)| other.ready(now, self.fresh));
             let probe = runner.quarantine.is_probe_due(now, spare);
             let backs_off = quarantined && !probe && runner.ask.is_empty();
             if runner.asking || runner.address.is_empty() || now < runner.ask_at || backs_off {

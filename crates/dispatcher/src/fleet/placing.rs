@@ -71,7 +71,12 @@ impl Fleet {
     /// Returns the required label that the fewest nodes have, together with these nodes. This keeps the search for a node short.
     pub(super) fn rarest<'n>(&self, need: &'n Need) -> (&'n Label, Option<&BTreeSet<NodeId>>) {
         let carried = |label| (label, self.carriers.get(label));
-        let rarest = need.labels.iter().map(carried).min_by_key(|(_, nodes)| nodes.map_or(0, BTreeSet::len));
+        let rarest = need
+            .worker
+            .iter()
+            .chain(&need.labels)
+            .map(carried)
+            .min_by_key(|(_, nodes)| nodes.map_or(0, BTreeSet::len));
         rarest.unwrap_or_else(|| carried(&ANY))
     }
 

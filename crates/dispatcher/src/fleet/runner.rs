@@ -10,11 +10,14 @@ use proto::{AttemptId, Grant, Incarnation};
 
 use super::quarantine::Quarantine;
 use super::revocation::Revocation;
+use super::workers::Seat;
 use crate::queue::{Label, Need};
 
 /// A node's runner, which is the part of its daemon that runs tasks, as the leader knows it.
 #[derive(Debug)]
 pub(crate) struct Runner {
+    /// The availability of a worker; `None` for a node.
+    pub(super) seat: Option<Seat>,
     /// Address under which the runner can be called, according to its last heartbeat.
     pub(crate) address: String,
     /// Incarnation of the node that is a member of the cluster according to ZooKeeper. An incarnation is one run of the node's
@@ -70,6 +73,7 @@ pub(crate) struct Runner {
 impl Runner {
     pub(super) fn new() -> Self {
         Self {
+            seat: None,
             address: String::new(),
             member: None,
             incarnation: None,
@@ -99,7 +103,8 @@ impl Runner {
 
     /// Returns true if the runner could run a task with these requirements, provided that enough of its slots were free.
     pub(crate) fn suits(&self, need: &Need) -> bool {
-        self.capacity.kinds.contains(&need.kind)
+        self.seat.is_some() == need.worker.is_some()
+            && self.capacity.kinds.contains(&need.kind)
             && need.labels.iter().all(|(key, value)| self.capacity.labels.get(key) == Some(value))
             && need.terms.iter().all(|term| term.is_met_by(&self.capacity.labels))
             && need.slots <= self.capacity.slots.max(1)
@@ -125,6 +130,9 @@ impl Runner {
     /// Returns true if attempts may be sent to the runner: it is a member of the cluster, has been in contact recently and is not
     /// being stopped, drained or quarantined.
     pub(crate) fn ready(&self, now: Instant, fresh: Duration) -> bool {
+        if let Some(seat) = self.seat {
+            return seat != Seat::Absent && !self.drained;
+        }
         !self.capacity.draining
             && !self.drained
             && !self.quarantine.is_active()

@@ -11,6 +11,11 @@ pub(crate) type Label = (String, String);
 /// Label that every node is treated as having. Tasks that require no label are filed under it.
 pub(crate) static ANY: Label = (String::new(), String::new());
 
+/// Returns the label that a worker is treated as having for each of its kinds. No real label has a control character.
+pub(crate) fn worker_label(kind: &str) -> Label {
+    ("\u{1}worker".to_owned(), kind.to_owned())
+}
+
 /// What a task requires of its node. Tasks with equal requirements wait in the queue as one class.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Need {
@@ -25,6 +30,8 @@ pub(crate) struct Need {
     pub(crate) user: Option<String>,
     /// Abilities that the node must have, for example to limit the memory of a command.
     pub(crate) abilities: Vec<String>,
+    /// The [`worker_label`] of the kind, if the task runs on a worker instead of a node.
+    pub(crate) worker: Option<Label>,
 }
 
 impl Need {
@@ -45,7 +52,8 @@ impl Need {
         let slots = placing.map_or(1, |placing| placing.slots);
         let user = placing.and_then(|placing| placing.user.clone());
         let abilities = placing.map_or_else(Vec::new, |placing| placing.abilities.clone());
-        Self { kind: spec.kind.clone(), labels, terms, slots, user, abilities }
+        let worker = spec.rules().worker.then(|| worker_label(&spec.kind));
+        Self { kind: spec.kind.clone(), labels, terms, slots, user, abilities, worker }
     }
 }
 

@@ -72,6 +72,7 @@ fn need(kind: &str) -> Need {
         slots: 1,
         user: None,
         abilities: Vec::new(),
+        worker: None,
     }
 }
 

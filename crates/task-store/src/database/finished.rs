@@ -4,7 +4,8 @@
 //!
 //! - *Runs*: the newest runs of each existing schedule.
 //! - *Failures*.
-//! - *Others*, to which the general limits apply.
+//! - *Others*, to which the general limits apply. Worker tasks are exempt from the limit of count, because their results would
+//!   otherwise last only seconds on a busy cluster.
 //!
 //! A run that is no longer among the newest joins the failures or the others. A failure beyond the failures' limits joins the
 //! others. So no task is forgotten earlier than it would be without the first two groups. Nothing of this is written down: a
@@ -31,6 +32,9 @@ const OUTLIVING_SHARE: u64 = 2;
 /// is reached.
 const ATTACHED_SHARE: u64 = 4;
 
+/// Divisor for the bytes of finished tasks; 2 means that worker tasks yield to other tasks while they occupy more than one half.
+const RESULTS_SHARE: u64 = 2;
+
 /// Time at which a task finished, in milliseconds since 1970, and the task. Finished tasks are sorted by this.
 pub(super) type End = (u64, TaskId);
 
@@ -48,6 +52,7 @@ struct Entry {
     bytes: u64,
     /// Position of the task in the order of submission.
     order: u64,
+    is_for_worker: bool,
     group: Group,
 }
 
@@ -70,7 +75,11 @@ pub(super) struct Finished {
     /// Schedules of which more runs may be kept than the limit allows.
     unsettled: BTreeSet<ScheduleName>,
     failures: BTreeSet<End>,
+    /// The others, except for worker tasks.
     others: BTreeSet<End>,
+    /// The worker tasks among the others, and their bytes.
+    results: BTreeSet<End>,
+    result_bytes: u64,
     /// Tasks that clients hold, by the time at which the hold ends.
     awaited: BTreeSet<(u64, End)>,
     /// Tasks that are retained with another task: in the order of submission, by that other task, and their bytes.
@@ -103,6 +112,10 @@ impl Finished {
         self.runs_of.get(schedule).into_iter().flatten().map(|(_, id)| *id)
     }
 
+    pub(super) fn oldest_result(&self) -> Option<End> {
+        self.results.first().copied()
+    }
+
     /// Adds the task to the index if it is finished.
     pub(super) fn insert(&mut self, task: &Task) {
         let Some(at) = task.finished_ms else { return };
@@ -112,7 +125,10 @@ impl Finished {
             None if failed => Group::Failure,
             None => Group::Other,
         };
-        self.put((at, task.id), Entry { bytes: 0, order: task.order, group });
+        self.put(
+            (at, task.id),
+            Entry { bytes: 0, order: task.order, is_for_worker: task.is_for_worker(), group },
+        );
     }
 
     pub(super) fn remove(&mut self, end: End) {
@@ -128,6 +144,7 @@ impl Finished {
         let share = match entry.group {
             Group::Run { .. } | Group::Failure => &mut self.outliving_bytes,
             Group::Held(Hold::With(_)) => &mut self.attached_bytes,
+            Group::Other if entry.is_for_worker => &mut self.result_bytes,
             Group::Other | Group::Held(Hold::Until(_) | Hold::Pending(_)) => return,
         };
         *share = share.saturating_sub(before) + bytes;
@@ -235,9 +252,17 @@ impl Finished {
         after: Option<End>,
     ) -> Option<End> {
         use std::ops::Bound::{Excluded, Unbounded};
-        let oldest = *self.others.range((after.map_or(Unbounded, Excluded), Unbounded)).next()?;
-        let exceeds = self.others.len() > retention.count || oldest.0 < before_ms;
-        (self.bytes > retention.bytes || exceeds && !fresh.contains(&oldest.0)).then_some(oldest)
+        let is_full = self.bytes > retention.bytes;
+        let oldest = |tasks: &BTreeSet<End>, count_max: usize| {
+            let oldest = *tasks.range((after.map_or(Unbounded, Excluded), Unbounded)).next()?;
+            let exceeds = tasks.len() > count_max || oldest.0 < before_ms;
+            (is_full || exceeds && !fresh.contains(&oldest.0)).then_some(oldest)
+        };
+        let (other, result) = (oldest(&self.others, retention.count), oldest(&self.results, usize::MAX));
+        if is_full && self.result_bytes > retention.bytes / RESULTS_SHARE {
+            return result.or(other);
+        }
+        other.into_iter().chain(result).min()
     }
 
     /// Returns a task whose hold has to yield, because the limit of bytes is exceeded. `last_resort` tells that no task without a
@@ -279,6 +304,10 @@ impl Finished {
                 self.outliving_bytes += entry.bytes;
                 self.failures.insert(end);
             }
+            Group::Other if entry.is_for_worker => {
+                self.result_bytes += entry.bytes;
+                self.results.insert(end);
+            }
             Group::Other => _ = self.others.insert(end),
             Group::Held(Hold::Until(until_ms)) => _ = self.awaited.insert((*until_ms, end)),
             Group::Held(Hold::With(owner)) => {
@@ -308,6 +337,10 @@ impl Finished {
             Group::Failure => {
                 self.outliving_bytes = self.outliving_bytes.saturating_sub(entry.bytes);
                 self.failures.remove(&end);
+            }
+            Group::Other if entry.is_for_worker => {
+                self.result_bytes = self.result_bytes.saturating_sub(entry.bytes);
+                self.results.remove(&end);
             }
             Group::Other => _ = self.others.remove(&end),
             Group::Held(Hold::Until(until_ms)) => _ = self.awaited.remove(&(*until_ms, end)),

@@ -7,6 +7,7 @@
 //! | one that a client waits for, or whose output it reads | until the client has been silent for [`WAITER`] or [`READER`] |
 //! | one that an earlier leader accepted | for [`WAITER`] after the leader change, because holds of clients are not in the log |
 //! | one that was cancelled because of a prerequisite | as long as any of its prerequisites |
+//! | a dependency of a worker task | until that task has finished |
 //! | a hook | as long as the failure that it follows |
 //! | a failure | until its hook has finished |
 //!
@@ -112,8 +113,12 @@ impl Database {
     }
 
     /// Returns the hold that follows from the tasks that have to be purged before this one: the prerequisites of a cancelled
-    /// dependent, or the failure that a hook follows. These owners are older, so the relation has no cycle.
+    /// dependent, or the failure that a hook follows. These owners are older, so the relation has no cycle. An unfinished task that
+    /// needs this one's result takes precedence.
     fn hold_by_owner(&self, id: TaskId) -> Option<Hold> {
+        if let Some(consumer) = self.worker_tasks.consumer(id) {
+            return Some(Hold::Pending(consumer));
+        }
         let task = self.get(id)?;
         let older = |id: TaskId| self.get(id).filter(|other| other.order < task.order);
         let after = task.was_cancelled_by_dependency().then(|| &task.spec.rules().after);

@@ -193,7 +193,7 @@ impl Database {
     pub(super) fn weigh(&mut self, id: TaskId, bytes: u64) {
         let Some(task) = self.tasks.get(id.as_u128()) else { return };
         let Some(at) = task.finished_ms else { return };
-        let bytes = bytes + task.body.as_ref().map_or(0, BodyRef::bytes);
+        let bytes = bytes + task.bodies().map(BodyRef::bytes).sum::<u64>();
         self.finished.weigh((at, id), bytes);
     }
 }

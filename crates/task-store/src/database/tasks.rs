@@ -6,7 +6,7 @@ use proto::{AttemptId, TaskId};
 
 use super::{Database, Used, retention};
 use crate::moved::Moved;
-use crate::record::{self, Task};
+use crate::record::{self, Returned, Task};
 
 impl Database {
     /// Adds a new task behind all others in the order of submission.
@@ -22,7 +22,9 @@ impl Database {
         self.dirty.insert(task.id);
         self.tally.count_accepted(&task);
         self.moved.push((self.wall_ms(), Moved::of(&task, None)));
+        let id = task.id;
         self.index(Box::new(task));
+        self.retain_inputs(id);
     }
 
     /// Updates `newest_ms` and `disorder_ms` with the submission time of another task.
@@ -50,6 +52,7 @@ impl Database {
             self.purged.protect(&task);
         }
         self.usage.reweigh(&task, Used::default());
+        self.worker_tasks.moved(&task, None, Some(task.state));
         self.tasks.insert(task.id.as_u128(), task);
     }
 
@@ -75,6 +78,7 @@ impl Database {
             self.moved.push((task.finished_ms.unwrap_or(wall_ms), Moved::of(task, Some(state))));
             task.step(state, finished, wall_ms);
             self.unfinished_runs.update(task);
+            self.worker_tasks.moved(task, Some(state), Some(task.state));
             if task.state == TaskState::Succeeded {
                 self.purged.release(task);
             }
@@ -99,6 +103,9 @@ impl Database {
             self.finished.resolve(id);
         }
         self.dirty.insert(id);
+        if state.is_final() && !task.state.is_final() {
+            self.retain_inputs(id);
+        }
         Some(result)
     }
 
@@ -123,6 +130,13 @@ impl Database {
     pub fn note_start(&mut self, attempt: AttemptId, started_ms: Option<u64>) {
         if let (Some(task), Some(ms)) = (self.tasks.get_mut(attempt.task.as_u128()), started_ms) {
             task.note_start(attempt.number, ms);
+        }
+    }
+
+    /// Stores the result or the error that a worker has returned. It is committed with the end of the attempt.
+    pub fn note_returned(&mut self, id: TaskId, returned: Option<Returned>) {
+        if let Some(task) = self.tasks.get_mut(id.as_u128()) {
+            task.returned = returned.map(Box::new);
         }
     }
 

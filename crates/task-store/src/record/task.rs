@@ -7,7 +7,7 @@ use proto::progress::{self, Checkpoint};
 use proto::task::{Attempt, AttemptEnd, Dependency, TaskSpec, TaskState, TaskView};
 use serde::{Deserialize, Serialize};
 
-use super::compact;
+use super::{Returned, compact};
 
 /// Number of attempts that a task's record keeps, so that it fits into a segment of the log.
 pub(super) const ATTEMPTS_KEPT: usize = 8;
@@ -68,6 +68,9 @@ pub struct Task {
     /// Last state that an attempt has saved, from which the next attempt can continue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<Box<Checkpoint>>,
+    /// The result or the latest error that a worker has returned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub returned: Option<Box<Returned>>,
     /// Description of processes of the attempt that its node has no permission to end. None if there are no such processes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left: Option<Box<str>>,
@@ -107,6 +110,7 @@ impl Task {
             waits_for: Vec::new(),
             note: None,
             checkpoint: None,
+            returned: None,
             left: None,
             hook_due: false,
             progress: None,
@@ -135,9 +139,11 @@ impl Task {
         self.hook_due
     }
 
-    /// Removes the reference to a separately stored payload, and returns it so that the caller can delete the payload.
+    /// Removes the reference to a separately stored payload, and returns it so that the caller can delete the payload. A worker
+    /// task retains its payload, because clients read the arguments back with the result.
     pub fn take_body(&mut self) -> Option<BodyRef> {
-        let body = self.body.take()?;
+        let is_retained = self.is_for_worker();
+        let body = self.body.take_if(|_| !is_retained)?;
         self.deleted_body_crc = self.spec.idempotency_key.is_some().then(|| body.crc());
         Some(body)
     }
@@ -187,7 +193,8 @@ impl Task {
         }
     }
 
-    /// Returns the task as users see it. `payload` tells whether to include the payload, the history and the checkpoint.
+    /// Returns the task as users see it. `payload` tells whether to include the payload, the history, the checkpoint and the
+    /// result.
     pub fn view(&self, payload: bool) -> TaskView {
         let spec = if payload || self.spec.payload.is_empty() {
             self.spec.clone()
@@ -204,6 +211,11 @@ impl Task {
                 ..self.spec
             }
         };
+        let (result, error) = match self.returned.as_deref().filter(|_| payload) {
+            Some(Returned::Result(text)) => (Some(text.to_string()), None),
+            Some(Returned::Error(error)) => (None, Some(Box::new(error.clone()))),
+            _ => (None, None),
+        };
         TaskView {
             id: self.id,
             revision: self.revision,
@@ -217,8 +229,8 @@ impl Task {
             waits_for: self.waits_for.clone(),
             note: self.note.as_deref().map(str::to_owned),
             steps: self.history.as_deref().filter(|_| payload).cloned().unwrap_or_default(),
-            result: None,
-            error: None,
+            result,
+            error,
             progress: self.progress.as_deref().cloned(),
             checkpoint: self.checkpoint.as_deref().filter(|_| payload).cloned(),
         }

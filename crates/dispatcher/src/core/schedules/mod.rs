@@ -146,7 +146,7 @@ impl Core {
 
     /// Checks the task of a schedule: whether this cluster can run it, and whether the schedule's record can hold it.
     pub(super) fn check_schedule_task(&self, spec: &ScheduleSpec) -> Result<(), ApiError> {
-        self.check_kind(&spec.task.kind).map_err(invalid)?;
+        self.check_runnable(&spec.task)?;
         self.check_hook(&spec.task)?;
         self.check_abilities(&spec.task)?;
         if spec.task.origin.is_some() {

@@ -1,0 +1,131 @@
+//! Responses that need separately stored payloads or results. The caller reads these, so that the owner loop never waits for them.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use bytes::Bytes;
+use coord::log::BodyRef;
+use futures::{StreamExt, stream};
+use proto::AttemptId;
+use proto::api::{ApiError, ApiErrorKind};
+use proto::task::TaskView;
+use proto::worker::{SyncResponse, TaskResult, Unavailable, WaitResponse};
+use tokio::time::{Instant, timeout_at};
+
+use crate::storage::{BodyFailure, Log};
+
+/// Number of bodies that one request reads or writes concurrently.
+pub(crate) const CONCURRENCY: usize = 16;
+
+/// Time limit for reading the bodies of one response. It is short because the response may renew a lease.
+const READ_WITHIN: Duration = Duration::from_secs(3);
+
+/// A response, and the bodies that belong at the positions `P` in it.
+#[derive(Debug, Default)]
+pub(crate) struct Incomplete<T, P> {
+    pub(crate) response: T,
+    pub(crate) bodies: Vec<(P, BodyRef)>,
+}
+
+/// A position in a [`SyncResponse`]: the index of a start, and the index of an input or `None` for the payload.
+pub(crate) type InStart = (usize, Option<usize>);
+
+/// A position in a [`TaskView`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum InView {
+    Payload,
+    Result,
+}
+
+impl Incomplete<SyncResponse, InStart> {
+    /// Completes the response. Starts whose bodies cannot be read now are omitted; the next response repeats them. Also returns
+    /// the attempts whose payloads are permanently missing.
+    pub(crate) async fn read(self, log: &Weak<dyn Log>) -> (SyncResponse, Vec<AttemptId>) {
+        let (mut response, mut omitted, mut missing) = (self.response, Vec::new(), Vec::new());
+        for ((start, input), read) in read(log, self.bodies).await {
+            let Some(start) = response.starts.get_mut(start) else { continue };
+            match (input.and_then(|input| start.inputs.get_mut(input)), read) {
+                (Some(input), read) => omitted.extend(fill(input, read).err().map(|_| start.attempt)),
+                (None, Ok(payload)) => start.payload = text(&payload),
+                (None, Err(failure)) => {
+                    omitted.push(start.attempt);
+                    missing.extend((failure == BodyFailure::Missing).then_some(start.attempt));
+                }
+            }
+        }
+        response.starts.retain(|start| !omitted.contains(&start.attempt));
+        (response, missing)
+    }
+}
+
+impl Incomplete<WaitResponse, usize> {
+    /// Completes the response.
+    ///
+    /// # Errors
+    /// A result cannot be read now.
+    pub(crate) async fn read(self, log: &Weak<dyn Log>) -> Result<WaitResponse, ApiError> {
+        let mut response = self.response;
+        for (index, read) in read(log, self.bodies).await {
+            let Some(task) = response.tasks.get_mut(index) else { continue };
+            fill(task, read).map_err(|failure| {
+                let message = format!("cannot read the result of task {}: {failure}; try again", task.id);
+                ApiError::new(ApiErrorKind::NoLeader, message)
+            })?;
+        }
+        Ok(response)
+    }
+}
+
+impl Incomplete<TaskView, InView> {
+    /// Completes the view.
+    ///
+    /// # Errors
+    /// The payload or the result cannot be read now.
+    pub(crate) async fn read(self, log: &Weak<dyn Log>) -> Result<TaskView, ApiError> {
+        let mut view = self.response;
+        for (position, read) in read(log, self.bodies).await {
+            match (position, read) {
+                (InView::Payload, Ok(payload)) => view.spec.payload = payload.to_vec(),
+                (InView::Result, Ok(result)) => view.result = Some(text(&result)),
+                (_, Err(BodyFailure::Missing)) => {}
+                (_, Err(failure)) => {
+                    let message = format!("cannot read the data of task {}: {failure}; try again", view.id);
+                    return Err(ApiError::new(ApiErrorKind::NoLeader, message));
+                }
+            }
+        }
+        Ok(view)
+    }
+}
+
+fn fill(task: &mut TaskResult, read: Result<Bytes, BodyFailure>) -> Result<(), BodyFailure> {
+    match read {
+        Ok(result) => task.result = Some(text(&result)),
+        Err(BodyFailure::Missing) => task.unavailable = Some(Unavailable::Expired),
+        Err(failure) => return Err(failure),
+    }
+    Ok(())
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+async fn read<P>(log: &Weak<dyn Log>, bodies: Vec<(P, BodyRef)>) -> Vec<(P, Result<Bytes, BodyFailure>)> {
+    if bodies.is_empty() {
+        return Vec::new();
+    }
+    let deadline = Instant::now() + READ_WITHIN;
+    let broken = |why: &str| Err(BodyFailure::Broken(why.to_owned()));
+    let (positions, bodies): (Vec<_>, Vec<_>) = bodies.into_iter().unzip();
+    let reads: Vec<_> = bodies.into_iter().map(|body| log.upgrade().map(|log| log.get_body(body))).collect();
+    let reads: Vec<_> = reads
+        .into_iter()
+        .map(|read| async move {
+            let Some(read) = read else { return broken("the task log has stopped") };
+            timeout_at(deadline, read).await.unwrap_or_else(|_| broken("the read timed out"))
+        })
+        .collect();
+    let results: Vec<_> = stream::iter(reads).buffered(CONCURRENCY).collect().await;
+    positions.into_iter().zip(results).collect()
+}

@@ -1,0 +1,175 @@
+//! The ends of attempts that workers report, and the storage of their results and errors.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use coord::log::BodyRef;
+use proto::AttemptId;
+use proto::progress::Checkpoint;
+use proto::task::{AttemptEnd, Rules, TaskState};
+use proto::worker::{RESULT_BYTES_MAX, TaskError, WorkerEnd, WorkerOutcome};
+use task_store::{Returned, Task};
+
+use super::LogState;
+use crate::attempt::{Budget, Sent};
+use crate::core::Core;
+use crate::effect::Now;
+use crate::sessions::WorkerId;
+
+/// Size of a result that the admission of its task has already accounted for, in bytes.
+const RESERVED_BYTES: usize = 512;
+
+/// Time for which a result waits for room in the log. The task then succeeds without it: the log may be full of tasks that need
+/// this slot, or of results that are retained for tasks that depend on this one.
+const DEFERRAL_MAX: Duration = Duration::from_secs(30);
+
+impl Core {
+    /// Returns true if the end has a result that must be stored separately before [`begin_sync`](Self::begin_sync).
+    pub(crate) fn needs_result_body(&self, id: &WorkerId, end: &WorkerEnd) -> bool {
+        let bytes = end.result.as_ref().map_or(0, String::len);
+        (self.settings.payload_inline_max + 1..=RESULT_BYTES_MAX).contains(&bytes)
+            && end.outcome == WorkerOutcome::Succeeded
+            && self.task_of_end(id, end).is_some_and(|task| !has_succeeded(task))
+    }
+
+    /// Returns the task of an end, unless the end is irrelevant: repeated, or not from the session that was given the attempt.
+    fn task_of_end(&self, id: &WorkerId, end: &WorkerEnd) -> Option<&Task> {
+        let task = self.db.get(end.attempt.task)?;
+        let attempt = task.attempt(end.attempt.number)?;
+        let counts = match &attempt.end {
+            None => self.attempts.get(end.attempt).is_some_and(|open| open.sent != Sent::Unsent),
+            // The success of an attempt that was given up is still recorded.
+            Some(AttemptEnd::Lost { .. }) => {
+                end.outcome == WorkerOutcome::Succeeded
+                    && !task.never_started(attempt.number)
+                    && end.result.as_ref().is_none_or(|result| result.len() <= RESULT_BYTES_MAX)
+            }
+            Some(_) => false,
+        };
+        (counts && attempt.node == id.name && attempt.incarnation == id.incarnation).then_some(task)
+    }
+
+    /// Handles the end of an attempt. Returns false if its result has to wait for room in the log.
+    pub(super) fn worker_end(
+        &mut self,
+        now: Now,
+        id: &WorkerId,
+        mut end: WorkerEnd,
+        bodies: &mut BTreeMap<AttemptId, BodyRef>,
+        log: LogState,
+    ) -> bool {
+        let Some(task) = self.task_of_end(id, &end) else { return true };
+        let (attempt, is_decided) = (end.attempt, has_succeeded(task));
+        let progress_timeout_ms = task.spec.rules().progress_timeout_ms.unwrap_or(0);
+        fail_if_too_large(&mut end);
+        let returned = match end.outcome {
+            // The first success wins.
+            _ if is_decided => None,
+            WorkerOutcome::Succeeded => match end.result.take() {
+                Some(text) => match self.admit_result(now, id, attempt, text, bodies, log) {
+                    Some(result) => Some(Some(result)),
+                    None => return false,
+                },
+                None => Some(None),
+            },
+            WorkerOutcome::Failed | WorkerOutcome::TimedOut | WorkerOutcome::NoProgress => {
+                Some(end.error.clone().map(Returned::error))
+            }
+            _ => None,
+        };
+        if let Some(returned) = returned {
+            self.db.note_returned(attempt.task, returned);
+        }
+        if end.outcome == WorkerOutcome::Succeeded && !is_decided {
+            // A dependent that is assigned in the same turn must not survive a crash that this result does not survive.
+            self.db.write_first(attempt.task);
+        }
+        if let Some(worker) = self.sessions.get_mut(&id.name) {
+            worker.deferred.remove(&attempt);
+        }
+        let checkpoint = end.checkpoint.take().and_then(|text| Checkpoint::new(text).ok());
+        self.close_checkpoint(attempt, checkpoint);
+        self.db.note_start(attempt, end.started_ms);
+        self.attempts.set_retry_after(attempt, end.retry_after_ms.map(|ms| ms.min(Rules::DELAY_MS_MAX)));
+        let lost = |reason: &str| AttemptEnd::Lost { reason: format!("worker {}: {reason}", id.name) };
+        let message = || end.error.as_ref().map_or_else(|| "no reason was reported".to_owned(), summary);
+        let (outcome, budget) = match end.outcome {
+            WorkerOutcome::Succeeded => (AttemptEnd::Exited { code: 0 }, Budget::Counts),
+            WorkerOutcome::Failed if end.permanent => {
+                (AttemptEnd::Refused { message: message() }, Budget::Counts)
+            }
+            WorkerOutcome::Failed => (AttemptEnd::Failed { message: message() }, Budget::Counts),
+            WorkerOutcome::TimedOut => (AttemptEnd::TimedOut, Budget::Counts),
+            WorkerOutcome::NoProgress => {
+                (AttemptEnd::NoProgress { after_ms: progress_timeout_ms }, Budget::Counts)
+            }
+            WorkerOutcome::Cancelled => (AttemptEnd::Cancelled, Budget::Counts),
+            WorkerOutcome::Lost => (lost(&message()), Budget::Counts),
+            WorkerOutcome::Released => (lost("the attempt was interrupted and released"), Budget::Moved),
+            WorkerOutcome::Declined => {
+                self.never_started(now, attempt, "the worker declined the attempt");
+                return true;
+            }
+        };
+        self.settle(now, attempt, outcome, budget);
+        true
+    }
+
+    /// Returns the form in which a result is stored. `None` if it has to wait.
+    fn admit_result(
+        &mut self,
+        now: Now,
+        id: &WorkerId,
+        attempt: AttemptId,
+        text: String,
+        bodies: &mut BTreeMap<AttemptId, BodyRef>,
+        log: LogState,
+    ) -> Option<Returned> {
+        if let Some(body) = bodies.remove(&attempt) {
+            return Some(Returned::Body(body));
+        }
+        // Retention bounds all results except those that dependents need.
+        let has_room =
+            log == LogState::Writable || text.len() <= RESERVED_BYTES || !self.db.is_input(attempt.task);
+        if has_room && text.len() <= self.settings.payload_inline_max {
+            return Some(Returned::Result(text.into()));
+        }
+        let since = *self.sessions.get_mut(&id.name)?.deferred.entry(attempt).or_insert(now.at);
+        (now.at.since(since) >= DEFERRAL_MAX).then(|| {
+            tracing::warn!(target: "dispatcher::workers", %attempt, "result discarded: the task log has no room; raise tasks.log_bytes_budget");
+            Returned::Discarded
+        })
+    }
+
+    /// Permanently fails an attempt that cannot be sent to its worker.
+    pub(crate) fn fail_unsendable(&mut self, now: Now, attempt: AttemptId, message: String) {
+        if self.attempts.get(attempt).is_some_and(|open| open.sent != Sent::Accepted) {
+            self.settle(now, attempt, AttemptEnd::Refused { message }, Budget::Counts);
+        }
+    }
+}
+
+fn has_succeeded(task: &Task) -> bool {
+    task.state == TaskState::Succeeded
+        || task.attempts.iter().any(|attempt| attempt.end.as_ref().is_some_and(AttemptEnd::is_success))
+}
+
+/// Turns a success whose result exceeds the limit into a permanent failure.
+fn fail_if_too_large(end: &mut WorkerEnd) {
+    let bytes = end.result.as_ref().map_or(0, String::len);
+    if end.outcome == WorkerOutcome::Succeeded && bytes > RESULT_BYTES_MAX {
+        let mut error = TaskError::default();
+        error.message = format!(
+            "the result is too large ({bytes} bytes, maximum {RESULT_BYTES_MAX}): put the data on shared \
+             storage and return its location"
+        );
+        (end.outcome, end.permanent, end.error) = (WorkerOutcome::Failed, true, Some(error));
+    }
+}
+
+fn summary(error: &TaskError) -> String {
+    let parts = [&error.type_name, &error.message].map(|part| part.lines().next().unwrap_or_default());
+    let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+    // The text reaches terminals and logs.
+    text::excerpt(&parts.join(": "), 512).replace(char::is_control, " ")
+}

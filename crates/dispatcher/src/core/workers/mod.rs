@@ -1,0 +1,254 @@
+//! External workers. A worker is never called: it sends a request, and the response carries its assignments.
+//!
+//! ```text
+//!  request ─▶ begin_sync ─▶ dispatch ─▶ finish_sync ─▶ commit ─▶ response
+//!             lease, ends,   assigns     starts, cancellations,
+//!             reports        attempts    acknowledgments
+//! ```
+//!
+//! Attempts, locks, quotas and the fence are those of nodes, with the session in place of a node's incarnation. ADR 22 has the
+//! rationale.
+//!
+//! **Invariant:** a worker is assigned attempts only while one of its requests is open.
+//!
+//! **Invariant:** the absence of an attempt from a request proves nothing unless the worker is leaving, because the request may
+//! be an old one that was delayed.
+
+mod ends;
+mod responses;
+mod results;
+mod views;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use coord::log::BodyRef;
+use proto::api::{ApiError, ApiErrorKind};
+use proto::progress::{AttemptReport, Checkpoint, Progress};
+use proto::runner::Capacity;
+use proto::task::TaskSpec;
+use proto::worker::{SYNC_WAIT_MS_MAX, SyncRequest, WorkerReport};
+use proto::{AttemptId, NodeId, level};
+
+use super::Core;
+use crate::attempt::Sent;
+use crate::effect::{Effect, Now};
+use crate::fleet::Seat;
+use crate::sessions::{OpenSync, SESSIONS_MAX, WorkerId};
+
+/// Divisor of the lease for the longest wait, so that a worker can retry several times before its lease expires.
+const WAITS_PER_LEASE: u32 = 4;
+
+/// A worker's request that has passed validation.
+#[derive(Debug)]
+pub(crate) struct WorkerSync {
+    pub(crate) id: WorkerId,
+    pub(crate) principal: Option<Box<str>>,
+    pub(crate) request: SyncRequest,
+    /// The large results that have been stored separately.
+    pub(crate) bodies: BTreeMap<AttemptId, BodyRef>,
+}
+
+/// What the log can take at the moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LogState {
+    Writable,
+    /// The log is over its budget, so results that retention could not purge have to wait.
+    OverBudget,
+    /// Nothing commits. Leases are renewed, and everything else waits.
+    Stalled,
+}
+
+impl Core {
+    /// Checks a task that is marked for workers.
+    ///
+    /// # Errors
+    /// The cluster's level is too low, or a worker cannot run such a task.
+    pub(super) fn check_worker_task(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        self.require(level::THIRD, level::WORKERS_ARE)?;
+        let invalid = |message: String| ApiError::new(ApiErrorKind::Invalid, message);
+        proto::operate::check_kind(&spec.kind).map_err(invalid)?;
+        if spec.kind == task_spec::EXEC {
+            return Err(invalid("workers do not run commands: specify a kind, or omit worker".to_owned()));
+        }
+        match str::from_utf8(&spec.payload) {
+            Ok(_) => Ok(()),
+            Err(error) => Err(invalid(format!("the payload of a worker task must be UTF-8: {error}"))),
+        }
+    }
+
+    /// Handles a worker's request, and leaves it open. The caller responds once [`due_syncs`](Self::due_syncs) returns the worker.
+    ///
+    /// # Errors
+    /// The request is superseded, the cluster's level is too low, or there are too many sessions.
+    pub(crate) fn begin_sync(
+        &mut self,
+        now: Now,
+        mut sync: WorkerSync,
+        log: LogState,
+    ) -> Result<(), ApiError> {
+        let begun = self.admit(now, &sync).map(|()| self.open_sync(now, &mut sync, log));
+        self.effects.extend(sync.bodies.into_values().map(Effect::DeleteBody));
+        begun
+    }
+
+    fn admit(&mut self, now: Now, sync: &WorkerSync) -> Result<(), ApiError> {
+        let WorkerSync { id, principal, request, .. } = sync;
+        let taken = || {
+            let message = format!("the worker name {} is in use; start a new session", id.name);
+            Err(ApiError::new(ApiErrorKind::Invalid, message))
+        };
+        match self.sessions.get(&id.name) {
+            Some(worker) if worker.incarnation != id.incarnation => taken(),
+            Some(worker) if worker.seq >= request.seq => Err(superseded()),
+            Some(_) => Ok(()),
+            None => {
+                self.require(level::THIRD, level::WORKERS_ARE)?;
+                if self.sessions.len() >= SESSIONS_MAX {
+                    let message = format!("too many worker sessions (limit {SESSIONS_MAX}); try again later");
+                    return Err(ApiError::new(ApiErrorKind::Full, message));
+                }
+                let used = self.attempts.slots_on(&id.name, id.incarnation);
+                if !self.fleet.add_worker(&id.name, id.incarnation, used) {
+                    return taken();
+                }
+                tracing::debug!(target: "dispatcher::workers", worker = %id.name, "worker connected");
+                self.sessions.insert(id, principal.clone(), now.at);
+                Ok(())
+            }
+        }
+    }
+
+    fn open_sync(&mut self, now: Now, sync: &mut WorkerSync, log: LogState) {
+        let SyncRequest { seq, kinds, labels, slots, holding, reports, ends, wait_ms, leaving, .. } =
+            std::mem::take(&mut sync.request);
+        let id = &sync.id;
+        let Some(worker) = self.sessions.get_mut(&id.name) else { return };
+        (worker.seq, worker.seen) = (seq, now.at);
+        worker.is_leaving |= leaving;
+        let is_leaving = worker.is_leaving;
+        self.renew_lease(now, id);
+        let capacity = Capacity { slots, kinds, labels, ..Capacity::default() };
+        self.fleet.offer_worker(&id.name, now.at, capacity);
+        let reports = reports.into_iter().map(attempt_report).collect();
+        self.reports(now, &id.name, id.incarnation, &holding, reports);
+
+        let wait = if ends.is_empty() {
+            Duration::from_millis(wait_ms).min(self.wait_max())
+        } else {
+            Duration::ZERO
+        };
+        let mut open = OpenSync {
+            holding: holding.into_iter().collect(),
+            acknowledged: Vec::new(),
+            until: now.at + wait,
+        };
+        for end in ends {
+            let attempt = end.attempt;
+            if log != LogState::Stalled && self.worker_end(now, id, end, &mut sync.bodies, log) {
+                open.acknowledged.push(attempt);
+            } else {
+                open.holding.insert(attempt);
+            }
+        }
+        let has_news = log != LogState::Stalled && self.reconcile_worker(now, id, &open.holding, is_leaving);
+        self.sessions.open(&id.name, open);
+        if has_news {
+            self.sessions.wake(&id.name);
+        }
+        let seat = match log {
+            _ if is_leaving => Seat::Absent,
+            LogState::Stalled => Seat::Connected,
+            LogState::Writable | LogState::OverBudget => Seat::Waiting,
+        };
+        self.fleet.set_seat(&id.name, seat, now.at);
+    }
+
+    /// Compares the attempts that a worker holds with its assignments. Returns true if the worker has to be told something new.
+    fn reconcile_worker(
+        &mut self,
+        now: Now,
+        id: &WorkerId,
+        holding: &BTreeSet<AttemptId>,
+        is_leaving: bool,
+    ) -> bool {
+        let mut has_starts = false;
+        for attempt in self.attempts.on(&id.name, id.incarnation) {
+            let sent = self.attempts.get(attempt).map(|open| open.sent);
+            if holding.contains(&attempt) && sent != Some(Sent::Unsent) {
+                self.attempts.runs(attempt);
+            } else if is_leaving && sent == Some(Sent::Accepted) {
+                self.give_up(now, attempt, format!("worker {} left without reporting the attempt", id.name));
+            } else if is_leaving {
+                self.never_started(now, attempt, "the worker is shutting down");
+            } else {
+                has_starts = true;
+            }
+        }
+        let told = |attempt| self.sessions.get(&id.name).is_some_and(|it| it.cancelling.contains(attempt));
+        has_starts || holding.iter().any(|attempt| !self.is_wanted(id, *attempt) && !told(attempt))
+    }
+
+    /// Returns the workers whose open requests have to be responded to now.
+    pub(crate) fn due_syncs(&self, now: Now) -> BTreeSet<NodeId> {
+        self.sessions.due(now.at)
+    }
+
+    /// Closes a request whose sender has disconnected, and requeues the attempts that no response has contained.
+    pub(crate) fn abandon_sync(&mut self, now: Now, name: &NodeId) {
+        let Some((id, _)) = self.close_sync(now, name) else { return };
+        for attempt in self.attempts.on(name, id.incarnation) {
+            if self.attempts.get(attempt).is_some_and(|open| open.sent == Sent::Unsent) {
+                self.never_started(now, attempt, "the worker disconnected");
+            }
+        }
+    }
+
+    fn close_sync(&mut self, now: Now, name: &NodeId) -> Option<(WorkerId, OpenSync)> {
+        let open = self.sessions.close(name)?;
+        let worker = self.sessions.get(name)?;
+        if !worker.is_leaving {
+            self.fleet.set_seat(name, Seat::Connected, now.at);
+        }
+        Some((WorkerId { name: name.clone(), incarnation: worker.incarnation }, open))
+    }
+
+    /// Marks silent workers as absent, and removes those whose leases have expired.
+    pub(super) fn expire_sessions(&mut self, now: Now) {
+        for (name, silence) in self.sessions.silent(now.at, self.worker_silence_max()) {
+            self.fleet.set_seat(&name, Seat::Absent, now.at);
+            // Silence during this leader's own outage means nothing.
+            if self.attempts.fence().serving_for(now.at) > self.worker_silence_max() {
+                let attempts = self.attempts.on_node(&name).collect();
+                self.requeue_now(now, attempts, "the worker stopped responding");
+            }
+            if silence > self.settings.fence_after && self.attempts.on_node(&name).next().is_none() {
+                self.sessions.remove(&name);
+                self.fleet.remove_worker(&name);
+            }
+        }
+    }
+
+    fn wait_max(&self) -> Duration {
+        Duration::from_millis(SYNC_WAIT_MS_MAX).min(self.settings.fence_after / WAITS_PER_LEASE)
+    }
+
+    /// Returns the time after its latest request for which a worker counts as connected.
+    pub(super) fn worker_silence_max(&self) -> Duration {
+        self.wait_max() + self.fleet.fresh
+    }
+}
+
+/// Returns the error for a request that a later one of the same session has replaced.
+pub(crate) fn superseded() -> ApiError {
+    ApiError::new(ApiErrorKind::Conflict, "the request was superseded by a later request of the same session")
+}
+
+fn attempt_report(report: WorkerReport) -> AttemptReport {
+    AttemptReport {
+        attempt: report.attempt,
+        progress: Progress { percent: report.percent, message: report.message },
+        checkpoint: report.checkpoint.and_then(|text| Checkpoint::new(text).ok()),
+        left: None,
+    }
+}

@@ -1,0 +1,108 @@
+//! The results of finished tasks, for waiting clients and for dependents.
+
+use coord::log::BodyRef;
+use proto::TaskId;
+use proto::api::ApiError;
+use proto::task::{AttemptEnd, TaskState, TaskView};
+use proto::worker::{ResultAccess, TaskError, TaskResult, Unavailable, WaitResponse};
+use task_store::{Returned, Task};
+
+use crate::bodies::{InView, Incomplete};
+use crate::core::Core;
+use crate::outcome::why_ended;
+
+/// Size of a response from which no further result is added, in bytes.
+const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// Size of a [`TaskResult`] without its result or error, in bytes.
+const RESULT_BYTES: usize = 100;
+
+/// A task's result, with its size in bytes and its location if it is stored separately.
+pub(super) struct Found {
+    pub(super) result: TaskResult,
+    pub(super) body: Option<BodyRef>,
+    pub(super) bytes: usize,
+}
+
+impl Core {
+    /// Returns the results of those tasks that have finished, and the IDs that are unknown.
+    pub(crate) fn results(
+        &self,
+        ids: impl IntoIterator<Item = TaskId>,
+        access: &ResultAccess,
+    ) -> Incomplete<WaitResponse, usize> {
+        let (mut results, mut bytes) = (Incomplete::<WaitResponse, usize>::default(), 0);
+        for id in ids {
+            match self.db.state_of(id) {
+                None => results.response.unknown.push(id),
+                Some(state) if state.is_final() && bytes < RESPONSE_BYTES_MAX => {
+                    let found = self.result_of(id, access);
+                    bytes += found.bytes;
+                    results.bodies.extend(found.body.map(|body| (results.response.tasks.len(), body)));
+                    results.response.tasks.push(found.result);
+                }
+                Some(_) => {}
+            }
+        }
+        results
+    }
+
+    /// Returns the state of a task, with its result or error if it has finished.
+    pub(super) fn result_of(&self, id: TaskId, access: &ResultAccess) -> Found {
+        // Only a dependency can be unknown here, and it has met its condition.
+        let state = self.db.state_of(id).unwrap_or(TaskState::Succeeded);
+        let mut result = TaskResult { id, state, result: None, error: None, unavailable: None };
+        let (mut body, mut bytes) = (None, RESULT_BYTES);
+        match self.db.get(id) {
+            None => result.unavailable = Some(Unavailable::Expired),
+            Some(task) if !may_read(access, task) => result.unavailable = Some(Unavailable::Forbidden),
+            Some(task) => {
+                bytes += task.returned.as_deref().map_or(0, Returned::bytes);
+                match task.returned.as_deref() {
+                    _ if !state.is_final() => {}
+                    _ if state != TaskState::Succeeded => result.error = Some(error_of(task)),
+                    Some(Returned::Result(text)) => result.result = Some(text.to_string()),
+                    Some(Returned::Body(stored)) => body = Some(stored.clone()),
+                    Some(Returned::Discarded) => result.unavailable = Some(Unavailable::Expired),
+                    Some(Returned::Error(_)) | None => {}
+                }
+            }
+        }
+        Found { result, body, bytes }
+    }
+
+    /// Returns a task as `task show` displays it. A worker task includes its large payload and result.
+    ///
+    /// # Errors
+    /// No task or several tasks match `prefix`.
+    pub(crate) fn show(&self, prefix: &str) -> Result<Incomplete<TaskView, InView>, ApiError> {
+        let task = self.db.find(prefix)?;
+        let payload = task.body.clone().filter(|_| task.is_for_worker()).map(|body| (InView::Payload, body));
+        let result = task.result_body().map(|body| (InView::Result, body.clone()));
+        Ok(Incomplete { response: task.view(true), bodies: payload.into_iter().chain(result).collect() })
+    }
+}
+
+fn may_read(access: &ResultAccess, task: &Task) -> bool {
+    match access {
+        ResultAccess::All => true,
+        ResultAccess::Owner(owner) => task.spec.owner.as_ref() == Some(owner),
+        ResultAccess::None => false,
+    }
+}
+
+/// Returns the handler's error if that ended the task, and otherwise a description of the cause.
+fn error_of(task: &Task) -> TaskError {
+    let last = task.attempts.last().and_then(|attempt| attempt.end.as_ref());
+    let is_raised = task.state.is_failure()
+        && task.note.is_none()
+        && matches!(last, Some(AttemptEnd::Failed { .. } | AttemptEnd::Refused { .. }));
+    match task.returned.as_deref() {
+        Some(Returned::Error(error)) if is_raised => error.clone(),
+        _ => {
+            let mut error = TaskError::default();
+            error.message = why_ended(task).0;
+            error
+        }
+    }
+}

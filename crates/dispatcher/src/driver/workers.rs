@@ -1,0 +1,165 @@
+//! The open requests of workers, and of clients that wait for results.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, stream};
+use proto::api::{ApiError, ApiErrorKind};
+use proto::worker::{ResultAccess, SyncResponse};
+use proto::{NodeId, TaskId};
+
+use super::commits::Release;
+use super::events::BODY_BATCHES_MAX;
+use super::{COMMIT_SLOW, Done, Driver, Watching};
+use crate::bodies::CONCURRENCY;
+use crate::core::{LogState, WorkerSync, superseded};
+use crate::effect::{Effect, Now};
+use crate::event::{SyncReply, WaitReply, not_leading};
+
+/// Divisor of the log's budget for the space that retained results may occupy beyond it. Submissions stop at the budget, so this
+/// lets a full queue drain.
+const OVERDRAFT: u64 = 64;
+
+/// The open request of each worker.
+pub(super) type Syncs = BTreeMap<NodeId, SyncReply>;
+
+impl Driver {
+    /// Takes a worker's request. Large results are stored first.
+    pub(super) fn sync(&mut self, now: Now, mut sync: Box<WorkerSync>, reply: SyncReply) {
+        let large = || sync.request.ends.iter().filter(|end| self.core.needs_result_body(&sync.id, end));
+        let can_store = self.body_batches < BODY_BATCHES_MAX && !self.is_stalled(now);
+        if !can_store || large().next().is_none() {
+            return self.open_sync(now, sync, reply);
+        }
+        // A map, so that an end that occurs twice is stored once.
+        let results: BTreeMap<_, _> =
+            large().filter_map(|end| Some((end.attempt, Bytes::from(end.result.clone()?)))).collect();
+        let mut writes = Vec::new();
+        for (attempt, result) in results {
+            let key = self.next_body_key();
+            writes.push(self.parts.log.put_result(key, result).map(move |body| (attempt, body)).boxed());
+        }
+        self.body_batches += 1;
+        self.spawn("a result write", async move {
+            let written: Vec<_> = stream::iter(writes).buffer_unordered(CONCURRENCY).collect().await;
+            // The worker repeats the ends whose results could not be stored.
+            sync.bodies.extend(written.into_iter().filter_map(|(attempt, body)| Some((attempt, body.ok()?))));
+            Done::Results(sync, reply)
+        });
+    }
+
+    pub(super) fn open_sync(&mut self, now: Now, sync: Box<WorkerSync>, reply: SyncReply) {
+        if self.broken || !self.parts.lease.holds() {
+            self.held.extend(sync.bodies.into_values().map(|body| Release::Effect(Effect::DeleteBody(body))));
+            return drop(reply.send(Err(not_leading(&self.parts.node))));
+        }
+        let (name, log) = (sync.id.name.clone(), self.log_state(now));
+        let rejected = match self.core.begin_sync(now, *sync, log) {
+            Ok(()) => self.syncs.insert(name, reply).map(|earlier| (earlier, superseded())),
+            Err(error) => Some((reply, error)),
+        };
+        if let Some((reply, error)) = rejected {
+            let _ = reply.send(Err(error)); // The caller may have given up.
+        }
+    }
+
+    /// Responds to the workers that have news or have waited for long enough.
+    pub(super) fn respond_to_workers(&mut self, now: Now) {
+        let due = self.core.due_syncs(now);
+        if due.is_empty() {
+            return;
+        }
+        let log = self.log_state(now);
+        for name in due {
+            let Some(reply) = self.syncs.remove(&name).filter(|reply| !reply.is_closed()) else {
+                self.core.abandon_sync(now, &name);
+                self.behind = true;
+                continue;
+            };
+            let Some(sync) = self.core.finish_sync(now, &name, log) else { continue };
+            let SyncResponse { starts, cancel, acknowledged, .. } = &sync.response;
+            let only_renews = starts.is_empty() && cancel.is_empty() && acknowledged.is_empty();
+            let (lease, node) = (Arc::clone(&self.parts.lease), self.parts.node.clone());
+            let respond = move || {
+                let response = if lease.permits("answer") { Ok(sync) } else { Err(not_leading(&node)) };
+                let _ = reply.send(response); // The caller may have given up.
+            };
+            // The renewal of a lease that the log may still show as revoked waits for the commit as well.
+            if only_renews && !self.core.is_withdrawing(&name) {
+                respond();
+            } else {
+                self.held.push(Release::Reply(Box::new(respond)));
+            }
+        }
+    }
+
+    /// Closes the requests of workers that have disconnected, so that they are assigned nothing.
+    pub(super) fn drop_closed_syncs(&mut self, now: Now) {
+        let closed: Vec<_> = self.syncs.extract_if(.., |_, reply| reply.is_closed()).collect();
+        for (name, _) in closed {
+            self.core.abandon_sync(now, &name);
+        }
+    }
+
+    /// Rejects the open requests of workers, which then turn to the next leader.
+    pub(super) fn dismiss_workers(&mut self) {
+        for reply in std::mem::take(&mut self.syncs).into_values() {
+            let _ = reply.send(Err(not_leading(&self.parts.node))); // The caller may have given up.
+        }
+    }
+
+    fn is_stalled(&self, now: Now) -> bool {
+        let is_slow = self.groups.front().is_some_and(|group| now.at.since(group.since) >= COMMIT_SLOW);
+        self.refusing.is_some() || self.is_log_full || is_slow
+    }
+
+    fn log_state(&self, now: Now) -> LogState {
+        if self.is_stalled(now) {
+            return LogState::Stalled;
+        }
+        let log = self.parts.log.status();
+        let is_over =
+            log.budget_bytes > 0 && log.live_bytes > log.budget_bytes + log.budget_bytes / OVERDRAFT;
+        if is_over { LogState::OverBudget } else { LogState::Writable }
+    }
+
+    /// Responds with results as soon as one of the tasks has finished, or after `timeout`.
+    pub(super) fn wait(
+        &mut self,
+        now: Now,
+        ids: Vec<TaskId>,
+        timeout: Duration,
+        access: ResultAccess,
+        reply: WaitReply,
+    ) {
+        for id in &ids {
+            self.core.hold_for_waiter(*id, timeout);
+        }
+        let tasks: Vec<_> = ids.into_iter().map(|id| (id, u64::MAX)).collect();
+        let watching = Watching::Results(access, reply);
+        if timeout.is_zero() || tasks.iter().any(|(id, known)| self.core.db().has_changed(*id, *known)) {
+            self.respond_to_watcher(&tasks, watching);
+        } else if !self.watchers.is_full(tasks.len()) {
+            self.watchers.insert(tasks, now.at + timeout, watching);
+        } else if let Watching::Results(_, reply) = watching {
+            let message = "too many clients are waiting for task updates; try again later";
+            let _ = reply.send(Err(ApiError::new(ApiErrorKind::Full, message))); // The caller may have given up.
+        }
+    }
+
+    /// Responds to a waiting call once the changes until now have committed.
+    pub(super) fn respond_to_watcher(&mut self, tasks: &[(TaskId, u64)], watching: Watching) {
+        match watching {
+            Watching::Views(reply) => {
+                let views = self.views(tasks);
+                self.reply(reply, Ok(views));
+            }
+            Watching::Results(access, reply) => {
+                let results = self.core.results(tasks.iter().map(|(id, _)| *id), &access);
+                self.reply(reply, Ok(results));
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The calls of workers, and of clients that wait for results.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::api::{ApiError, ApiErrorKind};
+use proto::worker::{
+    ResultAccess, Session, SyncRequest, SyncResponse, WAIT_MS_MAX, WAIT_TASKS_MAX, WaitRequest, WaitResponse,
+    WorkerList,
+};
+
+use super::{CALL_DEADLINE, CallFailure, Handle};
+use crate::core::WorkerSync;
+use crate::event::{Event, not_leading};
+use crate::sessions::WorkerId;
+
+impl Handle {
+    /// Handles a worker's request. Returns once there is work or the request's wait is over, and everything in the response is
+    /// stored durably.
+    ///
+    /// # Errors
+    /// The request is invalid or superseded, or this node is not the leader. After any error, the worker can safely send a new
+    /// request.
+    pub async fn worker_sync(
+        &self,
+        session: Session,
+        mut request: SyncRequest,
+    ) -> Result<SyncResponse, ApiError> {
+        let invalid = |message| ApiError::new(ApiErrorKind::Invalid, message);
+        request.check().map_err(invalid)?;
+        request.kinds.sort_unstable();
+        request.kinds.dedup();
+        let id = WorkerId::new(&session, &request.name)
+            .ok_or_else(|| invalid("invalid worker name".to_owned()))?;
+        let sync =
+            Box::new(WorkerSync { id, principal: session.principal, request, bodies: BTreeMap::new() });
+        // Like a heartbeat, the request renews a lease, so it must not wait behind submissions.
+        let response = match self.call(&self.reports, CALL_DEADLINE, |reply| Event::Sync(sync, reply)).await {
+            Ok(response) => response?,
+            Err(CallFailure::NotTaken) => return Err(not_leading(&self.node)),
+            Err(CallFailure::Unanswered) => {
+                let message = "the leader did not respond; send a new request";
+                return Err(ApiError::new(ApiErrorKind::Unknown, message));
+            }
+        };
+        let (response, missing) = response.read(&self.log).await;
+        for attempt in missing {
+            // If the channel is full, the next response finds the same.
+            let _ = self.reports.try_send(Event::PayloadMissing(attempt));
+        }
+        Ok(response)
+    }
+
+    /// Lists the workers and the backlog of worker tasks.
+    ///
+    /// # Errors
+    /// This node is not the leader.
+    pub async fn workers(&self) -> Result<WorkerList, ApiError> {
+        self.ask(CALL_DEADLINE, Event::Workers).await
+    }
+
+    /// Waits until one of the tasks has finished or is unknown, and returns the results of all finished ones.
+    ///
+    /// # Errors
+    /// There are too many tasks or waiting callers, or this node is not the leader.
+    pub async fn wait(&self, request: WaitRequest, access: ResultAccess) -> Result<WaitResponse, ApiError> {
+        let WaitRequest { ids, wait_ms } = request;
+        if !(1..=WAIT_TASKS_MAX).contains(&ids.len()) {
+            let message = format!("expected 1 to {WAIT_TASKS_MAX} task IDs, got {}", ids.len());
+            return Err(ApiError::new(ApiErrorKind::Invalid, message));
+        }
+        let timeout = Duration::from_millis(wait_ms.min(WAIT_MS_MAX));
+        let event = |reply| Event::Wait(ids, timeout, access, reply);
+        match self.call(&self.events, timeout + CALL_DEADLINE, event).await {
+            Ok(results) => results?.read(&self.log).await,
+            // The call changes nothing, so the node can repeat it with the next leader.
+            Err(_) => Err(not_leading(&self.node)),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The sessions of external workers. Nothing here is stored: a new leader learns of a session from its next request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use clock::Instant;
+use proto::worker::Session;
+use proto::{AttemptId, Incarnation, NodeId};
+use sha2::{Digest, Sha256};
+
+/// Upper bound on the sessions, including those that ended within the last lease.
+pub(crate) const SESSIONS_MAX: usize = 20_000;
+
+/// Maximum length of the part of a worker's name that the worker chooses, in bytes.
+const NAME_BYTES_MAX: usize = 40;
+
+/// The identity of a session in attempts, in the fleet and in the fence.
+///
+/// Both parts derive from the caller, the session ID and the name. Every leader therefore recognizes a session's attempts without
+/// a record of the session, and another caller cannot claim them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct WorkerId {
+    pub(crate) name: NodeId,
+    pub(crate) incarnation: Incarnation,
+}
+
+impl WorkerId {
+    /// Derives the identity. The result is always `Some`, because the name is reduced to a DNS label.
+    pub(crate) fn new(session: &Session, name: &str) -> Option<Self> {
+        let principal = session.principal.as_deref().unwrap_or_default();
+        let digest = Sha256::new()
+            .chain_update(session.id.as_u128().to_be_bytes())
+            .chain_update((principal.len() as u64).to_be_bytes())
+            .chain_update(principal)
+            .chain_update(name)
+            .finalize();
+        let bits = u128::from_be_bytes(*digest.first_chunk()?);
+        let label = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+        let label: String = name.chars().map(label).take(NAME_BYTES_MAX).collect();
+        let label = Some(label.trim_matches('-')).filter(|label| !label.is_empty()).unwrap_or("worker");
+        let name = format!("{label}-{:08x}", bits >> 96).parse().ok()?;
+        Some(Self { name, incarnation: Incarnation::from_u128(bits) })
+    }
+}
+
+/// One worker's session.
+#[derive(Debug)]
+pub(crate) struct Worker {
+    pub(crate) incarnation: Incarnation,
+    pub(crate) principal: Option<Box<str>>,
+    /// The highest sequence number that this leader has seen.
+    pub(crate) seq: u64,
+    /// Time at which the latest request arrived.
+    pub(crate) seen: Instant,
+    pub(crate) is_leaving: bool,
+    /// True once this leader has responded to the session.
+    pub(crate) is_registered: bool,
+    /// The cancellations in the latest response. They do not interrupt a wait again.
+    pub(crate) cancelling: BTreeSet<AttemptId>,
+    /// The successful attempts whose results are waiting for room in the log, each with the time of its first report.
+    pub(crate) deferred: BTreeMap<AttemptId, Instant>,
+}
+
+/// A request that has not been responded to.
+#[derive(Debug, Default)]
+pub(crate) struct OpenSync {
+    /// The attempts that the worker holds, including those with a deferred result.
+    pub(crate) holding: BTreeSet<AttemptId>,
+    pub(crate) acknowledged: Vec<AttemptId>,
+    pub(crate) until: Instant,
+}
+
+/// All sessions and their open requests.
+#[derive(Debug, Default)]
+pub(crate) struct Sessions {
+    workers: BTreeMap<NodeId, Worker>,
+    open: BTreeMap<NodeId, OpenSync>,
+    deadlines: BTreeSet<(Instant, NodeId)>,
+    /// Workers whose open request gets its response before the deadline.
+    woken: BTreeSet<NodeId>,
+}
+
+impl Sessions {
+    pub(crate) fn len(&self) -> usize {
+        self.workers.len()
+    }
+
+    pub(crate) fn get(&self, name: &NodeId) -> Option<&Worker> {
+        self.workers.get(name)
+    }
+
+    pub(crate) fn get_mut(&mut self, name: &NodeId) -> Option<&mut Worker> {
+        self.workers.get_mut(name)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&NodeId, &Worker)> {
+        self.workers.iter()
+    }
+
+    pub(crate) fn insert(&mut self, id: &WorkerId, principal: Option<Box<str>>, now: Instant) {
+        let worker = Worker {
+            incarnation: id.incarnation,
+            principal,
+            seq: 0,
+            seen: now,
+            is_leaving: false,
+            is_registered: false,
+            cancelling: BTreeSet::new(),
+            deferred: BTreeMap::new(),
+        };
+        self.workers.insert(id.name.clone(), worker);
+    }
+
+    pub(crate) fn remove(&mut self, name: &NodeId) {
+        self.close(name);
+        self.workers.remove(name);
+    }
+
+    /// Returns the workers that have sent no request for longer than `limit`, each with the duration of its silence.
+    pub(crate) fn silent(&self, now: Instant, limit: Duration) -> Vec<(NodeId, Duration)> {
+        let all = self.workers.iter().map(|(name, worker)| (name, now.since(worker.seen)));
+        all.filter(|(_, silence)| *silence > limit).map(|(name, silence)| (name.clone(), silence)).collect()
+    }
+
+    /// Opens a request, which replaces the worker's earlier one.
+    pub(crate) fn open(&mut self, name: &NodeId, sync: OpenSync) {
+        self.close(name);
+        self.deadlines.insert((sync.until, name.clone()));
+        self.open.insert(name.clone(), sync);
+    }
+
+    pub(crate) fn close(&mut self, name: &NodeId) -> Option<OpenSync> {
+        let sync = self.open.remove(name)?;
+        self.deadlines.remove(&(sync.until, name.clone()));
+        self.woken.remove(name);
+        Some(sync)
+    }
+
+    /// Makes the worker's open request due, if there is one.
+    pub(crate) fn wake(&mut self, name: &NodeId) {
+        if self.open.contains_key(name) && !self.woken.contains(name) {
+            self.woken.insert(name.clone());
+        }
+    }
+
+    /// Returns the workers whose open requests are due.
+    pub(crate) fn due(&self, now: Instant) -> BTreeSet<NodeId> {
+        let expired = self.deadlines.iter().take_while(|(until, _)| *until <= now).map(|(_, name)| name);
+        expired.chain(&self.woken).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_identity_depends_on_the_caller_and_has_a_valid_name() {
+        let id = |principal: &str, name: &str| {
+            let session = Session { id: Incarnation::from_u128(7), principal: Some(principal.into()) };
+            WorkerId::new(&session, name).expect("valid")
+        };
+        // Leaders of all releases must derive the same identity.
+        assert_eq!(id("token:shop", "Web_1.example").name.as_str(), "web-1-example-498758ea");
+        assert_ne!(id("token:shop", "a").incarnation, id("token:other", "a").incarnation);
+        assert_ne!(id("token:shop", "a").incarnation, id("token:sho", "pa").incarnation);
+        for name in ["", "---", "日本", &"x".repeat(256)] {
+            assert!(id("", name).name.as_str().len() <= NAME_BYTES_MAX + 9);
+        }
+    }
+}

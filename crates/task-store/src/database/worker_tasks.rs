@@ -1,0 +1,131 @@
+//! Indices of unfinished worker tasks: their number per kind, and the tasks whose results they will receive.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::TaskId;
+use proto::task::TaskState;
+use proto::worker::is_join;
+
+use super::Database;
+use crate::record::Task;
+
+/// Upper bound on the dependencies of one task, including joins and their dependencies.
+pub const INPUTS_MAX: usize = 10_000;
+
+/// Numbers of unfinished worker tasks of one kind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Backlog {
+    /// Tasks that are ready to start or waiting for a retry.
+    pub queued: u64,
+    /// Tasks that are assigned to a worker.
+    pub running: u64,
+    /// Tasks that are waiting for their start time or a dependency.
+    pub deferred: u64,
+}
+
+impl Backlog {
+    const fn counter(&mut self, state: TaskState) -> Option<&mut u64> {
+        match state {
+            TaskState::Queued | TaskState::Retrying => Some(&mut self.queued),
+            TaskState::Running | TaskState::Cancelling => Some(&mut self.running),
+            TaskState::Scheduled | TaskState::Blocked => Some(&mut self.deferred),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct WorkerTasks {
+    backlog: BTreeMap<String, Backlog>,
+    /// For each unfinished task, the tasks that are retained for it.
+    inputs: BTreeMap<TaskId, Vec<TaskId>>,
+    /// Pairs of a retained task and an unfinished task that needs it.
+    consumers: BTreeSet<(TaskId, TaskId)>,
+}
+
+impl WorkerTasks {
+    /// Updates the indices after a task has moved between two states. `None` means that the task is not in the database.
+    pub(super) fn moved(&mut self, task: &Task, from: Option<TaskState>, to: Option<TaskState>) {
+        if !task.is_for_worker() {
+            return;
+        }
+        let kind = &task.spec.kind;
+        let mut backlog = self.backlog.get(kind).copied().unwrap_or_default();
+        if let Some(count) = from.and_then(|state| backlog.counter(state)) {
+            *count = count.saturating_sub(1);
+        }
+        if let Some(count) = to.and_then(|state| backlog.counter(state)) {
+            *count += 1;
+        }
+        match self.backlog.get_mut(kind) {
+            _ if backlog == Backlog::default() => _ = self.backlog.remove(kind),
+            Some(known) => *known = backlog,
+            None => _ = self.backlog.insert(kind.clone(), backlog),
+        }
+        if to.is_none_or(TaskState::is_final) {
+            for input in self.inputs.remove(&task.id).unwrap_or_default() {
+                self.consumers.remove(&(input, task.id));
+            }
+        }
+    }
+
+    /// Returns an unfinished task that needs the result of `input`.
+    pub(super) fn consumer(&self, input: TaskId) -> Option<TaskId> {
+        let (found, consumer) = self.consumers.range((input, TaskId::from_u128(0))..).next()?;
+        (*found == input).then_some(*consumer)
+    }
+}
+
+impl Database {
+    /// Returns the numbers of unfinished worker tasks, in the order of their kinds.
+    pub fn backlog(&self) -> impl Iterator<Item = (&str, Backlog)> {
+        self.worker_tasks.backlog.iter().map(|(kind, backlog)| (kind.as_str(), *backlog))
+    }
+
+    /// Returns the time at which the oldest retained worker task finished, in milliseconds since 1970. Failures and tasks with a
+    /// hold are not considered.
+    pub fn oldest_result_ms(&self) -> Option<u64> {
+        self.finished.oldest_result().map(|(at, _)| at)
+    }
+
+    /// Returns true if an unfinished task will receive this task's result, which therefore cannot be purged.
+    pub fn is_input(&self, id: TaskId) -> bool {
+        self.worker_tasks.consumer(id).is_some()
+    }
+
+    /// Returns the tasks whose results a task receives: its dependencies in order, with each join replaced by the join's
+    /// dependencies. `None` if there are more than [`INPUTS_MAX`].
+    pub fn inputs(&self, task: &Task) -> Option<Vec<TaskId>> {
+        let all = self.with_joins(task)?.into_iter();
+        Some(all.filter(|id| !self.get(*id).is_some_and(|task| is_join(&task.spec))).collect())
+    }
+
+    /// Retains the inputs of an unfinished worker task until it finishes. Has no effect on other tasks.
+    pub fn retain_inputs(&mut self, id: TaskId) {
+        let task = self.get(id).filter(|task| task.is_for_worker() && !task.state.is_final());
+        let Some(inputs) = task.and_then(|task| self.with_joins(task)).filter(|it| !it.is_empty()) else {
+            return;
+        };
+        self.worker_tasks.consumers.extend(inputs.iter().map(|input| (*input, id)));
+        self.worker_tasks.inputs.insert(id, inputs);
+    }
+
+    /// Returns the dependencies of a task in order, each join followed by its own dependencies.
+    fn with_joins(&self, task: &Task) -> Option<Vec<TaskId>> {
+        let push = |stack: &mut Vec<TaskId>, task: &Task| {
+            stack.extend(task.spec.rules().after.iter().rev().map(|dependency| dependency.task));
+        };
+        let (mut found, mut stack) = (Vec::new(), Vec::new());
+        push(&mut stack, task);
+        while let Some(id) = stack.pop() {
+            if found.len() == INPUTS_MAX {
+                return None;
+            }
+            found.push(id);
+            if let Some(join) = self.get(id).filter(|task| is_join(&task.spec)) {
+                push(&mut stack, join);
+            }
+        }
+        Some(found)
+    }
+}

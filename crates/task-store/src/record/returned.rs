@@ -1,0 +1,99 @@
+//! The result or the error that a worker has returned for a task.
+
+use coord::log::BodyRef;
+use proto::worker::TaskError;
+use serde::{Deserialize, Serialize};
+
+use super::Task;
+
+/// Maximum length of the name of an error's type, in bytes.
+const TYPE_BYTES_MAX: usize = 128;
+
+/// Maximum length of an error message, in bytes.
+const MESSAGE_BYTES_MAX: usize = 512;
+
+/// Maximum length of a traceback, in bytes.
+const TRACEBACK_BYTES_MAX: usize = 4_096;
+
+/// Replaces the middle of a long traceback. Python prints the innermost call last and JavaScript first, so both ends matter.
+const ELISION: &str = "\n[…]\n";
+
+/// The stored result or error of a worker task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Returned {
+    /// A result that is small enough for the task's record.
+    Result(Box<str>),
+    /// A result that is stored separately.
+    Body(BodyRef),
+    /// A result for which the log had no room.
+    Discarded,
+    /// The error of the latest failed attempt.
+    Error(TaskError),
+}
+
+impl Returned {
+    /// Creates the record of an error, truncated to the limits.
+    pub fn error(mut error: TaskError) -> Self {
+        error.type_name.truncate(error.type_name.floor_char_boundary(TYPE_BYTES_MAX));
+        error.message.truncate(error.message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        if let Some(trace) = error.traceback.as_mut().filter(|trace| trace.len() > TRACEBACK_BYTES_MAX) {
+            let half = (TRACEBACK_BYTES_MAX - ELISION.len()) / 2;
+            trace.replace_range(
+                trace.floor_char_boundary(half)..trace.ceil_char_boundary(trace.len() - half),
+                ELISION,
+            );
+        }
+        // A clone has no spare capacity.
+        Self::Error(error.clone())
+    }
+
+    /// Returns the size of the result or the error, in bytes.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Result(text) => text.len(),
+            Self::Body(body) => body.bytes() as usize,
+            Self::Discarded => 0,
+            Self::Error(error) => {
+                error.type_name.len() + error.message.len() + error.traceback.as_ref().map_or(0, String::len)
+            }
+        }
+    }
+}
+
+impl Task {
+    /// Returns true if the task runs on an external worker.
+    pub fn is_for_worker(&self) -> bool {
+        self.spec.rules().worker
+    }
+
+    /// Returns the location of the result, if it is stored separately.
+    pub fn result_body(&self) -> Option<&BodyRef> {
+        match self.returned.as_deref() {
+            Some(Returned::Body(body)) => Some(body),
+            _ => None,
+        }
+    }
+
+    /// Returns the locations of the payload and the result, as far as they are stored separately.
+    pub fn bodies(&self) -> impl Iterator<Item = &BodyRef> {
+        self.body.iter().chain(self.result_body())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_traceback_keeps_both_ends() {
+        let mut error = TaskError::default();
+        (error.type_name, error.message) = ("ü".repeat(100), "ü".repeat(1_000));
+        error.traceback = Some(format!("first{}last", "€".repeat(5_000)));
+        let Returned::Error(error) = Returned::error(error) else { panic!("not an error") };
+        let trace = error.traceback.expect("kept");
+        assert!(trace.starts_with("first€") && trace.contains(ELISION) && trace.ends_with("€last"));
+        assert!((TRACEBACK_BYTES_MAX - 8..=TRACEBACK_BYTES_MAX).contains(&trace.len()), "{}", trace.len());
+        assert_eq!((error.type_name.len(), error.message.len()), (TYPE_BYTES_MAX, MESSAGE_BYTES_MAX));
+    }
+}
