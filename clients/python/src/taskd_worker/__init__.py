@@ -1,0 +1,31 @@
+"""Runs Python functions as durable tasks on a taskd cluster."""
+
+from ._app import App
+from ._context import Context, context
+from ._errors import Fail, RequestError, ResultExpired, Retry, TaskdError, TaskFailed
+from ._graph import Group, Step, chain, group
+from ._handle import Handle, Status
+from ._task import Task
+from ._testing import Testing
+
+__version__ = "0.3.0"
+
+__all__ = [
+    "App",
+    "Context",
+    "Fail",
+    "Group",
+    "Handle",
+    "RequestError",
+    "ResultExpired",
+    "Retry",
+    "Status",
+    "Step",
+    "Task",
+    "TaskFailed",
+    "TaskdError",
+    "Testing",
+    "chain",
+    "context",
+    "group",
+]

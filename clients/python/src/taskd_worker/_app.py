@@ -1,0 +1,178 @@
+"""The application: task definitions, hooks, schedules and the connection to the cluster."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import re
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Protocol, TypeVar, overload
+
+from . import _json
+from ._client import Client
+from ._context import Context
+from ._duration import Duration, seconds
+from ._endpoints import Settings
+from ._graph import Step
+from ._handle import Handle, deadline_after, wait_for_all
+from ._options import Options
+from ._submit import Call
+from ._task import Task
+from ._testing import Testing
+from ._transport import Transport
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from ._task import AsyncTask
+
+P = ParamSpec("P")
+R = TypeVar("R")
+Startup = TypeVar("Startup", bound=Callable[[], object])
+Around = TypeVar("Around", bound=Callable[[Context], Iterator[object]])
+
+KIND = re.compile(r"[A-Za-z0-9._-]{1,64}")
+TASK_ID = re.compile(r"[0-9a-f]{32}")
+_SCHEDULE_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+_SCHEDULE_PAYLOAD_BYTES_MAX = 4096
+
+
+class _Decorator(Protocol):
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
+
+
+class App:
+    """A set of tasks. It connects on first use, and can be shared between threads and forked processes.
+
+    `url`, `token` and `ca_file` default to `TASKD_URL`, `TASKD_BEARER` and `TASKD_CA_FILE`.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        url: str | None = None,
+        token: str | None = None,
+        ca_file: str | os.PathLike[str] | None = None,
+        request_timeout: Duration = 15,
+    ) -> None:
+        if not KIND.fullmatch(name):
+            raise ValueError(f"invalid app name {name!r}: expected letters, digits, '.', '_' or '-'")
+        self.name = name
+        """The prefix of the task kinds."""
+        settings = Settings(url, token, None if ca_file is None else os.fspath(ca_file))
+        self._client = Client(settings, seconds(request_timeout, "request_timeout"))
+        self._transport: Transport = self._client
+        self._tasks: dict[str, Task[..., Any]] = {}
+        self._schedules: dict[str, bytes] = {}
+        self._startup_hooks: list[Callable[[], object]] = []
+        self._task_hooks: list[Callable[[Context], AbstractContextManager[object]]] = []
+
+    def __repr__(self) -> str:
+        return f"<App {self.name}>"
+
+    @overload
+    def task(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
+    @overload
+    def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
+    @overload
+    def task(self, /, *, name: str | None = None, **options: Unpack[Options]) -> _Decorator: ...
+    def task(self, function: Any = None, /, *, name: str | None = None, **options: Any) -> Any:
+        """Defines a task of kind `APP.NAME`. `name` defaults to the name of the function."""
+
+        def define(function: Callable[..., Any]) -> Task[..., Any]:
+            if not callable(function):
+                raise TypeError(
+                    f"@app.task expects a function or keyword arguments, but got {function!r:.80}"
+                )
+            kind = f"{self.name}.{name or getattr(function, '__name__', '?')}"
+            if not KIND.fullmatch(kind):
+                raise ValueError(
+                    f"invalid task kind {kind!r}: expected up to 64 ASCII letters, digits, '.', '_' or '-'; "
+                    "set another name with @app.task(name=...)"
+                )
+            if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+                raise TypeError(f"{kind} is a generator function, which cannot be a task")
+            if kind in self._tasks and _origin(self._tasks[kind]._function) != _origin(function):
+                raise ValueError(f"{kind} is already defined: set another name with @app.task(name=...)")
+            self._tasks[kind] = Task(self, kind, function, options)
+            return self._tasks[kind]
+
+        return define if function is None else define(function)
+
+    def on_startup(self, hook: Startup) -> Startup:
+        """Registers a function that each handler process calls before it accepts tasks. It can be async."""
+        self._startup_hooks.append(hook)
+        return hook
+
+    def around_task(self, hook: Around) -> Around:
+        """Registers a generator function that takes the context. Each handler runs at its `yield`."""
+        is_generator: bool = inspect.isgeneratorfunction(hook)
+        if not is_generator:
+            raise TypeError("@app.around_task expects a function that is not async and that yields once")
+        self._task_hooks.append(contextmanager(hook))
+        return hook
+
+    def schedule(
+        self,
+        name: str,
+        cron: str,
+        step: Step[Any],
+        *,
+        tz: str = "UTC",
+        overlap: Literal["allow", "forbid", "replace"] = "allow",
+        misfire: Literal["skip", "once", "all"] = "once",
+    ) -> None:
+        """Declares the schedule `APP-NAME`, which workers create or update when they start."""
+        full_name = re.sub(r"[._]", "-", f"{self.name}-{name}".lower())
+        if not _SCHEDULE_NAME.fullmatch(full_name):
+            raise ValueError(f"invalid schedule name {full_name!r}: expected up to 63 letters, digits or '-'")
+        call = step._parts[0] if isinstance(step, Step) and len(step._parts) == 1 else None
+        if not isinstance(call, Call) or call.piped or call.spec.values.keys() & {"key", "at"}:
+            raise ValueError(f"schedule {full_name} requires a single task.step(...) without key or at")
+        _json.limited(f"{{{call.arguments}}}", f"the payload of {full_name}", _SCHEDULE_PAYLOAD_BYTES_MAX)
+        policy = _json.dumps({"cron": cron, "zone": tz, "overlap": overlap, "misfire": misfire})
+        body = f'{policy[:-1]},"task":{{{call.members(None)}}}}}'.encode()
+        if self._schedules.setdefault(full_name, body) != body:
+            raise ValueError(f"schedule {full_name} is already declared")
+
+    def handle(self, id: str) -> Handle[Any]:
+        """Returns a handle for an existing task, without contacting the cluster."""
+        if not TASK_ID.fullmatch(id):
+            raise ValueError(f"invalid task ID {id!r:.80}: expected 32 lowercase hexadecimal digits")
+        return Handle(self._transport, id)
+
+    def results(self, handles: Iterable[Handle[R]], timeout: Duration | None = None) -> list[R]:
+        """Waits until all tasks have finished, and returns their results in order.
+
+        Raises the error of the first task that did not succeed. Each handle then has its outcome cached.
+        """
+        handles = list(handles)
+        self._transport.run(wait_for_all(handles, deadline_after(timeout)))
+        return [handle._value() for handle in handles]
+
+    async def aresults(self, handles: Iterable[Handle[R]], timeout: Duration | None = None) -> list[R]:
+        """The async variant of `results`."""
+        handles = list(handles)
+        await self._transport.arun(wait_for_all(handles, deadline_after(timeout)))
+        return [handle._value() for handle in handles]
+
+    @contextmanager
+    def testing(self, *, eager: bool = True) -> Iterator[Testing]:
+        """Runs tasks in this process, without a node. With `eager`, a submission runs its task."""
+        testing, previous = Testing(self, eager), self._transport
+        self._transport = testing._transport
+        try:
+            yield testing
+        finally:
+            self._transport = previous
+            testing._close()
+
+
+def _origin(function: object) -> tuple[object, object]:
+    """Identifies a function across reloads of its module."""
+    return getattr(function, "__module__", None), getattr(function, "__qualname__", function)

@@ -1,0 +1,254 @@
+"""Sends requests to the cluster over pooled connections, and retries them across nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import select
+import ssl
+import time
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import Any
+
+from ._endpoints import Endpoint, Settings
+from ._errors import RequestError
+from ._http import Connection, Response
+from ._transport import Request, Transport
+
+# A node that has not responded in this time is skipped.
+_RESPONSE_SECONDS_MAX = 5.0
+
+# Large requests get additional time, as if they were sent at this rate.
+_BYTES_PER_SECOND_MIN = 512 * 1024
+
+_CONNECT_SECONDS_MAX = 3.0
+
+# The last try of a request gets at least this time, even if the deadline is closer.
+_TRY_SECONDS_MIN = 1.0
+
+# Nodes close connections that have been idle for 75 s.
+_IDLE_SECONDS_MAX = 60.0
+
+# Bounds the idle connections, and the concurrent requests of one event loop other than waits.
+_CONNECTIONS_MAX = 32
+
+
+class Client(Transport):
+    """A connection pool.
+
+    It uses no locks, because a lock that is held during `fork` would never be released in the child. List
+    and dictionary operations are atomic, and a race between them at worst opens another connection.
+    """
+
+    def __init__(self, settings: Settings, timeout: float) -> None:
+        self.settings = settings
+        self.timeout = timeout
+        self._endpoints: list[Endpoint] = []
+        self._preferred = 0
+        self._pid = os.getpid()
+        self._idle: list[Connection] = []
+        self._limits: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
+
+    def request(self, request: Request) -> dict[str, Any]:
+        tries = _Tries(self, request)
+        while True:
+            endpoint, deadline = self._endpoint(), tries.deadline()
+            connection = self._take(endpoint)
+            outcome: Response | OSError
+            try:
+                connection = connection or _connect(endpoint, deadline)
+                outcome = self._exchange(connection, request, deadline)
+            except OSError as error:
+                outcome = error
+            result = tries.evaluate(endpoint, connection, outcome)
+            if isinstance(result, dict):
+                return result
+            time.sleep(result)
+
+    async def arequest(self, request: Request) -> dict[str, Any]:
+        # The timeout includes the time in this queue, so that an outage fails all requests together.
+        tries = _Tries(self, request)
+        async with self._limit(request):
+            while True:
+                endpoint, deadline = self._endpoint(), tries.deadline()
+                connection = self._take(endpoint)
+                outcome: Response | OSError
+                try:
+                    connection = connection or await asyncio.to_thread(_connect, endpoint, deadline)
+                    outcome = await self._aexchange(connection, request, deadline)
+                except OSError as error:
+                    outcome = error
+                result = tries.evaluate(endpoint, connection, outcome)
+                if isinstance(result, dict):
+                    return result
+                await asyncio.sleep(result)
+
+    def skip(self, endpoint: Endpoint) -> int:
+        """Prefers the node after `endpoint`, and returns the number of nodes."""
+        endpoints = self._endpoints
+        if not self.settings.configured_url():
+            # A development node may have been started in the meantime.
+            self._endpoints = []
+        elif endpoint in endpoints:
+            self._preferred = endpoints.index(endpoint) + 1
+        return len(endpoints) or 1
+
+    def reconfigure(self, settings: Settings) -> None:
+        self.settings, self._endpoints = settings, []
+
+    def discard_idle(self) -> None:
+        self._idle = []
+
+    def _endpoint(self) -> Endpoint:
+        endpoints = self._endpoints
+        if not endpoints:
+            endpoints = self._endpoints = self.settings.endpoints()
+        return endpoints[self._preferred % len(endpoints)]
+
+    def _take(self, endpoint: Endpoint) -> Connection | None:
+        pid = os.getpid()
+        if pid != self._pid:
+            # The parent process still uses the inherited connections.
+            self._idle, self._limits = [], {}
+            self._pid = pid
+        while True:
+            try:
+                connection = self._idle.pop()
+            except IndexError:
+                return None
+            if (
+                connection.endpoint is endpoint
+                and time.monotonic() - connection.idle_since < _IDLE_SECONDS_MAX
+            ):
+                return connection
+            connection.close()
+
+    def _release(self, connection: Connection, response: Response | None) -> None:
+        if response and connection.reusable and len(self._idle) < _CONNECTIONS_MAX:
+            connection.idle_since = time.monotonic()
+            self._idle.append(connection)
+        else:
+            connection.close()
+
+    def _limit(self, request: Request) -> AbstractAsyncContextManager[None]:
+        if request.wait:
+            return nullcontext()
+        loop = asyncio.get_running_loop()
+        if (limit := self._limits.get(loop)) is None:
+            for closed in [other for other in list(self._limits) if other.is_closed()]:
+                self._limits.pop(closed, None)
+            limit = self._limits[loop] = asyncio.Semaphore(_CONNECTIONS_MAX)
+        return limit
+
+    def _exchange(self, connection: Connection, request: Request, deadline: float) -> Response:
+        response = None
+        try:
+            connection.send(request.method, request.path, request.body)
+            poller = select.poll()
+            while response is None:
+                poller.register(
+                    connection.socket, select.POLLOUT if connection.wants_write else select.POLLIN
+                )
+                if poller.poll(_remaining(deadline) * 1000):
+                    response = connection.advance()
+            return response
+        finally:
+            self._release(connection, response)
+
+    async def _aexchange(self, connection: Connection, request: Request, deadline: float) -> Response:
+        response = None
+        try:
+            connection.send(request.method, request.path, request.body)
+            while response is None:
+                await _ready(connection, _remaining(deadline))
+                response = connection.advance()
+            return response
+        finally:
+            self._release(connection, response)
+
+
+class _Tries:
+    """Decides whether and when to repeat one request."""
+
+    def __init__(self, client: Client, request: Request) -> None:
+        self._client = client
+        self._request = request
+        self._end = request.deadline or time.monotonic() + request.wait + client.timeout
+        self._failures = 0
+
+    def deadline(self) -> float:
+        """Returns the deadline of a try that starts now."""
+        now, request = time.monotonic(), self._request
+        allowed = request.wait + _RESPONSE_SECONDS_MAX + len(request.body) / _BYTES_PER_SECOND_MIN
+        return now + min(allowed, max(self._end - now, 0) + _TRY_SECONDS_MIN)
+
+    def evaluate(
+        self, endpoint: Endpoint, connection: Connection | None, outcome: Response | OSError
+    ) -> dict[str, Any] | float:
+        """Returns the response body or the delay before the next try, or raises `RequestError`."""
+        if isinstance(outcome, Response) and outcome.status < 300:
+            try:
+                body = outcome.json()
+            except OSError as error:
+                outcome = error
+            else:
+                incomplete = self._request.incomplete
+                if incomplete and incomplete(body) and time.monotonic() < self._end:
+                    return self._backoff(endpoint)
+                return body
+        expired = time.monotonic() >= self._end
+        if isinstance(outcome, Response):
+            if expired or not outcome.is_transient():
+                raise outcome.error(endpoint)
+        elif isinstance(outcome, ConnectionError) and connection and connection.requests > 1:
+            # The server probably closed the connection while it was idle, along with the others.
+            self._client.discard_idle()
+            return 0
+        elif expired or isinstance(outcome, ssl.SSLCertVerificationError):
+            configured = self._client.settings.configured_url()
+            hint = "" if configured else "; set TASKD_URL, or run `taskd-worker dev` in the project directory"
+            raise RequestError(f"no response from taskd at {endpoint.url}: {outcome}{hint}") from outcome
+        return self._backoff(endpoint)
+
+    def _backoff(self, endpoint: Endpoint) -> float:
+        self._failures += 1
+        rounds, position = divmod(self._failures, self._client.skip(endpoint))
+        if position:
+            return 0
+        delay = min(0.025 * 2.0 ** min(rounds, 6), 1.0) * (1 - _jitter.random() / 2)
+        return max(min(delay, self._end - time.monotonic()), 0)
+
+
+# Unlike the global generator, this one has no state that an application seeds or that `fork` copies.
+_jitter = random.SystemRandom()
+
+
+def _connect(endpoint: Endpoint, deadline: float) -> Connection:
+    return Connection(endpoint, endpoint.connect(min(_remaining(deadline), _CONNECT_SECONDS_MAX)))
+
+
+def _remaining(deadline: float) -> float:
+    remaining = deadline - time.monotonic()
+    if remaining <= 0:
+        raise TimeoutError("timed out")
+    return remaining
+
+
+async def _ready(connection: Connection, timeout: float) -> None:
+    """Returns when the socket is ready or `timeout` has passed."""
+    loop, descriptor = asyncio.get_running_loop(), connection.socket.fileno()
+    future: asyncio.Future[None] = loop.create_future()
+
+    def wake() -> None:
+        if not future.done():
+            future.set_result(None)
+
+    writing = connection.wants_write
+    (loop.add_writer if writing else loop.add_reader)(descriptor, wake)
+    timer = loop.call_later(timeout, wake)
+    try:
+        await future
+    finally:
+        timer.cancel()
+        (loop.remove_writer if writing else loop.remove_reader)(descriptor)

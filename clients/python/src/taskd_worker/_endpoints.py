@@ -1,0 +1,136 @@
+"""Finds the nodes of the cluster and connects to them."""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import ssl
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+DEV_DIRECTORY = ".taskd"
+DEV_CONFIG = "taskd.toml"
+DEV_SOCKET = "taskd.sock"
+
+_DEFAULT_URL = "http://127.0.0.1:10680"
+
+# The size of `sun_path` on Linux, without the terminator.
+_SOCKET_PATH_BYTES_MAX = 107
+
+
+class Settings(NamedTuple):
+    """Connection settings. Missing values are read from the environment on first use."""
+
+    url: str | None
+    token: str | None
+    ca_file: str | None
+
+    def resolved(self) -> Settings:
+        """Returns the settings with the values from the environment."""
+        token = os.environ.get("TASKD_BEARER", "") if self.token is None else self.token
+        return Settings(self.configured_url(), token, self.ca_file or os.environ.get("TASKD_CA_FILE") or None)
+
+    def endpoints(self) -> list[Endpoint]:
+        """Raises `ValueError` if the settings are invalid."""
+        urls, token, ca_file = self.resolved()
+        token = (token or "").strip()
+        if not (token.isascii() and token.isprintable()):
+            raise ValueError("invalid bearer token: expected printable ASCII characters")
+        # A comma can also be part of the path of a socket.
+        parts = re.split(r",\s*(?=https?:|unix:)", urls.strip(" ,")) if urls else [_dev_url()]
+        return [Endpoint(url.strip(), token, ca_file) for url in parts]
+
+    def configured_url(self) -> str | None:
+        return self.url or os.environ.get("TASKD_URL") or None
+
+
+class Endpoint:
+    """The address of one node or load balancer."""
+
+    def __init__(self, url: str, token: str, ca_file: str | None) -> None:
+        self.url = url
+        self._tls: ssl.SSLContext | None = None
+        self._address: str | tuple[str, int]
+        if url.startswith("unix:") and url[5:].strip("/"):
+            self._address = url[7:] if url.startswith("unix:///") else url[5:]
+            host, self._prefix = "localhost", ""
+        else:
+            parts = urlsplit(url)
+            if "@" in parts.netloc:
+                raise ValueError("invalid taskd URL: pass the token in TASKD_BEARER, not in the URL")
+            is_plain = url.isascii() and url.isprintable() and not re.search("[ ,?#]", url)
+            if parts.scheme not in ("http", "https") or not parts.hostname or not is_plain:
+                raise ValueError(
+                    f"invalid taskd URL {url!r}: expected http://HOST:PORT, https://HOST:PORT or unix:PATH"
+                )
+            self._address = (parts.hostname, parts.port or (443 if parts.scheme == "https" else 80))
+            host, self._prefix = parts.netloc, parts.path.rstrip("/")
+            if parts.scheme == "https":
+                self._tls = _tls_context(ca_file)
+        authorization = f"Authorization: Bearer {token}\r\n" if token else ""
+        self._headers = f"Host: {host}\r\n{authorization}Content-Type: application/json\r\n"
+
+    def encode(self, method: str, path: str, body: bytes) -> bytes:
+        """Returns a complete HTTP request."""
+        head = f"{method} {self._prefix}{path} HTTP/1.1\r\n{self._headers}Content-Length: {len(body)}\r\n\r\n"
+        return head.encode() + body
+
+    def connect(self, timeout: float) -> socket.socket:
+        """Returns a nonblocking socket. The call itself blocks, and `timeout` does not apply to DNS."""
+        if isinstance(self._address, str):
+            sock = socket.socket(socket.AF_UNIX)
+        else:
+            try:
+                sock = socket.create_connection(self._address, timeout)
+            except UnicodeError as error:
+                raise OSError(f"invalid host name: {error}") from None
+        try:
+            if isinstance(self._address, str):
+                sock.settimeout(timeout)
+                with _short_path(self._address) as path:
+                    sock.connect(path)
+            else:
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                if self._tls:
+                    sock = self._tls.wrap_socket(sock, server_hostname=self._address[0])
+            sock.setblocking(False)
+        except BaseException:
+            sock.close()
+            raise
+        return sock
+
+
+def _tls_context(ca_file: str | None) -> ssl.SSLContext:
+    try:
+        return ssl.create_default_context(cafile=ca_file)
+    except OSError as error:
+        raise ValueError(f"cannot load the CA file {ca_file}: {error}") from None
+
+
+def _dev_url() -> str:
+    with suppress(OSError):
+        start = Path.cwd()
+        for parent in (start, *start.parents):
+            directory = parent / DEV_DIRECTORY
+            # A directory that another user created, for example in /tmp, must not receive tasks.
+            if os.path.exists(directory / DEV_CONFIG) and directory.lstat().st_uid == os.geteuid():
+                return f"unix:{directory / DEV_SOCKET}"
+    return _DEFAULT_URL
+
+
+@contextmanager
+def _short_path(path: str) -> Iterator[str]:
+    """Yields an equivalent path that fits into a socket address."""
+    if sys.platform == "linux" and len(os.fsencode(path)) > _SOCKET_PATH_BYTES_MAX:
+        directory = os.open(os.path.dirname(path), os.O_PATH)
+        try:
+            yield f"/proc/self/fd/{directory}/{os.path.basename(path)}"
+        finally:
+            os.close(directory)
+    else:
+        yield path

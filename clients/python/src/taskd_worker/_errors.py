@@ -1,0 +1,84 @@
+"""Exceptions that handlers and the client raise."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from ._duration import Duration, seconds
+
+if TYPE_CHECKING:
+    from ._handle import Handle
+
+
+class Retry(Exception):
+    """Fails the attempt and uses up a retry. `after` replaces the backoff."""
+
+    # Stored errors contain the module name, so it must be the public one.
+    __module__ = "taskd_worker"
+
+    def __init__(self, message: str = "", *, after: Duration | None = None) -> None:
+        super().__init__(message or "the handler requested a retry")
+        self._after = None if after is None else seconds(after, "after")
+
+
+class Fail(Exception):
+    """Fails the task without further retries."""
+
+    __module__ = "taskd_worker"
+
+
+class TaskdError(Exception):
+    """The base class of the client's errors."""
+
+    __module__ = "taskd_worker"
+
+
+class RequestError(TaskdError):
+    """The cluster rejected a request, or did not respond in time."""
+
+    __module__ = "taskd_worker"
+
+    def __init__(self, message: str, status: int | None = None) -> None:
+        super().__init__(message)
+        self.status = status
+        """The HTTP status, or None if no node responded."""
+        self.handles: Sequence[Handle[Any]] = ()
+        """The tasks of a batch that were accepted."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (str(self), self.status)
+
+
+class ResultExpired(TaskdError):
+    """The task is unknown, or its result is no longer retained."""
+
+    __module__ = "taskd_worker"
+
+    def __init__(self, id: str) -> None:
+        super().__init__(id)
+        self.id = id
+
+    def __str__(self) -> str:
+        return f"task {self.id} does not exist, or its result is no longer retained"
+
+
+class TaskFailed(TaskdError):
+    """The task finished in a state other than `succeeded`."""
+
+    __module__ = "taskd_worker"
+
+    def __init__(self, id: str, state: str, type: str, message: str, traceback: str | None) -> None:
+        super().__init__(id, state, type, message, traceback)
+        self.id = id
+        self.state = state
+        self.type = type
+        """The class of the handler's exception. Empty if the handler raised none."""
+        self.message = message
+        self.traceback = traceback
+        """The traceback from the worker."""
+
+    def __str__(self) -> str:
+        outcome = "failed" if self.state == "failed" else f"finished in state {self.state}"
+        summary = ": ".join(filter(None, [f"task {self.id} {outcome}", self.type, self.message]))
+        return f"{summary}\n\nOn the worker:\n{self.traceback.rstrip()}" if self.traceback else summary

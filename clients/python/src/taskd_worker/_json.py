@@ -1,0 +1,88 @@
+"""Strict JSON encoding, which rejects values that would not arrive unchanged."""
+
+import json
+import math
+from collections.abc import Callable
+from typing import Any
+
+# The cluster's limit for a payload and for a result.
+VALUE_BYTES_MAX = 256 * 1024
+
+# Well below Python's recursion limit. It also stops circular references.
+_DEPTH_MAX = 100
+
+# Python refuses to parse integers with more than 4,300 digits.
+_INTEGER_BITS_MAX = 14_000
+
+dumps: Callable[[Any], str] = json.JSONEncoder(
+    ensure_ascii=False, allow_nan=False, check_circular=False, separators=(",", ":")
+).encode
+
+
+class _Invalid(Exception):
+    def __init__(self, problem: str) -> None:
+        self.problem = problem
+        self.path: list[str | int] = []
+
+
+def check(value: object, subject: str) -> None:
+    """Raises `TypeError` unless `value` is JSON. The message starts with `subject`."""
+    try:
+        _check(value, _DEPTH_MAX)
+    except _Invalid as error:
+        path = "".join(f"[{key!r:.40}]" for key in error.path[::-1][:8])
+        where = f"the value at {path}" if path else "it"
+        raise TypeError(f"{subject} is not JSON: {where} {error.problem}") from None
+
+
+def encode(value: object, subject: str, bytes_max: int = VALUE_BYTES_MAX) -> str:
+    """Returns `value` as JSON. Raises `TypeError` if it is not JSON, and `ValueError` if it is too large."""
+    check(value, subject)
+    return limited(dumps(value), subject, bytes_max)
+
+
+def limited(text: str, subject: str, bytes_max: int = VALUE_BYTES_MAX) -> str:
+    """Returns `text`, or raises `ValueError` if it is too large."""
+    size = len(text) if text.isascii() else len(text.encode())
+    if size > bytes_max:
+        raise ValueError(
+            f"{subject} is too large ({size} bytes as JSON, maximum {bytes_max}): "
+            "store the data elsewhere and pass a reference"
+        )
+    return text
+
+
+def truncated(text: str, bytes_max: int) -> str:
+    """Returns the beginning of `text`, with lone surrogates escaped."""
+    return text[:bytes_max].encode(errors="backslashreplace")[:bytes_max].decode(errors="ignore")
+
+
+def _check(value: object, depth: int) -> None:
+    if isinstance(value, str):
+        if not value.isascii():
+            try:
+                value.encode()
+            except UnicodeEncodeError:
+                raise _Invalid("contains a lone surrogate") from None
+    elif isinstance(value, int):
+        if value.bit_length() > _INTEGER_BITS_MAX:
+            raise _Invalid("is an integer with too many digits")
+    elif isinstance(value, float):
+        if not math.isfinite(value):
+            raise _Invalid(f"is {value}")
+    elif isinstance(value, (dict, list, tuple)):
+        if depth == 0:
+            raise _Invalid(f"is circular or nested more than {_DEPTH_MAX} levels deep")
+        if isinstance(value, dict):
+            for key in value:
+                if not isinstance(key, str):
+                    raise _Invalid(f"has the key {key!r:.40}, which is not a string")
+                _check(key, depth)
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            try:
+                _check(item, depth - 1)
+            except _Invalid as error:
+                error.path.append(key)
+                raise
+    elif value is not None:
+        raise _Invalid(f"has the type {type(value).__qualname__}")

@@ -1,0 +1,182 @@
+"""Converts task options to fields of the task schema."""
+
+from __future__ import annotations
+
+import difflib
+import re
+import string
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime, timezone
+from typing import Any, Literal, TypedDict
+
+from . import _json, _trace
+from ._duration import Duration, milliseconds
+
+
+class Options(TypedDict, total=False):
+    """The keyword arguments of `App.task` and `Task.using`."""
+
+    retries: int | None
+    retry_backoff: Duration | None
+    retry_backoff_max: Duration | None
+    timeout: Duration | None
+    progress_timeout: Duration | None
+    queue_timeout: Duration | None
+    priority: int | None
+    delay: Duration | None
+    at: datetime | None
+    key: str | None
+    rate: str | None
+    rate_key: str | None
+    fair: str | None
+    unique: str | None
+    debounce: Duration | None
+    debounce_max: Duration | None
+    lock: str | Sequence[str] | None
+    limit: Mapping[str, int] | None
+    require: Sequence[str] | None
+    on_lost: Literal["requeue", "requeue-now", "fail"] | None
+    traceparent: str | None
+
+
+_DURATIONS = {
+    "retry_backoff",
+    "retry_backoff_max",
+    "timeout",
+    "progress_timeout",
+    "queue_timeout",
+    "delay",
+    "debounce",
+    "debounce_max",
+}
+_TEMPLATES = {"key", "rate_key", "fair", "unique", "lock", "limit"}
+_RATE = re.compile(r"[1-9]\d*/\S.*", re.ASCII)
+
+
+class Template:
+    """A key with `{argument}` placeholders."""
+
+    def __init__(self, option: str, text: str, parameters: Collection[str]) -> None:
+        self._subject = f"{option}={text!r}"
+        try:
+            parts = list(string.Formatter().parse(text))
+        except ValueError as error:
+            raise ValueError(f"invalid template {self._subject}: {error}") from None
+        for _, name, spec, conversion in parts:
+            if name is not None and (name not in parameters or spec or conversion):
+                names = ", ".join(f"{{{parameter}}}" for parameter in parameters) or "none"
+                raise ValueError(f"invalid template {self._subject}: the available placeholders are {names}")
+        self._parts = [(literal, name) for literal, name, _, _ in parts]
+
+    def render(self, arguments: Mapping[str, object]) -> str:
+        text = ""
+        for literal, name in self._parts:
+            text += literal
+            if name is None:
+                continue
+            if name not in arguments:
+                raise TypeError(
+                    f"{self._subject} refers to the piped argument {name!r}: set the key with using()"
+                )
+            value = arguments[name]
+            _json.check(value, f"argument {name!r}")
+            text += value if isinstance(value, str) else _json.dumps(value)
+        return text
+
+
+class Spec:
+    """Validated options. Instances are immutable."""
+
+    def __init__(self, kind: str, values: Mapping[str, Any], display_name: str | None = None) -> None:
+        self.kind = kind
+        self.values = values
+        self._display_name = display_name
+        self.has_templates = any(
+            isinstance(key, Template)
+            for name in _TEMPLATES.intersection(values)
+            for key in (values[name] if name in ("lock", "limit") else [values[name]])
+        )
+        if "debounce" in values and "unique" not in values:
+            raise ValueError(f"{kind}: debounce requires unique")
+        self._constant = None if self.has_templates else self._encode({})
+
+    def updated(self, options: Mapping[str, Any], parameters: Collection[str] | None = None) -> Spec:
+        """Returns a copy with `options` applied. If `parameters` is given, keys are templates."""
+        values = dict(self.values)
+        for name, value in options.items():
+            if name not in Options.__annotations__:
+                similar = difflib.get_close_matches(name, Options.__annotations__, 1)
+                hint = f": did you mean {similar[0]!r}?" if similar else ""
+                raise TypeError(f"unknown task option {name!r}{hint}")
+            if value is None:
+                values.pop(name, None)
+            else:
+                values[name] = _convert(name, value, parameters)
+        return Spec(self.kind, values, self._display_name)
+
+    def fields(self, arguments: Mapping[str, object]) -> str:
+        """Returns the members of the task's JSON object, without braces."""
+        return self._constant or self._encode(arguments)
+
+    def _encode(self, arguments: Mapping[str, object]) -> str:
+        def render(key: Any) -> Any:
+            return key.render(arguments) if isinstance(key, Template) else key
+
+        fields: dict[str, Any] = {"kind": self.kind, "worker": True}
+        if self._display_name:
+            fields["name"] = self._display_name
+        for name, value in self.values.items():
+            if name == "key":
+                # The cluster does not scope keys by kind, so "order-7" would also match other functions.
+                fields["idempotency_key"] = f"{self.kind}:{render(value)}"
+            elif name == "lock":
+                fields[name] = list(dict.fromkeys(map(render, value)))
+            elif name == "limit":
+                fields[name] = {render(key): count for key, count in value.items()}
+            elif name != "traceparent":
+                fields["run_timeout" if name == "timeout" else name] = render(value)
+        return _json.dumps(fields)[1:-1]
+
+
+def _convert(name: str, value: Any, parameters: Collection[str] | None) -> Any:
+    def invalid(expected: str) -> ValueError:
+        return ValueError(f"invalid {name} {value!r:.80}: expected {expected}")
+
+    def text(item: object) -> str | Template:
+        if not isinstance(item, str) or not item:
+            raise invalid("a nonempty string")
+        _json.check(item, name)
+        if parameters is not None and name in _TEMPLATES and ("{" in item or "}" in item):
+            return Template(name, item, parameters)
+        return item
+
+    def integer(item: object, low: int, high: int) -> int:
+        if isinstance(item, bool) or not isinstance(item, int) or not low <= item <= high:
+            raise invalid(f"an integer from {low} to {high}")
+        return item
+
+    if name in _DURATIONS:
+        return f"{milliseconds(value, name)}ms"
+    if name == "retries":
+        return integer(value, 0, 2**32 - 1)
+    if name == "priority":
+        return integer(value, -100, 100)
+    if name == "at":
+        if not isinstance(value, datetime) or value.utcoffset() is None:
+            raise invalid("a datetime with a time zone")
+        return value.astimezone(timezone.utc).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    if name in ("lock", "require"):
+        if not isinstance(value, Sequence):
+            raise invalid("a string or a list of strings")
+        return [text(item) for item in ([value] if isinstance(value, str) else value)]
+    if name == "limit":
+        if not isinstance(value, Mapping):
+            raise invalid('a mapping such as {"database": 4}')
+        return {text(key): integer(count, 1, 2**32 - 1) for key, count in value.items()}
+    if name == "rate" and not (isinstance(value, str) and _RATE.fullmatch(value)):
+        raise invalid('a rate such as "100/m" or "10/30s"')
+    if name == "on_lost" and value not in ("requeue", "requeue-now", "fail"):
+        raise invalid('"requeue", "requeue-now" or "fail"')
+    if name == "traceparent" and not _trace.is_valid(value):
+        raise invalid("the value of a W3C traceparent header")
+    return text(value)

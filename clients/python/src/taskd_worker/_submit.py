@@ -1,0 +1,134 @@
+"""Submits tasks. The client chooses the IDs, so every request is safe to repeat."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from . import _json, _trace
+from ._errors import RequestError
+from ._handle import Handle
+from ._options import Spec
+from ._transport import Operation, Request, Transport
+
+if TYPE_CHECKING:
+    from ._app import App
+
+# The limit for one request. It includes the tasks that the node inserts for long lists of dependencies.
+_BATCH_TASKS_MAX = 1000
+
+# Half of the limit for the payloads of one request.
+_BATCH_BYTES_MAX = 2 * 1024 * 1024
+
+# The node inserts a task for each part of this size of a longer list of dependencies.
+_JOIN_SIZE = 64
+
+_TRANSIENT_STATUSES = {"full": 429, "no_leader": 503, "unknown": 504, "internal": 500}
+
+
+class Call(NamedTuple):
+    """A task with validated and encoded arguments."""
+
+    app: App
+    spec: Spec
+    fields: str
+    """The members of the task's JSON object."""
+    arguments: str
+    """The members of the payload's JSON object."""
+    piped: bool
+
+    def members(self, traceparent: str | None, passing: str | None = None) -> str:
+        """Returns `fields` together with the payload."""
+        payload = self.arguments
+        if traceparent := self.spec.values.get("traceparent", traceparent):
+            payload += f',"traceparent":"{traceparent}"'
+        if passing:
+            payload += f',"pass":"{passing}"'
+        payload = _json.limited(f"{{{payload}}}", f"the payload of {self.spec.kind}")
+        return f'{self.fields},"payload":{_json.dumps(payload)}'
+
+
+class Node(NamedTuple):
+    """A task in a graph."""
+
+    call: Call
+    after: Sequence[int] = ()
+    """The positions of the dependencies, which precede this node."""
+    passing: str | None = None
+
+
+def one(transport: Transport, call: Call) -> Operation[Handle[Any]]:
+    id = os.urandom(16).hex()
+    body = f"{{{call.members(_trace.outgoing())}}}".encode()
+    response = yield Request("PUT", f"/v1/tasks/{id}", body)
+    # `existing` in the response is also true if only the response to an earlier try was lost.
+    return Handle(transport, response["id"], response["id"] != id)
+
+
+def many(transport: Transport, nodes: Sequence[Node]) -> Operation[list[Handle[Any]]]:
+    """Submits a graph in as few requests as possible, and returns one handle for each node."""
+    traceparent = _trace.outgoing()
+    # Encoding everything first ensures that an oversized payload submits nothing.
+    members = [node.call.members(traceparent, node.passing) for node in nodes]
+    random = os.urandom(16 * len(nodes)).hex()
+    ids = [random[32 * index : 32 * index + 32] for index in range(len(nodes))]
+    handles: list[Handle[Any]] = []
+    try:
+        while len(handles) < len(nodes):
+            start = len(handles)
+            tasks = _next_batch(nodes, members, ids, start)
+            body = b'{"tasks":[%b]}' % b",".join(tasks)
+            response = yield Request("POST", "/v1/tasks", body, incomplete=_has_transient_error)
+            errors = []
+            for index, task in enumerate(response["tasks"], start):
+                if error := task.get("error"):
+                    errors.append((nodes[index].call.spec.kind, error))
+                else:
+                    handles.append(Handle(transport, task["id"], task["id"] != ids[index]))
+                    ids[index] = task["id"]
+            if errors:
+                kind, error = errors[0]
+                raise RequestError(
+                    f"a task of kind {kind} was rejected: {error['message']} "
+                    f"({len(handles)} of {len(nodes)} tasks were accepted)",
+                    _TRANSIENT_STATUSES.get(error["kind"], 400),
+                )
+    except RequestError as failure:
+        failure.handles = handles
+        raise
+    return handles
+
+
+def _next_batch(nodes: Sequence[Node], members: Sequence[str], ids: Sequence[str], start: int) -> list[bytes]:
+    tasks: list[bytes] = []
+    count = size = 0
+    for index in range(start, len(nodes)):
+        after = nodes[index].after
+        # A dependency with `key` or `unique` can resolve to another ID, which only the response reveals.
+        if any(other >= start and _may_exist(nodes[other].call.spec) for other in after):
+            break
+        # Two members of a group can resolve to the same task, and the node rejects duplicate dependencies.
+        dependencies = list(dict.fromkeys(ids[other] for other in after))
+        if len(dependencies) < len(after) and nodes[index].passing:
+            raise RequestError(
+                f"cannot pass results to {nodes[index].call.spec.kind}: members of the group have the "
+                "same key or unique key",
+                400,
+            )
+        extra = f',"after":{_json.dumps(dependencies)}' if after else ""
+        task = f'{{"id":"{ids[index]}",{members[index]}{extra}}}'.encode()
+        count += 1 + (len(after) // (_JOIN_SIZE - 1) + 3 if len(after) > _JOIN_SIZE else 0)
+        size += len(task)
+        if tasks and (count > _BATCH_TASKS_MAX or size > _BATCH_BYTES_MAX):
+            break
+        tasks.append(task)
+    return tasks
+
+
+def _may_exist(spec: Spec) -> bool:
+    return "key" in spec.values or "unique" in spec.values
+
+
+def _has_transient_error(response: dict[str, Any]) -> bool:
+    return any((task.get("error") or {}).get("kind") in _TRANSIENT_STATUSES for task in response["tasks"])

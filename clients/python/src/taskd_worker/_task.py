@@ -1,0 +1,109 @@
+"""Functions that can be submitted as tasks."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import inspect
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
+
+from . import _json, _submit
+from ._graph import Group, Step
+from ._handle import Handle
+from ._options import Options, Spec
+
+if TYPE_CHECKING:
+    from typing_extensions import Self, Unpack
+
+    from ._app import App
+
+P = ParamSpec("P")
+Q = ParamSpec("Q")
+R = TypeVar("R")
+
+
+class Task(Generic[P, R]):
+    """A function with the parameters `P` and the result `R`, as returned by `App.task`."""
+
+    def __init__(self, app: App, kind: str, function: Callable[..., Any], options: Mapping[str, Any]) -> None:
+        functools.update_wrapper(self, function, updated=())
+        self.kind = kind
+        """The task kind."""
+        self._app = app
+        self._function = function
+        self._is_async = inspect.iscoroutinefunction(function)
+        self._signature = inspect.signature(function)
+        self._spec = Spec(kind, {}).updated(options, self._signature.parameters)
+
+    def __repr__(self) -> str:
+        return f"<Task {self.kind}>"
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Calls the function directly."""
+        result: R = self._function(*args, **kwargs)
+        return result
+
+    def using(self, **options: Unpack[Options]) -> Self:
+        """Returns a copy with other options. Keys are literal text, and None removes an option."""
+        other = copy.copy(self)
+        other._spec = self._spec.updated(options)
+        return other
+
+    def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Submits the task, and returns when the cluster has stored it durably."""
+        transport = self._app._transport
+        return transport.run(_submit.one(transport, self._call(args, kwargs)))
+
+    async def asubmit(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """The async variant of `submit`."""
+        transport = self._app._transport
+        return await transport.arun(_submit.one(transport, self._call(args, kwargs)))
+
+    def submit_many(self, arguments: Iterable[Sequence[Any]]) -> list[Handle[R]]:
+        """Submits one task for each tuple of positional arguments, in batches."""
+        return self._group(arguments).submit()
+
+    async def asubmit_many(self, arguments: Iterable[Sequence[Any]]) -> list[Handle[R]]:
+        """The async variant of `submit_many`."""
+        return await self._group(arguments).asubmit()
+
+    def step(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[R]:
+        """Returns a step for a chain, a group or a schedule."""
+        return Step([self._call(args, kwargs)])
+
+    def pipe(self: Task[Concatenate[Any, Q], R], /, *args: Q.args, **kwargs: Q.kwargs) -> Step[R]:
+        """Returns a step that receives the result of the previous step as its first argument."""
+        return Step([self._call(args, kwargs, piped=True)])
+
+    def _group(self, arguments: Iterable[Sequence[Any]]) -> Group[R]:
+        steps: list[Step[R]] = []
+        for args in arguments:
+            if not isinstance(args, (tuple, list)):
+                raise TypeError(f"submit_many expects one tuple of arguments per task, but got {args!r:.80}")
+            steps.append(Step([self._call(args, {})]))
+        return Group(steps)
+
+    def _call(self, args: Sequence[Any], kwargs: Mapping[str, Any], piped: bool = False) -> _submit.Call:
+        try:
+            bound = self._signature.bind(*((None, *args) if piped else args), **kwargs)
+        except TypeError as error:
+            raise TypeError(f"invalid arguments for {self.kind}: {error}") from None
+        for name, value in bound.arguments.items():
+            _json.check(value, f"argument {name!r} of {self.kind}")
+        if self._spec.has_templates:
+            bound.apply_defaults()
+            if piped:
+                del bound.arguments[next(iter(self._signature.parameters))]
+        arguments = f'"args":{_json.dumps(args)}'
+        if kwargs:
+            arguments += f',"kwargs":{_json.dumps(kwargs)}'
+        return _submit.Call(self._app, self._spec, self._spec.fields(bound.arguments), arguments, piped)
+
+
+if TYPE_CHECKING:
+
+    class AsyncTask(Task[P, R]):
+        """The static type of a task whose function is async. Only a direct call differs."""
+
+        def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]: ...  # type: ignore[override]

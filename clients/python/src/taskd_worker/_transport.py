@@ -1,0 +1,70 @@
+"""Runs operations against a cluster or its replacement in test mode.
+
+An operation is a generator that yields requests and receives their responses. The blocking and the async API
+therefore share their logic.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Generator
+from typing import Any, NamedTuple, TypeVar
+
+from ._errors import RequestError
+
+T = TypeVar("T")
+
+
+class Request(NamedTuple):
+    """A request that is safe to repeat."""
+
+    method: str
+    path: str
+    body: bytes = b""
+    wait: float = 0
+    """The time for which the node may hold the request, in seconds."""
+    deadline: float | None = None
+    """The end of retries according to `time.monotonic`. It replaces the request timeout."""
+    incomplete: Callable[[dict[str, Any]], bool] | None = None
+    """Returns true for a successful response that is worth a retry. The last one is returned anyway."""
+
+
+Operation = Generator[Request, dict[str, Any], T]
+
+
+class Transport(ABC):
+    @abstractmethod
+    def request(self, request: Request) -> dict[str, Any]:
+        """Returns the body of the response, or raises `RequestError`."""
+
+    @abstractmethod
+    async def arequest(self, request: Request) -> dict[str, Any]:
+        """Returns the body of the response, or raises `RequestError`."""
+
+    def run(self, operation: Operation[T]) -> T:
+        try:
+            request = next(operation)
+            while True:
+                try:
+                    response = self.request(request)
+                except RequestError as error:
+                    request = operation.throw(error)
+                else:
+                    request = operation.send(response)
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+
+    async def arun(self, operation: Operation[T]) -> T:
+        try:
+            request = next(operation)
+            while True:
+                try:
+                    response = await self.arequest(request)
+                except RequestError as error:
+                    request = operation.throw(error)
+                else:
+                    request = operation.send(response)
+        except StopIteration as stop:
+            result: T = stop.value
+            return result

@@ -1,0 +1,85 @@
+"""Waits for tasks with `POST /v1/tasks/wait`."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Collection
+from typing import Any
+
+from . import _json
+from ._errors import RequestError
+from ._transport import Operation, Request, Transport
+
+# The limits of one request.
+IDS_MAX = 1000
+_WAIT_SECONDS_MAX = 25.0
+
+# The final state of a task, as in the response. It is empty for an unknown task.
+Outcome = dict[str, Any]
+
+
+def outcomes(ids: Collection[str], deadline: float | None, *, wait: bool) -> Operation[dict[str, Outcome]]:
+    """Returns the outcomes of the finished tasks. With `wait`, the node first waits for one of them."""
+    remaining = math.inf if deadline is None else max(deadline - time.monotonic(), 0)
+    duration = min(remaining, _WAIT_SECONDS_MAX) if wait else 0
+    body = _json.dumps({"ids": list(ids), "wait_ms": math.ceil(duration * 1000)}).encode()
+    try:
+        response = yield Request("POST", "/v1/tasks/wait", body, duration, deadline)
+    except RequestError as error:
+        is_rejected = error.status is not None and error.status < 500 and error.status != 429
+        if is_rejected or deadline is None or time.monotonic() < deadline:
+            raise
+        raise TimeoutError(f"timed out while waiting for a result: {error}") from error
+    found: dict[str, Outcome] = {id: {} for id in response.get("unknown", ())}
+    found.update((task["id"], task) for task in response.get("tasks", ()))
+    return found
+
+
+class _Batch:
+    """Concurrent `aresult` calls that share their requests, so that `gather` needs few connections."""
+
+    def __init__(self, key: tuple[Transport, asyncio.AbstractEventLoop]) -> None:
+        self.waiters: dict[asyncio.Future[Outcome], str] = {}
+        self.task = asyncio.create_task(self._run(key[0]))
+        self._key = key
+        self.task.add_done_callback(lambda _: self._close())
+
+    def _close(self) -> None:
+        if _open_batches.get(self._key) is self:
+            del _open_batches[self._key]
+
+    async def _run(self, transport: Transport) -> None:
+        self._close()
+        try:
+            while pending := {future: id for future, id in self.waiters.items() if not future.done()}:
+                found = await transport.arun(outcomes(set(pending.values()), None, wait=True))
+                for future, id in pending.items():
+                    if id in found and not future.done():
+                        future.set_result(found[id])
+        except Exception as error:  # noqa: BLE001 - the waiters raise it
+            for future in self.waiters:
+                if not future.done():
+                    future.set_exception(error)
+
+
+# The batches whose first request has not been sent. Each exists for one iteration of its event loop.
+_open_batches: dict[tuple[Transport, asyncio.AbstractEventLoop], _Batch] = {}
+
+
+async def shared_outcome(transport: Transport, id: str, timeout: float | None) -> Outcome | None:
+    """Waits for one task. Returns None after `timeout`."""
+    loop = asyncio.get_running_loop()
+    batch = _open_batches.get((transport, loop))
+    if batch is None or not 0 < len(batch.waiters) < IDS_MAX:
+        batch = _open_batches[transport, loop] = _Batch((transport, loop))
+    future: asyncio.Future[Outcome] = loop.create_future()
+    batch.waiters[future] = id
+    try:
+        await asyncio.wait([future], timeout=timeout)
+        return future.result() if future.done() else None
+    finally:
+        del batch.waiters[future]
+        if not batch.waiters:
+            batch.task.cancel()

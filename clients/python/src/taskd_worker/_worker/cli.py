@@ -1,0 +1,143 @@
+"""Command-line arguments of `taskd-worker`."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import socket
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+
+from .. import __version__, _json
+from .._duration import seconds
+from . import logs
+from .supervisor import Config, Supervisor
+
+# The limits of the worker protocol.
+_SLOTS_MAX = 4096
+_LABELS_MAX = 32
+_NAME_BYTES_MAX = 256
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    parser = _parser()
+    args = parser.parse_args(argv)
+    if (args.target is None) == (args.django is None):
+        parser.error("specify either MODULE:APP or --django SETTINGS")
+    if args.target and (args.queue or args.backend):
+        parser.error("--backend and --queue require --django")
+    if args.processes * args.concurrency > _SLOTS_MAX:
+        parser.error(f"--processes times --concurrency must not exceed {_SLOTS_MAX}")
+    if len(args.label) > _LABELS_MAX:
+        parser.error(f"a worker can have at most {_LABELS_MAX} labels")
+    # Until the supervisor handles signals, SIGTERM must also run the cleanup.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        return _run(args)
+    except KeyboardInterrupt:
+        return 0
+
+
+def _run(args: argparse.Namespace) -> int:
+    with ExitStack() as stack:
+        node = None
+        if args.command == "dev":
+            from .dev import DevError, running_node
+
+            try:
+                node = stack.enter_context(running_node(args.port))
+            except DevError as error:
+                print(f"taskd-worker: {error}", file=sys.stderr)
+                return 1
+        stack.enter_context(logs.in_background(args.log_level.upper()))
+        if node:
+            print(f"Web UI: {node.web_url}\nCLI:    {node.cli} task list", flush=True)
+            if os.environ.get("TASKD_URL"):
+                logs.log.warning("TASKD_URL is set: unset it so that clients use the development node")
+            os.environ["TASKD_URL"] = node.url
+            os.environ.pop("TASKD_BEARER", None)
+        child = {
+            "target": args.target,
+            "django": args.django,
+            "backend": args.backend or "default",
+            "queues": args.queue,
+            "concurrency": args.concurrency,
+            "log_level": args.log_level.upper(),
+            "dev_url": node.url if node else None,
+        }
+        name = _json.truncated(args.name or socket.gethostname(), _NAME_BYTES_MAX)
+        config = Config(args.processes, name, dict(args.label), args.shutdown_timeout, args.kill_grace, child)
+        return Supervisor(config, node.process if node else None).run()
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog="taskd-worker", description="Run Python functions as taskd tasks.")
+    parser.add_argument("--version", action="version", version=f"taskd-worker {__version__}")
+    commands = parser.add_subparsers(dest="command", required=True)
+    environment = "The cluster is configured with TASKD_URL, TASKD_BEARER and TASKD_CA_FILE."
+    run = commands.add_parser("run", help="run a worker", epilog=environment)
+    dev = commands.add_parser("dev", help="run a worker and a private node, with its state in .taskd")
+    for command in (run, dev):
+        add = command.add_argument
+        add("target", nargs="?", type=_target, metavar="MODULE:APP", help="the app, such as shop:app")
+        add(
+            "--django",
+            metavar="SETTINGS",
+            help="run the tasks of the Django project with this settings module",
+        )
+        add("--backend", metavar="ALIAS", help="entry of Django's TASKS setting (default: default)")
+        add("--queue", metavar="NAME", action="append", default=[], help="Django queue to run (default: all)")
+        count = _integer(1, _SLOTS_MAX)
+        add("--processes", metavar="N", type=count, default=1, help="handler processes (default: 1)")
+        add("--concurrency", metavar="M", type=count, default=8, help="tasks per process (default: 8)")
+        add("--name", help="name of the worker (default: the host name)")
+        add("--label", metavar="KEY=VALUE", type=_label, action="append", default=[], help="worker label")
+        add(
+            "--shutdown-timeout",
+            metavar="DURATION",
+            type=_duration,
+            default=25.0,
+            help="time that tasks have to finish after SIGTERM (default: 25s)",
+        )
+        add(
+            "--kill-grace",
+            metavar="DURATION",
+            type=_duration,
+            default=2.0,
+            help="time that a handler has to stop before its process is killed (default: 2s)",
+        )
+        add("--log-level", choices=["debug", "info", "warning", "error"], type=str.lower, default="info")
+    dev.add_argument("--port", type=_integer(0, 65535), default=0, help="port of the web UI (default: any)")
+    return parser
+
+
+def _target(text: str) -> str:
+    module, _, attribute = text.partition(":")
+    if not all(module.split(".")) or "/" in module or not attribute.isidentifier():
+        raise argparse.ArgumentTypeError(f"expected MODULE:APP, such as shop:app, but got {text!r}")
+    return text
+
+
+def _integer(low: int, high: int) -> Callable[[str], int]:
+    def integer(text: str) -> int:
+        if not low <= int(text) <= high:
+            raise argparse.ArgumentTypeError(f"expected a number from {low} to {high}")
+        return int(text)
+
+    return integer
+
+
+def _label(text: str) -> tuple[str, str]:
+    key, separator, value = text.partition("=")
+    if not key or not separator or not text.isprintable():
+        raise argparse.ArgumentTypeError(f"expected KEY=VALUE, but got {text!r}")
+    return key, value
+
+
+def _duration(text: str) -> float:
+    try:
+        return seconds(float(text) if text.replace(".", "", 1).isdecimal() else text, "duration")
+    except ValueError:
+        raise argparse.ArgumentTypeError(f"expected a duration such as 25s, but got {text!r}") from None

@@ -1,0 +1,152 @@
+"""Runs attempts in a handler process: functions in threads, and async functions on one event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+import queue
+import threading
+from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextvars import copy_context
+from typing import Any, ParamSpec, TypeVar
+
+from .. import _execution, _json
+from .._app import App
+from .._context import Context, current
+from .channel import Key
+from .logs import log
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Executor:
+    def __init__(self, app: App, concurrency: int, send: Callable[..., None]) -> None:
+        self.running: dict[Key, Context] = {}
+        self._app = app
+        self._concurrency = concurrency
+        self._send = send
+        self._pid = os.getpid()
+        self._variables = copy_context()
+        self._queue: queue.SimpleQueue[Context] = queue.SimpleQueue()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._tasks: dict[Context, asyncio.Task[_execution.End]] = {}
+        self._offloaded = _TrackingExecutor(max(concurrency, 32))
+
+    def prepare(self) -> None:
+        """Runs the startup hooks and starts the threads."""
+        for hook in self._app._startup_hooks:
+            if inspect.isawaitable(result := hook()):
+                asyncio.run_coroutine_threadsafe(_wait_for(result), self._event_loop()).result()
+        self._variables = copy_context()
+        if not all(task._is_async for task in self._app._tasks.values()):
+            for _ in range(self._concurrency):
+                _start_thread(self._serve)
+
+    def start(self, starts: Iterable[dict[str, Any]]) -> None:
+        asynchronous = []
+        for start in starts:
+            context = Context(start, self._report)
+            self.running[context.id, context.attempt] = context
+            task = self._app._tasks.get(context.kind)
+            if task is None:
+                # The process was restarted with other code. The attempt fails without running a handler.
+                self._finish(context, _execution.run(self._app, context))
+            elif task._is_async:
+                asynchronous.append(context)
+            else:
+                self._queue.put(context)
+        if asynchronous:
+            self._event_loop().call_soon_threadsafe(self._create_tasks, asynchronous)
+
+    def stop(self, key: Key) -> None:
+        """Asks a handler to stop. The supervisor kills the process if it does not."""
+        if context := self.running.get(key):
+            context._cancelled = True
+            if self._loop:
+                self._loop.call_soon_threadsafe(self._cancel_task, context)
+
+    def _report(self, context: Context, fields: dict[str, Any]) -> None:
+        if os.getpid() == self._pid:
+            self._send("report", (context.id, context.attempt), fields)
+
+    def _finish(self, context: Context, end: _execution.End) -> None:
+        if os.getpid() != self._pid:
+            # A process that the handler forked has returned from the handler.
+            os._exit(0)
+        key = (context.id, context.attempt)
+        del self.running[key]
+        self._send("end", key, _json.dumps(end)[1:-1].encode())
+
+    def _serve(self) -> None:
+        while True:
+            context = self._queue.get()
+            self._finish(context, self._variables.copy().run(_execution.run, self._app, context))
+
+    def _event_loop(self) -> asyncio.AbstractEventLoop:
+        if self._loop is None:
+            self._loop = asyncio.new_event_loop()
+            self._loop.set_default_executor(self._offloaded)
+            _start_thread(self._loop.run_forever)
+        return self._loop
+
+    def _create_tasks(self, contexts: Iterable[Context]) -> None:
+        for context in contexts:
+            self._create_task(context)
+
+    def _create_task(self, context: Context) -> None:
+        def done(task: asyncio.Task[_execution.End]) -> None:
+            del self._tasks[context]
+            end = {"outcome": "released"} if task.cancelled() else task.result()
+            self._offloaded.when_idle(context, lambda: self._finish(context, end))
+
+        self._tasks[context] = asyncio.create_task(_execution.arun(self._app, context))
+        self._tasks[context].add_done_callback(done)
+
+    def _cancel_task(self, context: Context) -> None:
+        if task := self._tasks.get(context):
+            task.cancel()
+
+
+class _TrackingExecutor(ThreadPoolExecutor):
+    """The event loop's default executor.
+
+    Cancelling `asyncio.to_thread` does not stop the thread. The attempt must not end before the thread does,
+    because the next attempt would overlap with it.
+    """
+
+    def __init__(self, threads: int) -> None:
+        super().__init__(threads, "taskd-offload")
+        self._jobs: dict[Future[Any], Context] = {}
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        future = super().submit(fn, *args, **kwargs)
+        if context := current.get():
+            self._jobs[future] = context
+            future.add_done_callback(self._jobs.pop)
+        return future
+
+    def when_idle(self, context: Context, callback: Callable[[], None]) -> None:
+        for future, owner in self._jobs.copy().items():
+            if owner is context and not future.done():
+                future.add_done_callback(lambda _: self.when_idle(context, callback))
+                return
+        callback()
+
+
+async def _wait_for(awaitable: Awaitable[object]) -> None:
+    await awaitable
+
+
+def _start_thread(target: Callable[[], None]) -> None:
+    def run() -> None:
+        try:
+            target()
+        except BaseException:  # noqa: BLE001 - the process exits
+            log.exception("a thread that runs handlers has failed")
+        # Without this thread, attempts would never end. The supervisor replaces the process.
+        os._exit(1)
+
+    threading.Thread(target=run, name="taskd-handler", daemon=True).start()

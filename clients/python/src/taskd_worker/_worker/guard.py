@@ -1,0 +1,71 @@
+"""Ensures that handlers stop even if the supervisor cannot stop them."""
+
+import math
+import os
+import select
+import signal
+import struct
+import sys
+import time
+from contextlib import suppress
+from typing import NoReturn
+
+# The end of the lease, as the supervisor writes it to the guard's pipe.
+DEADLINE = struct.Struct("d")
+
+# Timeouts do not count the time for which the machine is suspended, so the clock is read at this interval.
+CLOCK_CHECK_SECONDS = 0.25
+
+_PR_SET_PDEATHSIG = 1
+
+# On macOS, CLOCK_MONOTONIC includes suspension.
+_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+
+
+def clock() -> float:
+    """Returns the time in seconds on a clock that includes suspension and that all processes share."""
+    return time.clock_gettime(_CLOCK)
+
+
+def signal_on_parent_death(number: int) -> None:
+    """Asks Linux to send a signal to this process when its parent exits."""
+    if sys.platform == "linux":
+        with suppress(ImportError, OSError, AttributeError):
+            import ctypes
+
+            ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(number), 0, 0, 0)
+
+
+def start(pipe: int, channel: int) -> None:
+    """Forks a process that kills this process group when `pipe` is closed or its last deadline passes.
+
+    A thread could not do this while a handler holds the GIL. The parent-death signal is not sufficient
+    either: it exists only on Linux, and does not reach the subprocesses of a handler.
+    """
+    if os.fork() == 0:
+        try:
+            os.close(channel)
+            _watch(pipe)
+        finally:
+            kill_own_group()
+    os.close(pipe)
+    signal_on_parent_death(signal.SIGKILL)
+
+
+def kill_own_group() -> NoReturn:
+    os.killpg(0, signal.SIGKILL)
+    os._exit(1)
+
+
+def _watch(pipe: int) -> None:
+    deadline = math.inf
+    poller = select.poll()
+    poller.register(pipe, select.POLLIN)
+    while True:
+        if poller.poll(max(min(deadline - clock(), CLOCK_CHECK_SECONDS), 0) * 1000):
+            data = os.read(pipe, 512 * DEADLINE.size)
+            if not data:
+                return
+            (deadline,) = DEADLINE.unpack(data[-DEADLINE.size :])
+        elif clock() >= deadline:
+            return

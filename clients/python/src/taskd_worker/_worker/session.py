@@ -1,0 +1,202 @@
+"""The worker's side of the sync protocol, without I/O. See docs/reference/worker-protocol.md."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any, NamedTuple
+
+from .. import _json
+from .channel import Key
+
+# The protocol's limits. Ends are measured in encoded form, which is larger than their results.
+_ENTRIES_MAX = 256
+_ENDS_BYTES_MAX = 2 * 1024 * 1024
+_WAIT_SECONDS_MAX = 2.0
+
+# Handlers are killed this long before the lease expires, or a tenth of the lease if that is less.
+_MARGIN_SECONDS_MAX = 1.0
+
+# The minimum interval between requests that carry progress or checkpoints.
+_REPORT_SECONDS = 0.25
+
+# The pause after an end was not acknowledged, or after a waiting request returned early without work.
+_PAUSE_SECONDS = 0.1
+
+# After starting attempts, the next request is held back until they have all ended, for at most this time.
+# Short tasks then share one request and one commit, and no waiting request has to be interrupted.
+_LINGER_SECONDS = 0.002
+
+
+class _Sent(NamedTuple):
+    time: float
+    wait: float
+    ends: list[Key]
+    reports: list[Key]
+    state: tuple[int, bool, Sequence[str]]
+
+
+@dataclass
+class Update:
+    """The actions that a response requires."""
+
+    starts: list[dict[str, Any]] = field(default_factory=list)
+    cancel: list[Key] = field(default_factory=list)
+
+
+class Session:
+    def __init__(self, name: str, labels: Mapping[str, str]) -> None:
+        self.path = f"/v1/workers/{os.urandom(16).hex()}/sync"
+        self.kinds: Sequence[str] = ()
+        self.slots = 0
+        self.leaving = False
+        self.lease = 0.0
+        """The duration of the lease in seconds. It is zero before the first response."""
+        self.lease_end = 0.0
+        self.kill_at = 0.0
+        """The time at which handlers must be killed, shortly before `lease_end`."""
+        self.held: dict[Key, dict[str, Any]] = {}
+        """The running attempts, with their latest progress and checkpoint."""
+        self.ends: dict[Key, bytes] = {}
+        self._identity = {"name": name, "labels": labels}
+        self._encoded_identity: tuple[Sequence[str], bytes] | None = None
+        self._seq = 0
+        self._sent: _Sent | None = None
+        self._confirmed: tuple[int, bool, Sequence[str]] | None = None
+        self._unreported: dict[Key, None] = {}
+        self._fresh: set[Key] = set()
+        self._linger_until = self._report_at = self._ends_at = self._wait_at = 0.0
+
+    @property
+    def has_left(self) -> bool:
+        """True if the leader has no more attempts for this session."""
+        confirmed = self._seq == 0 or (self._confirmed is not None and self._confirmed[1])
+        return self.leaving and confirmed and not self.held and not self.ends
+
+    def report(self, key: Key, fields: Mapping[str, Any]) -> None:
+        self.held[key].update(fields)
+        self._unreported[key] = None
+
+    def end(self, key: Key, members: bytes, started_ms: int | None = None) -> None:
+        """Records an end. `members` are the JSON members that describe its outcome."""
+        checkpoint = self.held.pop(key, {}).get("checkpoint")
+        self._unreported.pop(key, None)
+        self._fresh.discard(key)
+        if checkpoint is not None:
+            members += b',"checkpoint":' + _json.dumps(checkpoint).encode()
+        if started_ms is not None:
+            members += b',"started_ms":%d' % started_ms
+        self.ends[key] = b'{"attempt":%b,%b}' % (_attempt(key), members)
+
+    def due(self) -> float:
+        """Returns the time at which the next request should be sent."""
+        sent = self._sent
+        if sent and not sent.wait:
+            return math.inf
+        due = math.inf if sent else self._wait_at
+        if self.ends:
+            due = self._ends_at
+        elif self._unreported:
+            due = min(due, self._report_at)
+        if self._state() != self._confirmed:
+            due = 0
+        return max(due, self._linger_until) if self._fresh else due
+
+    def request(self, now: float) -> tuple[bytes, float]:
+        """Returns the body of the next request, and the time for which it may wait."""
+        ends, size = [], 0
+        for key, end in islice(self.ends.items(), _ENTRIES_MAX):
+            size += len(end)
+            if size > _ENDS_BYTES_MAX:
+                break
+            ends.append(key)
+        reports = list(islice(self._unreported, _ENTRIES_MAX)) if now >= self._report_at else []
+        for key in reports:
+            del self._unreported[key]
+        if reports:
+            self._report_at = now + _REPORT_SECONDS
+        # An interrupting request never waits. A series of interruptions could otherwise outlast the lease.
+        is_urgent = ends or reports or self._sent or self._state() != self._confirmed
+        wait = 0 if is_urgent else min(_WAIT_SECONDS_MAX, self.lease / 5)
+        self._seq += 1
+        self._sent = _Sent(now, wait, ends, reports, self._state())
+        self._fresh.clear()
+        body = (
+            b'{"seq":%d,%b,"slots":%d,"leaving":%b,"wait_ms":%d,"holding":[%b],"reports":%b,"ends":[%b]}'
+            % (
+                self._seq,
+                self._identity_members(),
+                self._sent.state[0],
+                b"true" if self.leaving else b"false",
+                wait * 1000,
+                b",".join(map(_attempt, [*self.held, *islice(self.ends, len(ends), None)])),
+                _json.dumps([self._report(key) for key in reports]).encode() if reports else b"[]",
+                b",".join([self.ends[key] for key in ends]),
+            )
+        )
+        return body, wait
+
+    def failed(self) -> None:
+        """Records that the latest request has no usable response."""
+        if self._sent:
+            self._unreported.update((key, None) for key in self._sent.reports if key in self.held)
+        self._sent = self._confirmed = None
+
+    def accept(self, response: Mapping[str, Any], now: float) -> Update:
+        """Applies the response to the latest request."""
+        sent, update = self._sent, Update()
+        assert sent is not None
+        self._sent, self._confirmed = None, sent.state
+        self.lease = response["lease_ms"] / 1000
+        self.lease_end = sent.time + self.lease
+        self.kill_at = self.lease_end - min(_MARGIN_SECONDS_MAX, self.lease / 10)
+        if response.get("registered"):
+            # A new leader does not know the progress that its predecessor kept in memory.
+            self._unreported.update((key, None) for key, fields in self.held.items() if fields)
+        for key in map(_key, response.get("cancel", ())):
+            if key in self.held:
+                update.cancel.append(key)
+            elif key not in self.ends:
+                self.end(key, b'"outcome":"declined"')
+        # Ignored assignments are repeated by the leader, or requeued if the worker is leaving.
+        if now < self.kill_at and not self.leaving:
+            for start in response.get("starts", ()):
+                key = _key(start["attempt"])
+                if key not in self.held and key not in self.ends:
+                    self.held[key] = {}
+                    self._fresh.add(key)
+                    update.starts.append(start)
+        for attempt in response.get("acknowledged", ()):
+            self.ends.pop(_key(attempt), None)
+        for key in sent.ends:
+            if key in self.ends:
+                # Moving the end to the back keeps large results from blocking the others.
+                self.ends[key] = self.ends.pop(key)
+                self._ends_at = now + _PAUSE_SECONDS
+        self._linger_until = now + _LINGER_SECONDS
+        self._wait_at = sent.time + min(sent.wait, _PAUSE_SECONDS) if not update.starts else 0
+        return update
+
+    def _state(self) -> tuple[int, bool, Sequence[str]]:
+        return 0 if self.leaving else self.slots, self.leaving, self.kinds
+
+    def _identity_members(self) -> bytes:
+        if self._encoded_identity is None or self._encoded_identity[0] is not self.kinds:
+            members = _json.dumps({**self._identity, "kinds": self.kinds})[1:-1].encode()
+            self._encoded_identity = (self.kinds, members)
+        return self._encoded_identity[1]
+
+    def _report(self, key: Key) -> dict[str, Any]:
+        fields = {name: value for name, value in self.held[key].items() if value is not None}
+        return {"attempt": {"task": key[0], "number": key[1]}, **fields}
+
+
+def _key(attempt: Mapping[str, Any]) -> Key:
+    return attempt["task"], attempt["number"]
+
+
+def _attempt(key: Key) -> bytes:
+    return b'{"task":"%b","number":%d}' % (key[0].encode(), key[1])

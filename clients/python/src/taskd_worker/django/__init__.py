@@ -1,0 +1,5 @@
+"""A backend for `django.tasks`, and for its backport `django-tasks`."""
+
+from ._backend import TaskdBackend
+
+__all__ = ["TaskdBackend"]

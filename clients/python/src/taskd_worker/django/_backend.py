@@ -1,0 +1,241 @@
+"""Enqueues Django tasks and reads their results.
+
+Each queue is one task kind, `NAME.QUEUE`, because the path of a function can exceed the length of a kind. The
+first argument in the payload is the path, and the others are the arguments of the function.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import importlib
+import json
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime, timezone
+from typing import Any
+
+from django.apps import apps
+from django.conf import settings
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.utils import timezone as django_timezone
+
+from .. import _json, _submit
+from .._app import KIND, TASK_ID, App
+from .._errors import RequestError
+from .._options import Spec
+from .._transport import Operation, Request
+from ._compat import BaseTaskBackend, InvalidTask, base, exceptions, normalize_json, signals
+
+_OPTIONS = ("NAME", "URL", "TOKEN", "CA_FILE", "REQUEST_TIMEOUT", "MODULES", "TASK_OPTIONS")
+
+# These options would make unrelated tasks of a queue replace each other, or are set by Django.
+_UNSUPPORTED_TASK_OPTIONS = {"key", "unique", "debounce", "debounce_max", "priority", "at", "traceparent"}
+
+_NAME_BYTES_MAX = 128
+
+_STATUSES = {
+    "scheduled": "READY",
+    "blocked": "READY",
+    "queued": "READY",
+    "retrying": "READY",
+    "running": "RUNNING",
+    "cancelling": "RUNNING",
+    "succeeded": "SUCCESSFUL",
+}
+
+# Django creates a backend for each thread and coroutine. They share an app and its connections.
+_shared_app = functools.lru_cache(maxsize=32)(App)
+
+
+class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
+    """Stores tasks in a taskd cluster. `taskd-worker run --django SETTINGS` runs them."""
+
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+    supports_priority = True
+
+    def validate_task(self, task: Any) -> None:
+        super().validate_task(task)
+        if not KIND.fullmatch(kind := self._kind(task.queue_name)):
+            raise InvalidTask(_invalid_kind(kind))
+
+    def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        result = self._app()._transport.run(self._enqueue(task, args, kwargs))
+        signals.task_enqueued.send(type(self), task_result=result)
+        return result
+
+    async def aenqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        result = await self._app()._transport.arun(self._enqueue(task, args, kwargs))
+        await signals.task_enqueued.asend(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> Any:
+        return self._app()._transport.run(self._get_result(result_id))
+
+    async def aget_result(self, result_id: str) -> Any:
+        return await self._app()._transport.arun(self._get_result(result_id))
+
+    def check(self, **kwargs: Any) -> Iterator[Any]:
+        """Validates the settings without contacting the cluster."""
+        yield from super().check(**kwargs)
+        prefix = f"TASKS[{self.alias!r}]"
+        for name in sorted(self.options.keys() - set(_OPTIONS)):
+            hint = f"The options are {', '.join(_OPTIONS)}."
+            yield checks.Error(f"{prefix} has the unknown option {name!r}.", hint=hint, id="taskd.E001")
+        for kind in sorted(map(self._kind, self.queues)):
+            if not KIND.fullmatch(kind):
+                yield checks.Error(f"{prefix}: {_invalid_kind(kind)}.", id="taskd.E002")
+        try:
+            self._app()._client.settings.endpoints()
+            self._spec("default", "check")
+        except (ImproperlyConfigured, TypeError, ValueError) as error:
+            yield checks.Error(f"{prefix}: {error}.", id="taskd.E003")
+
+    def _app(self) -> App:
+        get = self.options.get
+        return _shared_app(
+            get("NAME", "django"),
+            url=get("URL"),
+            token=get("TOKEN"),
+            ca_file=get("CA_FILE"),
+            request_timeout=get("REQUEST_TIMEOUT", 15),
+        )
+
+    def _kind(self, queue: str) -> str:
+        return f"{self.options.get('NAME', 'django')}.{queue}"
+
+    def _spec(self, queue: str, path: str, **options: object) -> Spec:
+        defaults = self.options.get("TASK_OPTIONS", {})
+        if unsupported := _UNSUPPORTED_TASK_OPTIONS.intersection(defaults):
+            raise ImproperlyConfigured(f"TASK_OPTIONS cannot contain {', '.join(sorted(unsupported))}")
+        name = _json.truncated(path, _NAME_BYTES_MAX)
+        return Spec(self._kind(queue), {}, name).updated({**defaults, **options})
+
+    def _enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Operation[Any]:
+        self.validate_task(task)
+        path, app = task.module_path, self._app()
+        args = [_argument(value, f"argument {index} of {path}") for index, value in enumerate(args, 1)]
+        kwargs = {name: _argument(value, f"argument {name!r} of {path}") for name, value in kwargs.items()}
+        at = task.run_after
+        if at is not None and django_timezone.is_naive(at):
+            at = django_timezone.make_aware(at)
+        spec = self._spec(task.queue_name, path, priority=int(task.priority), at=at)
+        payload = _json.dumps({"args": [path, *args], "kwargs": kwargs})[1:-1]
+        handle = yield from _submit.one(
+            app._transport, _submit.Call(app, spec, spec.fields({}), payload, False)
+        )
+        return self._result(task, handle.id, "READY", args, kwargs, enqueued_at=django_timezone.now())
+
+    def _get_result(self, id: object) -> Operation[Any]:
+        missing = exceptions.TaskResultDoesNotExist(id)
+        if not isinstance(id, str) or not TASK_ID.fullmatch(id):
+            raise missing
+        try:
+            view = yield Request("GET", f"/v1/tasks/{id}")
+        except RequestError as error:
+            if error.status == 404:
+                raise missing from error
+            raise
+        spec, prefix = view["spec"], self._kind("")
+        if not spec["kind"].startswith(prefix):
+            raise missing
+        try:
+            payload = json.loads(spec["payload"])
+            path, *args = payload["args"]
+            task = self._find_task(path)
+        except (LookupError, TypeError, ValueError) as error:
+            raise missing from error
+        task = dataclasses.replace(
+            task,
+            backend=self.alias,
+            queue_name=spec["kind"].removeprefix(prefix),
+            priority=spec.get("priority", 0),
+            run_after=from_ms((spec.get("rules") or {}).get("start_at_ms")),
+        )
+        attempts = view["attempts"]
+        starts = [from_ms(attempt.get("started_ms") or attempt["assigned_ms"]) for attempt in attempts]
+        # The cluster retains only the most recent attempts, and Django counts the worker IDs.
+        workers = [""] * (view["attempt_count"] - len(attempts)) + [attempt["node"] for attempt in attempts]
+        status = _STATUSES.get(view["state"], "FAILED")
+        result = self._result(
+            task,
+            id,
+            status,
+            args,
+            payload.get("kwargs", {}),
+            enqueued_at=from_ms(view["submitted_ms"]),
+            started_at=starts[0] if starts else None,
+            last_attempted_at=starts[-1] if starts else None,
+            finished_at=from_ms(view.get("finished_ms")),
+            errors=_errors(view) if view.get("error") or status == "FAILED" else [],
+            worker_ids=workers,
+        )
+        object.__setattr__(result, "_return_value", json.loads(view.get("result") or "null"))
+        return result
+
+    def _result(self, task: Any, id: str, status: str, args: object, kwargs: object, **fields: object) -> Any:
+        times = dict.fromkeys(["started_at", "last_attempted_at", "finished_at"])
+        return base.TaskResult(
+            task=task,
+            id=id,
+            status=base.TaskResultStatus(status),
+            args=args,
+            kwargs=kwargs,
+            backend=self.alias,
+            **{**times, "errors": [], "worker_ids": [], **fields},
+        )
+
+    def _find_task(self, path: object) -> Any:
+        """Returns the task that is defined at `path`, or raises `LookupError`.
+
+        The path comes from a payload. Importing a module runs its code, so only modules of the project are
+        imported.
+        """
+        name, _, attribute = str(path).rpartition(".")
+        parts = name.split(".")
+        packages = [config.name for config in apps.get_app_configs()] + list(self.options.get("MODULES", ()))
+        is_allowed = any(f"{name}.".startswith(f"{package}.") for package in packages)
+        if name not in sys.modules and not (is_allowed and all(parts) and "__main__" not in parts):
+            raise LookupError(f"{path!r:.200} is not in an installed app or in the backend's MODULES option")
+        try:
+            module = importlib.import_module(name)
+        except ModuleNotFoundError as error:
+            if not f"{name}.".startswith(f"{error.name}."):
+                raise
+            raise LookupError(f"the module of {path!r:.200} does not exist") from None
+        task = vars(module).get(attribute)
+        if issubclass(type(task), base.Task):
+            return task
+        raise LookupError(f"{path!r:.200} is not a function that is decorated with @task")
+
+
+def from_ms(time_ms: int | None) -> datetime | None:
+    if time_ms is None:
+        return None
+    moment = datetime.fromtimestamp(time_ms / 1000, timezone.utc)
+    return moment if settings.USE_TZ else django_timezone.make_naive(moment)
+
+
+def _argument(value: object, subject: str) -> object:
+    try:
+        value = normalize_json(value)
+    except (TypeError, ValueError) as error:
+        raise type(error)(f"{subject} is not JSON: {error}") from None
+    _json.check(value, subject)
+    return value
+
+
+def _errors(view: Mapping[str, Any]) -> list[Any]:
+    error = view.get("error") or {}
+    # A task that timed out, was lost or was cancelled has no exception.
+    name = error.get("type") or "taskd_worker.TaskFailed"
+    reason = error.get("message") or view.get("note") or f"the task finished in state {view['state']}"
+    path = name if "." in name else f"builtins.{name}"
+    return [base.TaskError(exception_class_path=path, traceback=error.get("traceback") or reason)]
+
+
+def _invalid_kind(kind: str) -> str:
+    return f"the task kind {kind!r} (NAME.QUEUE) must be 1 to 64 letters, digits, '.', '_' or '-'"

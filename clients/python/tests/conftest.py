@@ -1,0 +1,34 @@
+"""Fixtures that run real nodes and workers. `TASKD_BIN` is the path of the taskd binary."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from processes import Dev
+
+from taskd_worker import App
+
+
+@pytest.fixture(autouse=True)
+def isolated_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Keeps tests away from any cluster that the developer uses."""
+    monkeypatch.setenv("TASKD_URL", f"unix:{tmp_path}/absent.sock")
+    monkeypatch.delenv("TASKD_BEARER", raising=False)
+    monkeypatch.delenv("TASKD_CA_FILE", raising=False)
+
+
+@pytest.fixture(scope="session")
+def dev(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
+    """`taskd-worker dev` for the app in shop.py, in a directory that is too long for a socket address."""
+    directory = tmp_path_factory.mktemp("dev") / ("project-" * 12)
+    directory.mkdir()
+    with Dev(directory, "shop:app", "--processes", "2", "--concurrency", "4") as dev:
+        yield dev
+
+
+@pytest.fixture
+def app(dev: Dev, monkeypatch: pytest.MonkeyPatch) -> App:
+    import shop
+
+    monkeypatch.setenv("TASKD_URL", dev.url)
+    return shop.app

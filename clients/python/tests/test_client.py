@@ -1,0 +1,150 @@
+"""Connections, retries and waits."""
+
+import asyncio
+import json
+import os
+import re
+import shutil
+import ssl
+import subprocess
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+import shop
+from processes import Dev
+
+from taskd_worker import App, RequestError, Task
+from taskd_worker._http import Parser
+
+
+def client(url: str, **settings: object) -> Task[[int, int], int]:
+    return App("shop", url=url, **settings).task(shop.add._function)
+
+
+@contextmanager
+def server(statuses: list[int], tls: ssl.SSLContext | None = None) -> Iterator[tuple[int, list[str]]]:
+    """Responds with the given statuses, where 0 closes the connection. Yields the port and the requests."""
+    requests: list[str] = []
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_PUT(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            requests.append(f"{self.headers['Authorization']} {self.path}")
+            status = statuses.pop(0)
+            if not status:
+                self.close_connection = True
+                return
+            body = json.dumps({"id": self.path[-32:], "existing": status == 200, "detail": "no"}).encode()
+            self.send_response(status)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as http:
+        if tls:
+            http.socket = tls.wrap_socket(http.socket, server_side=True)
+        thread = threading.Thread(target=http.serve_forever, args=(0.01,))
+        thread.start()
+        try:
+            yield http.server_port, requests
+        finally:
+            http.shutdown()
+            thread.join()
+
+
+@pytest.mark.parametrize(
+    ("message", "keep_alive"),
+    [
+        (b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nCONTENT-LENGTH:  5\r\n\r\nhello", True),
+        (
+            b"HTTP/1.1 200\r\nTransfer-Encoding: chunked\r\n\r\n2;x\r\nhe\r\n3\r\nllo\r\n0\r\nA: b\r\n\r\n",
+            True,
+        ),
+        (b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 5\r\n\r\nhello", False),
+        (b"HTTP/1.0 200 OK\r\n\r\nhello", False),
+    ],
+)
+def test_responses_are_parsed_byte_by_byte(message: bytes, keep_alive: bool) -> None:
+    parser = Parser()
+    *earlier, last = [parser.feed(bytes([byte])) for byte in message]
+    assert not any(earlier)
+    assert (last or parser.feed(b""), parser.keep_alive) == ((200, b"hello"), keep_alive)
+
+
+def test_retries_use_one_id_on_all_nodes(tmp_path: Path) -> None:
+    with server([0, 200]) as (first, seen), server([503]) as (second, seen_too):
+        nodes = f"unix:{tmp_path}/down, http://127.0.0.1:{first},http://127.0.0.1:{second}"
+        handle = client(nodes, token="secret").submit(1, 2)
+    assert seen + seen_too == [f"Bearer secret /v1/tasks/{handle.id}"] * 3
+    assert not handle.existing
+
+
+def test_rejections_and_outages_raise_request_errors(tmp_path: Path) -> None:
+    with server([401]) as (port, _), pytest.raises(RequestError, match=r"401: no .*TASKD_BEARER") as error:
+        client(f"http://127.0.0.1:{port}").submit(1, 2)
+    assert error.value.status == 401
+    with pytest.raises(RequestError, match="no response from taskd at unix:") as error:
+        client(f"unix:{tmp_path}/down", request_timeout=0.1).submit(1, 2)
+    assert error.value.status is None
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl to create a certificate")
+def test_https_verifies_the_certificate(tmp_path: Path) -> None:
+    command = (
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node "
+        "-addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out cert.pem"
+    )
+    subprocess.run(command.split(), cwd=tmp_path, check=True, capture_output=True)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "cert.pem", tmp_path / "key.pem")
+    with server([201, 201], tls) as (port, seen):
+        add = client(f"https://127.0.0.1:{port}", ca_file=tmp_path / "cert.pem")
+        add.submit("x" * 250_000, "")
+        asyncio.run(add.asubmit(1, 2))
+        with pytest.raises(RequestError, match="CERTIFICATE_VERIFY_FAILED"):
+            client(f"https://127.0.0.1:{port}").submit(1, 2)
+    assert len(seen) == 2
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_threads_and_forked_processes_share_an_app(app: App) -> None:
+    def check(offset: int) -> bool:
+        return all(shop.add.submit(offset, n).result(30) == offset + n for n in range(5))
+
+    assert check(0)
+    if not (pid := os.fork()):
+        try:
+            os._exit(0 if check(1000) else 1)
+        finally:
+            os._exit(2)
+    with ThreadPoolExecutor(4) as threads:
+        assert all(threads.map(check, range(0, 400, 100)))
+    assert os.waitpid(pid, 0)[1] == 0
+
+
+def test_waits_time_out_without_cancelling(app: App) -> None:
+    done, later = shop.add.submit(1, 1), shop.add.using(delay="1h").submit(2, 2)
+    done.result(30)
+    assert app.handle(done.id).result(0) == 2
+    for wait in (
+        lambda: later.result(0),
+        lambda: app.results([later, app.handle(done.id)], "50ms"),
+        lambda: asyncio.run(later.aresult(0.05)),
+    ):
+        with pytest.raises(TimeoutError, match=later.id):
+            wait()
+    assert later.status().state == "scheduled"
+
+
+def test_a_partly_rejected_batch_reports_the_accepted_tasks(dev: Dev) -> None:
+    add = App("shop", url=dev.url).task(lock="{a}")(shop.add._function)
+    with pytest.raises(RequestError, match=re.escape("(2 of 3 tasks were accepted)")) as error:
+        add.submit_many([("a", "1"), ("b" * 500, "2"), ("c", "3")])
+    assert [handle.result(30) for handle in error.value.handles] == ["a1", "c3"]

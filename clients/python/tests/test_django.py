@@ -1,0 +1,115 @@
+"""The `django.tasks` backend, with Django 6 or with the backport."""
+
+import asyncio
+import os
+from collections.abc import Iterator
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import django
+import pytest
+from django.core import checks
+from django.test import override_settings
+from django.utils import timezone
+from processes import WORKER, Dev, Worker, environment, until
+
+from taskd_worker import App, TaskFailed
+
+os.environ["DJANGO_SETTINGS_MODULE"] = "mailer.settings"
+django.setup()
+
+from mailer import tasks  # noqa: E402
+
+from taskd_worker.django._compat import exceptions, signals  # noqa: E402
+
+
+@pytest.fixture(scope="module")
+def worker(dev: Dev) -> Iterator[Worker]:
+    arguments = ["--django", "mailer.settings", "--queue", "default", "--queue", "bulk", "--concurrency", "1"]
+    with Worker(dev.directory, [*WORKER, "run", *arguments], environment(TASKD_URL=dev.url)) as worker:
+        yield worker
+
+
+def finished(result: Any) -> Any:
+    until(lambda: result.refresh() or result.is_finished, "the task")
+    return result
+
+
+def signals_of(worker: Worker, result: Any) -> list[str]:
+    lines = (worker.directory / "signals.log").read_text().splitlines()
+    return [line.removeprefix(f"{result.id} ") for line in lines if line.startswith(result.id)]
+
+
+def test_a_result_has_its_arguments_and_times(app: App, worker: Worker) -> None:
+    enqueued = []
+
+    def receiver(task_result: Any, **_: object) -> None:
+        enqueued.append((task_result.id, task_result.status))
+
+    signals.task_enqueued.connect(receiver)
+    id = finished(tasks.send.using(priority=7).enqueue("ada", path="x" * 5000)).id
+    result = tasks.send.get_result(id)
+    assert (result.status, result.return_value) == ("SUCCESSFUL", {"to": "ada", "path": "x" * 5000})
+    assert (result.args, result.kwargs, result.task.priority) == (["ada"], {"path": "x" * 5000}, 7)
+    assert result.enqueued_at <= result.started_at <= result.finished_at
+    assert (enqueued, signals_of(worker, result)) == ([(id, "READY")], ["RUNNING 1", "SUCCESSFUL 1"])
+    with pytest.raises(exceptions.TaskResultMismatch):
+        tasks.describe.get_result(id)
+
+
+def test_a_failure_has_its_error_and_attempts(app: App, worker: Worker) -> None:
+    result = finished(tasks.send.enqueue(""))
+    assert (result.status, result.attempts, result.errors[0].exception_class) == ("FAILED", 2, ValueError)
+    assert result.errors[0].traceback.endswith("ValueError: no recipient\n")
+    assert signals_of(worker, result) == ["RUNNING 1", "RUNNING 2", "FAILED 2"]
+
+
+def test_async_tasks_receive_the_context(app: App, worker: Worker) -> None:
+    id = finished(asyncio.run(tasks.describe.aenqueue())).id
+    assert asyncio.run(tasks.describe.aget_result(id)).return_value == [id, 1, "bulk"]
+
+
+def test_deferred_tasks_and_other_queues_wait(app: App, worker: Worker) -> None:
+    tomorrow = timezone.now().replace(microsecond=0) + timedelta(days=1)
+    deferred = tasks.send.using(run_after=tomorrow, priority=9).enqueue("ada")
+    unserved = tasks.send.using(queue_name="unserved", priority=9).enqueue("ada")
+    finished(tasks.send.enqueue("ada"))
+    deferred, unserved = tasks.send.get_result(deferred.id), tasks.send.get_result(unserved.id)
+    assert (deferred.status, deferred.task.run_after) == ("READY", tomorrow)
+    assert (unserved.status, unserved.task.queue_name) == ("READY", "unserved")
+
+
+def test_database_connections_are_closed_between_tasks(app: App, worker: Worker) -> None:
+    assert [finished(tasks.inherits_connection.enqueue()).return_value for _ in range(2)] == [False, False]
+
+
+@pytest.mark.parametrize(
+    ("path", "message"),
+    [("mailer.tasks.undecorated", "decorated with @task"), ("this.s", "not in an installed app")],
+)
+def test_only_tasks_of_the_project_run(
+    dev: Dev, worker: Worker, tmp_path: Path, path: str, message: str
+) -> None:
+    @App("mailer", url=dev.url).task
+    def default(*args: str) -> None: ...
+
+    with pytest.raises(TaskFailed, match=message):
+        default.submit(path, str(tmp_path / "ran")).result(30)
+    assert not (tmp_path / "ran").exists()
+
+
+def test_invalid_input_is_rejected(app: App) -> None:
+    with pytest.raises(TypeError, match=r"argument 'path' of mailer\.tasks\.send is not JSON"):
+        tasks.send.enqueue("ada", path={1, 2})
+    for id in ("123", "0" * 32):
+        with pytest.raises(exceptions.TaskResultDoesNotExist):
+            tasks.send.get_result(id)
+
+
+def test_system_checks() -> None:
+    assert checks.run_checks() == []
+    options = {"ULR": "", "TASK_OPTIONS": {"retries": -1}}
+    backend = {"BACKEND": "taskd_worker.django.TaskdBackend", "QUEUES": ["a b"], "OPTIONS": options}
+    with override_settings(TASKS={"default": backend}):
+        assert [error.id for error in checks.run_checks()] == ["taskd.E001", "taskd.E002", "taskd.E003"]

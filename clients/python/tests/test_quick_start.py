@@ -1,0 +1,37 @@
+"""Builds both wheels, and runs the quick start of the manual as written."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from processes import TESTS, Worker, binary
+
+
+@pytest.mark.slow
+def test_quick_start(tmp_path: Path) -> None:
+    guide = (TESTS.parents[2] / "docs/guides/python.md").read_text()
+    section = guide.split("\n## Quick start\n")[1].split("\n## ")[0]
+    install, source, dev, client, output = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)
+
+    wheels, project = tmp_path / "wheels", tmp_path / "project"
+    for arguments in (
+        ["-m", "pip", "wheel", "--no-deps", "--no-build-isolation", "--no-index", "-w", wheels, TESTS.parent],
+        [TESTS.parent / "build_node_wheel.py", "--fast", binary(), wheels],
+        ["-m", "venv", tmp_path / "venv"],
+    ):
+        subprocess.run([sys.executable, *arguments], check=True, timeout=300)
+    env = {name: value for name, value in os.environ.items() if not name.startswith(("TASKD_", "PYTHON"))}
+    env |= {"PATH": f"{tmp_path}/venv/bin:{os.defpath}", "PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(wheels)}
+
+    def shell(script: str) -> str:
+        return subprocess.check_output(["sh", "-ec", script], cwd=project, env=env, text=True, timeout=300)
+
+    project.mkdir()
+    shell(install)
+    (project / "shop.py").write_text(source)
+    with Worker(project, ["sh", "-c", f"exec {dev}"], env):
+        assert shell(client) == output
+    assert not (project / ".taskd/taskd.sock").exists(), "the node is still running"

@@ -1,0 +1,82 @@
+"""The rules of the worker protocol that real nodes rarely exercise."""
+
+import json
+import math
+from typing import Any
+
+import pytest
+
+from taskd_worker._worker.session import Session
+
+
+def attempt(number: int) -> dict[str, Any]:
+    return {"task": "a" * 32, "number": number}
+
+
+def key(number: int) -> tuple[str, int]:
+    return "a" * 32, number
+
+
+def request(session: Session, now: float) -> dict[str, Any]:
+    return json.loads(session.request(now)[0])
+
+
+def respond(session: Session, now: float, starts: Any = (), **fields: Any) -> list[int]:
+    response = {"lease_ms": 30_000, "starts": [{"attempt": attempt(n)} for n in starts], **fields}
+    return [start["attempt"]["number"] for start in session.accept(response, now).starts]
+
+
+@pytest.fixture
+def session() -> Session:
+    session = Session("w", {})
+    session.slots = 1000
+    request(session, 0)
+    return session
+
+
+def test_the_lease_counts_from_sending(session: Session) -> None:
+    assert respond(session, 29.5, [1]) == []
+    assert (session.kill_at, session.lease_end) == (29, 30)
+    assert request(session, 40)["holding"] == []
+
+
+def test_an_attempt_starts_once_and_never_after_its_cancellation(session: Session) -> None:
+    assert respond(session, 0, [1, 2], cancel=[attempt(2)]) == [1]
+    sent = request(session, 1)
+    assert (sent["holding"], sent["ends"]) == ([attempt(1)], [{"attempt": attempt(2), "outcome": "declined"}])
+    assert respond(session, 1, [1, 2], cancel=[attempt(2)], acknowledged=[attempt(2)]) == []
+    assert not session.ends
+
+
+@pytest.mark.parametrize(("count", "result_bytes", "expected"), [(300, 1, 256), (10, 250_000, 8)])
+def test_excess_ends_stay_in_holding(session: Session, count: int, result_bytes: int, expected: int) -> None:
+    respond(session, 0, range(count))
+    for number in range(count):
+        session.end(key(number), b'"outcome":"succeeded","result":"%b"' % (b"1" * result_bytes))
+    sent = request(session, 1)
+    assert (len(sent["ends"]), len(sent["holding"]), sent["wait_ms"]) == (expected, count - expected, 0)
+    respond(session, 1)
+    assert session.due() > 1
+    assert request(session, 2)["ends"][0]["attempt"] == attempt(expected)
+
+
+def test_only_a_waiting_request_is_interrupted_and_reports_survive_errors(session: Session) -> None:
+    respond(session, 0, [1, 2])
+    assert request(session, 1)["wait_ms"] == 2000
+    session.report(key(1), {"checkpoint": "7"})
+    assert session.due() <= 1
+    interruption = request(session, 1)
+    assert (interruption["wait_ms"], len(interruption["reports"])) == (0, 1)
+    session.end(key(2), b'"outcome":"succeeded"')
+    assert session.due() == math.inf
+    session.failed()
+    assert request(session, 2)["reports"] == [{"attempt": attempt(1), "checkpoint": "7"}]
+
+
+def test_leaving_starts_nothing_and_needs_confirmation(session: Session) -> None:
+    session.leaving = True
+    assert respond(session, 0, [1]) == []
+    assert not session.has_left
+    assert request(session, 1)["slots"] == 0
+    respond(session, 1)
+    assert session.has_left

@@ -1,0 +1,85 @@
+"""The commands `run` and `dev`. The conformance suite in tests/workers covers kills, leases and shutdowns."""
+
+import re
+import stat
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import shop
+from processes import WORKER, Dev, Worker, binary, environment, until
+
+from taskd_worker import App, Status, TaskFailed
+
+
+def run(directory: Path, *command: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    env = environment(**variables)
+    return subprocess.run(
+        command, cwd=directory, env=env, capture_output=True, text=True, timeout=60, check=False
+    )
+
+
+def test_progress_and_cooperative_cancellation(app: App, dev: Dev) -> None:
+    handle = shop.wait_for_cancellation.submit()
+    until(lambda: handle.status() == Status("running", 1, 40, "copying files"), "progress")
+    handle.cancel()
+    with pytest.raises(TaskFailed, match="cancelled"):
+        handle.result(30)
+    assert f"{handle.id}.1 did not stop" not in dev.log()
+
+
+def test_an_attempt_ends_only_after_its_offloaded_thread(app: App, tmp_path: Path) -> None:
+    with pytest.raises(TaskFailed, match="timed_out"):
+        shop.offload.submit(str(tmp_path / "done")).result(30)
+    assert (tmp_path / "done").exists()
+
+
+def test_a_second_worker_has_labels_and_leaves_schedules_unchanged(app: App, dev: Dev) -> None:
+    until(lambda: "applied the schedule shop-new-year" in dev.log(), "the schedule")
+    before = dev.get("/v1/schedules/shop-new-year")
+    assert (before["spec"]["zone"], before["spec"]["task"]["kind"]) == ("Europe/Berlin", "shop.add")
+    handle = shop.add.using(require=["zone=b"]).submit(1, 2)
+    command = [*WORKER, "run", "shop:app", "--label", "zone=b", "--name", "second"]
+    with Worker(dev.directory, command, environment(TASKD_URL=f"unix:{dev.directory}/down,{dev.url}")):
+        assert handle.result(30) == 3
+    assert dev.get(f"/v1/tasks/{handle.id}")["attempts"][0]["node"].startswith("second")
+    assert dev.get("/v1/schedules/shop-new-year") == before
+
+
+def test_dev_is_private_and_needs_no_settings(dev: Dev) -> None:
+    assert stat.S_IMODE((dev.directory / ".taskd").stat().st_mode) == 0o700
+    assert (dev.directory / ".taskd/taskd.toml").exists()
+    (dev.directory / "sub").mkdir()
+    client = run(
+        dev.directory / "sub", sys.executable, "-c", "import shop; print(shop.add.submit(2, 3).result(30))"
+    )
+    assert client.stdout == "5\n", client.stderr
+    second = run(dev.directory, *WORKER, "dev", "shop:app", TASKD_BIN=binary())
+    assert (second.returncode, "already running" in second.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("source", "message"),
+    [
+        (None, "no module named 'broken' in"),
+        ("import missing_dependency", "No module named 'missing_dependency'"),
+        ("app = 1", "has no attribute 'app' of type taskd_worker.App"),
+    ],
+)
+def test_an_app_that_cannot_be_loaded_is_reported_once(
+    tmp_path: Path, source: str | None, message: str
+) -> None:
+    if source:
+        (tmp_path / "broken.py").write_text(source)
+    worker = run(
+        tmp_path, *WORKER, "run", "broken:app", "--processes", "2", TASKD_URL=f"unix:{tmp_path}/down"
+    )
+    assert (worker.returncode, worker.stderr.count(message), worker.stderr.count("ERROR")) == (1, 1, 1)
+
+
+def test_a_rejected_token_is_reported_once(dev: Dev) -> None:
+    url = re.findall(r"Web UI: (\S+)", dev.log())[0]
+    worker = run(dev.directory, *WORKER, "run", "shop:app", TASKD_URL=url, TASKD_BEARER="wrong")
+    assert worker.returncode == 1
+    assert re.fullmatch(r".* status 401: .*TASKD_BEARER.*\n", worker.stderr)

@@ -1,0 +1,38 @@
+"""Checked by mypy, and never executed. An ignore comment that is not needed is an error."""
+
+from collections.abc import Iterator
+
+from typing_extensions import assert_type
+
+from taskd_worker import App, Context, Handle, chain, group
+
+app = App("shop")
+
+
+@app.task
+def add(a: int, b: int) -> int:
+    return a + b
+
+
+@app.task(retries=3, timeout="2m")
+async def describe(values: list[int], unit: str) -> str:
+    return f"{values} {unit}"
+
+
+@app.around_task
+def hook(context: Context) -> Iterator[None]:
+    yield
+
+
+async def main() -> None:
+    assert_type(add(1, 2), int)
+    assert_type(await describe([1], "kg"), str)
+    assert_type(add.using(delay=5).submit(1, b=2), Handle[int])
+    assert_type(await (await describe.asubmit([1], "kg")).aresult(), str)
+    assert_type(app.results(add.submit_many([(1, 2)])), list[int])
+    assert_type(chain(group([add.step(1, 2)]), describe.pipe("kg")).submit(), Handle[str])
+
+    add.submit("1", 2)  # type: ignore[arg-type]
+    add.step(1)  # type: ignore[call-arg]
+    add.pipe("1")  # type: ignore[arg-type]
+    add.using(retry=1)  # type: ignore[call-arg]
