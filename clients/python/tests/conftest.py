@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 from processes import Dev
-
 from taskd_worker import App
 
 

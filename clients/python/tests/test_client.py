@@ -17,7 +17,6 @@ from pathlib import Path
 import pytest
 import shop
 from processes import Dev
-
 from taskd_worker import App, RequestError, Task
 from taskd_worker._http import Parser
 

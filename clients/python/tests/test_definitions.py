@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 import shop
-
 from taskd_worker import App, Context, TaskFailed, chain, context, group
 
 CIRCULAR: list[Any] = []
@@ -41,7 +40,7 @@ def test_an_invalid_argument_is_named(value: Any, problem: str) -> None:
         (lambda: shop.echo.submit_many(["ab"]), "one tuple of arguments per task"),
         (lambda: shop.add.using(retry=1), "did you mean 'retries'?"),
         (lambda: shop.add.using(timeout="90"), "invalid timeout '90'"),
-        (lambda: shop.add.using(at=datetime.datetime.max), "a datetime with a time zone"),  # noqa: DTZ901
+        (lambda: shop.add.using(at=datetime.datetime.max), "a datetime with a time zone"),
         (lambda: shop.add.using(debounce=1), "debounce requires unique"),
         (lambda: App("a").task(fair="{tenant}")(shop.add._function), "available placeholders are {a}, {b}"),
         (lambda: shop.app.task(name="add")(len), "shop.add is already defined"),

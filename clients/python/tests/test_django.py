@@ -13,14 +13,12 @@ from django.core import checks
 from django.test import override_settings
 from django.utils import timezone
 from processes import WORKER, Dev, Worker, environment, until
-
 from taskd_worker import App, TaskFailed
 
 os.environ["DJANGO_SETTINGS_MODULE"] = "mailer.settings"
 django.setup()
 
 from mailer import tasks  # noqa: E402
-
 from taskd_worker.django._compat import exceptions, signals  # noqa: E402
 
 

@@ -5,7 +5,6 @@ import math
 from typing import Any
 
 import pytest
-
 from taskd_worker._worker.session import Session
 
 

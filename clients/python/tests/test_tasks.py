@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 import shop
 from opentelemetry import trace
-
 from taskd_worker import ResultExpired, TaskFailed, chain, group
 
 TRACEPARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"

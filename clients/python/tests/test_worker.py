@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 import shop
 from processes import WORKER, Dev, Worker, binary, environment, until
-
 from taskd_worker import App, Status, TaskFailed
 
 

@@ -2,9 +2,8 @@
 
 from collections.abc import Iterator
 
-from typing_extensions import assert_type
-
 from taskd_worker import App, Context, Handle, chain, group
+from typing_extensions import assert_type
 
 app = App("shop")
 

@@ -2,7 +2,6 @@ from pathlib import Path
 from typing import Any
 
 from django.db import connection
-
 from taskd_worker.django._compat import signals, tasks
 
 
