@@ -1,0 +1,195 @@
+import type { Backend } from "./backend.js";
+import { Cluster } from "./client/cluster.js";
+import { resolveSettings } from "./client/settings.js";
+import type { Context } from "./context.js";
+import { type AroundHook, execute, type Handler } from "./execute.js";
+import { Handle, type WaitOptions } from "./handle.js";
+import type { TaskOptions } from "./options.js";
+import { RUNTIME, type Runtime } from "./runtime.js";
+import { documentOf, Group, Step } from "./steps.js";
+import { createTask, type Task } from "./task.js";
+import { TestBackend, type Testing } from "./testing.js";
+import type { Duration } from "./time.js";
+
+/** The connection settings of an app. */
+export interface AppOptions {
+  /** `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`; several nodes are separated by commas. The default is `TASKD_URL`. */
+  url?: string | undefined;
+  /** The bearer token. The default is `TASKD_BEARER`. */
+  token?: string | undefined;
+  /** A PEM file with the CA certificates for HTTPS. The default is `TASKD_CA_FILE`. */
+  caFile?: string | undefined;
+  /** The time for which a request is retried, on all nodes in turn. The default is 15 s. */
+  requestTimeout?: Duration | undefined;
+}
+
+/** The time zone and the policies of a schedule. */
+export interface ScheduleOptions {
+  /** An IANA time zone. The default is UTC. */
+  tz?: string;
+  /** The policy for a run that is due before the previous one has finished. The default is `allow`. */
+  overlap?: "allow" | "forbid" | "replace";
+  /** The policy for runs that were missed while the cluster had no leader. The default is `once`. */
+  misfire?: "skip" | "once" | "all";
+}
+
+/** `A`, but not a source of inference. With the built-in `NoInfer`, key functions could not omit trailing parameters. */
+type Given<A> = [A][A extends unknown ? 0 : never];
+
+const KIND = /^[\w.-]{1,64}$/;
+const SCHEDULE_NAME = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
+const SCHEDULE_PAYLOAD_BYTES_MAX = 4096;
+
+/** A set of task definitions, and a client that connects on first use. */
+export class App {
+  /** The prefix of the task kinds. */
+  readonly name: string;
+  #options: AppOptions;
+  readonly #handlers = new Map<string, Handler>();
+  readonly #schedules = new Map<string, object>();
+  readonly #startupHooks: (() => unknown)[] = [];
+  readonly #aroundHooks: AroundHook[] = [];
+  #cluster: Cluster | undefined;
+  #testing: TestBackend | undefined;
+
+  constructor(name: string, options: AppOptions = {}) {
+    if (typeof name !== "string" || !KIND.test(name)) {
+      throw new TypeError(
+        `invalid app name ${JSON.stringify(name)}: expected letters, digits, '.', '_' or '-'`,
+      );
+    }
+    rejectUnknown(options, ["url", "token", "caFile", "requestTimeout"]);
+    this.name = name;
+    this.#options = { ...options };
+  }
+
+  /** Defines the task `APP.NAME`. The handler can be synchronous or asynchronous. */
+  task<A extends unknown[], R>(name: string, handler: (...args: A) => R | Promise<R>): Task<A, R>;
+  task<A extends unknown[], R>(
+    name: string,
+    options: TaskOptions<Given<A>>,
+    handler: (...args: A) => R | Promise<R>,
+  ): Task<A, R>;
+  task(name: string, second: TaskOptions | Handler, third?: Handler): Task {
+    const [options, handler] = typeof second === "function" ? [{}, second] : [second, third];
+    const kind = `${this.name}.${name}`;
+    if (
+      typeof name !== "string" ||
+      typeof handler !== "function" ||
+      (typeof second === "function" && third)
+    ) {
+      throw new TypeError("expected app.task(name, handler) or app.task(name, options, handler)");
+    }
+    if (!name || !KIND.test(kind)) {
+      throw new TypeError(
+        `invalid task kind ${JSON.stringify(kind)}: expected at most 64 letters, digits, '.', '_' or '-'`,
+      );
+    }
+    if (this.#handlers.has(kind)) throw new Error(`the task ${kind} is already defined`);
+    const task = createTask(() => this.#backend(), kind, options, handler);
+    this.#handlers.set(kind, handler);
+    return task;
+  }
+
+  /** Returns a handle for an existing task. */
+  handle<R = unknown>(id: string): Handle<R> {
+    if (!/^[0-9a-f]{32}$/.test(id))
+      throw new TypeError(`invalid task ID ${JSON.stringify(id)}: expected 32 hexadecimal digits`);
+    return new Handle(this.#backend(), id);
+  }
+
+  /** Waits until all tasks have finished. Returns the results in order, or rejects for the first task that did not succeed. */
+  async results<R>(handles: Iterable<Handle<R>>, options: WaitOptions = {}): Promise<R[]> {
+    const list = [...handles];
+    await Handle.settle(list, options);
+    const results: R[] = [];
+    for (const handle of list) results.push(await handle.result());
+    return results;
+  }
+
+  /** Declares the schedule `APP-NAME`, which each worker creates or updates when it starts. */
+  schedule(name: string, cron: string, step: Step, options: ScheduleOptions = {}): void {
+    const fullName = `${this.name}-${name}`.toLowerCase().replace(/[._]/g, "-");
+    if (!SCHEDULE_NAME.test(fullName)) {
+      throw new TypeError(
+        `invalid schedule name ${JSON.stringify(fullName)}: expected at most 63 letters, digits or '-'`,
+      );
+    }
+    if (this.#schedules.has(fullName)) throw new Error(`the schedule ${fullName} is already declared`);
+    rejectUnknown(options, ["tz", "overlap", "misfire"]);
+    const [call, ...others] = step instanceof Step ? step.parts : [];
+    if (!call || call instanceof Group || others.length > 0) {
+      throw new TypeError(`schedule ${fullName}: expected a single task, such as task.step()`);
+    }
+    const task = documentOf(call);
+    if (task.idempotency_key ?? task.at)
+      throw new TypeError(`schedule ${fullName}: a scheduled task cannot have the option key or at`);
+    if (Buffer.byteLength(task.payload) > SCHEDULE_PAYLOAD_BYTES_MAX) {
+      throw new RangeError(
+        `schedule ${fullName}: the arguments exceed the limit of ${SCHEDULE_PAYLOAD_BYTES_MAX} bytes`,
+      );
+    }
+    this.#schedules.set(fullName, {
+      cron,
+      task,
+      zone: options.tz,
+      overlap: options.overlap,
+      misfire: options.misfire,
+    });
+  }
+
+  /** Registers a function that each handler process calls and awaits before it accepts tasks. */
+  onStartup(hook: () => unknown): void {
+    this.#startupHooks.push(hook);
+  }
+
+  /** Registers a function that wraps every attempt. It must call `run`, which settles like the handler. Hooks nest in order. */
+  aroundTask(hook: (context: Context, run: () => Promise<unknown>) => unknown): void {
+    this.#aroundHooks.push(hook);
+  }
+
+  /** Enters test mode, in which tasks run in this process without a node, until `close` is called. */
+  testing({ eager = true }: { eager?: boolean } = {}): Testing {
+    if (this.#testing) throw new Error("the app is already in test mode: call close() first");
+    this.#testing = new TestBackend(this[RUNTIME](), eager, () => {
+      this.#testing = undefined;
+    });
+    return this.#testing;
+  }
+
+  /** @internal */
+  [RUNTIME](): Runtime {
+    return {
+      describe: () => ({
+        kinds: [...this.#handlers.keys()],
+        schedules: [...this.#schedules],
+        settings: resolveSettings(this.#options),
+      }),
+      redirect: (url) => {
+        this.#options = { ...this.#options, url, token: "" };
+        this.#cluster = undefined;
+      },
+      startUp: async () => {
+        for (const hook of this.#startupHooks) await hook();
+      },
+      execute: async (start, controls) => {
+        const handler = this.#handlers.get(start.kind);
+        if (!handler)
+          return {
+            outcome: "failed",
+            error: { message: `the app ${this.name} does not define ${start.kind}` },
+          };
+        return execute(handler, this.#aroundHooks, start, controls);
+      },
+    };
+  }
+
+  #backend(): Backend {
+    return this.#testing ?? (this.#cluster ??= new Cluster(resolveSettings(this.#options)));
+  }
+}
+
+function rejectUnknown(options: object, known: string[]): void {
+  const unknown = Object.keys(options).find((name) => !known.includes(name));
+  if (unknown) throw new TypeError(`unknown option ${unknown}: expected one of ${known.join(", ")}`);
+}

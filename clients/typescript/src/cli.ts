@@ -1,0 +1,53 @@
+#!/usr/bin/env node
+// The command `taskd-worker`.
+
+import { readFileSync } from "node:fs";
+
+import { messageOf } from "./errors.js";
+import { type Invocation, parseArguments, USAGE } from "./worker/arguments.js";
+import { withDevNode } from "./worker/dev.js";
+import { setLevel } from "./worker/log.js";
+import { supervise } from "./worker/supervisor.js";
+
+async function run(invocation: Invocation): Promise<void> {
+  if (invocation.command === "help") return console.log(USAGE.trimEnd());
+  if (invocation.command === "version") {
+    const { version } = JSON.parse(readFileSync(new URL("../package.json", import.meta.url), "utf8")) as {
+      version: string;
+    };
+    return console.log(`taskd-worker ${version}`);
+  }
+  if (process.platform === "win32") throw new Error("workers require Linux or macOS: use WSL or a container");
+  setLevel(invocation.level);
+  // A closed log pipe must not interrupt running tasks.
+  process.stderr.on("error", () => undefined);
+
+  const [drain, hurry] = [new AbortController(), new AbortController()];
+  let firstSignalAt: number | undefined;
+  for (const signal of ["SIGTERM", "SIGINT"]) {
+    process.on(signal, () => {
+      firstSignalAt ??= performance.now();
+      // npm and tsx forward the signal that the terminal has already sent to the whole process group.
+      (performance.now() - firstSignalAt > 200 ? hurry : drain).abort();
+    });
+  }
+  const work = (devUrl?: string): Promise<void> =>
+    supervise({ ...invocation.worker, devUrl }, { drain: drain.signal, hurry: hurry.signal });
+  if (invocation.command === "run") return work();
+  return withDevNode(invocation.port, work, () => [drain, hurry].forEach((stage) => stage.abort()));
+}
+
+function exit(code: number, message: string): never {
+  process.stderr.write(`taskd-worker: ${message}\n`);
+  process.exit(code);
+}
+
+let invocation: Invocation;
+try {
+  invocation = parseArguments(process.argv.slice(2));
+} catch (error) {
+  exit(2, `${messageOf(error)}\nFor usage, run taskd-worker --help.`);
+}
+await run(invocation).catch((error: unknown) => exit(1, messageOf(error)));
+// An interrupted request may still be open.
+process.exit(0);

@@ -1,0 +1,66 @@
+import type { Backend } from "../backend.js";
+import { RequestError, ResultExpired } from "../errors.js";
+import type { Status } from "../handle.js";
+import type { Submission, TaskResult } from "../protocol.js";
+import { Connection } from "./connection.js";
+import type { Settings } from "./settings.js";
+import { Submitter } from "./submitter.js";
+import { Waiter } from "./waiter.js";
+
+interface TaskView {
+  state: string;
+  attempt_count: number;
+  progress?: { percent?: number | null; message?: string | null } | null;
+}
+
+/** The backend that uses a cluster's HTTP API. */
+export class Cluster implements Backend {
+  readonly #connection: Connection;
+  readonly #submitter: Submitter;
+  readonly #waiter: Waiter;
+
+  constructor(settings: Settings) {
+    this.#connection = new Connection(settings);
+    this.#submitter = new Submitter(this.#connection, settings.requestTimeoutMs);
+    this.#waiter = new Waiter(this.#connection);
+  }
+
+  async submit(tasks: Submission[]): Promise<(string | RequestError)[]> {
+    const [first] = tasks;
+    return first && tasks.length === 1 ? [await this.#submitter.one(first)] : this.#submitter.many(tasks);
+  }
+
+  watch(id: string, listener: (outcome: TaskResult | Error) => void): () => void {
+    return this.#waiter.watch(id, listener);
+  }
+
+  async peek(id: string): Promise<TaskResult | undefined> {
+    return (await this.#waiter.fetch([id], 0))[0];
+  }
+
+  async status(id: string): Promise<Status> {
+    try {
+      const { state, attempt_count, progress } = await this.#connection.call<TaskView>({
+        method: "GET",
+        path: `/v1/tasks/${id}`,
+      });
+      return {
+        state,
+        attempts: attempt_count,
+        percent: progress?.percent ?? undefined,
+        message: progress?.message ?? undefined,
+      };
+    } catch (error) {
+      throw error instanceof RequestError && error.status === 404 ? new ResultExpired(id) : error;
+    }
+  }
+
+  async cancel(id: string): Promise<void> {
+    try {
+      await this.#connection.call({ method: "POST", path: `/v1/tasks/${id}/cancel`, body: "{}" });
+    } catch (error) {
+      // The task has finished (409), or has finished and been purged (404).
+      if (!(error instanceof RequestError && (error.status === 409 || error.status === 404))) throw error;
+    }
+  }
+}

@@ -1,0 +1,193 @@
+// HTTP requests to the nodes of a cluster.
+
+import { openSync, readFileSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+import { basename, dirname } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { urlToHttpOptions } from "node:url";
+
+import { messageOf, RequestError } from "../errors.js";
+import { backoffMs, startTimer } from "../time.js";
+import type { Settings } from "./settings.js";
+
+/** The time that a node has to respond, in addition to a requested wait, before the next node is tried. */
+export const RESPONSE_TIMEOUT_MS = 5000;
+
+/** Below the 75 s after which a node closes an idle connection, and the 60 s of common proxies. */
+const IDLE_TIMEOUT_MS = 50_000;
+
+/** Bounds the connections to one node, so that a burst of `status` or `cancel` calls cannot exhaust the node's limit. */
+const SOCKETS_MAX = 32;
+
+/** Far above the largest response, which contains the payloads and inputs of many attempts. */
+const RESPONSE_BYTES_MAX = 256 * 1024 * 1024;
+
+interface Endpoint {
+  url: string;
+  prefix: string;
+  request: typeof http.request;
+  options: https.RequestOptions;
+}
+
+export interface Request {
+  method: "GET" | "POST" | "PUT";
+  path: string;
+  body?: string;
+  /** The time for which the node may hold the request. */
+  waitMs?: number;
+  signal?: AbortSignal;
+}
+
+/** Returns true if the request may succeed when it is repeated. */
+export function isTransient({ status }: RequestError): boolean {
+  return status === undefined || status === 408 || status === 429 || status >= 500;
+}
+
+/** A pool of connections. It uses one node until that node fails. Idle connections do not keep the process alive. */
+export class Connection {
+  readonly #endpoints: Endpoint[];
+  readonly #timeoutMs: number;
+  readonly #headers: Record<string, string> = {};
+  #current = 0;
+
+  constructor({ urls, token, caFile, requestTimeoutMs }: Settings) {
+    if (token && !/^[\x21-\x7e]+$/.test(token))
+      throw new TypeError("the bearer token contains invalid characters");
+    if (token) this.#headers.authorization = `Bearer ${token}`;
+    this.#endpoints = (urls.length > 0 ? urls : [""]).map((url) => endpointOf(url, caFile));
+    this.#timeoutMs = requestTimeoutMs;
+  }
+
+  /** Sends a request that is safe to repeat, and retries it on all nodes in turn until the request timeout expires. */
+  async call<T>(request: Request): Promise<T> {
+    const { waitMs = 0, signal } = request;
+    let deadline = performance.now() + this.#timeoutMs;
+    for (let failures = 1; ; failures++) {
+      const sent = performance.now();
+      try {
+        return await this.send<T>(
+          request,
+          Math.min(deadline - sent, Math.max(RESPONSE_TIMEOUT_MS, this.#timeoutMs / 3)),
+        );
+      } catch (error) {
+        if (!(error instanceof RequestError && isTransient(error)) || signal?.aborted) throw error;
+        const now = performance.now();
+        // The time for which the node was asked to hold the request is not part of the timeout.
+        deadline += Math.min(now - sent, waitMs);
+        const pauseMs = failures < this.#endpoints.length ? 0 : backoffMs(failures, 25, 1000);
+        // A try that has almost no time would replace the real error with a timeout.
+        if (now + pauseMs + 100 >= deadline) throw error;
+        await sleep(pauseMs, undefined, { signal });
+      }
+    }
+  }
+
+  /** Sends a request once. After a transient error, later requests go to the next node. */
+  async send<T>(request: Request, timeoutMs = RESPONSE_TIMEOUT_MS): Promise<T> {
+    const index = this.#current;
+    const endpoint = this.#endpoints[index] as Endpoint;
+    let error: RequestError;
+    try {
+      const { status, text } = await exchange(
+        endpoint,
+        request,
+        this.#headers,
+        timeoutMs + (request.waitMs ?? 0),
+      );
+      const body = parseObject(text);
+      if (status < 300 && body) return body as T;
+      const detail = typeof body?.detail === "string" ? body.detail : "the response is not from a taskd node";
+      error = new RequestError(`${endpoint.url} responded with ${status}: ${detail}`, status);
+    } catch (cause) {
+      error = new RequestError(`cannot reach taskd at ${endpoint.url}: ${messageOf(cause)}`);
+    }
+    if (isTransient(error) && !request.signal?.aborted && this.#current === index) {
+      this.#current = (index + 1) % this.#endpoints.length;
+    }
+    throw error;
+  }
+}
+
+function endpointOf(url: string, caFile: string | undefined): Endpoint {
+  const pool = { keepAlive: true, timeout: IDLE_TIMEOUT_MS, maxSockets: SOCKETS_MAX };
+  const socketPath = /^unix:(?:\/\/)?(.+)$/.exec(url)?.[1];
+  if (socketPath) {
+    return {
+      url,
+      prefix: "",
+      request: http.request,
+      options: { socketPath: shorten(socketPath), agent: new http.Agent(pool) },
+    };
+  }
+  const parsed = URL.canParse(url) ? new URL(url) : undefined;
+  if (parsed?.username || parsed?.password)
+    throw new TypeError("the URL must not contain credentials: set TASKD_BEARER instead");
+  if (parsed?.protocol !== "http:" && parsed?.protocol !== "https:") {
+    throw new TypeError(
+      `invalid URL ${JSON.stringify(url)}: expected http://HOST:PORT, https://HOST:PORT or unix:PATH`,
+    );
+  }
+  const { hostname, port } = urlToHttpOptions(parsed);
+  const secure = parsed.protocol === "https:";
+  const agent = secure
+    ? new https.Agent({ ...pool, ca: caFile && readFileSync(caFile) })
+    : new http.Agent(pool);
+  const prefix = parsed.pathname.replace(/\/+$/, "");
+  return { url, prefix, request: secure ? https.request : http.request, options: { hostname, port, agent } };
+}
+
+/** Reaches a socket in a deep directory through a descriptor, which stays open, because socket paths are limited to 107 bytes. */
+function shorten(path: string): string {
+  if (Buffer.byteLength(path) <= 107 || process.platform !== "linux") return path;
+  return `/proc/self/fd/${openSync(dirname(path), "r")}/${basename(path)}`;
+}
+
+function exchange(
+  endpoint: Endpoint,
+  { method, path, body, signal }: Request,
+  common: Record<string, string>,
+  timeoutMs: number,
+): Promise<{ status: number; text: string }> {
+  return new Promise((resolve, reject) => {
+    const headers = body === undefined ? common : { ...common, "content-type": "application/json" };
+    const request = endpoint.request({
+      ...endpoint.options,
+      method,
+      path: endpoint.prefix + path,
+      headers,
+      signal,
+    });
+    const fail = (error: Error): void => {
+      cancelTimer();
+      reject(error);
+      request.destroy();
+    };
+    const cancelTimer = startTimer(timeoutMs, () =>
+      fail(new Error(`no response within ${Math.round(timeoutMs)} ms`)),
+    );
+    request.on("error", fail);
+    request.on("response", (response) => {
+      const chunks: Buffer[] = [];
+      let bytes = 0;
+      response.on("error", fail);
+      response.on("data", (chunk: Buffer) => {
+        chunks.push(chunk);
+        if ((bytes += chunk.length) > RESPONSE_BYTES_MAX) fail(new Error("the response is too large"));
+      });
+      response.on("end", () => {
+        cancelTimer();
+        resolve({ status: response.statusCode ?? 0, text: Buffer.concat(chunks).toString() });
+      });
+    });
+    request.end(body);
+  });
+}
+
+function parseObject(text: string): Record<string, unknown> | undefined {
+  try {
+    return text.startsWith("{") ? (JSON.parse(text) as Record<string, unknown>) : undefined;
+  } catch {
+    return undefined;
+  }
+}

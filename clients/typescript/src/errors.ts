@@ -1,0 +1,84 @@
+import type { Handle } from "./handle.js";
+import type { RemoteError } from "./protocol.js";
+import { type Duration, milliseconds } from "./time.js";
+
+/** Throw in a handler to fail the attempt. Like any other error, it uses up a retry; `after` replaces the backoff. */
+export class Retry extends Error {
+  override name = "Retry";
+  /** @internal */
+  readonly afterMs: number | undefined;
+
+  constructor(message = "", options: { after?: Duration; cause?: unknown } = {}) {
+    super(message, options);
+    this.afterMs = options.after === undefined ? undefined : milliseconds(options.after, "after");
+  }
+}
+
+/** Throw in a handler to fail the task without further retries. */
+export class Fail extends Error {
+  override name = "Fail";
+}
+
+/** The base class of the errors that the client reports about tasks and requests. */
+export class TaskdError extends Error {
+  override name = "TaskdError";
+}
+
+/** The task finished in a state other than `succeeded`. `message` is the message of the handler's error. */
+export class TaskFailed extends TaskdError {
+  override name = "TaskFailed";
+  readonly id: string;
+  /** The final state, such as `failed`, `dead`, `cancelled` or `timed_out`. */
+  readonly state: string;
+  /** The name of the error that the handler threw. Empty if it threw none. */
+  readonly type: string;
+  /** The stack trace from the worker, which is also appended to `stack`. Empty if there is none. */
+  readonly traceback: string;
+
+  /** @internal */
+  constructor(id: string, state: string, error?: RemoteError) {
+    super(error?.message || `task ${id} finished in the state ${state}`);
+    this.id = id;
+    this.state = state;
+    this.type = error?.type ?? "";
+    this.traceback = error?.traceback ?? "";
+    // Otherwise, Node.js would print the trace twice.
+    Object.defineProperty(this, "traceback", { enumerable: false });
+    if (this.traceback) this.stack = `${this.stack}\nOn the worker: ${this.traceback}`;
+  }
+}
+
+/** The task is unknown, or its result is no longer retained. */
+export class ResultExpired extends TaskdError {
+  override name = "ResultExpired";
+  readonly id: string;
+
+  /** @internal */
+  constructor(id: string) {
+    super(`task ${id} is unknown, or its result is no longer retained`);
+    this.id = id;
+  }
+}
+
+/** The cluster rejected a request, or did not respond in time. */
+export class RequestError extends TaskdError {
+  override name = "RequestError";
+  /** The HTTP status, if a node responded. If it is `undefined` or at least 500, the request may have taken effect. */
+  readonly status: number | undefined;
+  /** The tasks of a partly accepted submission that were stored. */
+  readonly handles: readonly Handle[];
+
+  /** @internal */
+  constructor(message: string, status?: number, handles: readonly Handle[] = []) {
+    super(message);
+    this.status = status;
+    this.handles = handles;
+  }
+}
+
+/** @internal */
+export function messageOf(error: unknown): string {
+  // A failed connection to a host with several addresses is an AggregateError without a message.
+  if (error instanceof AggregateError && !error.message) return messageOf(error.errors[0]);
+  return error instanceof Error ? error.message : String(error);
+}

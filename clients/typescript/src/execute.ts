@@ -1,0 +1,174 @@
+// Runs one attempt. Handler processes and the test mode share this code.
+
+import { inspect, types } from "node:util";
+
+import { type Context, currentContext } from "./context.js";
+import { Fail, messageOf, Retry } from "./errors.js";
+import { clip, encode, type Json } from "./json.js";
+import type { Outcome, Payload, RemoteError, Report, Start } from "./protocol.js";
+import { CHECKPOINT_BYTES_MAX, RESULT_BYTES_MAX } from "./protocol.js";
+import { withTraceparent } from "./trace.js";
+
+export type Handler = (...args: unknown[]) => unknown;
+export type AroundHook = (context: Context, run: () => Promise<unknown>) => unknown;
+
+/** The connection between an attempt and the worker that runs it. */
+export interface Controls {
+  readonly signal: AbortSignal;
+  report(report: Report): void;
+}
+
+/** Runs the hooks and the handler. Resolves when all of them have settled, and never rejects. */
+export async function execute(
+  handler: Handler,
+  hooks: readonly AroundHook[],
+  start: Start,
+  controls: Controls,
+): Promise<Outcome> {
+  let payload: Payload, args: unknown[], context: Context;
+  try {
+    payload = parsePayload(start.payload);
+    args = argumentsOf(payload, start);
+    context = createContext(start, payload.traceparent, controls);
+  } catch (error) {
+    return {
+      outcome: "failed",
+      permanent: true,
+      error: { message: clip(`invalid input: ${messageOf(error)}`, 512) },
+    };
+  }
+
+  const call = async (depth: number): Promise<unknown> => {
+    const hook = hooks[depth];
+    if (!hook) return handler(...args);
+    let inner: Promise<unknown> | undefined;
+    const run = (): Promise<unknown> => {
+      inner ??= call(depth + 1);
+      // The rejection is handled below, even if the hook does not await it.
+      inner.catch(() => undefined);
+      return inner;
+    };
+    try {
+      await hook(context, run);
+    } catch (error) {
+      // The attempt must not end while its handler is running.
+      await Promise.allSettled([inner]);
+      throw error;
+    }
+    if (!inner) throw new Error("an aroundTask hook returned without calling run()");
+    return inner;
+  };
+
+  let result: unknown;
+  try {
+    result = await currentContext.run(context, () => withTraceparent(payload.traceparent, () => call(0)));
+  } catch (error) {
+    const retryAfterMs = error instanceof Retry ? error.afterMs : undefined;
+    return {
+      outcome: "failed",
+      error: describeError(error),
+      permanent: error instanceof Fail,
+      retry_after_ms: retryAfterMs,
+    };
+  }
+  try {
+    return {
+      outcome: "succeeded",
+      result: result === undefined ? undefined : encode(result, "result", RESULT_BYTES_MAX),
+    };
+  } catch (error) {
+    return { outcome: "failed", error: describeError(error), permanent: true };
+  }
+}
+
+export function parsePayload(text: string): Payload {
+  const payload = JSON.parse(text || "{}") as Payload | null;
+  if (
+    typeof payload !== "object" ||
+    payload === null ||
+    Array.isArray(payload) ||
+    !Array.isArray(payload.args ?? [])
+  ) {
+    throw new TypeError('the payload must be an object such as {"args": []}');
+  }
+  return {
+    ...payload,
+    traceparent: typeof payload.traceparent === "string" ? payload.traceparent : undefined,
+  };
+}
+
+function argumentsOf(payload: Payload, start: Start): unknown[] {
+  const args = [...(payload.args ?? [])];
+  if (payload.pass) {
+    const results = (start.inputs ?? []).map((input): unknown => {
+      if (input.unavailable)
+        throw new Error(`the result of task ${input.id} is not available (${input.unavailable})`);
+      return JSON.parse(input.result ?? "null");
+    });
+    if (payload.pass === "result" && results.length !== 1) {
+      throw new Error(`expected the result of one task, but received ${results.length}`);
+    }
+    args.unshift(payload.pass === "result" ? results[0] : results);
+  }
+  if (payload.kwargs && Object.keys(payload.kwargs).length > 0) args.push(payload.kwargs);
+  return args;
+}
+
+function createContext(start: Start, traceparent: string | undefined, controls: Controls): Context {
+  let checkpoint = start.checkpoint ? (JSON.parse(start.checkpoint) as Json) : undefined;
+  return {
+    id: start.attempt.task,
+    kind: start.kind,
+    attempt: start.attempt.number,
+    retriesLeft: start.retries_left,
+    token: start.token,
+    traceparent,
+    get signal() {
+      return controls.signal;
+    },
+    get checkpoint() {
+      return checkpoint;
+    },
+    progress(percent, message) {
+      if (percent !== undefined && !(percent >= 0 && percent <= 100)) {
+        throw new RangeError(`percent must be a number from 0 to 100, not ${percent}`);
+      }
+      controls.report({
+        percent: percent === undefined ? undefined : Math.floor(percent),
+        message: message === undefined ? undefined : clip(String(message), 256),
+      });
+    },
+    saveCheckpoint(value) {
+      const text = encode(value, "checkpoint", CHECKPOINT_BYTES_MAX);
+      checkpoint = JSON.parse(text) as Json;
+      controls.report({ checkpoint: text });
+    },
+  };
+}
+
+/** Converts any thrown value to an error within the protocol's limits. */
+export function describeError(error: unknown): RemoteError {
+  try {
+    if (!(error instanceof Error) && !types.isNativeError(error)) {
+      return { type: typeof error, message: clip(typeof error === "string" ? error : inspect(error), 512) };
+    }
+    // A subclass that does not set `name` inherits "Error".
+    const type = error.name === "Error" ? error.constructor.name : error.name;
+    // Other properties are omitted, because libraries attach requests with credentials to their errors.
+    const stacks: string[] = [];
+    for (
+      let cause: unknown = error;
+      types.isNativeError(cause) || cause instanceof Error;
+      cause = cause.cause
+    ) {
+      const stack = String(cause.stack ?? cause);
+      const message = String(cause.message);
+      // A long message must not displace the frames.
+      if (stacks.push(stack.replace(message, () => clip(message, 512))) === 5) break;
+    }
+    const traceback = clip(stacks.join("\nCaused by: "), 4096);
+    return { type: clip(String(type), 128), message: clip(String(error.message), 512), traceback };
+  } catch {
+    return { message: "the handler threw a value that cannot be converted to text" };
+  }
+}

@@ -1,0 +1,104 @@
+import type { Backend } from "./backend.js";
+import { RequestError, ResultExpired, TaskFailed } from "./errors.js";
+import type { TaskResult } from "./protocol.js";
+import { type Duration, milliseconds, startTimer } from "./time.js";
+
+/** Limits on a wait for results. Neither of them cancels the task. */
+export interface WaitOptions {
+  /** Rejects with a `DOMException` named `TimeoutError` after this time. There is no limit by default. */
+  timeout?: Duration | undefined;
+  /** Rejects with the signal's reason when it is aborted. */
+  signal?: AbortSignal | undefined;
+}
+
+/** The current state of a task. */
+export interface Status {
+  /** The task state, such as `queued`, `running` or `succeeded`. */
+  state: string;
+  /** The number of attempts so far. */
+  attempts: number;
+  percent: number | undefined;
+  message: string | undefined;
+}
+
+/** A reference to a submitted task with the result type `R`. */
+export class Handle<R = unknown> {
+  /** The ID of the task. */
+  readonly id: string;
+  /** True if the submission returned another task because of `key` or `unique`. */
+  readonly existing: boolean;
+  readonly #backend: Backend;
+  #outcome: TaskResult | undefined;
+
+  /** @internal */
+  constructor(backend: Backend, id: string, existing = false) {
+    this.#backend = backend;
+    this.id = id;
+    this.existing = existing;
+  }
+
+  /** Waits for the task and returns its result. Rejects with `TaskFailed` or `ResultExpired`. */
+  async result(options: WaitOptions = {}): Promise<R> {
+    await Handle.settle([this], options);
+    const { id, state, result, error, unavailable } = this.#outcome as TaskResult;
+    if (unavailable === "forbidden")
+      throw new RequestError(`cannot read the result of task ${id}: it belongs to another owner`, 403);
+    if (unavailable && (state === "succeeded" || state === "unknown")) throw new ResultExpired(id);
+    if (state !== "succeeded") throw new TaskFailed(id, state, error);
+    return JSON.parse(result ?? "null") as R;
+  }
+
+  /** Returns the task's current state and progress. */
+  status(): Promise<Status> {
+    return this.#backend.status(this.id);
+  }
+
+  /** Requests cancellation without waiting for it. Has no effect on a finished task. */
+  cancel(): Promise<void> {
+    return this.#backend.cancel(this.id);
+  }
+
+  /**
+   * Waits until every handle has cached its outcome.
+   *
+   * @internal
+   */
+  static async settle(handles: readonly Handle[], { timeout, signal }: WaitOptions): Promise<void> {
+    const timeoutMs = timeout === undefined ? undefined : milliseconds(timeout, "timeout");
+    const pending = new Set(handles.filter((handle) => !handle.#outcome));
+    if (pending.size === 0) return;
+    signal?.throwIfAborted();
+    const timedOut = (handle?: Handle): Error =>
+      new DOMException(`task ${handle?.id} did not finish within ${timeoutMs} ms`, "TimeoutError");
+    if (timeoutMs === 0) {
+      for (const handle of pending) {
+        handle.#outcome ??= await handle.#backend.peek(handle.id);
+        if (!handle.#outcome) throw timedOut(handle);
+      }
+      return;
+    }
+    const cleanups: (() => void)[] = [];
+    try {
+      await new Promise<void>((resolve, reject) => {
+        if (timeoutMs !== undefined)
+          cleanups.push(startTimer(timeoutMs, () => reject(timedOut([...pending][0]))));
+        if (signal) {
+          const abort = (): void => reject(signal.reason);
+          signal.addEventListener("abort", abort);
+          cleanups.push(() => signal.removeEventListener("abort", abort));
+        }
+        for (const handle of pending) {
+          const stop = handle.#backend.watch(handle.id, (outcome) => {
+            if (outcome instanceof Error) return reject(outcome);
+            handle.#outcome = outcome;
+            pending.delete(handle);
+            if (pending.size === 0) resolve();
+          });
+          cleanups.push(stop);
+        }
+      });
+    } finally {
+      for (const cleanup of cleanups) cleanup();
+    }
+  }
+}

@@ -1,0 +1,10 @@
+export { App, type AppOptions, type ScheduleOptions } from "./app.js";
+export { context, type Context } from "./context.js";
+export { Fail, RequestError, ResultExpired, Retry, TaskdError, TaskFailed } from "./errors.js";
+export type { Handle, Status, WaitOptions } from "./handle.js";
+export type { Json } from "./json.js";
+export type { Duration } from "./time.js";
+export type { TaskOptions } from "./options.js";
+export { chain, group, type Group, type Step } from "./steps.js";
+export type { Task } from "./task.js";
+export type { SubmittedTask, Testing } from "./testing.js";

@@ -1,0 +1,91 @@
+/** A value that can be an argument, a result or a checkpoint. */
+export type Json = null | boolean | number | string | Json[] | { [key: string]: Json };
+
+/** Keeps values within the recursion limits of JSON parsers in other languages. */
+const DEPTH_MAX = 100;
+
+const LONE_SURROGATE = /\p{Surrogate}/u;
+const IDENTIFIER = /^[A-Za-z_$][\w$]*$/;
+
+/**
+ * Serializes a value, and rejects everything that `JSON.stringify` would drop or convert.
+ *
+ * @param name The name of the value, which starts the path in error messages.
+ * @throws TypeError if the value is not JSON, or RangeError if the text exceeds `bytesMax`.
+ */
+export function encode(value: unknown, name: string, bytesMax: number): string {
+  const path: (string | number)[] = [];
+  const parents: object[] = [];
+  let text = "";
+
+  function reject(problem: string): never {
+    const place = path.map((key) => (IDENTIFIER.test(`${key}`) ? `.${key}` : `[${JSON.stringify(key)}]`));
+    throw new TypeError(`${name}${place.join("")} ${problem}`);
+  }
+
+  function rejectSize(): never {
+    throw new RangeError(
+      `${name} exceeds the limit of ${bytesMax} bytes: store large data elsewhere and pass a reference`,
+    );
+  }
+
+  function writeString(value: string): void {
+    if (value.length > bytesMax) rejectSize();
+    if (LONE_SURROGATE.test(value)) reject("contains a lone surrogate, which is not valid Unicode");
+    text += JSON.stringify(value);
+  }
+
+  function write(value: unknown): void {
+    if (text.length > bytesMax) rejectSize();
+    if (typeof value === "string") writeString(value);
+    else if (value === null || typeof value === "boolean" || Number.isFinite(value)) text += String(value);
+    else if (typeof value === "object" && (Array.isArray(value) || isPlain(value))) writeContainer(value);
+    else reject(`is ${describe(value)}, which is not a JSON value`);
+  }
+
+  function writeContainer(value: object): void {
+    if (parents.includes(value)) reject("is a circular reference");
+    if (parents.length > DEPTH_MAX) reject(`is nested more than ${DEPTH_MAX} levels deep`);
+    parents.push(value);
+    const isArray = Array.isArray(value);
+    let separator = "";
+    text += isArray ? "[" : "{";
+    for (const [key, item] of isArray ? value.entries() : Object.entries(value)) {
+      path.push(key);
+      text += separator;
+      separator = ",";
+      if (typeof key === "string") {
+        writeString(key);
+        text += ":";
+      }
+      write(item);
+      path.pop();
+    }
+    text += isArray ? "]" : "}";
+    parents.pop();
+  }
+
+  write(value);
+  if (Buffer.byteLength(text) > bytesMax) rejectSize();
+  return text;
+}
+
+/** Also accepts objects from other realms, which test runners such as Jest create. */
+function isPlain(value: object): boolean {
+  const prototype: unknown = Object.getPrototypeOf(value);
+  return prototype === null || Object.getPrototypeOf(prototype) === null;
+}
+
+function describe(value: unknown): string {
+  if (value === undefined || typeof value === "number") return String(value);
+  if (typeof value === "object") return `an instance of ${value?.constructor?.name || "a class"}`;
+  return typeof value === "bigint" ? "a BigInt" : `a ${typeof value}`;
+}
+
+/** Shortens text to at most `bytesMax` bytes and replaces lone surrogates, which the node would reject. */
+export function clip(text: string, bytesMax: number): string {
+  const bytes = Buffer.from(text.slice(0, bytesMax));
+  let end = Math.min(bytes.length, bytesMax);
+  while (((bytes[end] ?? 0) & 0xc0) === 0x80) end--;
+  return bytes.toString("utf8", 0, end);
+}

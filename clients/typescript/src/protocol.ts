@@ -1,0 +1,98 @@
+// The wire types of docs/reference/worker-protocol.md and of task submission.
+
+export const PAYLOAD_BYTES_MAX = 256 * 1024;
+export const RESULT_BYTES_MAX = 256 * 1024;
+export const CHECKPOINT_BYTES_MAX = 4096;
+export const SLOTS_MAX = 4096;
+
+export interface AttemptId {
+  task: string;
+  number: number;
+}
+
+export interface RemoteError {
+  type?: string;
+  message: string;
+  traceback?: string;
+}
+
+export interface TaskResult {
+  id: string;
+  state: string;
+  result?: string;
+  error?: RemoteError;
+  unavailable?: "expired" | "forbidden";
+}
+
+export interface Start {
+  attempt: AttemptId;
+  kind: string;
+  payload: string;
+  token: string;
+  retries_left: number;
+  checkpoint?: string;
+  run_timeout_ms?: number;
+  progress_timeout_ms?: number;
+  inputs?: TaskResult[];
+}
+
+export interface Report {
+  percent?: number;
+  message?: string;
+  checkpoint?: string;
+}
+
+export type StopReason = "timed_out" | "no_progress" | "cancelled" | "released" | "lost";
+
+export interface Outcome {
+  outcome: "succeeded" | "failed" | "declined" | StopReason;
+  result?: string;
+  error?: RemoteError;
+  permanent?: boolean;
+  retry_after_ms?: number;
+}
+
+export interface End extends Outcome {
+  attempt: AttemptId;
+  checkpoint?: string;
+  started_ms?: number;
+}
+
+export interface SyncResponse {
+  worker: string;
+  registered: boolean;
+  lease_ms: number;
+  starts: Start[];
+  cancel: AttemptId[];
+  acknowledged: AttemptId[];
+}
+
+/** The content of a task's payload. */
+export interface Payload {
+  args?: unknown[];
+  kwargs?: Record<string, unknown>;
+  pass?: "result" | "results";
+  traceparent?: string;
+}
+
+/** A task in the format of docs/reference/task-schema.md. Only the options that this package reads are listed. */
+export interface TaskDocument {
+  kind: string;
+  worker: true;
+  payload: string;
+  retries?: number;
+  priority?: number;
+  idempotency_key?: string;
+  unique?: string;
+  debounce?: string;
+  at?: string;
+}
+
+export interface Submission extends TaskDocument {
+  id: string;
+  after?: string[];
+}
+
+export function attemptKey(attempt: AttemptId): string {
+  return `${attempt.task}.${attempt.number}`;
+}

@@ -1,0 +1,149 @@
+// Steps, chains and groups, and their conversion to tasks with dependencies.
+
+import { randomUUID } from "node:crypto";
+
+import type { Backend } from "./backend.js";
+import { RequestError } from "./errors.js";
+import { Handle } from "./handle.js";
+import { PAYLOAD_BYTES_MAX, type Payload, type Submission, type TaskDocument } from "./protocol.js";
+import { currentTraceparent } from "./trace.js";
+
+/** The node's limit on the dependencies of one task. */
+const AFTER_MAX = 10_000;
+
+/**
+ * A task with serialized arguments.
+ *
+ * @internal
+ */
+export interface Call {
+  backend(): Backend;
+  kind: string;
+  /** The options, as fields of the task schema. */
+  fields: Record<string, unknown>;
+  /** The arguments, as a JSON array. */
+  args: string;
+  traceparent: string | undefined;
+  /** True if the result of the previous step is the first argument. */
+  piped: boolean;
+}
+
+type Part = Call | Group;
+
+/** A task or a chain of tasks that has not been submitted. `R` is the result type of its last task. */
+export class Step<R = unknown> {
+  /** @internal */
+  readonly parts: readonly Part[];
+
+  /** @internal */
+  constructor(parts: readonly Part[]) {
+    this.parts = parts;
+  }
+
+  /** Submits all tasks and returns the handle of the last one. */
+  async submit(): Promise<Handle<R>> {
+    const [handle] = await new Group<R>([this]).submit();
+    return handle as Handle<R>;
+  }
+}
+
+/** Steps that run in parallel. */
+export class Group<R = unknown> {
+  /** @internal */
+  readonly members: readonly Step<R>[];
+
+  /** @internal */
+  constructor(members: readonly Step<R>[]) {
+    this.members = members;
+  }
+
+  /** Submits all tasks and returns one handle for each member. */
+  async submit(): Promise<Handle<R>[]> {
+    const plan = new Plan();
+    const last = plan.addGroup(this, { after: [] });
+    const { backend, tasks } = plan;
+    if (!backend) return [];
+    const answers = await backend.submit(tasks);
+    const handles = new Map<string, Handle<R>>();
+    for (const [index, { id }] of tasks.entries()) {
+      const answer = answers[index];
+      if (typeof answer === "string") handles.set(id, new Handle(backend, answer, answer !== id));
+    }
+    const error = answers.find((answer) => typeof answer !== "string");
+    if (error) throw new RequestError(error.message, error.status, [...handles.values()]);
+    return last.map((id) => handles.get(id) as Handle<R>);
+  }
+}
+
+/** Returns a step that runs steps and groups in sequence. If a task does not succeed, the later ones are canceled. */
+export function chain<R>(...steps: [...(Step | Group)[], Step<R>]): Step<R> {
+  if (!(steps.at(-1) instanceof Step)) throw new TypeError("the last element of a chain must be a step");
+  return new Step(
+    steps.flatMap((step): readonly Part[] => (step instanceof Group ? [step] : checked(step).parts)),
+  );
+}
+
+/** Returns a group of steps or chains that run in parallel. */
+export function group<R>(steps: Iterable<Step<R>>): Group<R> {
+  return new Group(Array.from(steps, checked));
+}
+
+function checked<R>(step: Step<R>): Step<R> {
+  if (!(step instanceof Step))
+    throw new TypeError("expected a step: use task.step(), task.pipe() or chain()");
+  return step;
+}
+
+/** The tasks that precede a step, and the form in which `pipe` receives their results. */
+interface Previous {
+  after: string[];
+  pass?: Payload["pass"] | "empty";
+}
+
+/** The tasks of one submission. Dependencies precede their dependents. */
+class Plan {
+  readonly tasks: Submission[] = [];
+  backend: Backend | undefined;
+  readonly #traceparent = currentTraceparent();
+
+  /** Returns the ID of the last task of each member. */
+  addGroup(group: Group, previous: Previous): string[] {
+    return group.members.flatMap(
+      (member) => member.parts.reduce((last, part) => this.#add(part, last), previous).after,
+    );
+  }
+
+  #add(part: Part, previous: Previous): Previous {
+    if (part instanceof Group) {
+      const after = this.addGroup(part, previous);
+      // The step after an empty group still waits for the step before it.
+      return after.length > 0 ? { after, pass: "results" } : { after: previous.after, pass: "empty" };
+    }
+    const { after } = previous;
+    if (after.length > AFTER_MAX) {
+      throw new RangeError(`${part.kind}: a step can follow at most ${AFTER_MAX} tasks, not ${after.length}`);
+    }
+    this.backend ??= part.backend();
+    const id = randomUUID().replaceAll("-", "");
+    const document = documentOf(part, part.traceparent ?? this.#traceparent, previous.pass);
+    this.tasks.push({ id, ...document, after: after.length > 0 ? after : undefined });
+    return { after: [id], pass: "result" };
+  }
+}
+
+/** @internal */
+export function documentOf(call: Call, traceparent?: string, pass?: Previous["pass"]): TaskDocument {
+  let { args } = call;
+  let rest = traceparent ? `,"traceparent":${JSON.stringify(traceparent)}` : "";
+  if (call.piped) {
+    if (!pass)
+      throw new TypeError(`${call.kind}: pipe() needs a previous step in a chain: use step() instead`);
+    if (pass === "empty") args = args === "[]" ? "[[]]" : `[[],${args.slice(1)}`;
+    else rest += `,"pass":"${pass}"`;
+  }
+  const payload = `{"args":${args}${rest}}`;
+  if (Buffer.byteLength(payload) > PAYLOAD_BYTES_MAX) {
+    throw new RangeError(`${call.kind}: the payload exceeds the limit of ${PAYLOAD_BYTES_MAX} bytes`);
+  }
+  return { kind: call.kind, worker: true, payload, ...call.fields };
+}

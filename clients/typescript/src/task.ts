@@ -1,0 +1,69 @@
+import type { Backend } from "./backend.js";
+import type { Handle } from "./handle.js";
+import { encode } from "./json.js";
+import { compileOptions, type TaskOptions } from "./options.js";
+import { PAYLOAD_BYTES_MAX } from "./protocol.js";
+import { Group, Step } from "./steps.js";
+
+type Tail<A extends unknown[]> = A extends [unknown?, ...infer Rest] ? Rest : never;
+
+/** A task whose handler has the parameters `A` and the result type `R`. */
+export interface Task<A extends unknown[] = unknown[], R = unknown> {
+  /** Calls the handler directly. */
+  (...args: A): R | Promise<R>;
+  /** The task kind: the app's name, a dot, and the task's name. */
+  readonly kind: string;
+  /** Submits the task. Resolves when the cluster has stored it durably. */
+  submit(...args: A): Promise<Handle<R>>;
+  /** Submits one task for each list of arguments, in batches. */
+  submitMany(argumentLists: Iterable<Readonly<A>>): Promise<Handle<R>[]>;
+  /** Returns a copy of the task with other options. `undefined` removes an option. */
+  using(options: TaskOptions<A>): Task<A, R>;
+  /** Returns a step for a chain, a group or a schedule. */
+  step(...args: A): Step<R>;
+  /** Like `step`, but the result of the previous step becomes the first argument. */
+  pipe(...args: Tail<A>): Step<R>;
+}
+
+/** @internal */
+export function createTask<A extends unknown[], R>(
+  backend: () => Backend,
+  kind: string,
+  options: TaskOptions<A>,
+  handler: (...args: A) => R | Promise<R>,
+): Task<A, R> {
+  const fieldsOf = compileOptions(kind, options);
+
+  function step(given: readonly unknown[], piped = false): Step<R> {
+    if (!Array.isArray(given))
+      throw new TypeError(`${kind}: submitMany expects one array of arguments for each task`);
+    // An optional parameter can be passed as undefined.
+    const args = given.slice(0, given.findLastIndex((value) => value !== undefined) + 1);
+    const text = encode(args, `${kind}: args`, PAYLOAD_BYTES_MAX);
+    const { traceparent, ...fields } = fieldsOf((piped ? [unknownArgument(kind), ...args] : args) as A);
+    return new Step([
+      { backend, kind, fields, args: text, traceparent: traceparent as string | undefined, piped },
+    ]);
+  }
+
+  return Object.assign((...args: A) => handler(...args), {
+    kind,
+    submit: async (...args: A) => step(args).submit(),
+    submitMany: async (lists: Iterable<Readonly<A>>) =>
+      new Group(Array.from(lists, (args) => step(args))).submit(),
+    using: (changes: TaskOptions<A>) => createTask(backend, kind, { ...options, ...changes }, handler),
+    step: (...args: A) => step(args),
+    pipe: (...args: Tail<A>) => step(args, true),
+  });
+}
+
+/** Stands in for a piped argument when keys are computed, so that a key cannot silently depend on it. */
+function unknownArgument(kind: string): unknown {
+  return new Proxy(Object.create(null), {
+    get() {
+      throw new TypeError(
+        `${kind}: a key cannot depend on the piped argument, which is unknown at submission`,
+      );
+    },
+  });
+}

@@ -1,0 +1,223 @@
+// The test mode: an in-memory queue that runs attempts with the same code as a worker.
+
+import { type Backend, unknownTask } from "./backend.js";
+import { currentContext } from "./context.js";
+import { ResultExpired } from "./errors.js";
+import { parsePayload } from "./execute.js";
+import type { Status } from "./handle.js";
+import type { Report, Submission, TaskResult } from "./protocol.js";
+import type { Runtime } from "./runtime.js";
+
+/** A task that was submitted in test mode. */
+export interface SubmittedTask {
+  id: string;
+  kind: string;
+  /** The arguments after serialization, without a piped argument. */
+  args: unknown[];
+  state: string;
+  attempts: number;
+}
+
+/** The test mode of an app. */
+export interface Testing {
+  /** The tasks in submission order. */
+  readonly submitted: SubmittedTask[];
+  /** Runs all waiting tasks, including those that they submit. */
+  run(): Promise<void>;
+  /** Leaves test mode. Waiting tasks are not run. */
+  close(): void;
+}
+
+interface Entry {
+  task: Submission;
+  after: Entry[];
+  attempts: number;
+  progress: Report;
+  checkpoint?: string;
+  /** Set while an attempt is running. */
+  running?: AbortController;
+  outcome?: TaskResult;
+  listeners: Set<(outcome: TaskResult) => void>;
+}
+
+/** @internal */
+export class TestBackend implements Backend, Testing {
+  readonly #runtime: Runtime;
+  readonly #eager: boolean;
+  #onClose: (() => void) | undefined;
+  readonly #entries = new Map<string, Entry>();
+  readonly #waiting = new Set<Entry>();
+  readonly #byKey = new Map<string, Entry>();
+  #startUp: Promise<void> | undefined;
+  /** True while the startup hooks run. Tasks that they submit must wait for them. */
+  #isStartingUp = false;
+  #lastRun: Promise<unknown> = Promise.resolve();
+
+  constructor(runtime: Runtime, eager: boolean, onClose: () => void) {
+    this.#runtime = runtime;
+    this.#eager = eager;
+    this.#onClose = onClose;
+  }
+
+  get submitted(): SubmittedTask[] {
+    return Array.from(this.#entries.values(), (entry) => {
+      const { id, kind, payload } = entry.task;
+      return {
+        id,
+        kind,
+        args: parsePayload(payload).args ?? [],
+        state: stateOf(entry),
+        attempts: entry.attempts,
+      };
+    });
+  }
+
+  run(): Promise<void> {
+    // A handler that waits for another task cannot wait for the run that it is part of.
+    if (this.#isInHandler()) return this.#drain();
+    const run = this.#lastRun.then(() => this.#drain());
+    this.#lastRun = Promise.allSettled([run]);
+    return run;
+  }
+
+  close(): void {
+    this.#onClose?.();
+    this.#onClose = undefined;
+  }
+
+  async submit(tasks: Submission[]): Promise<string[]> {
+    const stored = new Map<string, Entry>();
+    const ids = tasks.map((task) => {
+      const entry = this.#store(
+        task,
+        (task.after ?? []).flatMap((id) => stored.get(id) ?? []),
+      );
+      stored.set(task.id, entry);
+      return entry.task.id;
+    });
+    if (this.#eager && !this.#isInHandler() && !this.#isStartingUp) await this.run();
+    return ids;
+  }
+
+  watch(id: string, listener: (outcome: TaskResult | Error) => void): () => void {
+    const entry = this.#entries.get(id);
+    if (!entry || entry.outcome) {
+      listener(entry?.outcome ?? unknownTask(id));
+    } else {
+      entry.listeners.add(listener);
+      this.run().catch((error: unknown) =>
+        listener(error instanceof Error ? error : new Error(String(error))),
+      );
+    }
+    return () => entry?.listeners.delete(listener);
+  }
+
+  async peek(id: string): Promise<TaskResult | undefined> {
+    await this.run();
+    const entry = this.#entries.get(id);
+    return entry ? entry.outcome : unknownTask(id);
+  }
+
+  async status(id: string): Promise<Status> {
+    const entry = this.#entries.get(id);
+    if (!entry) throw new ResultExpired(id);
+    return {
+      state: stateOf(entry),
+      attempts: entry.attempts,
+      percent: entry.progress.percent,
+      message: entry.progress.message,
+    };
+  }
+
+  async cancel(id: string): Promise<void> {
+    const entry = this.#entries.get(id);
+    if (entry?.running) entry.running.abort();
+    else if (entry && !entry.outcome) this.#finish(entry, { state: "cancelled" });
+  }
+
+  #isInHandler(): boolean {
+    return this.#entries.get(currentContext.getStore()?.id ?? "")?.running !== undefined;
+  }
+
+  #store(task: Submission, after: Entry[]): Entry {
+    const { idempotency_key: key, unique } = task;
+    const repeated = key === undefined ? undefined : this.#byKey.get(key);
+    if (repeated) return repeated;
+    const isTwin = (other: Entry): boolean => other.task.kind === task.kind && other.task.unique === unique;
+    let entry = unique === undefined ? undefined : [...this.#waiting].find(isTwin);
+    if (!entry) {
+      entry = { task, after, attempts: 0, progress: {}, listeners: new Set() };
+      this.#entries.set(task.id, entry);
+      this.#waiting.add(entry);
+    } else if (task.debounce) {
+      entry.task.payload = task.payload;
+    }
+    if (key !== undefined) this.#byKey.set(key, entry);
+    return entry;
+  }
+
+  async #drain(): Promise<void> {
+    if (!this.#startUp) {
+      this.#isStartingUp = true;
+      this.#startUp = this.#runtime.startUp().finally(() => (this.#isStartingUp = false));
+    }
+    await this.#startUp;
+    for (let entry = this.#next(); entry; entry = this.#next()) {
+      const unmet = entry.after.find(({ outcome }) => outcome?.state !== "succeeded");
+      if (unmet)
+        this.#finish(entry, {
+          state: "cancelled",
+          error: { message: `dependency ${unmet.task.id} did not succeed` },
+        });
+      else await this.#attempt(entry);
+    }
+  }
+
+  #next(): Entry | undefined {
+    let best: Entry | undefined;
+    for (const entry of this.#waiting) {
+      const isBetter = !best || (entry.task.priority ?? 0) > (best.task.priority ?? 0);
+      if (isBetter && entry.after.every(({ outcome }) => outcome)) best = entry;
+    }
+    return best;
+  }
+
+  async #attempt(entry: Entry): Promise<void> {
+    const { id, kind, payload, retries = 0 } = entry.task;
+    const number = ++entry.attempts;
+    const { signal } = (entry.running = new AbortController());
+    this.#waiting.delete(entry);
+    const start = {
+      attempt: { task: id, number },
+      kind,
+      payload,
+      token: `${"0".repeat(32)}:1:${id}.${number}`,
+      retries_left: retries + 1 - number,
+      checkpoint: entry.checkpoint,
+      inputs: entry.after.flatMap(({ outcome }) => outcome ?? []),
+    };
+    const report = (report: Report): void => {
+      if (report.checkpoint === undefined) entry.progress = report;
+      else entry.checkpoint = report.checkpoint;
+    };
+    const { outcome, result, error, permanent } = await this.#runtime.execute(start, { signal, report });
+    entry.running = undefined;
+    entry.progress = {};
+    if (signal.aborted) this.#finish(entry, { state: "cancelled" });
+    else if (outcome === "succeeded") this.#finish(entry, { state: "succeeded", result });
+    else if (!permanent && start.retries_left > 0) this.#waiting.add(entry);
+    else this.#finish(entry, { state: "failed", error });
+  }
+
+  #finish(entry: Entry, outcome: Omit<TaskResult, "id">): void {
+    entry.outcome = { id: entry.task.id, ...outcome };
+    this.#waiting.delete(entry);
+    for (const listener of entry.listeners) listener(entry.outcome);
+  }
+}
+
+function stateOf({ outcome, running, after }: Entry): string {
+  if (outcome) return outcome.state;
+  if (running) return running.signal.aborted ? "cancelling" : "running";
+  return after.every((other) => other.outcome) ? "queued" : "blocked";
+}

@@ -1,0 +1,92 @@
+import { hostname } from "node:os";
+import { parseArgs } from "node:util";
+
+import { SLOTS_MAX } from "../protocol.js";
+import { milliseconds } from "../time.js";
+import { type Level, LEVELS } from "./log.js";
+import type { WorkerOptions } from "./supervisor.js";
+
+export const USAGE = `Usage: taskd-worker run FILE[:EXPORT] [OPTIONS]   Run a worker for the app that FILE exports
+       taskd-worker dev FILE[:EXPORT] [OPTIONS]   Also start a private node, with its state in .taskd
+
+Options:
+  --processes N                Number of handler processes [default: 1]
+  --concurrency M              Number of concurrent tasks in each process [default: 8]
+  --name NAME                  Name in \`taskd worker list\` [default: the host name]
+  --label KEY=VALUE            Label that tasks can require; repeatable
+  --shutdown-timeout DURATION  Time that tasks have to finish after SIGTERM or SIGINT [default: 25s]
+  --kill-grace DURATION        Time between aborting a handler's signal and killing its process [default: 2s]
+  --import MODULE              Module that handler processes load first, such as tsx; repeatable
+  --log-level LEVEL            debug, info, warning or error [default: info]
+  --port PORT                  Port of the web UI, for dev only [default: a free port]
+  -h, --help                   Print this help
+  --version                    Print the version
+
+Environment: TASKD_URL, TASKD_BEARER, TASKD_CA_FILE; for dev, TASKD_BIN
+`;
+
+export type Invocation =
+  | { command: "help" }
+  | { command: "version" }
+  | { command: "run" | "dev"; worker: WorkerOptions; level: Level; port: number };
+
+/** Parses the command line. Throws an error with a message for the user. */
+export function parseArguments(args: string[]): Invocation {
+  const { values, positionals } = parseArgs({
+    args,
+    allowPositionals: true,
+    options: {
+      processes: { type: "string", default: "1" },
+      concurrency: { type: "string", default: "8" },
+      name: { type: "string", default: hostname() },
+      label: { type: "string", multiple: true, default: [] },
+      "shutdown-timeout": { type: "string", default: "25s" },
+      "kill-grace": { type: "string", default: "2s" },
+      import: { type: "string", multiple: true, default: [] },
+      "log-level": { type: "string", default: "info" },
+      port: { type: "string" },
+      help: { type: "boolean", short: "h" },
+      version: { type: "boolean" },
+    },
+  });
+  if (values.help) return { command: "help" };
+  if (values.version) return { command: "version" };
+  const [command, target, extra] = positionals;
+  if (command !== "run" && command !== "dev") throw new Error("expected the command run or dev");
+  if (target === undefined || extra !== undefined)
+    throw new Error(`expected one file, as in: taskd-worker ${command} ./shop.js`);
+  if (command === "run" && values.port !== undefined) throw new Error("--port applies only to dev");
+  const level = LEVELS.find((name) => name === values["log-level"]);
+  if (!level) throw new Error(`--log-level: expected one of ${LEVELS.join(", ")}`);
+  const processes = integer("--processes", values.processes, SLOTS_MAX);
+  const concurrency = integer("--concurrency", values.concurrency, SLOTS_MAX);
+  if (processes * concurrency > SLOTS_MAX)
+    throw new Error(`--processes times --concurrency exceeds the limit of ${SLOTS_MAX} slots`);
+  const worker = {
+    target,
+    processes,
+    concurrency,
+    name: values.name,
+    labels: Object.fromEntries(values.label.map(label)),
+    shutdownTimeoutMs: milliseconds(values["shutdown-timeout"], "--shutdown-timeout"),
+    killGraceMs: milliseconds(values["kill-grace"], "--kill-grace"),
+    execArgv: [...process.execArgv, ...values.import.map((module) => `--import=${module}`)],
+  };
+  return {
+    command,
+    worker,
+    level,
+    port: values.port === undefined ? 0 : integer("--port", values.port, 65_535),
+  };
+}
+
+function integer(flag: string, text: string, max: number): number {
+  if (/^\d+$/.test(text) && Number(text) >= 1 && Number(text) <= max) return Number(text);
+  throw new Error(`${flag}: expected a number from 1 to ${max}, not ${JSON.stringify(text)}`);
+}
+
+function label(text: string): [string, string] {
+  const separator = text.indexOf("=");
+  if (separator < 1) throw new Error(`--label: expected KEY=VALUE, not ${JSON.stringify(text)}`);
+  return [text.slice(0, separator), text.slice(separator + 1)];
+}

@@ -1,0 +1,103 @@
+// The attempts of a session, and what the leader has yet to learn about them. No I/O.
+
+import { type AttemptId, attemptKey, type End, type Report } from "../protocol.js";
+
+/** The protocol's limit on the reports, and on the ends, in one request. */
+const ENTRIES_MAX = 256;
+/** The protocol's limit on results, applied to whole serialized ends so that the request also stays below its own limit. */
+const ENDS_BYTES_MAX = 2 * 1024 * 1024;
+
+interface Running {
+  attempt: AttemptId;
+  report: Report;
+}
+
+/** The part of a request that describes attempts. */
+export interface Statement {
+  holding: AttemptId[];
+  reports: [key: string, running: Running][];
+  /** The ends, as JSON. */
+  ends: [key: string, json: string][];
+}
+
+export class Ledger {
+  /** An entry is replaced on every change, so that its identity shows whether the leader has the latest report. */
+  readonly #running = new Map<string, Running>();
+  readonly #unreported = new Set<string>();
+  readonly #ends = new Map<string, { attempt: AttemptId; json: string }>();
+
+  get running(): number {
+    return this.#running.size;
+  }
+
+  get unacknowledged(): number {
+    return this.#ends.size;
+  }
+
+  has(key: string): boolean {
+    return this.#running.has(key) || this.#ends.has(key);
+  }
+
+  accept(attempt: AttemptId): void {
+    this.#running.set(attemptKey(attempt), { attempt, report: {} });
+  }
+
+  report(key: string, update: Report): void {
+    const running = this.#running.get(key);
+    if (!running) return;
+    // Every report replaces the progress, so a checkpoint is sent together with the previous progress.
+    const report =
+      update.checkpoint === undefined
+        ? { ...update, checkpoint: running.report.checkpoint }
+        : { ...running.report, ...update };
+    this.#running.set(key, { attempt: running.attempt, report });
+    this.#unreported.add(key);
+  }
+
+  end(end: End): void {
+    const key = attemptKey(end.attempt);
+    this.#running.delete(key);
+    this.#unreported.delete(key);
+    this.#ends.set(key, { attempt: end.attempt, json: JSON.stringify(end) });
+  }
+
+  statement(): Statement {
+    const statement: Statement = {
+      holding: Array.from(this.#running.values(), ({ attempt }) => attempt),
+      reports: [],
+      ends: [],
+    };
+    for (const key of this.#unreported) {
+      if (statement.reports.push([key, this.#running.get(key) as Running]) === ENTRIES_MAX) break;
+    }
+    let bytes = 0;
+    for (const [key, { attempt, json }] of this.#ends) {
+      if (statement.ends.length < ENTRIES_MAX && (bytes += Buffer.byteLength(json)) <= ENDS_BYTES_MAX)
+        statement.ends.push([key, json]);
+      else statement.holding.push(attempt);
+    }
+    return statement;
+  }
+
+  /** Applies the response to a statement. Returns false if the leader did not acknowledge all of its ends. */
+  confirm({ reports, ends }: Statement, acknowledged: AttemptId[], isNewLeader: boolean): boolean {
+    // A new leader does not have the progress that its predecessor kept in memory.
+    if (isNewLeader)
+      for (const [key, { report }] of this.#running)
+        if (Object.keys(report).length > 0) this.#unreported.add(key);
+    // Entries that remain move to the back, so that they cannot starve the others.
+    for (const [key, sent] of reports) {
+      if (this.#unreported.delete(key) && this.#running.get(key) !== sent) this.#unreported.add(key);
+    }
+    for (const attempt of acknowledged) this.#ends.delete(attemptKey(attempt));
+    let isComplete = true;
+    for (const [key] of ends) {
+      const end = this.#ends.get(key);
+      if (!end) continue;
+      this.#ends.delete(key);
+      this.#ends.set(key, end);
+      isComplete = false;
+    }
+    return isComplete;
+  }
+}

@@ -1,0 +1,42 @@
+import { existsSync } from "node:fs";
+import { resolve } from "node:path";
+import { pathToFileURL } from "node:url";
+
+import { RUNTIME, type Runtime } from "../runtime.js";
+
+/** A mistake in the command line or the app, for which a stack trace would not help. */
+export class LoadError extends Error {}
+
+interface AppLike {
+  [RUNTIME](): Runtime;
+}
+
+/** Imports `FILE` or `FILE:EXPORT` and returns its app. */
+export async function loadApp(target: string): Promise<Runtime> {
+  const [, file = target, name] = /^(.+):([\w$]+)$/.exec(target) ?? [];
+  const path = resolve(file);
+  if (!existsSync(path)) throw new LoadError(`${path} does not exist`);
+  const namespace = (await import(pathToFileURL(path).href).catch((error: unknown) => {
+    if ((error as NodeJS.ErrnoException | undefined)?.code !== "ERR_UNKNOWN_FILE_EXTENSION") throw error;
+    throw new LoadError(
+      `${(error as Error).message}: compile TypeScript first, or install tsx and add --import tsx`,
+    );
+  })) as Record<string, unknown>;
+
+  // The exports of a CommonJS module are the properties of its default export.
+  const exported: Record<string, unknown> = {
+    ...(isApp(namespace.default) ? {} : (namespace.default as object)),
+    ...namespace,
+  };
+  const [app, ...others] = new Set((name ? [exported[name]] : Object.values(exported)).filter(isApp));
+  if (!app)
+    throw new LoadError(
+      name ? `the export ${name} is not an App` : 'it exports no App: add export const app = new App("NAME")',
+    );
+  if (others.length > 0) throw new LoadError(`it exports several apps: select one with ${file}:EXPORT`);
+  return app[RUNTIME]();
+}
+
+function isApp(value: unknown): value is AppLike {
+  return typeof value === "object" && value !== null && RUNTIME in value;
+}

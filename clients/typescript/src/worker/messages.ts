@@ -1,0 +1,31 @@
+// Messages between the supervisor and a handler process, as lines of JSON.
+//
+// Node's own IPC channel is not used: it queues messages while the event loop is blocked, and applications can write to it.
+
+import type { Readable } from "node:stream";
+
+import type { Outcome, Report, Start, StopReason } from "../protocol.js";
+import type { Description } from "../runtime.js";
+
+/** The file descriptors of a handler process. */
+export const FD = { commands: 3, events: 4, lifeline: 5 };
+
+export type Command =
+  { type: "start"; start: Start } | { type: "abort"; key: string; reason: StopReason } | { type: "exit" };
+
+export type Event =
+  | { type: "ready"; description: Description }
+  | { type: "crash"; message: string; details: string }
+  | { type: "started"; key: string }
+  | { type: "report"; key: string; report: Report }
+  | { type: "end"; key: string; outcome: Outcome };
+
+export function readMessages<T>(stream: Readable, receive: (message: T) => void): void {
+  let partial = "";
+  stream.setEncoding("utf8").on("data", (chunk: string) => {
+    const lines = chunk.split("\n");
+    lines[0] = partial + lines[0];
+    partial = lines.pop() ?? "";
+    for (const line of lines) receive(JSON.parse(line) as T);
+  });
+}

@@ -1,0 +1,225 @@
+// The supervisor's side of one handler process.
+
+import { type ChildProcess, spawn } from "node:child_process";
+import type { Duplex } from "node:stream";
+import { fileURLToPath } from "node:url";
+
+import { attemptKey, type End, type Outcome, type Report, type Start, type StopReason } from "../protocol.js";
+import type { Description } from "../runtime.js";
+import { startTimer } from "../time.js";
+import { log } from "./log.js";
+import { type Command, type Event, FD, readMessages } from "./messages.js";
+import { killGroup } from "./system.js";
+
+export interface ProcessOptions {
+  /** `FILE` or `FILE:EXPORT`. */
+  target: string;
+  /** Options for Node.js, such as loaders. */
+  execArgv: string[];
+  killGraceMs: number;
+  /** The URL of the development node, if the worker must use it. */
+  devUrl?: string;
+}
+
+export interface Exit {
+  /** True if the supervisor ended the process. */
+  intended: boolean;
+  reason: string;
+  /** The stack trace of an uncaught error. */
+  details: string;
+}
+
+export interface ProcessListener {
+  ready(description: Description): void;
+  report(key: string, report: Report): void;
+  /** No code of the attempt is running any more. */
+  end(end: End): void;
+  exit(exit: Exit): void;
+}
+
+interface Attempt {
+  start: Start;
+  startedMs?: number;
+  checkpoint?: string;
+  stop?: StopReason;
+  /** Functions that cancel the attempt's timers. */
+  timers: { run?: () => void; progress?: () => void; kill?: () => void };
+}
+
+export class HandlerProcess {
+  /** Resolves when the process has been reaped and all its attempts have ended. */
+  readonly closed: Promise<void>;
+  readonly #child: ChildProcess;
+  readonly #listener: ProcessListener;
+  readonly #killGraceMs: number;
+  readonly #attempts = new Map<string, Attempt>();
+  #state: "starting" | "ready" | "ending" = "starting";
+  #stopping = 0;
+  #outbox = "";
+  /** Set when the supervisor ends the process: the outcome of attempts that have no other reason to stop. */
+  #killed: Outcome | undefined;
+  #crash: { message: string; details: string } | undefined;
+
+  constructor({ target, execArgv, killGraceMs, devUrl = "" }: ProcessOptions, listener: ProcessListener) {
+    this.#listener = listener;
+    this.#killGraceMs = killGraceMs;
+    const script = fileURLToPath(new URL("./child.js", import.meta.url));
+    // `detached` creates a process group, which lets one signal reach the subprocesses of handlers.
+    const child = spawn(process.execPath, [...execArgv, script, target, devUrl], {
+      detached: true,
+      stdio: ["ignore", "inherit", "inherit", "pipe", "pipe", "pipe"],
+    });
+    this.#child = child;
+    // A broken pipe means that the process has died, which `close` reports.
+    for (const fd of Object.values(FD)) this.#pipe(fd)?.on("error", () => undefined);
+    const events = this.#pipe(FD.events);
+    if (events) readMessages<Event>(events, (event) => this.#receive(event));
+    child.on("error", ({ message }) => (this.#crash = { message, details: "" }));
+    child.on("exit", () => {
+      this.#state = "ending";
+      if (child.pid) killGroup(child.pid);
+    });
+    // `close` follows the last event, so results that were written before a crash are kept.
+    this.closed = new Promise((resolve) =>
+      child.on("close", (code, signal) => resolve(this.#close(code, signal))),
+    );
+  }
+
+  get load(): number {
+    return this.#attempts.size;
+  }
+
+  /** False while an attempt is being stopped, because the process may have to be killed. */
+  get isAccepting(): boolean {
+    return this.#state === "ready" && this.#stopping === 0;
+  }
+
+  start(start: Start): void {
+    this.#attempts.set(attemptKey(start.attempt), { start, timers: {} });
+    this.#send({ type: "start", start });
+  }
+
+  /** Aborts the attempt's signal, and kills the process if the attempt has not ended after the grace period. */
+  stop(key: string, reason: StopReason): void {
+    const attempt = this.#attempts.get(key);
+    if (!attempt || attempt.stop || this.#state === "ending") return;
+    attempt.stop = reason;
+    this.#stopping++;
+    this.#send({ type: "abort", key, reason });
+    attempt.timers.kill = startTimer(this.#killGraceMs, () => {
+      log(
+        "warning",
+        `killing handler process ${this.#child.pid}: ${attempt.start.kind} ${key} did not stop in time (${reason})`,
+      );
+      this.kill({ outcome: "released" });
+    });
+  }
+
+  stopAll(reason: StopReason): void {
+    for (const key of this.#attempts.keys()) this.stop(key, reason);
+  }
+
+  kill(outcome: Outcome): void {
+    // After `exit`, the process ID may belong to another process.
+    if (this.#child.exitCode !== null || this.#child.signalCode !== null) return;
+    this.#killed ??= outcome;
+    this.#state = "ending";
+    if (this.#child.pid) killGroup(this.#child.pid);
+  }
+
+  /** Lets an idle process run its exit handlers, and kills it if that takes too long. */
+  async exit(): Promise<void> {
+    const delayMs = this.#state === "ready" ? this.#killGraceMs : 0;
+    this.#killed ??= { outcome: "released" };
+    this.#send({ type: "exit" });
+    const cancel = startTimer(delayMs, () => this.kill({ outcome: "released" }));
+    await this.closed;
+    cancel();
+  }
+
+  /** Sets the time on the lease clock at which the process kills itself. */
+  setDeadline(deadline: number | null): void {
+    const lifeline = this.#pipe(FD.lifeline);
+    // Deadlines must not accumulate while the process is frozen.
+    if (lifeline?.writableLength === 0) lifeline.write(`${deadline}\n`);
+  }
+
+  #pipe(fd: number): Duplex | undefined {
+    // `stdio` is missing if the process could not be created.
+    return (this.#child.stdio as unknown as Duplex[] | undefined)?.[fd];
+  }
+
+  /** The commands that result from one response share one write. */
+  #send(command: Command): void {
+    if (this.#outbox === "") {
+      queueMicrotask(() => {
+        this.#pipe(FD.commands)?.write(this.#outbox);
+        this.#outbox = "";
+      });
+    }
+    this.#outbox += `${JSON.stringify(command)}\n`;
+  }
+
+  #receive(event: Event): void {
+    if (event.type === "ready") {
+      if (this.#state !== "starting") return;
+      this.#state = "ready";
+      return this.#listener.ready(event.description);
+    }
+    if (event.type === "crash") {
+      this.#crash = event;
+      return;
+    }
+    const { key } = event;
+    const attempt = this.#attempts.get(key);
+    // A handler can leave a timer behind that reports progress after the end.
+    if (!attempt) return;
+    if (event.type === "end") return this.#end(key, attempt, event.outcome);
+    const { run_timeout_ms: runMs, progress_timeout_ms: progressMs } = attempt.start;
+    if (event.type === "started") {
+      attempt.startedMs = Date.now();
+      if (runMs !== undefined) attempt.timers.run = startTimer(runMs, () => this.stop(key, "timed_out"));
+    } else {
+      attempt.checkpoint = event.report.checkpoint ?? attempt.checkpoint;
+      this.#listener.report(key, event.report);
+    }
+    attempt.timers.progress?.();
+    if (progressMs !== undefined)
+      attempt.timers.progress = startTimer(progressMs, () => this.stop(key, "no_progress"));
+  }
+
+  #end(key: string, { start, startedMs, checkpoint, stop, timers }: Attempt, natural: Outcome): void {
+    this.#attempts.delete(key);
+    for (const cancel of Object.values(timers)) cancel();
+    if (stop) this.#stopping--;
+    // A handler that was told to stop may have returned early, so its result does not count.
+    const outcome: Outcome =
+      startedMs === undefined ? { outcome: "declined" } : stop ? { outcome: stop } : natural;
+    log("debug", `${start.kind} ${key}: ${outcome.outcome}`);
+    if (outcome.outcome === "failed") {
+      const { type, message, traceback } = outcome.error ?? {};
+      log(
+        "warning",
+        `${start.kind} ${key} failed: ${type === "Retry" ? `Retry: ${message}` : (traceback ?? message)}`,
+      );
+    }
+    this.#listener.end({ attempt: start.attempt, ...outcome, checkpoint, started_ms: startedMs });
+  }
+
+  #close(code: number | null, signal: string | null): void {
+    this.#state = "ending";
+    const crash = signal ? undefined : this.#crash;
+    const status = signal ? `killed by ${signal}` : `exit code ${code}`;
+    // Every reader can see this message, so the text of an uncaught error is only logged.
+    const lost: Outcome = {
+      outcome: "lost",
+      error: { message: `the handler process died: ${crash ? "uncaught error" : status}` },
+    };
+    for (const [key, attempt] of this.#attempts) this.#end(key, attempt, this.#killed ?? lost);
+    this.#listener.exit({
+      intended: this.#killed !== undefined,
+      reason: crash?.message ?? status,
+      details: crash?.details ?? "",
+    });
+  }
+}

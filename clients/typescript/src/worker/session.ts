@@ -1,0 +1,223 @@
+// The worker's side of docs/reference/worker-protocol.md. Comments cite the rules of that page by number.
+
+import { randomBytes } from "node:crypto";
+
+import { type Connection, isTransient, RESPONSE_TIMEOUT_MS } from "../client/connection.js";
+import { RequestError } from "../errors.js";
+import { attemptKey, type End, type Report, type SyncResponse } from "../protocol.js";
+import { backoffMs } from "../time.js";
+import { Lease } from "./lease.js";
+import { Ledger, type Statement } from "./ledger.js";
+import { log } from "./log.js";
+import type { Pool, PoolListener } from "./pool.js";
+import { leaseClockMs } from "./system.js";
+
+const WAIT_MS_MAX = 2000;
+/** Quick handlers end within this time, so their ends share a request and need not interrupt a waiting one. */
+const LINGER_MS = 2;
+/** The pause after a response that did not acknowledge all ends, for example because the task log is full. */
+const PAUSE_MS = 100;
+const EARLY_PAUSE_MS = 20;
+const RETRY_FIRST_MS = 25;
+const RETRY_MS_MAX = 1000;
+
+export interface Identity {
+  name: string;
+  kinds: string[];
+  labels: Record<string, string>;
+}
+
+export class Session implements PoolListener {
+  /** Resolves when the worker has left the cluster. Rejects if the cluster rejects the worker before it has ever accepted it. */
+  readonly finished: Promise<void>;
+  readonly #connection: Connection;
+  readonly #pool: Pool;
+  readonly #identity: string;
+  readonly #path = `/v1/workers/${randomBytes(16).toString("hex")}/sync`;
+  readonly #ledger = new Ledger();
+  readonly #lease: Lease;
+  #settle: (error?: Error) => void = () => undefined;
+  #seq = 0;
+  #phase: "waiting" | "requesting" | "lingering" | "pausing" | "closed" = "pausing";
+  #timer: NodeJS.Timeout | undefined;
+  #endTimer: NodeJS.Timeout | undefined;
+  #immediate: NodeJS.Immediate | undefined;
+  #offeredSlots = 0;
+  /** Unset until the first response. */
+  #leaseMs: number | undefined;
+  #failures = 0;
+  #loggedError: string | undefined;
+  #isLeaving = false;
+
+  constructor(connection: Connection, pool: Pool, identity: Identity) {
+    this.#connection = connection;
+    this.#pool = pool;
+    this.#identity = JSON.stringify(identity).slice(1, -1);
+    this.#lease = new Lease(pool);
+    this.finished = new Promise(
+      (resolve, reject) => (this.#settle = (error) => (error ? reject(error) : resolve())),
+    );
+    pool.listener = this;
+    void this.#sync();
+  }
+
+  /** The number of attempts that are running or whose ends are not acknowledged. */
+  get unfinished(): number {
+    return this.#ledger.running + this.#ledger.unacknowledged;
+  }
+
+  report(key: string, report: Report): void {
+    this.#ledger.report(key, report);
+  }
+
+  end(end: End): void {
+    this.#ledger.end(end);
+    // While other attempts are running, their ends may follow shortly.
+    if (this.#ledger.running === 0) this.#interrupt();
+    else if (this.#isInterruptible) this.#endTimer ??= setTimeout(() => void this.#sync(), LINGER_MS);
+  }
+
+  resize(): void {
+    if (this.#slots() !== this.#offeredSlots) this.#interrupt();
+  }
+
+  /** Stops accepting attempts. `finished` resolves when the leader has stored all ends. */
+  leave(): void {
+    this.#isLeaving = true;
+    this.#interrupt();
+  }
+
+  close(error?: Error): void {
+    this.#phase = "closed";
+    this.#seq++;
+    this.#clearTimers();
+    this.#lease.close();
+    this.#settle(error);
+  }
+
+  get #isInterruptible(): boolean {
+    return this.#phase === "waiting" || this.#phase === "lingering";
+  }
+
+  #slots(): number {
+    return this.#isLeaving ? 0 : this.#pool.slots;
+  }
+
+  /** Sends a request as soon as rule 2 allows. Otherwise, the request that follows the current one carries the change. */
+  #interrupt(): void {
+    if (this.#isInterruptible) this.#immediate ??= setImmediate(() => void this.#sync(false));
+  }
+
+  #clearTimers(): void {
+    clearTimeout(this.#timer);
+    clearTimeout(this.#endTimer);
+    clearImmediate(this.#immediate);
+    this.#timer = this.#endTimer = this.#immediate = undefined;
+  }
+
+  #syncAfter(phase: "lingering" | "pausing", delayMs: number): void {
+    this.#phase = phase;
+    this.#timer = setTimeout(() => void this.#sync(), delayMs);
+  }
+
+  async #sync(mayWait = true): Promise<void> {
+    this.#clearTimers();
+    const seq = ++this.#seq;
+    const statement = this.#ledger.statement();
+    const leaving = this.#isLeaving;
+    // A short lease must leave time for a failed request and its retry.
+    const leaseMs = this.#leaseMs ?? Infinity;
+    const isConnected = this.#leaseMs !== undefined && this.#failures === 0;
+    const waits =
+      mayWait && isConnected && statement.ends.length === 0 && !(leaving && this.unfinished === 0);
+    const waitMs = waits ? Math.min(WAIT_MS_MAX, Math.floor(leaseMs / 5)) : 0;
+    this.#phase = waits ? "waiting" : "requesting";
+    this.#offeredSlots = this.#slots();
+    const { holding, reports, ends } = statement;
+    const fields = JSON.stringify({
+      seq,
+      slots: this.#offeredSlots,
+      holding,
+      reports: reports.map(([, { attempt, report }]) => ({ attempt, ...report })),
+      wait_ms: waitMs,
+      leaving,
+    });
+    const body = `{${this.#identity},"ends":[${ends.map(([, json]) => json).join(",")}],${fields.slice(1)}`;
+    const sentAt = leaseClockMs();
+    // Without running attempts to protect, a slow leader gets the full time.
+    const timeoutMs = Math.min(RESPONSE_TIMEOUT_MS, this.#ledger.running > 0 ? leaseMs / 3 : Infinity);
+    const request = { method: "POST", path: this.#path, body, waitMs } as const;
+    const response = await this.#connection
+      .send<SyncResponse>(request, timeoutMs)
+      .catch((error: RequestError) => error);
+    // Rule 1.
+    if (seq !== this.#seq) return;
+    this.#clearTimers();
+    this.#phase = "requesting";
+    if (response instanceof RequestError) return this.#retry(response);
+    if (!isSyncResponse(response))
+      return this.#retry(new RequestError("the response to a sync is not from a taskd node", 502));
+
+    const isComplete = this.#apply(response, statement, sentAt);
+    const hasEnds = this.#ledger.unacknowledged > 0;
+    const isEarly = waits && leaseClockMs() - sentAt < waitMs / 10;
+    if (leaving && this.unfinished === 0) this.close();
+    else if (!isComplete) this.#syncAfter("pausing", PAUSE_MS);
+    else if (hasEnds || leaving !== this.#isLeaving) void this.#sync(false);
+    else if (response.starts.length > 0) this.#syncAfter("lingering", LINGER_MS);
+    // If the leader keeps returning early with nothing to do, immediate repetitions would be a busy loop.
+    else if (isEarly) this.#syncAfter("lingering", EARLY_PAUSE_MS);
+    else void this.#sync();
+  }
+
+  /** Returns false if the response did not acknowledge all ends (rule 4). */
+  #apply(response: SyncResponse, statement: Statement, sentAt: number): boolean {
+    if (this.#leaseMs === undefined || this.#loggedError) log("info", `connected as ${response.worker}`);
+    this.#leaseMs = response.lease_ms;
+    this.#failures = 0;
+    this.#loggedError = undefined;
+    // Rule 3.
+    const mayStart = this.#lease.renew(sentAt, response.lease_ms) && !this.#isLeaving;
+    for (const attempt of response.cancel) {
+      // Rule 6.
+      if (this.#ledger.has(attemptKey(attempt))) this.#pool.stop(attemptKey(attempt), "cancelled");
+      else this.#ledger.end({ attempt, outcome: "declined" });
+    }
+    for (const start of response.starts) {
+      if (this.#ledger.has(attemptKey(start.attempt))) continue;
+      if (mayStart && this.#pool.run(start)) this.#ledger.accept(start.attempt);
+      else this.#ledger.end({ attempt: start.attempt, outcome: "declined" });
+    }
+    return this.#ledger.confirm(statement, response.acknowledged, response.registered);
+  }
+
+  /** Rule 7. A worker that was accepted once also retries after other errors, such as a mistake in the access rules. */
+  #retry(error: RequestError): void {
+    const isRejection = !isTransient(error) && error.status !== 409;
+    const message = isRejection ? explain(error) : error.message;
+    if (isRejection && this.#leaseMs === undefined) return this.close(new Error(message));
+    // A single failure is routine, for example when a node restarts.
+    const kind = isRejection ? message : "transient";
+    if (++this.#failures > 1 && kind !== this.#loggedError) {
+      this.#loggedError = kind;
+      log(isRejection ? "error" : "warning", `${message}; retrying`);
+    }
+    // The leader requeues assignments that this worker never received when its lease expires.
+    if (this.#isLeaving && this.unfinished === 0 && this.#failures >= 3) return this.close();
+    this.#syncAfter("pausing", backoffMs(this.#failures, RETRY_FIRST_MS, RETRY_MS_MAX));
+  }
+}
+
+function isSyncResponse({ lease_ms, starts, cancel, acknowledged }: SyncResponse): boolean {
+  return typeof lease_ms === "number" && [starts, cancel, acknowledged].every(Array.isArray);
+}
+
+function explain({ status, message }: RequestError): string {
+  const hints: Record<number, string> = {
+    401: "check TASKD_BEARER",
+    403: "TASKD_BEARER must be a token with a work grant for the app's kinds",
+    404: "check TASKD_URL; workers require taskd 0.3.0 or later",
+  };
+  const hint = hints[status ?? 0];
+  return `the cluster rejected the worker: ${message}${hint ? ` (${hint})` : ""}`;
+}

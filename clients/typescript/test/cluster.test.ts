@@ -1,0 +1,132 @@
+// Tests against `taskd-worker dev`. Faults that all SDKs must survive are tested in tests/workers.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { rmSync, writeFileSync } from "node:fs";
+import { createServer, request } from "node:http";
+import type { AddressInfo } from "node:net";
+import { join } from "node:path";
+import { json } from "node:stream/consumers";
+import { after, before, describe, it } from "node:test";
+
+import { App, RequestError } from "taskd-worker";
+
+import { itRunsTasks } from "./shared.js";
+import { add, app, crunch, strayRejection, wait } from "./shop.js";
+import { pathOf, Program, taskdWorker, temporaryDirectory, until } from "./support.js";
+
+describe("a worker with a development node", { timeout: 120_000 }, () => {
+  const directory = temporaryDirectory();
+  const socketPath = join(directory, ".taskd/taskd.sock");
+  let worker: Program;
+
+  before(async () => {
+    Object.assign(process.env, { TASKD_URL: `unix:${socketPath}`, TASKD_BEARER: "" });
+    worker = taskdWorker(["dev", pathOf("shop.js"), "--concurrency", "32"], directory);
+    await worker.printed(/connected as/);
+  });
+
+  after(async () => {
+    const exitCode = await worker.interrupt();
+    rmSync(directory, { recursive: true });
+    assert.equal(exitCode, 0, worker.output);
+  });
+
+  itRunsTasks();
+
+  it("declares schedules", async () => {
+    const spec = await until("the schedule", async () => {
+      const [response] = await once(
+        request({ socketPath, path: "/v1/schedules/shop-nightly" }).end(),
+        "response",
+      );
+      return ((await json(response)) as { spec?: Record<string, unknown> }).spec;
+    });
+    assert.deepEqual([spec.cron, spec.zone, spec.overlap], ["30 3 * * *", "Europe/Berlin", "forbid"]);
+  });
+
+  it("shows progress, times out a wait and cancels, while another handler blocks the event loop", async () => {
+    const [waiting, crunching] = [await wait.submit(), await crunch.submit()];
+    await assert.rejects(waiting.result({ timeout: 20 }), { name: "TimeoutError" });
+    await assert.rejects(waiting.result({ timeout: 0 }), { name: "TimeoutError" });
+    assert.equal(await crunching.result(), "done");
+    await until("progress", async () => (await waiting.status()).percent === 40);
+    await waiting.cancel();
+    await assert.rejects(waiting.result(), { state: "cancelled" });
+    await crunching.cancel();
+  });
+
+  it("treats an unhandled rejection as a crash, and replaces the process", async () => {
+    assert.equal(await (await strayRejection.submit()).result(), 2);
+    await worker.printed(/a handler process died: Error: nothing awaits this/);
+  });
+
+  it("shares requests among concurrent calls, and survives a dead node and a lost response", async (t) => {
+    const paths: string[] = [];
+    const proxy = createServer((incoming, outgoing) => {
+      const isFirst = paths.push(incoming.url ?? "") === 1;
+      const { url: path, method, headers } = incoming;
+      const forwarded = request({ socketPath, path, method, headers }, (response) => {
+        if (isFirst) outgoing.destroy();
+        response.pipe(outgoing.writeHead(response.statusCode ?? 502));
+      });
+      incoming.pipe(forwarded.on("error", () => outgoing.destroy()));
+    });
+    await once(proxy.listen(0, "127.0.0.1"), "listening");
+    t.after(() => proxy.close().closeAllConnections());
+    const url = `unix:${directory}/none.sock, http://127.0.0.1:${(proxy.address() as AddressInfo).port}`;
+    const remote = new App("shop", { url }).task("add", add);
+
+    const numbers = Array.from({ length: 300 }, (_, index) => index);
+    const handles = await Promise.all(numbers.map((number) => remote.submit(number, 0)));
+    assert.deepEqual(paths, ["/v1/tasks", "/v1/tasks"]);
+    assert.ok(handles.every(({ existing }) => !existing));
+    assert.deepEqual(await Promise.all(handles.map((handle) => handle.result())), numbers);
+    assert.ok(paths.length < 100, `${paths.length} requests`);
+  });
+
+  it("rejects only the invalid one of several concurrent submissions", async () => {
+    const valid = [add.submit(1, 1), add.submit(2, 2)];
+    await assert.rejects(add.using({ rate: "often" }).submit(0, 0), {
+      name: "RequestError",
+      status: 400,
+      message: /rate/,
+    });
+    assert.deepEqual(await app.results(await Promise.all(valid)), [2, 4]);
+  });
+
+  it("gives up on an unreachable cluster", async () => {
+    const task = new App("shop", { url: `unix:${directory}/none.sock`, requestTimeout: 200 }).task(
+      "add",
+      add,
+    );
+    await assert.rejects(
+      task.submit(1, 2),
+      (error) => error instanceof RequestError && /cannot reach.*ENOENT/.test(error.message),
+    );
+  });
+
+  it("lets a client find the development node, and exit when it is idle", async () => {
+    const script = `import { add } from ${JSON.stringify(pathOf("shop.js"))};
+      const late = await add.using({ delay: "1h" }).submit(0, 0);
+      await late.result({ timeout: 50 }).catch(() => {});
+      console.log(await (await add.submit(2, 3)).result({ timeout: "1h" }));`;
+    const started = Date.now();
+    const client = new Program(process.execPath, ["--input-type=module", "-e", script], directory);
+    assert.deepEqual([await client.exitCode, client.output], [0, "5\n"]);
+    assert.ok(Date.now() - started < 20_000, "the abandoned wait kept the process alive");
+  });
+
+  it("exits with one message if the app cannot be loaded or the worker is rejected", async () => {
+    writeFileSync(join(directory, "broken.mjs"), 'import "missing-package";');
+    const cases: [file: string, env: Record<string, string>, expected: RegExp][] = [
+      ["broken.mjs", {}, /cannot load broken\.mjs: .*Cannot find package 'missing-package'/g],
+      [pathOf("shop.js"), { TASKD_BEARER: "wrong" }, /rejected the worker.*401.*TASKD_BEARER/g],
+    ];
+    for (const [file, env, expected] of cases) {
+      const failing = taskdWorker(["run", file, "--processes", "2"], directory, env);
+      assert.equal(await failing.exitCode, 1);
+      assert.equal(failing.output.match(expected)?.length, 1, failing.output);
+    }
+  });
+});

@@ -1,0 +1,70 @@
+// Behavior that must be the same on a cluster and in test mode.
+
+import assert from "node:assert/strict";
+import { it } from "node:test";
+
+import { chain, group, ResultExpired, TaskFailed } from "taskd-worker";
+
+import { add, app, echo, fail, resume, sum, traced } from "./shop.js";
+
+export function itRunsTasks(): void {
+  it("passes arguments and results unchanged", async () => {
+    const value = JSON.parse('{"z": [1.5, null, true], "a": "é😀\\n\\u0000", "__proto__": 1}') as unknown;
+    const large = '"\\'.repeat(60_000);
+    assert.deepEqual(await (await echo.submit(value, large, undefined)).result(), [value, large]);
+  });
+
+  it("retries with the checkpoint and the requested delay", async () => {
+    const { startups, ...rest } = await (await resume.submit()).result();
+    assert.deepEqual(rest, { attempt: 2, retriesLeft: 1, checkpoint: { page: 7 } });
+    assert.ok(startups > 0);
+  });
+
+  it("reports failures with the remote stack", async () => {
+    const cases: [how: string, attempts: number, expected: object][] = [
+      [
+        "twice",
+        2,
+        {
+          type: "CardDeclined",
+          message: "insufficient funds",
+          stack: /On the worker:[^]*at decline [^]*Caused by: RangeError/,
+        },
+      ],
+      ["permanently", 1, { type: "Fail", message: "no such card", state: "failed" }],
+      ["result", 1, { type: "TypeError", message: /^result\.paid is an instance of Date/ }],
+      ["surrogate", 2, { message: /^\ufffd😀+$/u, traceback: /at decline/ }],
+    ];
+    for (const [how, attempts, expected] of cases) {
+      const handle = await fail.submit(how);
+      await assert.rejects(handle.result(), { name: "TaskFailed", id: handle.id, ...expected });
+      assert.equal((await handle.status()).attempts, attempts, how);
+    }
+    await assert.rejects(app.handle("f".repeat(32)).result(), ResultExpired);
+  });
+
+  it("pipes results through chains and groups", async () => {
+    const members = Array.from({ length: 70 }, (_, index) => add.pipe(index));
+    const flow = chain(add.step(1, 2), group(members), echo.pipe());
+    assert.deepEqual(await (await flow.submit()).result(), [members.map((_, index) => 3 + index)]);
+    assert.equal(await (await chain(add.step(1, 2), group([]), sum.pipe(5)).submit()).result(), 5);
+    const broken = await chain(fail.step("permanently"), echo.pipe()).submit();
+    await assert.rejects(
+      broken.result(),
+      (error) => error instanceof TaskFailed && error.state === "cancelled",
+    );
+  });
+
+  it("returns the existing task for a key, also within a chain", async () => {
+    const keyed = add.using({ key: (a) => `order-${a}` });
+    const [first, second] = [await keyed.submit(8, 1), await keyed.submit(8, 2)];
+    assert.deepEqual([first.existing, second.existing, second.id], [false, true, first.id]);
+    assert.equal(await (await chain(keyed.step(8, 3), add.pipe(100)).submit()).result(), 109);
+  });
+
+  it("passes the trace context to the tasks that a handler submits", async () => {
+    const traceparent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+    assert.equal(await (await traced.using({ traceparent }).submit(2)).result(), traceparent);
+    assert.equal(await (await traced.submit(1)).result(), null);
+  });
+}

@@ -1,0 +1,73 @@
+import assert from "node:assert/strict";
+import { type ChildProcess, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+
+export function pathOf(relative: string): string {
+  return fileURLToPath(new URL(relative, import.meta.url));
+}
+
+export function temporaryDirectory(): string {
+  return mkdtempSync(join(tmpdir(), "taskd-ts-"));
+}
+
+/** Polls until `check` returns a truthy value, and returns that value. */
+export async function until<T>(what: string, check: () => T | Promise<T>): Promise<NonNullable<T>> {
+  for (const deadline = Date.now() + 30_000; Date.now() < deadline; await sleep(20)) {
+    const value = await check();
+    if (value) return value;
+  }
+  assert.fail(`timed out waiting for ${what}`);
+}
+
+/** A child process whose output is collected. It does not inherit the developer's connection settings. */
+export class Program {
+  readonly child: ChildProcess;
+  readonly exitCode: Promise<number | null>;
+  output = "";
+
+  constructor(file: string, args: string[], cwd: string, env: Record<string, string> = {}) {
+    const inherited = {
+      ...process.env,
+      TASKD_URL: "",
+      TASKD_BEARER: "",
+      TASKD_CA_FILE: "",
+      NODE_TEST_CONTEXT: undefined,
+    };
+    this.child = spawn(file, args, {
+      cwd,
+      env: { ...inherited, ...env },
+      stdio: ["ignore", "pipe", "pipe"],
+      detached: true,
+    });
+    for (const stream of [this.child.stdout, this.child.stderr])
+      stream?.on("data", (data) => (this.output += data));
+    this.exitCode = once(this.child, "close").then(([code]) => code as number | null);
+  }
+
+  printed(pattern: RegExp): Promise<RegExpExecArray> {
+    return until(String(pattern), () => {
+      const match = pattern.exec(this.output);
+      assert.ok(
+        match ?? this.child.exitCode === null,
+        `the process exited without printing ${pattern}:\n${this.output}`,
+      );
+      return match;
+    });
+  }
+
+  /** Signals the process group, like Ctrl-C in a terminal. */
+  interrupt(): Promise<number | null> {
+    const { pid, exitCode, signalCode } = this.child;
+    if (pid && exitCode === null && signalCode === null) process.kill(-pid, "SIGINT");
+    return this.exitCode;
+  }
+}
+
+export function taskdWorker(args: string[], cwd: string, env?: Record<string, string>): Program {
+  return new Program(process.execPath, [pathOf("../dist/cli.js"), ...args], cwd, env);
+}
