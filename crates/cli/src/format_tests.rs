@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use proto::TaskId;
 use proto::api::{ApiClient, ApiError, ApiErrorKind, ApiRequest, ApiResponse};
 use proto::schedule::{ScheduleOrder, ScheduleSpec};
-use proto::task::{Condition, Dependency, LostPolicy, PidNamespace, TaskSpec};
+use proto::task::{Condition, Dependency, LostPolicy, PidNamespace, Rate, TaskSpec};
 use serde_json::value::RawValue;
 use task_spec::Scope;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -68,6 +68,13 @@ fn rows() -> Vec<Row> {
         ("progress_timeout", "9s", r#""9s""#, task().progress_timeout(seconds(9)), &[r#""rules": {"progress_timeout_ms": 9000}"#]),
         ("lock", "disk", r#"["disk"]"#, task().lock("disk"), &[r#""locks": ["disk"]"#, r#""rules": {"limits": [{"key": "disk"}]}"#]),
         ("limit", "pool=4", r#"{"pool": 4}"#, task().limit("pool", 4), &[r#""limits": {"pool": 4}"#, r#""rules": {"limits": [{"key": "pool", "max": 4}]}"#]),
+        ("worker", "", "true", Task::from(TaskSpec::new("custom", Vec::new())).worker(true), &[]),
+        ("rate", "10/30s", r#""10/30s""#, task().rate(Rate::new(10, seconds(30))), &[]),
+        ("rate_key", "api", r#""api""#, task().rate(Rate::new(5, seconds(1))).rate_key("api"), &[]),
+        ("fair", "acme", r#""acme""#, task().fair("acme"), &[]),
+        ("unique", "k", r#""k""#, task().unique("k"), &[]),
+        ("debounce", "9s", r#""9s""#, task().unique("k").debounce(seconds(9)), &[]),
+        ("debounce_max", "1m", r#""1m""#, task().unique("k").debounce(seconds(9)).debounce_max(seconds(60)), &[]),
         ("no_retry_on", "78,-1", "[78, -1]", task().no_retry_on(78).no_retry_on(-1), &[r#""rules": {"permanent_exit_codes": [78, -1]}"#]),
         ("require", "a=b|c", r#"["a=b|c"]"#, task().require(term("a=b|c")), &[r#""rules": {"placing": {"require": ["a=b|c"]}}"#]),
         ("prefer", "!a", r#"["!a"]"#, task().prefer(term("!a")), &[r#""rules": {"placing": {"prefer": ["!a"]}}"#]),
@@ -109,6 +116,19 @@ async fn every_option_gives_the_same_task_in_every_format() {
             "kind" => (vec![&*flag, argument], ""),
             "payload" => (vec![&*flag, argument, "--kind", "custom"], r#", "kind": "custom""#),
             "command" => (vec!["--", argument], ""),
+            "worker" => (vec![&*flag, "--kind", "custom"], r#", "kind": "custom""#),
+            "rate_key" => (
+                vec![&*flag, argument, "--rate=5/s", "--", "true"],
+                r#", "rate": "5/s", "command": ["true"]"#,
+            ),
+            "debounce" => (
+                vec![&*flag, argument, "--unique=k", "--", "true"],
+                r#", "unique": "k", "command": ["true"]"#,
+            ),
+            "debounce_max" => (
+                vec![&*flag, argument, "--unique=k", "--debounce=9s", "--", "true"],
+                r#", "unique": "k", "debounce": "9s", "command": ["true"]"#,
+            ),
             _ => (vec![&*flag, argument, "--", "true"], r#", "command": ["true"]"#),
         };
         assert_eq!(flags(&["task", "submit"], &words), expected, "{flag}");
@@ -230,6 +250,10 @@ struct Node(Arc<Mutex<Option<TaskSpec>>>);
 impl web::Permits for Node {
     fn check(&self, _: &web::Intent<'_>) -> Result<(), ApiError> {
         Ok(())
+    }
+
+    fn grants(&self) -> access::Grants {
+        access::Grants::default()
     }
 }
 

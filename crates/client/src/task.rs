@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use proto::TaskId;
 use proto::placing::Term;
-use proto::task::{Condition, Dependency, LostPolicy, TaskSpec};
+use proto::task::{Condition, Dependency, LostPolicy, Rate, TaskSpec};
 use serde::Serialize;
 
 use super::draw_id;

@@ -35,7 +35,7 @@ pub struct ClusterConfig {
     pub services: vip::config::Config,
     /// The `[schedule.NAME]` and `[quota.KIND]` sections.
     pub workload: Workload,
-    /// True if a schedule has a spelling that release 0.2.0 rejects.
+    /// True if a schedule has a key or a spelling that release 0.2.0 rejects.
     has_new_spellings: bool,
 }
 
@@ -43,7 +43,8 @@ impl ClusterConfig {
     /// Returns the feature level at which every node can read the workload's text, and a description of the feature that needs it.
     pub const fn workload_level(&self) -> (u32, &'static str) {
         if self.has_new_spellings {
-            let feature = "the singular keys label, lock, limit and secret, and a numeric task_cpu_quota";
+            let feature = "the keys worker, rate, fair and unique, the singular keys label, lock, limit and secret, \
+                           and a numeric task_cpu_quota";
             (level::THIRD, feature)
         } else {
             (level::WORKLOAD, level::WORKLOAD_ARE)

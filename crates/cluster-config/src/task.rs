@@ -14,14 +14,15 @@ const ENTRIES_MAX: usize = 4_096;
 
 const ARGV: &str = "a program and its arguments, such as [\"backup\", \"--all\"]";
 
-/// Reads a schedule's task. Sets `has_new_spellings` if release 0.2.0 would reject a spelling.
+/// Reads a schedule's task. Sets `has_new_spellings` if release 0.2.0 would reject a key or a spelling.
 pub(crate) fn take(keys: &mut Keys<'_, '_, '_, '_>, has_new_spellings: &mut bool) -> TaskSpec {
     let (mut document, mut fields) = (Document::default(), BTreeMap::new());
     for option in options().filter(|option| option.scope != Scope::Submission) {
         let plural = Some(released::plural(option.name)).filter(|plural| *plural != option.name);
         for name in [option.name].into_iter().chain(plural) {
             let Some(field) = keys.take(name) else { continue };
-            *has_new_spellings |= plural.is_some_and(|plural| plural != name)
+            *has_new_spellings |= option.needs_third_level
+                || plural.is_some_and(|plural| plural != name)
                 || option.form == Form::Percent && field.value.get_ref().is_integer();
             match document.give(option, name) {
                 Ok(()) => read(&mut document, option, &field, keys.problems),
@@ -86,6 +87,13 @@ fn text(option: &TaskOption, field: &Field<'_, '_>, problems: &mut Problems<'_>)
     let wanted = option.form.expected();
     let range = match (option.form, option.shape) {
         (Form::Range(min, max), _) => min..=max,
+        (Form::Boolean, _) => {
+            let value = field.value.get_ref().as_bool();
+            if value.is_none() {
+                field.mistyped(problems, &wanted);
+            }
+            return value.map(|value| value.to_string());
+        }
         (Form::AtLeast(min), _) => min.into()..=i64::MAX,
         (form, _) if form.accepts_number() && field.value.get_ref().is_integer() => 1..=i64::MAX,
         (Form::Script | Form::Content, _) | (Form::Text, Shape::Table | Shape::Arguments) => {

@@ -99,6 +99,7 @@ fn task(all: &mut Entries, spec: &TaskSpec) {
 fn value(form: Form, text: String) -> Value {
     match text.parse::<i128>() {
         Ok(number) if form.accepts_number() => i64::try_from(number).unwrap_or(i64::MAX).into(),
+        _ if form == Form::Boolean => (text == "true").into(),
         _ => text.into(),
     }
 }

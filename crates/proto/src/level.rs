@@ -54,6 +54,9 @@ pub const WORKLOAD_ARE: &str = "schedules and quotas in the cluster configuratio
 /// Description of the worker protocol and of worker tasks, which require [`THIRD`], as an argument for [`Levels::require`].
 pub const WORKERS_ARE: &str = "workers";
 
+/// Description of [queue keys](crate::task::QueueKeys), which require [`THIRD`], as an argument for [`Levels::require`].
+pub const QUEUE_KEYS_ARE: &str = "rate limits, fairness keys and unique tasks";
+
 /// Upper bound on the nodes that a message lists by name. Further nodes are only counted, which keeps the message to one readable
 /// sentence.
 const NAMES_MAX: usize = 5;

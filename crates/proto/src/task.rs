@@ -4,6 +4,7 @@ mod check;
 mod command;
 pub(crate) mod encoding;
 pub mod environment;
+mod keys;
 mod leftovers;
 mod rules;
 pub mod secret;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::check::InvalidSpec;
 pub use self::command::{Ability, ExecPayload, PidNamespace, ResourceLimits, TaskLimits};
 pub use self::encoding::without_defaults;
+pub use self::keys::{QueueKeys, Rate, check_keys};
 pub use self::leftovers::{Leftovers, leftovers};
 pub use self::rules::{Condition, Dependency, Limit, Rules};
 use crate::history::Steps;
@@ -104,6 +106,7 @@ impl TaskSpec {
             placing: None,
             on_failure: None,
             worker: false,
+            keys: None,
         };
         self.rules.as_deref().unwrap_or(&NONE)
     }

@@ -50,6 +50,8 @@ pub struct TaskOption {
     pub placeholder: &'static str,
     /// True if values may be confidential, so that `config diff` does not print them.
     pub is_confidential: bool,
+    /// True if releases before feature level 3 do not know the option.
+    pub needs_third_level: bool,
     pub(crate) set: fn(&mut Document, &str, &str) -> Result<(), String>,
     pub(crate) get: fn(&Document) -> Values,
 }
@@ -62,6 +64,10 @@ impl TaskOption {
 
     pub(crate) const fn confidential(self) -> Self {
         Self { is_confidential: true, ..self }
+    }
+
+    pub(crate) const fn third_level(self) -> Self {
+        Self { needs_third_level: true, ..self }
     }
 
     pub(crate) const fn not_in_schedules(self) -> Self {
@@ -105,6 +111,7 @@ macro_rules! declare {
                 scope: $scope,
                 placeholder: $placeholder,
                 is_confidential: false,
+                needs_third_level: false,
                 set: |document, _key, text| {
                     $(let $key = _key;)?
                     $part::$name(&mut document.$part, $($key,)? $syntax.parse(text)?);

@@ -1,6 +1,6 @@
 //! The options of one task: their validation, and their conversion to and from [`TaskSpec`].
 
-use proto::task::{Condition, ExecPayload, InvalidSpec, TaskSpec, secret};
+use proto::task::{Condition, ExecPayload, InvalidSpec, TaskSpec, check_keys, secret};
 
 use crate::options::{COMMAND, PAYLOAD};
 use crate::{EXEC, Scope, TaskOption};
@@ -50,6 +50,12 @@ pub enum Invalid {
     /// A secret has an invalid variable or file.
     #[error("{0}")]
     Secret(String),
+    /// A worker task has a command, or no kind.
+    #[error("workers do not run commands: a worker task requires a kind other than exec")]
+    WorkerCommand,
+    /// A rate, fairness key, unique key or debounce delay is invalid.
+    #[error("{0}")]
+    Keys(String),
     /// The task exceeds a limit of the cluster.
     #[error(transparent)]
     Limit(#[from] InvalidSpec),
@@ -121,7 +127,9 @@ impl Document {
     /// Returns everything that is wrong with the combination of options. The cluster's limits are checked after the conversion.
     pub fn problems(&self) -> Vec<Invalid> {
         let mut problems = Vec::new();
-        if self.spec.kind == EXEC {
+        if self.spec.kind == EXEC && self.spec.rules().worker {
+            problems.push(Invalid::WorkerCommand);
+        } else if self.spec.kind == EXEC {
             problems.extend(self.spelling(&PAYLOAD).map(|_| Invalid::PayloadForExec));
             match self.spelling(&COMMAND) {
                 None => problems.push(Invalid::NoCommand),
@@ -141,6 +149,7 @@ impl Document {
         if self.spec.idempotency_key.as_deref() == Some("") {
             problems.push(Invalid::EmptyKey);
         }
+        problems.extend(check_keys(self.spec.rules()).err().map(Invalid::Keys));
         problems
     }
 

@@ -157,9 +157,11 @@ impl Dialect {
     pub(crate) fn text(self, form: Form, json: &RawValue) -> Result<String, String> {
         raw::check_scalar(json)?;
         let text = match json.get().as_bytes().first() {
-            Some(b'"') if self.is_batch() || !form.is_number() => raw::string(json)?,
+            Some(b'"') if self.is_batch() || !(form.is_number() || form == Form::Boolean) => {
+                raw::string(json)?
+            }
             Some(b'-' | b'0'..=b'9') if self.is_batch() || form.accepts_number() => json.get().to_owned(),
-            Some(b't' | b'f') if self.is_batch() => json.get().to_owned(),
+            Some(b't' | b'f') if self.is_batch() || form == Form::Boolean => json.get().to_owned(),
             _ => return Err(invalid_type(json, &form.expected())),
         };
         if form == Form::Duration

@@ -13,12 +13,12 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proto::placing::{Placing, Term};
-use proto::task::{ExecPayload, Limit, LostPolicy, PidNamespace, Rules, TaskSpec};
+use proto::task::{ExecPayload, Limit, LostPolicy, PidNamespace, QueueKeys, Rate, Rules, TaskSpec};
 
 use crate::declare::declare;
 use crate::syntax::{
-    CONDITION, CONTENT, DURATION, LOST_POLICY, MODE, PERCENT, PID_NAMESPACE, SCRIPT, SIZE, TERM, TEXT, TIME,
-    at_least, millis, range,
+    BOOLEAN, CONDITION, CONTENT, DURATION, LOST_POLICY, MODE, PERCENT, PID_NAMESPACE, RATE, SCRIPT, SIZE,
+    TERM, TEXT, TIME, at_least, millis, range,
 };
 use crate::{Form, Scope, Shape, TaskOption, released};
 
@@ -36,6 +36,13 @@ pub fn option(name: &str) -> Option<&'static TaskOption> {
 declare! {
     TASK_OPTIONS, task_methods, Scope::Task, spec: TaskSpec;
 
+    /// Run the task on a worker instead of a node; the task waits while no worker for its kind is connected. Requires a kind
+    /// other than `exec`
+    worker(worker: bool): One(BOOLEAN, "BOOL").third_level() {
+        // The default alone creates no rules.
+        set: |task| if worker || task.rules.is_some() { rules(task).worker = worker },
+        get: |task| [task.rules().worker],
+    }
     /// Task name, shown in lists and messages
     name(name: impl Into<String>): One(TEXT, "NAME") {
         set: |task| task.name = Some(name.into()),
@@ -102,6 +109,38 @@ declare! {
     limit[key](max: u32): Table(range::<u32>(1, u32::MAX as i64), "KEY=N") {
         set: |task| rules(task).limits.push(Limit { key: key.into(), max }),
         get: |task| task.rules().limits.iter().filter(|limit| limit.max != 1).map(|limit| (&limit.key, limit.max)),
+    }
+    /// Cluster-wide limit on attempt starts, including retries, within any period of the given length, for example 100/m or
+    /// 10/30s
+    rate(rate: Rate): One(RATE, "COUNT/PERIOD").third_level() {
+        set: |task| keys_mut(task).rate = Some(rate),
+        get: |task| keys(task).and_then(|keys| keys.rate),
+    }
+    /// Key under which starts are counted for the rate limit; the task's kind by default
+    rate_key(key: impl Into<String>): One(TEXT, "KEY").third_level() {
+        set: |task| keys_mut(task).rate_key = Some(key.into()),
+        get: |task| keys(task).and_then(|keys| keys.rate_key.as_ref()),
+    }
+    /// Fairness key, such as a tenant: keys take turns among the queued tasks of one kind and priority
+    fair(key: impl Into<String>): One(TEXT, "KEY").third_level() {
+        set: |task| keys_mut(task).fair = Some(key.into()),
+        get: |task| keys(task).and_then(|keys| keys.fair.as_ref()),
+    }
+    /// Unique key, scoped by owner and kind: a submission returns the task with this key that has not started yet, if there is
+    /// one, and tasks with this key never run concurrently
+    unique(key: impl Into<String>): One(TEXT, "KEY").third_level() {
+        set: |task| keys_mut(task).unique = Some(key.into()),
+        get: |task| keys(task).and_then(|keys| keys.unique.as_ref()),
+    }
+    /// Delay after the latest submission with the same unique key; each submission replaces the payload of the waiting task
+    debounce(delay: Duration): One(DURATION, "DURATION").third_level() {
+        set: |task| keys_mut(task).debounce_ms = Some(millis(delay)),
+        get: |task| keys(task).and_then(|keys| keys.debounce_ms).map(Duration::from_millis),
+    }
+    /// Maximum total debounce delay after the first submission; unlimited by default
+    debounce_max(delay: Duration): One(DURATION, "DURATION").third_level() {
+        set: |task| keys_mut(task).debounce_max_ms = Some(millis(delay)),
+        get: |task| keys(task).and_then(|keys| keys.debounce_max_ms).map(Duration::from_millis),
     }
     /// Exit codes after which the task is not retried
     no_retry_on(code: i32): List(range::<i32>(i32::MIN as i64, i32::MAX as i64), "CODE,…") {
@@ -241,12 +280,13 @@ declare! {
 
 static KIND: TaskOption = TaskOption {
     name: "kind",
-    description: "Task kind: `exec`, `sleep`, `noop`, or a custom kind registered on the nodes",
+    description: "Task kind: `exec`, `sleep`, `noop`, or a custom kind that nodes or workers run",
     shape: Shape::One,
     form: Form::Text,
     scope: Scope::Task,
     placeholder: "KIND",
     is_confidential: false,
+    needs_third_level: false,
     set: |document, _, kind| {
         kind.clone_into(&mut document.spec.kind);
         Ok(())
@@ -304,6 +344,14 @@ static AFTER: TaskOption = TaskOption {
 
 fn rules(task: &mut TaskSpec) -> &mut Rules {
     task.rules.get_or_insert_default()
+}
+
+fn keys(task: &TaskSpec) -> Option<&QueueKeys> {
+    task.rules().keys.as_deref()
+}
+
+fn keys_mut(task: &mut TaskSpec) -> &mut QueueKeys {
+    rules(task).keys.get_or_insert_default()
 }
 
 fn placement(task: &TaskSpec) -> Option<&Placing> {

@@ -44,7 +44,8 @@ fn property(option: &TaskOption) -> Value {
     };
     schema["description"] = description(option).into();
     if let Some(default) = option.default_value() {
-        schema["default"] = default.parse::<i64>().map_or_else(|_| default.into(), Value::from);
+        // Numbers and booleans are valid JSON, and keywords are not.
+        schema["default"] = default.parse::<Value>().unwrap_or_else(|_| default.into());
     }
     schema
 }
@@ -69,6 +70,8 @@ fn value(form: Form) -> Value {
         }
         Form::Percent => json!({ "type": ["integer", "string"], "minimum": 1, "pattern": "^[0-9]+%?$" }),
         Form::Mode => json!({ "type": "string", "pattern": "^0*[0-7]{1,3}$" }),
+        Form::Rate => json!({ "type": "string", "pattern": "^ *[0-9]+ */.+$" }),
+        Form::Boolean => json!({ "type": "boolean" }),
         Form::Word(words) => json!({ "type": "string", "enum": words }),
     }
 }
@@ -108,6 +111,8 @@ mod tests {
             Form::Percent => "percentage",
             Form::Mode => "octal string",
             Form::Term => "condition",
+            Form::Rate => "rate",
+            Form::Boolean => "boolean",
             Form::Word(_) => "keyword",
         };
         let value = match option.shape {

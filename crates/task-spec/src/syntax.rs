@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
 use proto::placing::Term;
-use proto::task::{Condition, LostPolicy, PidNamespace};
+use proto::task::{Condition, LostPolicy, PidNamespace, Rate};
 
 /// Type of a single value, from which each format derives how the value is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +32,10 @@ pub enum Form {
     Mode,
     /// A condition on a node's labels: `zone!=b`.
     Term,
+    /// A number of starts per period: `100/m` or `10/30s`.
+    Rate,
+    /// `true` or `false`. The flag takes no value.
+    Boolean,
     /// One of these words.
     Word(&'static [&'static str]),
 }
@@ -60,6 +64,8 @@ impl Form {
             Self::Percent => "a percentage, such as \"150%\"",
             Self::Mode => "a quoted octal mode, such as \"027\"",
             Self::Term => "a label condition, such as \"disk=ssd\"",
+            Self::Rate => "a rate, such as \"100/m\" or \"10/30s\"",
+            Self::Boolean => "true or false",
             Self::Word(words) => return format!("one of \"{}\"", words.join("\", \"")),
         }
         .to_owned()
@@ -138,6 +144,15 @@ pub(crate) const TERM: Syntax<Term> = Syntax {
     print: Term::to_string,
 };
 
+pub(crate) const RATE: Syntax<Rate> =
+    Syntax { form: Form::Rate, parse: |_, text| parse_rate(text), print: Rate::to_string };
+
+pub(crate) const BOOLEAN: Syntax<bool> = Syntax {
+    form: Form::Boolean,
+    parse: |form, text| text.parse().map_err(|_| format!("{text:?} is not {}", form.expected())),
+    print: bool::to_string,
+};
+
 pub(crate) const LOST_POLICY: Syntax<LostPolicy> = words(&["requeue", "requeue-now", "fail"]);
 pub(crate) const PID_NAMESPACE: Syntax<PidNamespace> = words(&["auto", "never"]);
 pub(crate) const CONDITION: Syntax<Condition> = words(&["success", "failure", "always"]);
@@ -168,6 +183,18 @@ fn parse_number<T: TryFrom<i128>>(form: Form, text: &str) -> Result<T, String> {
     let too_small = matches!(form, Form::AtLeast(min) if number < i128::from(min));
     let value = T::try_from(number).ok().filter(|_| !too_small);
     value.ok_or_else(|| format!("{number} is out of range: expected {}", form.expected()))
+}
+
+/// Parses `COUNT/PERIOD`, where the period is a duration or only its unit. The bounds are checked with the other queue keys.
+fn parse_rate(text: &str) -> Result<Rate, String> {
+    let rate = text.split_once('/').and_then(|(count, period)| {
+        let period = period.trim();
+        let one = if period.starts_with(char::is_alphabetic) { "1" } else { "" };
+        Some(Rate::new(count.trim().parse().ok()?, parse_duration(&format!("{one}{period}")).ok()?))
+    });
+    rate.ok_or_else(|| {
+        format!("invalid rate {text:?}: expected COUNT/PERIOD, such as \"100/m\" or \"10/30s\"")
+    })
 }
 
 /// Parses a size above zero.
@@ -220,6 +247,16 @@ mod tests {
         assert!(parse_duration("90S").unwrap_err().ends_with("use a duration such as 90s, 5m or 2h"));
         assert!(months_warning("10M").unwrap().contains("\"10m\" for minutes"));
         assert_eq!(["10m", "1month", "2h"].map(months_warning), [None, None, None]);
+    }
+
+    #[test]
+    fn rates_are_printed_as_they_are_parsed() {
+        for text in ["5/s", "100/m", "1/h", "2/d", "10/30s", "3/90m", "1/1500ms"] {
+            assert_eq!(RATE.parse(text).map(|rate| RATE.print(rate)).as_deref(), Ok(text));
+        }
+        for bad in ["", "5", "5/", "/s", "-1/s", "1.5/s", "5/30", "5/fortnight"] {
+            assert!(RATE.parse(bad).is_err(), "{bad:?}");
+        }
     }
 
     #[test]

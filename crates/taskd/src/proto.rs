@@ -99,8 +99,8 @@ pub mod task {
     pub use ::proto::runner::OutputChunk;
     pub use ::proto::task::{
         Ability, Attempt, AttemptEnd, Condition, Dependency, ExecPayload, InvalidSpec, Leftovers, Limit,
-        LostPolicy, PidNamespace, ResourceLimits, Retries, Rules, SleepPayload, TaskLimits, TaskSpec,
-        TaskState, TaskView,
+        LostPolicy, PidNamespace, QueueKeys, Rate, ResourceLimits, Retries, Rules, SleepPayload, TaskLimits,
+        TaskSpec, TaskState, TaskView,
     };
 
     include!("frozen/proto/task.rs");

@@ -53,7 +53,9 @@ With -o json (stable: fields may be added, but are never renamed or removed):
             \"limits\": [{\"key\", \"max\"}…], \"permanent_exit_codes\",
             \"progress_timeout_ms\", \"on_failure\",
             \"placing\": {\"require\": [TERM…], \"prefer\": [TERM…],
-            \"spread\", \"slots\"}};
+            \"spread\", \"slots\"}, \"worker\": bool,
+            \"keys\": {\"rate\": {\"count\", \"period_ms\"}, \"rate_key\", \"fair\",
+            \"unique\", \"debounce_ms\", \"debounce_max_ms\"}};
             unset fields are omitted
   ATTEMPT  {\"number\", \"node\", \"incarnation\", \"token\": {\"cluster\", \"epoch\"},
             \"grant\", \"assigned_ms\", \"started_ms\" (by the node's clock),

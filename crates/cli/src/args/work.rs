@@ -70,13 +70,14 @@ fn flag(option: &'static TaskOption) -> Arg {
         (Shape::Arguments, _) => ("", ArgAction::Append),
         (Shape::Payload, _) => ("; given inline, as @FILE, or as - for stdin", ArgAction::Set),
         (Shape::One, Form::Content) => ("; read from a local file, or - for stdin", ArgAction::Set),
+        (Shape::One, Form::Boolean) => ("", ArgAction::SetTrue),
         (Shape::One, _) => ("", ArgAction::Set),
         (Shape::List, Form::Range(..)) => (" (comma-separated)", ArgAction::Append),
         (Shape::List | Shape::Table | Shape::Dependencies, _) => (" (repeatable)", ArgAction::Append),
     };
     let arg = Arg::new(option.name)
         .help(format!("{}{usage}", option.description))
-        .value_name(option.placeholder)
+        .value_names((option.form != Form::Boolean).then_some(option.placeholder))
         .value_parser(parser(option))
         .action(action);
     if option.shape == Shape::Arguments {
@@ -84,7 +85,7 @@ fn flag(option: &'static TaskOption) -> Arg {
     }
     arg.long(option.name.replace('_', "-"))
         .aliases(released::flag_alias(option.name))
-        .default_values(option.default_value())
+        .default_values(option.default_value().filter(|_| option.form != Form::Boolean))
         .value_delimiter(matches!((option.shape, option.form), (Shape::List, Form::Range(..))).then_some(','))
         .allow_negative_numbers(matches!(option.form, Form::Range(..0, _)))
         .allow_hyphen_values(option.form == Form::Script)

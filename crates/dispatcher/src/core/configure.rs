@@ -243,6 +243,7 @@ impl Core {
         if self.db.schedule_at(key).is_none_or(|before| !is_same(&before.spec, &spec)) {
             // Whether a node runs the kind was asked before the revision was committed. It may be away now.
             spec.check().map_err(invalid)?;
+            self.check_level(&spec.task)?;
             let ticks = Ticks::parse(&spec.cron, &spec.zone, now.wall_ms).map_err(invalid)?;
             spec.task.owner = owner.map(Into::into);
             let id = ScheduleId::from_u128(self.rng.random());

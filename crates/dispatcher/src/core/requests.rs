@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use coord::log::BodyRef;
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
-use proto::task::{TaskSpec, TaskState, TaskView};
-use proto::{AttemptId, NodeId, TaskId};
+use proto::task::{TaskSpec, TaskState, TaskView, check_keys};
+use proto::{AttemptId, NodeId, TaskId, level};
 use task_store::{FRESH, READER, Task, WAITER, hook_task, record_bytes};
 
 use super::Core;
@@ -80,12 +80,22 @@ impl Core {
     /// Checks whether a node or a worker could run the task. A worker task is accepted while no worker is connected.
     ///
     /// # Errors
-    /// See [`check_kind`](Self::check_kind) and [`check_worker_task`](Self::check_worker_task).
+    /// The queue keys are invalid. See also [`check_kind`](Self::check_kind) and [`check_worker_task`](Self::check_worker_task).
     pub(super) fn check_runnable(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        self.check_level(spec)?;
+        check_keys(spec.rules()).map_err(|message| ApiError::new(ApiErrorKind::Invalid, message))?;
         if spec.rules().worker {
             return self.check_worker_task(spec);
         }
         self.check_kind(&spec.kind).map_err(|message| ApiError::new(ApiErrorKind::Invalid, message))
+    }
+
+    /// Checks that no member that may become leader would drop the task's worker flag or its queue keys.
+    ///
+    /// # Errors
+    /// The cluster's feature level is too low.
+    pub(super) fn check_level(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        spec.rules().needs_third_level().map_or(Ok(()), |what| self.require(level::THIRD, what))
     }
 
     /// Checks whether any node runs tasks of this kind. If that is not certain, the kind is accepted.

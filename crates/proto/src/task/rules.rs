@@ -4,9 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::TaskState;
-use crate::TaskId;
+use super::{QueueKeys, TaskState};
 use crate::placing::Placing;
+use crate::{TaskId, level};
 
 /// Rules that control when a task may start and when it is terminated early. They are separate from the rest of the
 /// [`TaskSpec`](super::TaskSpec) because most tasks have none.
@@ -48,6 +48,9 @@ pub struct Rules {
     /// True if the task runs on an external worker instead of a node. It waits while no worker for its kind is connected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub worker: bool,
+    /// The rate limit, fairness key and unique key, if the task has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<Box<QueueKeys>>,
 }
 
 impl Rules {
@@ -64,6 +67,12 @@ impl Rules {
     pub const ON_FAILURE_BYTES_MAX: usize = 4_096;
     /// The maximum delay, in milliseconds (ten years).
     pub const DELAY_MS_MAX: u64 = 10 * 366 * 24 * 3_600_000;
+
+    /// Returns the name of a feature in these rules that requires cluster feature level 3, or `None` if there is none.
+    pub fn needs_third_level(&self) -> Option<&'static str> {
+        let keys = self.keys.is_some().then_some(level::QUEUE_KEYS_ARE);
+        self.worker.then_some(level::WORKERS_ARE).or(keys)
+    }
 }
 
 /// A dependency on a task that must finish before the dependent task starts.

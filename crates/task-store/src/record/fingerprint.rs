@@ -1,7 +1,7 @@
 //! Detects that an idempotency key was reused for a different task, even after the first task has been purged.
 
 use proto::placing::Placing;
-use proto::task::{Rules, TaskSpec, TaskState};
+use proto::task::{QueueKeys, Rules, TaskSpec, TaskState};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -52,6 +52,7 @@ fn options(spec: &TaskSpec) -> u32 {
         .placing
         .map(|placing| Box::new(Placing { user: None, abilities: Vec::new(), ..*placing }))
         .filter(|placing| **placing != Placing::default());
+    rules.keys.take_if(|keys| **keys == QueueKeys::default());
     let rules = (rules != Rules::default()).then(|| Box::new(rules));
     let spec = TaskSpec { payload: Vec::new(), owner: None, rules, ..spec.clone() };
     // Defaults are left out, so that options added by later releases do not change the result.

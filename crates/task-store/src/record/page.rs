@@ -2,7 +2,7 @@
 
 use proto::FRAME_BYTES_MAX;
 use proto::placing::Placing;
-use proto::task::{AttemptEnd, TaskSpec};
+use proto::task::{AttemptEnd, QueueKeys, TaskSpec};
 
 use super::Task;
 use super::final_states::PURGED_NOTE;
@@ -88,6 +88,7 @@ pub fn rules_bytes(spec: &TaskSpec) -> usize {
         + rules.after.len() * DEPENDENCY
         + rules.permanent_exit_codes.len() * 12
         + placing
+        + rules.keys.as_deref().map_or(0, keys_bytes)
 }
 
 /// Returns an upper bound on the bytes that a task's record needs besides the payload.
@@ -96,6 +97,10 @@ pub fn record_bytes(spec: &TaskSpec) -> u64 {
         + spec.labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
     // Dependencies are recorded twice: in the spec and in `waits_for`.
     RECORD_OVERHEAD + (texts + 2 * rules_bytes(spec)) as u64
+}
+
+fn keys_bytes(keys: &QueueKeys) -> usize {
+    128 + [&keys.rate_key, &keys.fair, &keys.unique].into_iter().flatten().map(String::len).sum::<usize>()
 }
 
 fn placing_bytes(placing: &Placing) -> usize {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use proto::api::ListFilter;
 use proto::progress::{CHECKPOINT_BYTES_MAX, Checkpoint};
-use proto::task::{Attempt, AttemptEnd, Condition, Dependency, Limit, Rules, TaskSpec, TaskState};
+use proto::task::{Attempt, AttemptEnd, Condition, Dependency, Limit, QueueKeys, Rate, Rules, TaskSpec, TaskState};
 use proto::{ClusterId, Epoch, FRAME_BYTES_MAX, FencingToken, Grant, Incarnation, TaskId};
 
 use super::sized;
 use crate::database::Database;
-use crate::record::{self, Spared, Task};
+use crate::record::{self, Returned, Spared, Task};
 
 /// A task with as much in it as it may have.
 fn stuffed(n: u64) -> Task {
@@ -17,7 +17,12 @@ fn stuffed(n: u64) -> Task {
     spec.name = Some("n".repeat(256));
     spec.idempotency_key = Some(format!("{n:0256}"));
     let id = TaskId::from_u128(u128::MAX);
+    let (mut keys, key) = (Box::<QueueKeys>::default(), Some("k".repeat(256)));
+    (keys.rate_key, keys.fair, keys.unique) = (key.clone(), key.clone(), key);
+    (keys.debounce_ms, keys.debounce_max_ms) = (Some(u64::MAX), Some(u64::MAX));
+    keys.rate = Some(Rate::new(u32::MAX, std::time::Duration::MAX));
     spec.rules = Some(Box::new(Rules {
+        keys: Some(keys),
         start_at_ms: Some(u64::MAX),
         delay_ms: Some(u64::MAX),
         queue_timeout_ms: Some(u64::MAX),
@@ -46,6 +51,7 @@ fn stuffed(n: u64) -> Task {
         waits_for: spec.rules().after.clone(),
         note: Some("n".repeat(512).into()),
         checkpoint: Checkpoint::new(vec![7; CHECKPOINT_BYTES_MAX]).ok().map(Box::new),
+        returned: Some(Box::new(Returned::Result("r".repeat(5_000).into()))),
         left: None,
         hook_due: true,
         progress: None,
