@@ -10,19 +10,24 @@
 //! | `owner` | asks the kernel which user owns the other end of a connection on this machine |
 //! | `caller` | [`Caller`]: the user with its groups, or why nobody is known |
 //! | `principal` | [`Principal`]: an entry of the rules, such as `user:ada` or `group:ops` |
+//! | `grants` | [`Grants`]: the kinds of worker tasks that a caller can run or submit |
 //! | `rules` | [`Rules`]: reads `access.toml`, and answers with a role |
+//! | `values` | parses the values in that file |
 //! | `token` | bearer tokens, which prove a caller from wherever |
 //!
 //! The crate decides and asks the kernel; it refuses nothing itself.
 
 mod caller;
+mod grants;
 mod owner;
 mod principal;
 mod role;
 mod rules;
 mod token;
+mod values;
 
 pub use caller::{Caller, User, own_user};
+pub use grants::{Grants, Patterns};
 pub use owner::{Opener, inode, opener};
 pub use principal::{NoPrincipal, Principal};
 pub use role::Role;

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 use text::Unreadable;
-use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml::de::DeTable;
 
-use crate::token::{BadToken, Token};
-use crate::{Caller, NoPrincipal, OVERFLOW_USER, Principal, Role};
+use crate::token::{self, BadToken, Token};
+use crate::values::{Slip, Table, principals, tables, unknown_key};
+use crate::{Caller, Grants, OVERFLOW_USER, Principal, Role};
 
 /// Upper bound on the size of the file, in bytes. Enough for 10,000 entries.
 const BYTES_MAX: usize = 1 << 20;
@@ -20,9 +20,9 @@ const BYTES_MAX: usize = 1 << 20;
 const MESSAGE_BYTES_MAX: usize = 1_000;
 
 /// Keys of the file, for suggestions.
-const KEYS: [&str; 5] = ["operator", "submitter", "reader", "denied", "token"];
+const KEYS: [&str; 8] = ["operator", "submitter", "reader", "denied", "token", "user", "group", "cert"];
 
-/// Access rules: a role for each caller.
+/// Access rules: the role and the grants of each caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     operator: BTreeSet<Principal>,
@@ -30,6 +30,7 @@ pub struct Rules {
     reader: BTreeSet<Principal>,
     denied: BTreeSet<Principal>,
     tokens: BTreeMap<String, Token>,
+    grants: BTreeMap<Principal, Grants>,
 }
 
 /// Reasons why a file of access rules cannot be used.
@@ -101,7 +102,14 @@ impl Rules {
                 "submitter" => rules.submitter = principals("submitter", value).map_err(wrong)?,
                 "reader" => rules.reader = principals("reader", value).map_err(wrong)?,
                 "denied" => rules.denied = principals("denied", value).map_err(wrong)?,
-                "token" => rules.tokens = tokens(at, value).map_err(wrong)?,
+                kind @ ("token" | "user" | "group" | "cert") => {
+                    for Table { name, token, grants } in tables(kind, at, value).map_err(wrong)? {
+                        rules.tokens.extend(token.map(|token| (name, token)));
+                        if let Some((principal, grants)) = grants {
+                            rules.grants.entry(principal).or_default().add(&grants);
+                        }
+                    }
+                }
                 other => return Err(wrong((at, unknown_key(other, &KEYS)))),
             }
         }
@@ -131,6 +139,11 @@ impl Rules {
                  as this user"
             ));
         }
+        if let Some(entry) = nobody.iter().find(|entry| self.grants.contains_key(entry)) {
+            return Err(format!(
+                "\"{entry}\" cannot have grants, because the kernel reports unmapped container users as this user"
+            ));
+        }
         let named = [&self.operator, &self.submitter, &self.reader, &self.denied].into_iter().flatten();
         for entry in named {
             if let Principal::Token(name) = entry
@@ -147,6 +160,27 @@ impl Rules {
     /// Returns the role of `caller`. A denied caller has no other role, whatever else names it.
     pub fn role(&self, caller: &Caller) -> Role {
         let named = |entries: &BTreeSet<Principal>| entries.iter().any(|entry| entry.matches(caller));
+        match () {
+            () if self.excludes(caller) => Role::Denied,
+            () if named(&self.operator) => Role::Operator,
+            () if named(&self.submitter) => Role::Submitter,
+            () if named(&self.reader) => Role::Reader,
+            () => Role::Denied,
+        }
+    }
+
+    /// Returns the grants of all entries that match `caller`. A denied caller has none.
+    pub fn grants(&self, caller: &Caller) -> Grants {
+        let mut all = Grants::default();
+        if !self.excludes(caller) {
+            let matching = self.grants.iter().filter(|(entry, _)| entry.matches(caller));
+            matching.for_each(|(_, grants)| all.add(grants));
+        }
+        all
+    }
+
+    /// Returns true if `caller` is denied, or could be because its name or groups are unknown.
+    fn excludes(&self, caller: &Caller) -> bool {
         let by_name = |entry: &Principal| match entry {
             Principal::User(name) => name.parse::<u32>().is_err(),
             Principal::Group(_) => true,
@@ -154,13 +188,7 @@ impl Rules {
         };
         let may_be_denied =
             matches!(caller, Caller::User(user) if !user.complete) && self.denied.iter().any(by_name);
-        match () {
-            () if named(&self.denied) || may_be_denied => Role::Denied,
-            () if named(&self.operator) => Role::Operator,
-            () if named(&self.submitter) => Role::Submitter,
-            () if named(&self.reader) => Role::Reader,
-            () => Role::Denied,
-        }
+        self.denies(caller) || may_be_denied
     }
 
     /// Returns true if the rules deny `caller` by an entry, whatever other entries say.
@@ -178,8 +206,9 @@ impl Rules {
     /// # Errors
     /// No token of the rules has this secret, or it has expired.
     pub fn bearer(&self, secret: &str, now_ms: u64) -> Result<Caller, BadToken> {
+        let sha256 = token::hash(secret);
         let (name, token) =
-            self.tokens.iter().find(|(_, token)| token.is(secret)).ok_or(BadToken::Unknown)?;
+            self.tokens.iter().find(|(_, token)| token.has_hash(&sha256)).ok_or(BadToken::Unknown)?;
         token.check(name, now_ms)?;
         Ok(Caller::Token(name.clone()))
     }
@@ -196,7 +225,8 @@ impl Rules {
     /// Returns the entries that name certificates.
     pub fn certificates(&self) -> Vec<String> {
         let entries = [&self.operator, &self.submitter, &self.reader, &self.denied].into_iter().flatten();
-        let named = entries.filter(|entry| matches!(entry, Principal::Certificate(_)));
+        let named =
+            entries.chain(self.grants.keys()).filter(|entry| matches!(entry, Principal::Certificate(_)));
         named.map(Principal::to_string).collect()
     }
 
@@ -212,65 +242,14 @@ impl Rules {
         for (name, token) in &self.tokens {
             hash.update(format!("{name} {token}\n"));
         }
+        for (entry, Grants { work, submit }) in &self.grants {
+            hash.update(format!("{entry} {work} {submit}\n"));
+        }
         hash.finalize().iter().take(6).fold(String::new(), |mut text, byte| {
             let _ = write!(text, "{byte:02x}");
             text
         })
     }
-}
-
-/// Place of an error in the text, in bytes, and its message.
-type Slip = (usize, String);
-
-/// Reads a list of principals, or a single one that stands without brackets.
-fn principals(key: &str, value: &Spanned<DeValue<'_>>) -> Result<BTreeSet<Principal>, Slip> {
-    let entries = match value.get_ref() {
-        DeValue::Array(entries) => entries.iter().collect(),
-        _ => vec![value],
-    };
-    let read = |entry: &Spanned<DeValue<'_>>| {
-        let at = entry.span().start;
-        match entry.get_ref() {
-            DeValue::String(text) => text.parse().map_err(|error: NoPrincipal| (at, error.to_string())),
-            _ => Err((at, format!("{key} must be a list of strings, such as {key} = [\"user:ada\"]"))),
-        }
-    };
-    entries.into_iter().map(read).collect()
-}
-
-fn tokens(at: usize, value: &Spanned<DeValue<'_>>) -> Result<BTreeMap<String, Token>, Slip> {
-    let shape = |at: usize| (at, "a token must be a [token.NAME] table with a sha256 key".to_owned());
-    let DeValue::Table(named) = value.get_ref() else { return Err(shape(at)) };
-    let mut tokens = BTreeMap::new();
-    for (name, value) in named {
-        let at = name.span().start;
-        let DeValue::Table(fields) = value.get_ref() else { return Err(shape(at)) };
-        let (mut sha256, mut expires) = (None, None);
-        for (key, value) in fields {
-            let at = key.span().start;
-            let text = match value.get_ref() {
-                DeValue::String(text) => text.to_string(),
-                DeValue::Datetime(date) => date.to_string(),
-                _ => return Err((at, format!("{:?} must be a quoted string", key.get_ref()))),
-            };
-            match key.get_ref().as_ref() {
-                "sha256" => sha256 = Some(text.to_ascii_lowercase()),
-                "expires" => expires = Some(text),
-                other => return Err((at, unknown_key(other, &["sha256", "expires"]))),
-            }
-        }
-        let sha256 = sha256.ok_or_else(|| shape(at))?;
-        let token = Token::new(sha256, expires)
-            .map_err(|error| (at, format!("token {:?}: {error}", name.get_ref())))?;
-        tokens.insert(name.get_ref().to_string(), token);
-    }
-    Ok(tokens)
-}
-
-fn unknown_key(key: &str, known: &[&'static str]) -> String {
-    let meant = text::nearest(&key.to_ascii_lowercase(), known.iter().copied());
-    let meant = meant.map(|meant| format!("; did you mean {meant}?")).unwrap_or_default();
-    format!("unknown key {key:?}{meant}")
 }
 
 #[cfg(test)]
@@ -367,6 +346,10 @@ expires = \"2027-03-01\"
             (format!("{good}reader = user:ada"), Some(2), "quote"),
             (format!("{good}reader = [\n \"user:ada\",\n \"bob\"]"), Some(4), "invalid entry \"bob\""),
             (format!("{good}reader = 5"), Some(2), "reader must be a list of strings"),
+            (format!("{good}[user.ada]\nwork = [\"*.charge\"]"), Some(3), "invalid pattern \"*.charge\""),
+            (format!("{good}[user.ada]\nsubmit = \"exec\""), Some(3), "use the submitter role"),
+            (format!("{good}[group.ops]\nworks = \"a\""), Some(3), "did you mean work?"),
+            (format!("{good}[user.nobody]\nwork = \"a\""), None, "cannot have grants"),
             (String::new(), None, "add operator = [\"user:root\"]"),
             (format!("{good}denied = [\"user:*\"]"), None, "lock out all users"),
             (format!("{good}denied = [\"cert:node.taskd\"]"), None, "lock out all nodes"),

@@ -52,10 +52,10 @@ impl Token {
         Ok(Self { sha256, expires: expires.map(end).transpose()? })
     }
 
-    /// Returns true if `secret` is this token's. What the time of the comparison tells is about the hash, which helps nobody to
-    /// find a secret.
-    pub(crate) fn is(&self, secret: &str) -> bool {
-        hash(secret) == self.sha256
+    /// Returns true if `sha256` is the hash of this token's secret. The comparison need not take constant time, because a
+    /// hash does not help to find the secret.
+    pub(crate) fn has_hash(&self, sha256: &str) -> bool {
+        sha256 == self.sha256
     }
 
     pub(crate) fn check(&self, name: &str, now_ms: u64) -> Result<(), BadToken> {
@@ -96,7 +96,7 @@ pub fn new_token(random: [u8; 32]) -> (String, String) {
     (secret, sha256)
 }
 
-fn hash(secret: &str) -> String {
+pub(crate) fn hash(secret: &str) -> String {
     hex(&Sha256::digest(secret))
 }
 

@@ -12,16 +12,25 @@ pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> 
     let (secret, sha256) = access::new_token(rand::rng().random());
     let name = &args.name;
     let expires = args.expires.as_ref().map(|day| format!("expires = {day:?}\n")).unwrap_or_default();
-    let lines = format!("[token.{name}]\nsha256 = \"{sha256}\"\n{expires}");
+    let grants =
+        [("work", &args.work), ("submit", &args.submit)].into_iter().filter(|(_, kinds)| !kinds.is_empty());
+    let grants: String = grants.map(|(key, kinds)| format!("{key} = {kinds:?}\n")).collect();
+    let lines = format!("[token.{name}]\nsha256 = \"{sha256}\"\n{expires}{grants}");
+    let role =
+        if grants.is_empty() { format!(", and assign a role to \"token:{name}\"") } else { String::new() };
     // The nodes would refuse the file: better say so now.
     Rules::parse(&format!("operator = [\"user:root\"]\n{lines}"))
         .map_err(|(_, message)| Failure::new(Exit::Usage, message))?;
-    let json =
-        || serde_json::json!({ "name": name, "token": secret, "sha256": sha256, "expires": args.expires });
+    let json = || {
+        serde_json::json!({
+            "name": name, "token": secret, "sha256": sha256, "expires": args.expires,
+            "work": args.work, "submit": args.submit,
+        })
+    };
     output.either(json, || {
         format!(
             "{secret}\n\nThis token is shown only once. Add the following to access.toml on every \
-             node, and assign a role to \"token:{name}\":\n\n{}",
+             node{role}:\n\n{}",
             lines.trim_end()
         )
     })?;

@@ -19,11 +19,13 @@ pub(crate) enum TokenCommand {
     #[command(after_help = "\
 Examples:
   taskd token new ci --expires 2027-03-01
+  taskd token new shop --work 'shop.*' --submit 'shop.*'
   curl -H 'Authorization: Bearer taskd_…' http://127.0.0.1:10680/v1/status
 
 The token is shown only once and is not stored. On every node, add the printed
 entry to access.toml, assign the token a role (submitter = [\"token:ci\"]), and
-reload the file with `systemctl reload taskd-node` or SIGHUP.")]
+reload the file with `systemctl reload taskd-node` or SIGHUP. A token with
+--work or --submit needs no role, and cannot run commands without one.")]
     New(NewTokenArgs),
 }
 
@@ -35,6 +37,12 @@ pub(crate) struct NewTokenArgs {
     /// Last day on which the token is valid, for example 2027-03-01 [default: no expiry]
     #[arg(long, value_name = "DATE")]
     pub(crate) expires: Option<String>,
+    /// Allow the token to run workers for these kinds, such as 'shop.*'; can be repeated
+    #[arg(long, value_name = "KIND")]
+    pub(crate) work: Vec<String>,
+    /// Allow the token to submit worker tasks of these kinds, such as 'shop.*'; can be repeated
+    #[arg(long, value_name = "KIND")]
+    pub(crate) submit: Vec<String>,
 }
 
 /// Checks the name of a token, which is a bare key of a TOML file.

@@ -1,0 +1,114 @@
+//! Parses the values in the file of access rules.
+
+use std::collections::BTreeSet;
+
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use crate::token::Token;
+use crate::{Grants, NoPrincipal, Patterns, Principal};
+
+/// Place of an error in the text, in bytes, and its message.
+pub(crate) type Slip = (usize, String);
+
+/// Reads a list of principals, or a single one that stands without brackets.
+pub(crate) fn principals(key: &str, value: &Spanned<DeValue<'_>>) -> Result<BTreeSet<Principal>, Slip> {
+    let read = |entry: &Spanned<DeValue<'_>>| {
+        let at = entry.span().start;
+        match entry.get_ref() {
+            DeValue::String(text) => text.parse().map_err(|error: NoPrincipal| (at, error.to_string())),
+            _ => Err((at, format!("{key} must be a list of strings, such as {key} = [\"user:ada\"]"))),
+        }
+    };
+    list(value).iter().map(read).collect()
+}
+
+/// Returns the items of a list, or the value itself if it is not a list.
+fn list<'a, 'i>(value: &'a Spanned<DeValue<'i>>) -> &'a [Spanned<DeValue<'i>>] {
+    match value.get_ref() {
+        DeValue::Array(items) => items,
+        _ => std::slice::from_ref(value),
+    }
+}
+
+/// A `[KIND.NAME]` table, such as `[token.ci]` or `[group.shop]`.
+pub(crate) struct Table {
+    pub(crate) name: String,
+    /// Set if the kind is `token`.
+    pub(crate) token: Option<Token>,
+    /// Set if the table grants anything.
+    pub(crate) grants: Option<(Principal, Grants)>,
+}
+
+/// Reads all tables of one kind of principal. `at` is the position of the key `kind`.
+pub(crate) fn tables(kind: &str, at: usize, value: &Spanned<DeValue<'_>>) -> Result<Vec<Table>, Slip> {
+    let DeValue::Table(named) = value.get_ref() else { return Err(shape(kind, at)) };
+    let mut tables = Vec::new();
+    for (name, value) in named {
+        let at = name.span().start;
+        let DeValue::Table(fields) = value.get_ref() else { return Err(shape(kind, at)) };
+        tables.push(table(kind, name.get_ref(), at, fields)?);
+    }
+    Ok(tables)
+}
+
+fn table(kind: &str, name: &str, at: usize, fields: &DeTable<'_>) -> Result<Table, Slip> {
+    let is_token = kind == "token";
+    let (mut sha256, mut expires, mut grants) = (None, None, Grants::default());
+    for (key, value) in fields {
+        let at = key.span().start;
+        let text = || match value.get_ref() {
+            DeValue::String(text) => Ok(text.to_string()),
+            DeValue::Datetime(date) => Ok(date.to_string()),
+            _ => Err((at, format!("{:?} must be a quoted string", key.get_ref()))),
+        };
+        match key.get_ref().as_ref() {
+            "work" => grants.work = patterns("work", value)?,
+            "submit" => grants.submit = patterns("submit", value)?,
+            "sha256" if is_token => sha256 = Some(text()?.to_ascii_lowercase()),
+            "expires" if is_token => expires = Some(text()?),
+            other if is_token => {
+                return Err((at, unknown_key(other, &["sha256", "expires", "work", "submit"])));
+            }
+            other => return Err((at, unknown_key(other, &["work", "submit"]))),
+        }
+    }
+    let mut table = Table { name: name.to_owned(), token: None, grants: None };
+    if is_token {
+        let token = Token::new(sha256.ok_or_else(|| shape(kind, at))?, expires);
+        table.token = Some(token.map_err(|error| (at, format!("token {name:?}: {error}")))?);
+    }
+    if !grants.is_empty() {
+        let principal =
+            format!("{kind}:{name}").parse().map_err(|error: NoPrincipal| (at, error.to_string()))?;
+        // Parsing trims the name, which could then be that of another token.
+        if name.trim() != name {
+            return Err((at, format!("the name {name:?} starts or ends with white space")));
+        }
+        table.grants = Some((principal, grants));
+    }
+    Ok(table)
+}
+
+fn shape(kind: &str, at: usize) -> Slip {
+    let keys = if kind == "token" { "a sha256 key" } else { "a work or submit key" };
+    (at, format!("a {kind} must be a [{kind}.NAME] table with {keys}"))
+}
+
+fn patterns(key: &str, value: &Spanned<DeValue<'_>>) -> Result<Patterns, Slip> {
+    let mut patterns = Patterns::default();
+    for item in list(value) {
+        let at = item.span().start;
+        let DeValue::String(pattern) = item.get_ref() else {
+            return Err((at, format!("{key} must be a list of strings, such as {key} = [\"shop.*\"]")));
+        };
+        patterns.insert(pattern).map_err(|message| (at, message))?;
+    }
+    Ok(patterns)
+}
+
+pub(crate) fn unknown_key(key: &str, known: &[&'static str]) -> String {
+    let meant = text::nearest(&key.to_ascii_lowercase(), known.iter().copied());
+    let meant = meant.map(|meant| format!("; did you mean {meant}?")).unwrap_or_default();
+    format!("unknown key {key:?}{meant}")
+}
