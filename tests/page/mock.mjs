@@ -133,7 +133,7 @@ class Cluster {
   }
 }
 
-const brief = ({ output, why, ...task }) => ({ ...task, spec: { ...task.spec, payload: "" } });
+const brief = ({ output, why, result, error, ...task }) => ({ ...task, spec: { ...task.spec, payload: "" } });
 
 async function body(request) {
   let text = "";
@@ -168,6 +168,7 @@ async function call(cluster, request, response, path, query) {
   if (what === "vips") return { revision: 3, services: cluster.vips, nodes: [], drained: {}, events: [], answered_by: "n2", notes: [] };
   if (cluster.leaderless) throw new Problem(503, "the cluster has no leader; no changes were made", "no_leader");
   if (what === "nodes") return { paused: null, nodes: cluster.nodes };
+  if (what === "workers") return cluster.workers ?? { workers: [], total: 0, kinds: [], oldest_result_ms: null };
   if (what === "schedules" && id) {
     const found = cluster.schedules.find(({ name }) => name === id);
     if (!found) throw new Problem(404, `schedule ${id} not found`, "not_found");

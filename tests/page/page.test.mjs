@@ -153,6 +153,27 @@ test("what people write stays text", async () => {
   assert.deepEqual(page.wrong, []);
 });
 
+test("the workers view leads to results and tracebacks, which stay text", { skip: real }, async () => {
+  const page = await browser.page(browser.at("shop"), { viewport: { width: 400, height: 900 } });
+  const open = async (kind) => {
+    await page.getByRole("link", { name: "Workers" }).click();
+    await page.locator(".kinds a", { hasText: kind }).click();
+    await page.locator(".tasks tbody tr[data-id]:only-child a.open", { hasText: kind }).click();
+  };
+  await page.getByRole("link", { name: "Workers" }).click();
+  assert.match(await page.locator(".kinds tr", { hasText: "shop.refund" }).innerText(), /none\s+0\s+1,200/);
+  assert.match(await page.locator(".workers tr", { hasText: "web-1" }).innerText(), /ready\s+3\/8/);
+  assert.deepEqual(await unfit(page), []);
+  assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), "it fits a narrow screen");
+
+  await open("shop.charge");
+  assert.equal(await page.locator("#result").textContent(), JSON.stringify(EVIL));
+  await open("shop.refund");
+  assert.ok((await page.locator("#traceback").textContent()).endsWith(`line 7\nValueError: ${EVIL}`));
+  assert.equal(await page.locator("img, #output").count(), 0);
+  assert.deepEqual([page.wrong, page.consoleErrors], [[], []]);
+});
+
 test("it works behind a path", async () => {
   const proxy = await behind("/ops/taskd/", browser.at("night"));
   try {

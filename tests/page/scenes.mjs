@@ -383,4 +383,25 @@ function strange() {
   };
 }
 
-export const scenes = { night, calm, leaderless, trouble, empty, huge, strange };
+/** An application with two workers, and a kind that none of them runs. */
+function shop() {
+  const job = (kind, state, end, more) => {
+    const made = task(kind, state, { tries: [["web-1-7c9e6679", 1, 0.1, end]], ...more });
+    return { ...made, spec: { ...made.spec, kind, payload: '{"args":[7]}', rules: { worker: true } } };
+  };
+  const error = { type: "ValueError", message: EVIL, traceback: `Traceback (most recent call last):\n  File "shop.py", line 7\nValueError: ${EVIL}` };
+  const worker = (name, state) => ({ worker: name, principal: "token:shop", state, kinds: ["shop.charge"], kind_count: 1, slots: 8, used: 3, last_seen_ms: 400 });
+  const kind = (name, workers, queued) => ({ kind: name, workers, slots: workers * 8, queued, running: workers * 3, deferred: 0 });
+  return {
+    ...empty(),
+    tasks: [job("shop.charge", "succeeded", exit(0), { result: JSON.stringify(EVIL) }), job("shop.refund", "failed", { failed: { message: "ValueError" } }, { error })],
+    workers: {
+      workers: [worker("web-1-7c9e6679", "ready"), worker(`${"long-".repeat(10)}5d0c1f7e`, "unresponsive")],
+      total: 2,
+      kinds: [kind("shop.charge", 1, 0), kind("shop.refund", 0, 1_200)],
+      oldest_result_ms: 3 * HOUR,
+    },
+  };
+}
+
+export const scenes = { night, calm, leaderless, trouble, empty, huge, strange, shop };

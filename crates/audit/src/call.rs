@@ -9,7 +9,7 @@ use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
 
-use crate::describe::{Outcome, describe, describe_refused, outcome, via};
+use crate::describe::{Outcome, describe, describe_refused, describe_session, outcome, via};
 use crate::{Audit, Entry};
 
 /// The other end of a connection.
@@ -112,7 +112,16 @@ impl<S: Serve<Req = ApiRequest, Resp = ApiResponse>> Serve for Recorded<S> {
 
     async fn serve(self, context: Context, request: ApiRequest) -> Result<ApiResponse, ServerError> {
         let call = self.audit.begin(&self.caller, &request);
+        let session = if via(&request) == Via::Client { describe_session(&request) } else { None };
         let answer = self.inner.serve(context, request).await;
+        // Only the sync that starts a session is recorded.
+        if let (Some(session), Ok(response @ ApiResponse::WorkerSync(Ok(synced)))) = (session, &answer)
+            && synced.registered
+        {
+            let mut entry = Entry::new(&self.caller, session, AuditAnswer::Done);
+            entry.add(outcome(response));
+            self.audit.record(entry);
+        }
         if let Some(call) = call {
             call.end(&answer);
         }

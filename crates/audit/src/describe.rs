@@ -16,6 +16,9 @@ use text::and;
 /// Upper bound on the number of tasks that an entry names.
 const TASKS_MAX: usize = 20;
 
+/// Upper bound on the number of a worker's kinds that an entry names.
+const KINDS_MAX: usize = 8;
+
 /// Description of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Description {
@@ -39,7 +42,7 @@ pub(crate) struct Outcome {
     pub(crate) detail: Option<String>,
 }
 
-/// Describes a request that changes something. Returns none for requests that only read.
+/// Describes a request that changes something. Returns none for requests that only read, and for the syncs of workers.
 pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
     let mut on = Vec::new();
     let detail = match request {
@@ -114,20 +117,36 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
         | ApiRequest::Operations { .. }
         | ApiRequest::Incarnation { .. }
         | ApiRequest::Audit { .. }
+        | ApiRequest::WorkerSync { .. }
+        | ApiRequest::Workers { .. }
+        | ApiRequest::Wait { .. }
         | ApiRequest::Changes { .. } => return None,
     };
     Some(Description { call: name(request), on, detail })
 }
 
+/// Describes the session of a worker. Returns none if the request is not a sync.
+pub(crate) fn describe_session(request: &ApiRequest) -> Option<Description> {
+    let ApiRequest::WorkerSync { request: sync, .. } = request else { return None };
+    let mut detail = sync.kinds.iter().take(KINDS_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
+    if sync.kinds.len() > KINDS_MAX {
+        detail = format!("{detail} and {} more", sync.kinds.len() - KINDS_MAX);
+    }
+    Some(Description { call: name(request), on: vec![sync.name.clone()], detail: Some(detail) })
+}
+
 /// Describes a request that was refused, which may be one that only reads.
 pub(crate) fn describe_refused(request: &ApiRequest) -> Description {
-    describe(request).unwrap_or_else(|| {
+    describe(request).or_else(|| describe_session(request)).unwrap_or_else(|| {
         let on = match request {
             ApiRequest::Show { id, .. } | ApiRequest::Why { id, .. } | ApiRequest::Output { id, .. } => {
                 vec![id.clone()]
             }
             ApiRequest::Watch { tasks, .. } => {
                 tasks.iter().take(TASKS_MAX).map(|(id, _)| id.to_string()).collect()
+            }
+            ApiRequest::Wait { request, .. } => {
+                request.ids.iter().take(TASKS_MAX).map(ToString::to_string).collect()
             }
             ApiRequest::Schedule { name, .. } => vec![name.to_string()],
             ApiRequest::VipWhy { service, .. } => vec![service.to_string()],
@@ -174,6 +193,9 @@ pub fn via(request: &ApiRequest) -> Via {
         | ApiRequest::Incarnation { via, .. }
         | ApiRequest::Audit { via, .. }
         | ApiRequest::Changes { via, .. }
+        | ApiRequest::WorkerSync { via, .. }
+        | ApiRequest::Workers { via, .. }
+        | ApiRequest::Wait { via, .. }
         | ApiRequest::Bulk { via, .. } => *via,
     }
 }
@@ -218,6 +240,9 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::SetPriority(answer) | ApiResponse::ForgetNode(answer) => {
             of(answer, |()| (Vec::new(), None))
         }
+        ApiResponse::WorkerSync(answer) => of(answer, |synced| (vec![synced.worker.clone()], None)),
+        ApiResponse::Workers(answer) => read(answer),
+        ApiResponse::Wait(answer) => read(answer),
         ApiResponse::CompareTasks(answer) => read(answer),
         ApiResponse::Show(answer) => read(answer),
         ApiResponse::List(answer) => read(answer),

@@ -310,8 +310,9 @@ fn write_out(shared: &Shared, mut orders: Files, mut submissions: Files) {
     }
 }
 
+/// Returns true for the frequent entries: accepted submissions and the starts of worker sessions.
 fn is_submission(entry: &AuditEntry) -> bool {
-    entry.call == "submit" && entry.answer != AuditAnswer::Refused
+    matches!(entry.call.as_str(), "submit" | "worker_sync") && entry.answer != AuditAnswer::Refused
 }
 
 /// Writes an entry to the process's log. `more` refusals were left out before this one.

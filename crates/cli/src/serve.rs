@@ -128,8 +128,10 @@ async fn run(
         tracing::warn!(?failpoints, "FAULT INJECTION IS ENABLED: this test build will fail deliberately");
     }
     let program = std::env::current_exe().map_err(|error| died(error.into()))?;
+    let shim = node::raise_open_files(program.clone());
     let guard = GuardProgram { program, args: vec!["vip-guard".to_owned()] };
-    let builder = Node::builder(config).on_hang(on_hang).vip_guard(guard).log(log).failpoints(failpoints);
+    let builder =
+        Node::builder(config).on_hang(on_hang).shim(shim).vip_guard(guard).log(log).failpoints(failpoints);
     let node = builder.start().await.map_err(|error| {
         let exit = if matches!(error, StartError::Config(_)) { Exit::Config } else { Exit::Died };
         died(error.into()).ending(exit)

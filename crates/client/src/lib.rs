@@ -4,6 +4,7 @@
 
 pub mod compare;
 pub mod net;
+pub mod workers;
 
 mod audit;
 mod changes;

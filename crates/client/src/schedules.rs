@@ -8,6 +8,7 @@ use proto::schedule::{
     Misfire, Overlap, ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView,
 };
 
+use super::workers::release_for;
 use super::{CallError, Client, Handle, Repeat, Task, TimeLimits, draw_id};
 
 /// A schedule to be added to a cluster.
@@ -91,7 +92,11 @@ impl Client {
             ScheduleOrder::Remove(_) => Repeat::No,
             _ => Repeat::Yes,
         };
-        self.call(TimeLimits::short(), repeat, |api, context| {
+        let since = match &order {
+            ScheduleOrder::Add { spec, .. } => release_for([&spec.task]),
+            _ => "",
+        };
+        self.call_since(since, TimeLimits::short(), repeat, |api, context| {
             let order = order.clone();
             async move { api.schedule_order(context, Via::Client, order).await }
         })

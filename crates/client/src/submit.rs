@@ -8,6 +8,7 @@ use proto::task::TaskSpec;
 use proto::{BATCH_BYTES_MAX, BATCH_TASKS_MAX, TaskId};
 use tokio::time::Instant;
 
+use super::workers::release_for;
 use super::{ATTEMPT, CallError, Client, PAUSE_FIRST, PAUSE_MAX, Repeat, TimeLimits};
 
 /// Timeout of one node's answer to a submission. Longer than for other calls, because ZooKeeper has to write the tasks to disk.
@@ -71,7 +72,8 @@ impl Client {
                 let may_switch = self.addresses.len() > 1 && batch.len() <= SMALL_BATCH_TASKS_MAX;
                 let attempt = if may_switch { ATTEMPT } else { SUBMIT_ATTEMPT };
                 let outcome = self
-                    .call(
+                    .call_since(
+                        release_for(batch.iter().map(|&i| &tasks[i].spec)),
                         TimeLimits { deadline, reach_by: deadline, attempt },
                         Repeat::Yes,
                         |api, context| {

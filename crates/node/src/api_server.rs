@@ -11,6 +11,7 @@ mod leadership;
 mod rollback;
 mod upgrade;
 mod vips;
+mod workers;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,6 +33,9 @@ use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, S
 use proto::status::ClusterStatus;
 use proto::task::{TaskSpec, TaskView};
 use proto::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPage, VipWhy};
+use proto::worker::{
+    ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
+};
 use proto::{Incarnation, NodeId, TaskId};
 use tarpc::context::Context;
 
@@ -131,6 +135,9 @@ impl Api for ApiServer {
         tasks: Vec<Submission>,
     ) -> Result<Vec<Submitted>, ApiError> {
         self.check_levels(tasks.iter().map(|task| &task.spec))?;
+        if let Some(what) = tasks.iter().find_map(|task| task.spec.rules().needs_third_level()) {
+            self.require_third_level(&context, via, CallKind::Write, what).await?;
+        }
         at_leader!(self, context, via, Write, submit(tasks))
     }
 
@@ -210,6 +217,9 @@ impl Api for ApiServer {
     ) -> Result<ScheduleDone, ApiError> {
         if let ScheduleOrder::Add { spec, .. } = &order {
             self.check_levels([&spec.task])?;
+            if let Some(what) = spec.task.rules().needs_third_level() {
+                self.require_third_level(&context, via, CallKind::Schedule, what).await?;
+            }
         }
         at_leader!(self, context, via, Schedule, schedule_order(order))
     }
@@ -401,5 +411,44 @@ impl Api for ApiServer {
     ) -> Result<BulkDone, ApiError> {
         self.leader_supports(level::THIRD, IGNORE_DEPENDENCIES)?;
         at_leader!(self, context, via, Write, bulk_ignoring_dependencies(order))
+    }
+
+    async fn worker_sync(
+        self,
+        context: Context,
+        via: Via,
+        session: Session,
+        request: SyncRequest,
+    ) -> Result<SyncResponse, ApiError> {
+        self.sync(context, via, session, request).await
+    }
+
+    async fn workers(self, context: Context, via: Via) -> Result<WorkerList, ApiError> {
+        self.leader_supports(level::THIRD, "list workers")?;
+        at_leader!(self, context, via, Read, workers())
+    }
+
+    async fn wait(
+        self,
+        context: Context,
+        via: Via,
+        request: WaitRequest,
+        access: ResultAccess,
+    ) -> Result<WaitResponse, ApiError> {
+        self.leader_supports(level::THIRD, "wait for results")?;
+        // A request that is repeated after a leader change waits only for the remaining time.
+        let (begun, wait_ms) = (Instant::now(), request.wait_ms.min(proto::worker::WAIT_MS_MAX));
+        let remaining = || {
+            let elapsed_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+            WaitRequest { ids: request.ids.clone(), wait_ms: wait_ms.saturating_sub(elapsed_ms) }
+        };
+        at_leader!(
+            self,
+            context,
+            via,
+            Wait,
+            |handle| handle.wait(remaining(), access.clone()),
+            |client, context| client.wait(context, Via::Peer, remaining(), access.clone())
+        )
     }
 }

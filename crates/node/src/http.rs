@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use client::net::{Acceptor, Duplex, Origin, SharedNetwork};
 use clock::LogLimiter;
-use tokio::sync::OwnedSemaphorePermit;
+use rustix::process::{Resource, getrlimit};
 use tokio::time::Instant;
 use web::{Slot, Slots};
 
@@ -35,13 +35,18 @@ pub(crate) fn names(config: &Config) -> Vec<String> {
     names
 }
 
+/// Returns the limits of the HTTP server. Workers and waiting clients can each use a quarter of the process's file descriptors.
+pub(crate) fn limits() -> web::Limits {
+    let limits = web::Limits::default();
+    let quarter = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files / 4).ok());
+    web::Limits { long_polls_max: limits.long_polls_max.min(quarter.unwrap_or(usize::MAX)), ..limits }
+}
+
 /// An HTTP connection that was accepted on the port or on the Unix socket.
 pub(crate) struct HttpArrival {
     pub(crate) stream: Box<dyn Duplex>,
     pub(crate) origin: Origin,
     pub(crate) slot: Slot,
-    /// Counts the connection against the limits of the Unix socket.
-    pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The listening port for HTTP.
@@ -90,7 +95,7 @@ impl HttpPort {
             if self.waiting.is_some() {
                 let slot = self.slots.acquire().await;
                 if let Some((stream, origin)) = self.waiting.take() {
-                    return HttpArrival { stream, origin, slot, permit: None };
+                    return HttpArrival { stream, origin, slot };
                 }
             }
             match self.acceptor.accept_with_origin().await {

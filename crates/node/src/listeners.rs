@@ -25,7 +25,7 @@ impl From<Arrival> for Accepted {
         match arrival {
             Arrival::Rpc(incoming) => Self::Rpc(incoming),
             Arrival::Http(Unread { stream, origin, permit }) => {
-                Self::Http(HttpArrival { stream, origin, slot: web::Slot::default(), permit: Some(permit) })
+                Self::Http(HttpArrival { stream, origin, slot: web::Slot::holding(permit) })
             }
         }
     }

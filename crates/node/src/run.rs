@@ -147,7 +147,7 @@ pub(crate) struct Servers {
 impl Servers {
     /// Serves one HTTP connection until its client disconnects or a new connection takes its slot.
     async fn answer_http(self, arrival: HttpArrival) {
-        let HttpArrival { stream, origin, slot, permit: _permit } = arrival;
+        let HttpArrival { stream, origin, slot } = arrival;
         tokio::select! {
             biased;
             () = slot.evicted() => tracing::debug!(?origin, "closed an idle HTTP connection at the connection limit"),
@@ -209,8 +209,8 @@ impl Servers {
             let audit = api.options.audit.clone();
             let recorded = Recorded::new(api.of(&caller).serve(), audit.clone(), named.clone());
             // Callers who may not submit have no use for large requests, and get one share of the budget together.
-            let account =
-                if gate.role(&caller) >= Role::Submitter { named.who.clone() } else { String::new() };
+            let may_submit = gate.role(&caller) >= Role::Submitter || !gate.grants(&caller).is_empty();
+            let account = if may_submit { named.who.clone() } else { String::new() };
             let guard = Guard::new(recorded, gate, audit, (caller, named), is_node);
             // Requests that a node forwards were charged there.
             if is_node && incoming.peer.node.is_some() {

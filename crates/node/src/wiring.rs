@@ -232,7 +232,7 @@ impl Resources {
             gate: self.gate.clone(),
             encryption: self.encryption.clone(),
             node_state: node_state.clone(),
-            http: web::Server::new(&crate::http::names(config), web::Limits::default()),
+            http: web::Server::new(&crate::http::names(config), crate::http::limits()),
             connections: self.counters.connections.clone(),
             metrics,
         }

@@ -66,7 +66,7 @@ const PROGRESS_FD: &str = "TASKD_PROGRESS_FD";
 ///
 /// Returns a failure exit code only if the shim failed and could not record the failure.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let args: Vec<OsString> = args.into_iter().collect();
+    let args: Vec<OsString> = args.into_iter().skip_while(|arg| reset::open_files(arg)).collect();
     let done = clear_ambient_capabilities().and_then(|()| match args.as_slice() {
         [server, _] if server == wire::SERVER => {
             close_inherited();

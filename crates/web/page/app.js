@@ -12,12 +12,13 @@ import { draw, drawNow, led, painter, s } from "./store.js";
 import { showOutput, task } from "./task.js";
 import { tasks } from "./tasks.js";
 import { vip } from "./vip.js";
+import { workers } from "./workers.js";
 import { render } from "./vendor/lit-html.js";
 
 const REFRESH = 10_000; // what no change names, such as when a node was heard
 
 const $ = (id) => document.getElementById(id);
-const views = { tasks, task, schedule, vip };
+const views = { tasks, task, schedule, vip, workers };
 
 painter(() => {
   render(top(), $("top"));
@@ -86,7 +87,7 @@ const heard = {
   change(change) {
     changed(change);
     patch(change);
-    if (change.what === "task" && s.view === "tasks") want("tasks");
+    if (change.what === "task" && ["tasks", "workers"].includes(s.view)) want(s.view);
     if (s.view === "task" && s.task?.view.id === change.task) want("task");
     if (s.view === "vip" && change.what === "vip") want("vip");
     if (s.view === "schedule" && (change.what === "schedule" || change.state === "succeeded")) want("schedule");
@@ -115,7 +116,7 @@ let refreshed = 0;
 setInterval(() => {
   if (document.hidden) return;
   draw();
-  const runs = s.view === "task" && s.task?.view.state === "running";
+  const runs = s.view === "workers" || (s.view === "task" && s.task?.view.state === "running");
   if (s.lost || Date.now() - refreshed < (runs ? 3_000 : REFRESH)) return;
   refreshed = Date.now();
   want(...(s.view === "" ? OVERVIEW : [s.view]));

@@ -131,8 +131,8 @@ function detail(key, load) {
 }
 
 /** The last line that a task wrote, which often says what went wrong. */
-export const lastLine = ({ id, attempts }) =>
-  attempts.length > 0 && detail(`${id} ${attempts.length}`, async () => {
+export const lastLine = ({ id, attempts, spec }) =>
+  attempts.length > 0 && !spec.rules?.worker && detail(`${id} ${attempts.length}`, async () => {
     const response = await fetch(`v1/tasks/${id}/output?tail=3`, { signal: AbortSignal.timeout(5_000) });
     return response.ok ? plain(await response.text()).trim().split("\n").pop().slice(0, 300) : "";
   });

@@ -24,6 +24,7 @@ export function again(spec) {
   if (spec.kind === "exec" ? !run : typeof spec.payload !== "string" || /^(@|-$)/.test(spec.payload)) return null;
   const { retries, rules } = spec;
   const placing = rules?.placing ?? {};
+  const keys = rules?.keys ?? {};
   if (run?.stdin || placing.require?.length || placing.prefer?.length || rules?.after?.length) return null;
   const flags = {
     kind: spec.kind !== "exec" && spec.kind,
@@ -41,6 +42,12 @@ export function again(spec) {
     "no-retry-on": rules?.permanent_exit_codes?.join() || null,
     limit: rules?.limits?.map(({ key, max }) => `${key}=${max}`),
     "on-failure": rules?.on_failure,
+    rate: keys.rate && `${keys.rate.count}/${keys.rate.period_ms}ms`,
+    "rate-key": keys.rate_key,
+    fair: keys.fair,
+    unique: keys.unique,
+    debounce: ms(keys.debounce_ms),
+    "debounce-max": ms(keys.debounce_max_ms),
     spread: placing.spread,
     slots: placing.slots > 1 && placing.slots,
     env: pairs(run?.env),
@@ -59,5 +66,5 @@ export function again(spec) {
     "pid-namespace": run?.pid_namespace,
   };
   const given = Object.entries(flags).flatMap(([name, value]) => [value].flat().filter((one) => one || one === "").map((one) => flag(name, String(one))));
-  return ["taskd task submit", ...given, ...(run ? ["--", quote(run.argv)] : [])].join(" ");
+  return ["taskd task submit", ...(rules?.worker ? ["--worker"] : []), ...given, ...(run ? ["--", quote(run.argv)] : [])].join(" ");
 }

@@ -12,6 +12,7 @@ export const top = () => html`
   <nav aria-label="Main">
     <a href="#" aria-current=${s.view ? "false" : "page"}>Overview</a>
     <a href="#tasks" aria-current=${s.view.startsWith("task") ? "page" : "false"}>Tasks</a>
+    <a href="#workers" aria-current=${s.view === "workers" ? "page" : "false"}>Workers</a>
   </nav>
   ${s.status ? html`<span class="wide">served by ${s.status.answered_by}</span>` : nothing}
   <time class="wide">${clock(now())} ${zone}</time>

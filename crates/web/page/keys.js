@@ -58,7 +58,7 @@ function search() {
 function leave() {
   if (s.notice) return orders.close();
   if (found.marked.size > 0 || found.every) return orders.none();
-  if (s.view === "" || s.view === "tasks") return;
+  if (["", "tasks", "workers"].includes(s.view)) return;
   if (s.walked) history.back();
   else location.hash = s.view === "task" ? "#tasks" : "#";
 }

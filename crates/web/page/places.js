@@ -53,7 +53,7 @@ function says({ note, fault, drain }) {
 const gone = ({ attempts }) => (attempts > 0 ? `${plural(attempts, "task")} to reschedule` : "–");
 
 /** At most eight cells, each for its share of the slots; the figure beside them is exact. */
-function slots({ slots, used }) {
+export function slots({ slots, used }) {
   if (slots === 0) return "–";
   const cells = Math.min(8, slots);
   const cell = (_, at) => svg`<rect class=${(at * slots) / cells < used ? "used" : "free"} x=${at * 9 + 0.5} y="0.5" width="6" height="11" rx="1" />`;

@@ -17,6 +17,7 @@ export const s = {
   task: null, // the one that is looked at
   schedule: null,
   vip: null,
+  workers: null,
   whole: new Set(), // lists that are shown to their end
   notice: null, // what became of an order
 };
@@ -24,7 +25,7 @@ export const s = {
 /** True while the cluster has a leader that answers, without which nothing can be ordered. */
 export const led = () => !s.lost && s.status?.health !== "no_leader";
 
-const BY_LEADER = ["nodes", "schedules", "failed", "tasks", "task", "schedule"];
+const BY_LEADER = ["nodes", "schedules", "failed", "tasks", "task", "schedule", "workers"];
 
 /** Since when what is shown may be old: when its oldest part was answered; 0 while all of it is fresh. */
 export function staleSince() {

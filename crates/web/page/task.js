@@ -11,16 +11,16 @@ import { html, nothing } from "./vendor/lit-html.js";
 
 reads("task", async () => {
   const { id } = s.filter;
-  const all = await Promise.all([`tasks/${id}`, `tasks/${id}/why`, `tasks/${id}/timeline`].map((path) => get(path).catch((error) => ({ error }))));
+  const all = await Promise.all([`tasks/${id}`, `tasks/${id}/why`, `tasks/${id}/timeline`].map((path) => get(path).catch((failure) => ({ failure }))));
   const [view, why, timeline] = all;
-  if (view.error && ![404, 409].includes(view.error.status)) throw view.error;
-  if (s.filter.id === id) s.task = { view, why: why.error ? {} : why, timeline: timeline.timeline ?? [], gaps: timeline.gaps ?? [] };
+  if (view.failure && ![404, 409].includes(view.failure.status)) throw view.failure;
+  if (s.filter.id === id) s.task = { view, why: why.failure ? {} : why, timeline: timeline.timeline ?? [], gaps: timeline.gaps ?? [] };
 });
 
 export function task() {
   if (!s.task) return html`<p class="empty dim">${led() ? "Loading…" : "Waiting for a leader. This task will load when one is available."}</p>`;
   const { view, why } = s.task;
-  if (view.error) return empty(named(view.error.message), html`<a href="#tasks">All tasks</a>`);
+  if (view.failure) return empty(named(view.failure.message), html`<a href="#tasks">All tasks</a>`);
   const { id, spec, attempts, attempt_count } = view;
   const submit = again(spec);
   const acts = ["retry", "cancel"].filter((what) => CAN[what].includes(view.state));
@@ -33,7 +33,7 @@ export function task() {
     <div class="columns">
       <div>
         ${view.progress && !view.finished_ms ? html`<section>${progress(view.progress)}</section>` : nothing}
-        ${attempts.length > 0 ? html`<section>${tries(view)}</section> ${output(view)}` : nothing}
+        ${attempts.length > 0 ? html`<section>${tries(view)}</section> ${spec.rules?.worker ? outcome(view) : output(view)}` : nothing}
         ${attempt_count > attempts.length ? html`<p class="dim">${plural(attempt_count - attempts.length, "earlier attempt")} ${attempt_count - attempts.length > 1 ? "are" : "is"} no longer retained.</p>` : nothing}
       </div>
       <div>${facts(view)} ${story()}</div>
@@ -63,12 +63,13 @@ function killed(leftovers) {
 }
 
 /** Attempts on one scale of time: a line while it waited, a bar while it ran. */
-function tries({ submitted_ms, finished_ms, attempts }) {
+function tries({ submitted_ms, finished_ms, attempts, spec }) {
+  const onWorker = spec.rules?.worker;
   const till = finished_ms ?? now();
   const from = Math.min(submitted_ms, attempts[0].assigned_ms);
   const at = (ms) => Math.min(100, Math.max(0, (100 * (ms - from)) / Math.max(1, till - from)));
   return html`<table class="bars">
-    ${head(["Attempt"], ["Node"], ["Result"], ["Duration", "number"], [html`<span>${clock(from)}</span><span>${clock(till)}</span>`, "bar"])}
+    ${head(["Attempt"], [onWorker ? "Worker" : "Node"], ["Result"], ["Duration", "number"], [html`<span>${clock(from)}</span><span>${clock(till)}</span>`, "bar"])}
     <tbody>${attempts.map(({ number, node, assigned_ms, started_ms, ended_ms, end: how, leftovers }, index) => {
       const began = started_ms ?? assigned_ms;
       const ended = ended_ms ?? till;
@@ -76,7 +77,7 @@ function tries({ submitted_ms, finished_ms, attempts }) {
       return html`<tr>
         <td>${number}</td>
         <td>${node}</td>
-        <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${how ? named(end(how)) : "running"}${killed(leftovers)}</td>
+        <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${!how ? "running" : onWorker && !bad ? "succeeded" : named(end(how))}${killed(leftovers)}</td>
         <td class="number">${span(ended - began)}</td>
         <td class="bar">${bar(at(began), at(ended), bad, at(attempts[index - 1]?.ended_ms ?? from))}</td>
       </tr>`;
@@ -91,6 +92,20 @@ const output = ({ id, attempts }) => html`<section>
   <pre id="output" tabindex="0" role="region" aria-label="Output of attempt ${chosen(attempts)}"></pre>
 </section>`;
 
+const RESULT_MAX = 20_000; // characters that are shown
+
+/** The result or the error of a worker task. */
+function outcome({ id, result, error }) {
+  const summary = error && [error.type, error.message].filter(Boolean).join(": ");
+  const text = (name, content) => html`<pre id=${name.toLowerCase()} class="outcome" tabindex="0" role="region" aria-label=${name}>${content}</pre>`;
+  return html`<section>
+    ${typeof result === "string" ? html`<h2>Result <a class="raw" href="v1/tasks/${id}" target="_blank">View as JSON</a></h2>
+      ${text("Result", result.length > RESULT_MAX ? `${result.slice(0, RESULT_MAX)}…` : result)}` : nothing}
+    ${error ? html`<h2>Error</h2> <p class="outcome">${named(summary)}</p> ${error.traceback ? text("Traceback", error.traceback) : nothing}` : nothing}
+    <p class="dim">Workers keep their own logs.</p>
+  </section>`;
+}
+
 function facts({ id, spec, submitted_ms, not_before_ms, waits_for, state: now_ }) {
   const run = command(spec);
   const { retries, origin, labels, rules } = spec;
@@ -104,7 +119,7 @@ function facts({ id, spec, submitted_ms, not_before_ms, waits_for, state: now_ }
     ["Submitted", html`${when(submitted_ms, now())}, ${span(now() - submitted_ms)} ago${spec.owner ? html` by ${named(spec.owner)}` : nothing}`],
     ["Not before", ["scheduled", "retrying"].includes(now_) && not_before_ms && `${clock(not_before_ms)}, in ${span(not_before_ms - now())}`],
     ["Waiting for", waits_for.length > 0 && waits_for.slice(0, 20).map(({ task }) => html`<a href=${toTask(task)}><code>${task.slice(0, 12)}</code></a> `)],
-    ["Node labels", Object.keys(labels).length > 0 && named(Object.entries(labels).map((pair) => pair.join("=")).join(" "))],
+    [rules?.worker ? "Worker labels" : "Node labels", Object.keys(labels).length > 0 && named(Object.entries(labels).map((pair) => pair.join("=")).join(" "))],
     ["Limits", rest.filter(Boolean).join(", ")],
     ["Environment", run && Object.keys(run.env ?? {}).length > 0 && html`<code>${quote(Object.entries(run.env).map((pair) => pair.join("=")))}</code>`],
     ["ID", html`<code>${id}</code>`],

@@ -6,10 +6,10 @@
 //!
 //! hyper has a single timeout for the first two phases, which cannot be both long for idle clients and short for slow ones.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -21,16 +21,31 @@ enum Phase {
     Flushing,
 }
 
+/// The kind of client that uses a connection for long polls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Poller {
+    Worker,
+    Waiter,
+}
+
+/// A permit that counts a connection against a limit: that of a kind of [`Poller`], or else that of the Unix socket.
+type Held = Option<(Option<Poller>, OwnedSemaphorePermit)>;
+
 /// The state of one connection.
 #[derive(Debug)]
 pub(crate) struct Activity {
     phase: watch::Sender<Phase>,
+    held: Mutex<Held>,
     pub(crate) evicted: CancellationToken,
 }
 
 impl Default for Activity {
     fn default() -> Self {
-        Self { phase: watch::Sender::new(Phase::Idle(Instant::now())), evicted: CancellationToken::new() }
+        Self {
+            phase: watch::Sender::new(Phase::Idle(Instant::now())),
+            held: Mutex::default(),
+            evicted: CancellationToken::new(),
+        }
     }
 }
 
@@ -75,6 +90,20 @@ impl Activity {
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => return,
             }
         }
+    }
+
+    /// Replaces the connection's permit.
+    pub(crate) fn hold(&self, poller: Option<Poller>, permit: OwnedSemaphorePermit) {
+        *self.held() = Some((poller, permit));
+    }
+
+    /// Returns the kind of client whose limit the connection counts against, or `None` if it counts against its listener's.
+    pub(crate) fn poller(&self) -> Option<Poller> {
+        self.held().as_ref().and_then(|(poller, _)| *poller)
+    }
+
+    fn held(&self) -> MutexGuard<'_, Held> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn advance(&self, next: impl FnOnce(Phase) -> Option<Phase>) {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use access::{BadToken, Role};
+use access::{BadToken, Grants, Role};
 use futures::future::BoxFuture;
 use proto::api::{ApiClient, ApiError, ApiRequest, ApiResponse};
 use tarpc::ServerError;
@@ -66,6 +66,9 @@ pub trait Permits: fmt::Debug + Send + Sync {
     /// # Errors
     /// The caller may not make the call, whatever its body is. The rejection is recorded.
     fn check(&self, intent: &Intent<'_>) -> Result<(), ApiError>;
+
+    /// Returns the grants that the caller has in addition to its role.
+    fn grants(&self) -> Grants;
 }
 
 /// A call as far as its method and path describe it.
@@ -88,6 +91,10 @@ pub enum Right {
     Submit,
     /// The caller may change its own tasks.
     OwnTask,
+    /// The caller may wait for tasks.
+    Wait,
+    /// The caller may run a worker.
+    Work,
     /// The caller is an operator.
     Operate,
 }

@@ -1,10 +1,10 @@
 //! Health checks: one sentence each, for everybody.
 
-use axum::Router;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
+use axum::{Extension, Router};
 
 use crate::backend::Check;
 use crate::server::Site;
@@ -12,7 +12,7 @@ use crate::server::Site;
 /// Methods that load balancers use; HAProxy's default is OPTIONS.
 const METHODS: [Method; 3] = [Method::GET, Method::HEAD, Method::OPTIONS];
 
-pub(crate) fn routes() -> Router<Site> {
+pub(crate) fn routes() -> Router {
     Router::new()
         .route("/livez", any(|method, site| answer(method, site, Check::Live)))
         .route("/readyz", any(|method, site| answer(method, site, Check::Ready)))
@@ -25,7 +25,7 @@ pub(crate) fn routes() -> Router<Site> {
         )
 }
 
-async fn answer(method: Method, State(site): State<Site>, check: Check<'_>) -> Response {
+async fn answer(method: Method, Extension(site): Extension<Site>, check: Check<'_>) -> Response {
     if !METHODS.contains(&method) {
         let allow = [(header::ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"))];
         return (StatusCode::METHOD_NOT_ALLOWED, allow).into_response();

@@ -14,6 +14,7 @@
 //! | `backend` | [`Backend`]: what the server asks of its node |
 //! | `server` | [`Server`]: serves one connection |
 //! | `slots` | [`Slots`]: the connection limit, and eviction of idle connections |
+//! | `long_polls` | separate connection limits for workers and waiting clients |
 //! | `activity` | whether a connection is idle, and its timeouts |
 //! | `patient` | gives up on clients that do not read |
 //! | `browser` | refuses what other web sites make a browser send |
@@ -36,6 +37,7 @@ mod browser;
 pub mod fuzz;
 mod health;
 mod hub;
+mod long_polls;
 mod metrics;
 mod page;
 mod patient;

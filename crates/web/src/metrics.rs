@@ -1,20 +1,19 @@
 //! `/metrics`: the node's figures for Prometheus.
 
-use axum::Router;
-use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::get;
+use axum::{Extension, Router};
 
 use crate::problem::Answer;
 use crate::server::Site;
 use crate::visitor::Visitor;
 
-pub(crate) fn routes() -> Router<Site> {
+pub(crate) fn routes() -> Router {
     Router::new().route("/metrics", get(metrics))
 }
 
-async fn metrics(visitor: Visitor, State(site): State<Site>) -> Answer<impl IntoResponse> {
+async fn metrics(visitor: Visitor, Extension(site): Extension<Site>) -> Answer<impl IntoResponse> {
     visitor.may_look()?;
     let text = site.backend.metrics().await;
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))

@@ -10,7 +10,6 @@ use axum::routing::get;
 use headers::{ETag, HeaderMapExt as _, IfNoneMatch};
 
 use crate::problem::Problem;
-use crate::server::Site;
 
 /// The page itself, which names the other files.
 const INDEX: &str = "index.html";
@@ -47,6 +46,7 @@ files![
     "task.js",
     "tasks.js",
     "vip.js",
+    "workers.js",
     "vendor/LICENSE",
     "vendor/directive-helpers.js",
     "vendor/directive.js",
@@ -54,7 +54,7 @@ files![
     "vendor/lit-html.js",
 ];
 
-pub(crate) fn routes() -> Router<Site> {
+pub(crate) fn routes() -> Router {
     Router::new().route("/", get(async |headers: HeaderMap| file(INDEX, &headers))).route(
         "/page/{*name}",
         get(async |Path(name): Path<String>, headers: HeaderMap| file(&name, &headers)),

@@ -4,25 +4,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::{Body, HttpBody as _};
-use axum::extract::{Request, State};
+use axum::extract::Request;
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Router};
 use client::net::Budget;
 use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use crate::activity::Activity;
+use crate::activity::{Activity, Poller};
 use crate::backend::Backend;
 use crate::browser::{self, Names};
 use crate::hub::Hub;
+use crate::long_polls::LongPolls;
 use crate::patient::Patient;
 use crate::problem::{Answer, Problem};
 use crate::read::Reserved;
@@ -49,6 +53,8 @@ pub struct Limits {
     pub read_within: Duration,
     /// Upper bound on the answers without an end of their own that are sent at a time: events, and output that is followed.
     pub streams_max: usize,
+    /// Upper bound on the connections of workers, and separately on those of clients that wait for results.
+    pub long_polls_max: usize,
 }
 
 impl Default for Limits {
@@ -60,6 +66,7 @@ impl Default for Limits {
             idle_max: Duration::from_secs(75),
             read_within: Duration::from_secs(30),
             streams_max: 64,
+            long_polls_max: 4_096,
         }
     }
 }
@@ -71,7 +78,12 @@ pub struct Server {
     limits: Limits,
     budget: Budget,
     streams: Streams,
+    long_polls: LongPolls,
     hub: Hub,
+    /// The routes of regular connections. All connections share them, and add their [`Site`] to each request.
+    routes: Router,
+    /// The routes of connections beyond the limit of their listener.
+    overflow_routes: Router,
     /// Ends live events and other streams, which have no end of their own.
     ending: CancellationToken,
 }
@@ -87,8 +99,30 @@ pub(crate) struct Site {
     rejected_body: Arc<AtomicBool>,
     activity: Arc<Activity>,
     pub(crate) streams: Streams,
+    long_polls: LongPolls,
     pub(crate) hub: Hub,
     pub(crate) ending: CancellationToken,
+}
+
+impl Site {
+    /// Returns the site of a request's connection.
+    ///
+    /// # Errors
+    /// The request did not come through [`Server::serve`], which is a bug.
+    pub(crate) fn of(parts: &Parts) -> Answer<&Self> {
+        parts.extensions.get().ok_or_else(|| {
+            let detail = "internal error: the request has no connection; this is a bug in taskd";
+            Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", detail)
+        })
+    }
+
+    /// Counts the connection against the limit for `poller`. The caller must be authorized.
+    ///
+    /// # Errors
+    /// That limit has been reached.
+    pub(crate) fn admit(&self, poller: Poller) -> Answer<()> {
+        self.long_polls.admit(&self.activity, poller)
+    }
 }
 
 /// Places for answers without an end of their own.
@@ -121,7 +155,10 @@ impl Server {
             limits,
             budget: Budget::default(),
             streams: Streams::new(limits.streams_max),
+            long_polls: LongPolls::new(limits.long_polls_max),
             hub: Hub::default(),
+            routes: tracked(routes()),
+            overflow_routes: tracked(overflow_routes()),
             ending: CancellationToken::new(),
         }
     }
@@ -151,9 +188,7 @@ impl Server {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let site = self.site(backend, slot);
-        let routes = if slot.is_overflow { overflow_routes() } else { routes(&site) };
-        let app = routes.layer(middleware::from_fn_with_state(site.clone(), track)).with_state(site.clone());
-        self.run(&mut stream, app, slot).await;
+        self.run(&mut stream, site.clone(), slot).await;
         if site.rejected_body.load(Ordering::Relaxed) {
             self.ending.run_until_cancelled(tokio::time::timeout(LINGER_WITHIN, linger(stream))).await;
         }
@@ -168,22 +203,29 @@ impl Server {
             rejected_body: Arc::default(),
             activity: Arc::clone(&slot.activity),
             streams: self.streams.clone(),
+            long_polls: self.long_polls.clone(),
             hub: self.hub.clone(),
             ending: self.ending.clone(),
         }
     }
 
-    async fn run<S>(&self, stream: S, app: Router, slot: &Slot)
+    async fn run<S>(&self, stream: S, site: Site, slot: &Slot)
     where
         S: AsyncRead + AsyncWrite + Send + Unpin,
     {
+        let routes = if slot.is_overflow { &self.overflow_routes } else { &self.routes };
+        let routes = TowerToHyperService::new(routes.clone());
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(site.clone());
+            routes.call(request)
+        });
         let connection = http1::Builder::new()
             .keep_alive(!slot.is_overflow)
             .header_read_timeout(None)
             .max_buf_size(self.limits.head_bytes_max)
             .serve_connection(
                 TokioIo::new(Patient::new(stream, self.limits.read_within, Arc::clone(&slot.activity))),
-                TowerToHyperService::new(app),
+                service,
             );
         tokio::pin!(connection);
         let served = async {
@@ -212,13 +254,20 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let _ = tokio::io::copy(&mut stream.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await;
 }
 
-fn overflow_routes() -> Router<Site> {
-    health::routes().fallback(async || {
+fn tracked(routes: Router) -> Router {
+    // Without `with_state`, axum would build the route of a handler again for each request.
+    routes.layer(middleware::from_fn(track)).with_state(())
+}
+
+fn overflow_routes() -> Router {
+    // Workers must be able to renew their leases while other callers occupy all slots.
+    let long_polls = api::long_poll_routes().route_layer(middleware::from_fn(guard));
+    health::routes().merge(long_polls).fallback(async || {
         Problem::full("too many connections to this node: retry later, or use another node")
     })
 }
 
-fn routes(site: &Site) -> Router<Site> {
+fn routes() -> Router {
     let app = Router::new()
         .merge(metrics::routes())
         .merge(page::routes())
@@ -235,13 +284,13 @@ fn routes(site: &Site) -> Router<Site> {
                 "method not allowed for this path: see /openapi.json",
             )
         })
-        .layer(middleware::from_fn_with_state(site.clone(), guard));
+        .layer(middleware::from_fn(guard));
     // Load balancers may name no host, or any.
     health::routes().merge(app)
 }
 
 /// Keeps the connection busy until the response has been sent, and records whether a request body was left unread.
-async fn track(State(site): State<Site>, request: Request, next: Next) -> Response {
+async fn track(Extension(site): Extension<Site>, request: Request, next: Next) -> Response {
     let responding = site.activity.respond();
     let has_body = !request.body().is_end_stream();
     let response = next.run(request).await;
@@ -257,7 +306,7 @@ async fn track(State(site): State<Site>, request: Request, next: Next) -> Respon
 
 /// Refuses requests from other web sites, and tells browsers to run and load nothing else than the page. Holds the budget
 /// that a request's body reserves until its handler has finished.
-async fn guard(State(site): State<Site>, mut request: Request, next: Next) -> Response {
+async fn guard(Extension(site): Extension<Site>, mut request: Request, next: Next) -> Response {
     let reserved = Reserved::default();
     request.extensions_mut().insert(reserved.clone());
     let host = request.uri().authority().map(|authority| authority.as_str().to_owned());

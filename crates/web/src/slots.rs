@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::activity::Activity;
@@ -25,11 +26,18 @@ pub struct Slots {
 #[derive(Debug, Default)]
 pub struct Slot {
     pub(crate) activity: Arc<Activity>,
-    /// True if the connection may make a single health check, and gets 429 for any other request.
+    /// True if the connection may make a single health check, sync or wait, and gets 429 for any other request.
     pub(crate) is_overflow: bool,
 }
 
 impl Slot {
+    /// Creates a slot for a connection that its listener counts with `permit`. The slot is never evicted.
+    pub fn holding(permit: OwnedSemaphorePermit) -> Self {
+        let slot = Self::default();
+        slot.activity.hold(None, permit);
+        slot
+    }
+
     /// Completes when another connection has taken this slot. The caller must then close its connection.
     pub async fn evicted(&self) {
         self.activity.evicted.cancelled().await;
@@ -69,7 +77,9 @@ struct Pool {
 
 impl Pool {
     fn try_acquire(&mut self) -> Option<Arc<Activity>> {
-        self.connections.retain(|connection| connection.strong_count() > 0);
+        // Connections of workers and waiting clients have moved to limits of their own.
+        self.connections
+            .retain(|connection| connection.upgrade().is_some_and(|open| open.poller().is_none()));
         if self.connections.len() >= self.max {
             self.evict()?;
         }

@@ -8,7 +8,7 @@ mod streams;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use access::{BadToken, Role};
+use access::{BadToken, Grants, Role};
 use futures::future::BoxFuture;
 use proto::api::{ApiClient, ApiError, ApiErrorKind, ApiRequest, ApiResponse, Submitted};
 use proto::change::Changes;
@@ -37,11 +37,15 @@ struct Node {
 impl Permits for Role {
     fn check(&self, intent: &Intent<'_>) -> Result<(), ApiError> {
         let least = match intent.right {
-            Right::OwnTask => Self::Reader,
+            Right::OwnTask | Right::Wait => Self::Reader,
             Right::Submit => Self::Submitter,
-            Right::Operate => Self::Operator,
+            Right::Operate | Right::Work => Self::Operator,
         };
         if *self >= least { Ok(()) } else { Err(ApiError::forbidden(intent.call)) }
+    }
+
+    fn grants(&self) -> Grants {
+        Grants::default()
     }
 }
 
@@ -87,6 +91,8 @@ fn answer(request: &ApiRequest) -> ApiResponse {
         }
         ApiRequest::ScheduleOrder { .. } => ApiResponse::ScheduleOrder(Err(unknown())),
         ApiRequest::ConfigChange { .. } => ApiResponse::ConfigChange(Err(unknown())),
+        ApiRequest::WorkerSync { .. } => ApiResponse::WorkerSync(Ok(Default::default())),
+        ApiRequest::Wait { .. } => ApiResponse::Wait(Ok(Default::default())),
         other => panic!("nobody should ask {other:?}"),
     }
 }
@@ -225,6 +231,18 @@ async fn requests_become_calls() {
             503,
             json!({ "List": { "filter": { "states": ["failed", "dead"], "name": "a b", "limit": 5 } } }),
         ),
+        (
+            "POST /v1/workers/0123456789abcdef0123456789abcdef/sync",
+            r#"{"seq":3,"name":"w","kinds":["a"],"slots":1,"added_later":{}}"#,
+            200,
+            json!({ "WorkerSync": { "session": { "id": TASK }, "request": { "seq": 3, "kinds": ["a"] } } }),
+        ),
+        (
+            "POST /v1/tasks/wait",
+            r#"{"ids":[],"wait_ms":18446744073709551615,"added_later":1}"#,
+            200,
+            json!({ "Wait": { "request": { "ids": [] } } }),
+        ),
         ("POST /v1/tasks/0123/cancel", "", 200, json!({ "Cancel": { "id": "0123" } })),
         (
             "POST /v1/tasks",
@@ -325,6 +343,13 @@ async fn errors_say_what_to_do() {
             "tasks[1]: argv[0]: invalid type",
         ),
         (with("POST /v1/tasks"), long.as_str(), 413, "too large"),
+        (with("POST /v1/workers/1/sync"), "{}", 400, "invalid session ID"),
+        (
+            with(&format!("POST /v1/workers/{TASK}/sync")),
+            r#"{"seq":1,"name":"w","kinds":[],"slots":5000}"#,
+            400,
+            "too many slots",
+        ),
         (with("POST /v1/nodes/N_1/drain"), "{}", 400, "invalid node ID"),
         (with("POST /v1/cluster/pause"), r#"{"reasn":""}"#, 400, "did you mean `reason`?"),
         (with("POST /v1/login"), r#"{"token":"bad"}"#, 401, "unknown token"),
@@ -451,7 +476,11 @@ async fn every_call_has_its_place_in_the_document() {
     let scene = Scene::new();
     let document: Value = serde_json::from_str(&scene.ask("GET /openapi.json", "").await.2).unwrap();
     for (path, methods) in document["paths"].as_object().expect("paths") {
-        let path = path.replace("{id}", TASK).replace("{name}", "x").replace("{service}", "x");
+        let path = path
+            .replace("{id}", TASK)
+            .replace("{session}", TASK)
+            .replace("{name}", "x")
+            .replace("{service}", "x");
         let (status, headers, _) = scene.ask(&format!("TRACE {path}"), "").await;
         assert_eq!(status, 405, "{path}");
         let allow = headers.lines().find_map(|line| line.strip_prefix("allow: ")).expect("methods");

@@ -62,15 +62,15 @@ impl Visitor {
     }
 }
 
-impl FromRequestParts<Site> for Visitor {
+impl FromRequestParts<()> for Visitor {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, site: &Site) -> Answer<Self> {
+    async fn from_request_parts(parts: &mut Parts, (): &()) -> Answer<Self> {
         // Kept with the request, because reading the body needs the caller too.
         if let Some(known) = parts.extensions.get::<Self>() {
             return Ok(known.clone());
         }
-        let visitor = Self(site.backend.enter(token(&parts.headers)).await?);
+        let visitor = Self(Site::of(parts)?.backend.enter(token(&parts.headers)).await?);
         parts.extensions.insert(visitor.clone());
         Ok(visitor)
     }

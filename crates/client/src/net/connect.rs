@@ -1,6 +1,6 @@
 //! Connections to the services of a node.
 
-use std::fmt::Debug;
+use std::fmt::{Debug, Display};
 use std::io;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use proto::runner::RunnerRpcClient;
 use tarpc::client::{Config, NewClient};
 
 use super::handshake::{HELLO_BYTES_MAX, HandshakeError, introduce};
+use super::serve::NODE_REQUESTS_MAX;
 use super::unix::SCHEME;
 use super::{Identity, Peer, SharedNetwork, Wire};
 
@@ -112,6 +113,18 @@ pub trait Rpc: Clone + Debug + Send + Sync + 'static {
     fn start(wire: Wire) -> (Self, Dispatch);
 }
 
+/// Returns the future that drives the connection of a `service`.
+fn drive<E: Display>(
+    service: Service,
+    dispatch: impl Future<Output = Result<(), E>> + Send + 'static,
+) -> Dispatch {
+    Box::pin(async move {
+        if let Err(error) = dispatch.await {
+            tracing::debug!(?service, %error, "connection closed");
+        }
+    })
+}
+
 macro_rules! rpc {
     ($client:ident, $service:ident) => {
         impl Rpc for $client {
@@ -119,12 +132,7 @@ macro_rules! rpc {
 
             fn start(wire: Wire) -> (Self, Dispatch) {
                 let NewClient { client, dispatch } = Self::new(Config::default(), wire.transport());
-                let dispatch = async move {
-                    if let Err(error) = dispatch.await {
-                        tracing::debug!(service = ?Self::SERVICE, %error, "connection closed");
-                    }
-                };
-                (client, Box::pin(dispatch))
+                (client, drive(Self::SERVICE, dispatch))
             }
         }
     };
@@ -133,6 +141,22 @@ macro_rules! rpc {
 rpc!(ApiClient, Api);
 rpc!(RunnerRpcClient, Runner);
 rpc!(LeaderRpcClient, Leader);
+
+/// An API client with which a node forwards long polls. It allows far more concurrent requests than the default of 1,000.
+#[derive(Clone, Debug)]
+pub(super) struct LongPollClient(pub(super) ApiClient);
+
+impl Rpc for LongPollClient {
+    const SERVICE: Service = Service::Api;
+
+    fn start(wire: Wire) -> (Self, Dispatch) {
+        let mut config = Config::default();
+        // The server still counts requests that were just canceled.
+        config.max_in_flight_requests = NODE_REQUESTS_MAX / 2;
+        let NewClient { client, dispatch } = ApiClient::new(config, wire.transport());
+        (Self(client), drive(Self::SERVICE, dispatch))
+    }
+}
 
 /// Connects to `address` (`HOST:PORT`) and completes the handshake, within the given time.
 ///

@@ -18,8 +18,11 @@ use tokio_util::codec::FramedWrite;
 
 use super::codec::{decode_frame, encode, read_with};
 use super::frames::{Frames, checked};
-use super::serve::REQUESTS_MAX;
 use super::{Budget, Duplex, Incoming, Reservation};
+
+/// Upper bound on the number of requests that one connection serves at the same time. Further requests are refused and can be
+/// sent again.
+const REQUESTS_MAX: usize = 1_024;
 
 /// Time within which a frame has to arrive once the node reads it, because it holds a reservation meanwhile.
 const FRAME_WITHIN: Duration = Duration::from_secs(30);

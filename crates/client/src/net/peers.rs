@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::connect::LongPollClient;
 use super::{ConnectError, Connection, Identity, Rpc, SharedNetwork, connect};
 
 /// Number of addresses that are remembered for each service. If there are more, addresses without a connection are forgotten.
@@ -32,6 +33,8 @@ struct Inner {
     identity: Identity,
     connect_deadline: Duration,
     api: Pool<ApiClient>,
+    syncs: Pool<LongPollClient>,
+    waits: Pool<LongPollClient>,
     runner: Pool<RunnerRpcClient>,
     leader: Pool<LeaderRpcClient>,
     /// Background tasks that drive the connections. `None` after the pool was closed.
@@ -65,6 +68,8 @@ impl Peers {
             identity,
             connect_deadline,
             api: Pool::default(),
+            syncs: Pool::default(),
+            waits: Pool::default(),
             runner: Pool::default(),
             leader: Pool::default(),
             tasks: Mutex::new(Some(JoinSet::new())),
@@ -89,6 +94,25 @@ impl Peers {
         self.client(&self.0.api, address).await
     }
 
+    /// Like [`api`](Self::api), but uses a separate connection for the syncs of workers, so that they neither delay other calls
+    /// nor wait behind them.
+    ///
+    /// # Errors
+    /// See [`ConnectError`].
+    #[doc(hidden)]
+    pub async fn api_for_syncs(&self, address: &str) -> Result<ApiClient, ConnectError> {
+        Ok(self.client(&self.0.syncs, address).await?.0.0)
+    }
+
+    /// Like [`api_for_syncs`](Self::api_for_syncs), for calls that wait for results.
+    ///
+    /// # Errors
+    /// See [`ConnectError`].
+    #[doc(hidden)]
+    pub async fn api_for_waits(&self, address: &str) -> Result<ApiClient, ConnectError> {
+        Ok(self.client(&self.0.waits, address).await?.0.0)
+    }
+
     /// Returns a client for the runner of the node at `address`.
     ///
     /// # Errors
@@ -109,6 +133,8 @@ impl Peers {
     /// go on.
     pub fn forget(&self, address: &str) {
         lock(&self.0.api.0).remove(address);
+        lock(&self.0.syncs.0).remove(address);
+        lock(&self.0.waits.0).remove(address);
         lock(&self.0.runner.0).remove(address);
         lock(&self.0.leader.0).remove(address);
     }
@@ -117,6 +143,8 @@ impl Peers {
     /// go on.
     pub fn forget_all(&self) {
         lock(&self.0.api.0).clear();
+        lock(&self.0.syncs.0).clear();
+        lock(&self.0.waits.0).clear();
         lock(&self.0.runner.0).clear();
         lock(&self.0.leader.0).clear();
     }

@@ -16,7 +16,7 @@ pub(super) const RETURN_TRIP: Duration = Duration::from_millis(100);
 const LEADERLESS_WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// Upper bound on the time that a query waits for the cluster to have a leader. Short, because a person who is waiting for the
-/// answer needs an explanation soon.
+/// answer needs an explanation soon. Syncs use it too, so that a worker can try another node before its lease expires.
 const LEADERLESS_READ_MAX: Duration = Duration::from_secs(2);
 
 /// First pause before a call is sent again, after the asked node answered that it is not the leader. The pause doubles up to
@@ -35,6 +35,10 @@ pub(super) enum CallKind {
     Read,
     /// Waits for changes, possibly for long.
     Watch,
+    /// Waits for the results of tasks.
+    Wait,
+    /// Exchanges the state of a worker.
+    Sync,
     /// Changes tasks.
     Write,
     /// Changes schedules.
@@ -53,8 +57,9 @@ impl CallKind {
     /// Upper bound on the time that a call of this kind waits for the cluster to have a leader.
     const fn patience(self) -> Duration {
         match self {
-            Self::Read => LEADERLESS_READ_MAX,
+            Self::Read | Self::Sync => LEADERLESS_READ_MAX,
             Self::Watch
+            | Self::Wait
             | Self::Write
             | Self::Schedule
             | Self::Lead
@@ -67,7 +72,8 @@ impl CallKind {
     /// Returns the advice at the end of an error message, for a call whose answer was lost after the leader may have executed it.
     const fn after_a_loss(self) -> &'static str {
         match self {
-            Self::Read | Self::Watch => "try again",
+            Self::Read | Self::Watch | Self::Wait => "try again",
+            Self::Sync => "the request may have been executed. Send a new one with a higher seq",
             Self::Write => {
                 "the request may have been executed. Check with taskd task list before retrying; \
                  resubmitting with the same ID is safe"
@@ -125,7 +131,13 @@ impl ApiServer {
                     trouble = Some(deposed);
                 }
                 (Via::Client, Some(address)) if address != self.options.address => {
-                    match self.options.peers.api(&address).await {
+                    let peers = &self.options.peers;
+                    let client = match kind {
+                        CallKind::Sync => peers.api_for_syncs(&address).await,
+                        CallKind::Wait => peers.api_for_waits(&address).await,
+                        _ => peers.api(&address).await,
+                    };
+                    match client {
                         Ok(client) => return Ok(Leader::There(client, *context, address)),
                         Err(error) => {
                             trouble = Some(format!("the leader at {address} is not responding: {error}"));
@@ -168,7 +180,7 @@ impl ApiServer {
                 let replaced = "the leader was replaced before it responded";
                 return Err(match kind {
                     // This kind makes the caller repeat the call, which is safe for reads.
-                    CallKind::Read | CallKind::Watch => ApiError::new(ApiErrorKind::NoLeader, replaced),
+                    CallKind::Read | CallKind::Watch | CallKind::Wait => ApiError::new(ApiErrorKind::NoLeader, replaced),
                     _ => ApiError::new(ApiErrorKind::Unknown, format!("{replaced}; {}", kind.after_a_loss())),
                 });
             }
@@ -185,13 +197,16 @@ impl ApiServer {
 pub(super) fn nothing_done(kind: CallKind, trouble: &str) -> ApiError {
     let end = match kind {
         CallKind::Write => "nothing was queued or changed. Try again, or run taskd cluster status",
-        CallKind::Lead | CallKind::Vip | CallKind::Schedule | CallKind::Operate | CallKind::Config => {
-            "nothing was changed. Try again, or run taskd cluster status"
-        }
-        CallKind::Read | CallKind::Watch if trouble.contains(quorum::Rollback::PROBLEM) => {
+        CallKind::Sync
+        | CallKind::Lead
+        | CallKind::Vip
+        | CallKind::Schedule
+        | CallKind::Operate
+        | CallKind::Config => "nothing was changed. Try again, or run taskd cluster status",
+        CallKind::Read | CallKind::Watch | CallKind::Wait if trouble.contains(quorum::Rollback::PROBLEM) => {
             "tasks cannot be shown until a leader is available. See taskd cluster status"
         }
-        CallKind::Read | CallKind::Watch => {
+        CallKind::Read | CallKind::Watch | CallKind::Wait => {
             "tasks cannot be shown until a leader is available. No tasks are lost, and running tasks \
              continue. See taskd cluster status"
         }

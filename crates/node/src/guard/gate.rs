@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use access::{AccessError, BadToken, Caller, Opener, Role, Rules, User};
+use access::{AccessError, BadToken, Caller, Grants, Opener, Role, Rules, User};
 use client::net::{Origin, Peer};
 use clock::LogLimiter;
 use nix::unistd::geteuid;
@@ -132,6 +132,14 @@ impl Gate {
             Mode::Open => Role::Operator,
             Mode::Private => self.private.role(caller),
             Mode::File(_, rules) => rules.role(caller),
+        }
+    }
+
+    /// Returns the caller's grants under the present rules.
+    pub(crate) fn grants(&self, caller: &Caller) -> Grants {
+        match &*self.mode() {
+            Mode::Open | Mode::Private => Grants::default(),
+            Mode::File(_, rules) => rules.grants(caller),
         }
     }
 

@@ -14,12 +14,16 @@
 //! | `directory` | names and groups of users |
 //! | `gate` | [`Gate`]: the rules in effect, and the user behind a connection |
 //! | `requests` | the right that each call needs |
+//! | `grants` | what `work` and `submit` grants permit |
+//! | `denial` | messages for callers whose role is too low |
 //! | `server` | [`Guard`]: checks, calls, records |
 //! | `redact` | what others than its owner see of a task |
 //! | `metrics` | counters of the calls, by method and result |
 
+mod denial;
 mod directory;
 mod gate;
+mod grants;
 mod metrics;
 mod redact;
 mod requests;

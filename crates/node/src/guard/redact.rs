@@ -1,12 +1,17 @@
 //! Removes from answers what only a task's owner and operators may see: arguments, variables, input, output, and texts that the
 //! task itself has written.
 
-use proto::api::{ApiResponse, Why};
+use proto::api::{ApiError, ApiErrorKind, ApiResponse, Why};
 use proto::schedule::ScheduleView;
-use proto::task::{AttemptEnd, ExecPayload, TaskSpec, TaskView};
+use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskSpec, TaskView};
 
 /// Text instead of an error message that may quote the task's content.
 const HIDDEN: &str = "(details visible only to the owner and operators)";
+
+/// The errors for callers that see only their own tasks and schedules.
+const NO_TASK: &str =
+    "task not found: it does not exist, has been purged or belongs to another owner; use the full ID";
+const NO_SCHEDULE: &str = "schedule not found: it does not exist or belongs to another owner";
 
 /// Removes the content of all tasks and schedules that `caller` does not own; none owns nothing.
 pub(super) fn redact(response: &mut ApiResponse, caller: Option<&str>) {
@@ -25,6 +30,34 @@ pub(super) fn redact(response: &mut ApiResponse, caller: Option<&str>) {
     }
 }
 
+/// Reports the tasks and schedules of other owners as not found, for a caller that has grants but no role.
+pub(super) fn hide(response: &mut ApiResponse, caller: Option<&str>) {
+    match response {
+        ApiResponse::Show(found) => hide_task(found, caller),
+        ApiResponse::Watch(found) => {
+            // A purged task has no owner, and shows only its state.
+            let is_hidden = |task: &TaskView| !task.is_purged() && !owns(&task.spec, caller);
+            conceal(found, |tasks| tasks.iter().any(is_hidden), NO_TASK);
+        }
+        ApiResponse::Schedule(found) => conceal(found, |found| !owns(&found.spec.task, caller), NO_SCHEDULE),
+        _ => {}
+    }
+}
+
+/// Like [`hide`], for one task.
+pub(super) fn hide_task(found: &mut Result<TaskView, ApiError>, caller: Option<&str>) {
+    conceal(found, |task| !owns(&task.spec, caller), NO_TASK);
+}
+
+/// Makes a hidden object indistinguishable from a missing one. The leader's messages can name other tasks.
+fn conceal<T>(found: &mut Result<T, ApiError>, is_hidden: impl FnOnce(&T) -> bool, message: &str) {
+    let is_missing =
+        |error: &ApiError| matches!(error.kind, ApiErrorKind::NotFound | ApiErrorKind::Ambiguous);
+    if found.as_ref().map_or_else(is_missing, is_hidden) {
+        *found = Err(ApiError::new(ApiErrorKind::NotFound, message));
+    }
+}
+
 /// Returns true if the task or schedule with this description belongs to `caller`.
 pub(super) fn owns(spec: &TaskSpec, caller: Option<&str>) -> bool {
     caller.is_some() && spec.owner.as_deref() == caller
@@ -36,25 +69,35 @@ fn view(task: &mut TaskView, caller: Option<&str>) {
     }
     spec(&mut task.spec);
     task.checkpoint = None;
+    task.result = None;
+    task.error = None;
     if let Some(progress) = &mut task.progress {
         progress.message = None;
     }
-    for attempt in &mut task.attempts {
-        if let Some(AttemptEnd::Failed { message } | AttemptEnd::Refused { message }) = &mut attempt.end {
-            HIDDEN.clone_into(message);
-        }
+    let is_on_worker = task.spec.rules().worker;
+    for message in task.attempts.iter_mut().filter_map(|attempt| private_text(attempt, is_on_worker)) {
+        HIDDEN.clone_into(message);
+    }
+}
+
+/// Returns the part of an attempt's outcome that the task or its worker has written.
+fn private_text(attempt: &mut Attempt, is_on_worker: bool) -> Option<&mut String> {
+    match attempt.end.as_mut()? {
+        AttemptEnd::Failed { message } | AttemptEnd::Refused { message } => Some(message),
+        AttemptEnd::Lost { reason } if is_on_worker => Some(reason),
+        _ => None,
     }
 }
 
 /// Removes a task's content from an explanation of its state. `task` is the complete task.
-pub(super) fn why(why: &mut Why, task: &TaskView, caller: Option<&str>) {
+pub(super) fn why(why: &mut Why, mut task: TaskView, caller: Option<&str>) {
     if owns(&task.spec, caller) {
         return;
     }
-    for attempt in &task.attempts {
-        if let Some(AttemptEnd::Failed { message } | AttemptEnd::Refused { message }) = &attempt.end
-            && !message.is_empty()
-        {
+    let is_on_worker = task.spec.rules().worker;
+    // The latest message comes first: replacing an earlier one that is a part of it would leave the rest.
+    for message in task.attempts.iter_mut().rev().filter_map(|attempt| private_text(attempt, is_on_worker)) {
+        if !message.is_empty() {
             why.reason = why.reason.replace(message.as_str(), HIDDEN);
         }
     }

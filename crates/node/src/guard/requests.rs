@@ -1,5 +1,6 @@
 //! The right that each call of the API needs.
 
+use access::{Grants, Role};
 use proto::api::{ApiError, ApiRequest, ApiResponse};
 
 /// Right that a call needs.
@@ -7,7 +8,11 @@ use proto::api::{ApiError, ApiRequest, ApiResponse};
 pub(super) enum Need {
     /// The caller is a reader. Content of others' tasks is removed from the answer.
     Look,
-    /// The caller is a submitter. The call names no existing task or schedule.
+    /// The caller is a reader, or has a `submit` grant and sees only its own tasks and schedules.
+    LookOwn,
+    /// The caller is an operator, or has a `work` grant for all kinds in the request.
+    Work,
+    /// The caller is a submitter or has a `submit` grant. The call names no existing task or schedule.
     Submit,
     /// The caller owns the task, or is an operator.
     OwnTask,
@@ -15,6 +20,38 @@ pub(super) enum Need {
     OwnSchedule,
     /// The caller is an operator.
     Operate,
+}
+
+impl Need {
+    /// Returns the lowest role that meets the need without a grant.
+    pub(super) const fn role(self) -> Role {
+        match self {
+            Self::Look | Self::LookOwn => Role::Reader,
+            Self::Submit | Self::OwnTask | Self::OwnSchedule => Role::Submitter,
+            Self::Work | Self::Operate => Role::Operator,
+        }
+    }
+}
+
+/// A caller's role and grants at the time of one call.
+#[derive(Debug)]
+pub(super) struct Rights {
+    pub(super) role: Role,
+    pub(super) grants: Grants,
+}
+
+impl Rights {
+    /// Returns true if the rights can meet `need`, depending on the arguments of the call.
+    pub(super) fn can_meet(&self, need: Need) -> bool {
+        self.role >= need.role()
+            || match need {
+                Need::Look | Need::Operate => false,
+                Need::Work => !self.grants.work.is_empty(),
+                Need::LookOwn | Need::Submit | Need::OwnTask | Need::OwnSchedule => {
+                    !self.grants.submit.is_empty()
+                }
+            }
+    }
 }
 
 /// Writes the functions from one table, whose matches are exhaustive: a call without a row does not compile.
@@ -49,16 +86,16 @@ macro_rules! table {
 table! {
     Submit: Submit,
     CompareTasks: Submit,
-    Show: Look,
+    Show: LookOwn,
     List: Look,
-    Why: Look,
+    Why: LookOwn,
     Cancel: OwnTask,
     Retry: OwnTask,
     RetryWithDependents: OwnTask,
     RetryIgnoringDependencies: OwnTask,
-    Watch: Look,
+    Watch: LookOwn,
     ScheduleOrder: OwnSchedule,
-    Schedule: Look,
+    Schedule: LookOwn,
     Schedules: Look,
     Output: OwnTask,
     Status: Look,
@@ -83,4 +120,7 @@ table! {
     Changes: Look,
     Bulk: OwnTask,
     BulkIgnoringDependencies: OwnTask,
+    WorkerSync: Work,
+    Workers: Look,
+    Wait: LookOwn,
 }

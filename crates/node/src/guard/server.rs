@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use access::{Caller, OVERFLOW_USER, Role};
+use access::{Caller, Grants, Role};
 use audit::Audit;
 use client::net::Origin;
 use clock::SharedClock;
@@ -11,6 +11,7 @@ use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Submission, Vi
 use proto::audit::AuditAnswer;
 use proto::schedule::ScheduleOrder;
 use proto::task::{ExecPayload, TaskSpec, TaskView};
+use proto::worker::ResultAccess;
 use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
@@ -18,7 +19,8 @@ use web::{Intent, Permits, Right};
 
 use super::gate::{Gate, Mode};
 use super::redact::{self, owns, redact};
-use super::requests::{Need, failure, need, refusal};
+use super::requests::{Need, Rights, failure, need, refusal};
+use super::{denial, grants};
 
 /// Upper bound on the part of a request that an error message quotes, in bytes.
 const QUOTED_BYTES_MAX: usize = 256;
@@ -115,6 +117,15 @@ where
         if self.is_behind_root() { role.min(Role::Reader) } else { role }
     }
 
+    fn rights(&self) -> Rights {
+        let role = self.role();
+        let is_anonymous = matches!(self.connection.hop, Hop::Stranger) || self.is_behind_root();
+        let ignores_grants = role == Role::Operator || is_anonymous;
+        let grants =
+            if ignores_grants { Grants::default() } else { self.gate.grants(&self.connection.caller) };
+        Rights { role, grants }
+    }
+
     /// Returns true if the caller may be anybody behind a proxy that runs as root, which matters unless everybody may do everything.
     fn is_behind_root(&self) -> bool {
         let Connection { caller, hop, .. } = &*self.connection;
@@ -132,45 +143,60 @@ where
         (!self.is_behind_root()).then(|| self.who())
     }
 
-    /// Checks that a role can have a right.
-    fn check_role(&self, role: Role, need: Need) -> Result<(), ApiError> {
-        let least = match need {
-            Need::Look => Role::Reader,
-            Need::Submit | Need::OwnTask | Need::OwnSchedule => Role::Submitter,
-            Need::Operate => Role::Operator,
-        };
+    /// Checks that the caller's rights can meet a need.
+    fn check_rights(&self, rights: &Rights, need: Need) -> Result<(), ApiError> {
         // The owner of a task stays its owner after it has lost the right to submit others.
-        let own_suffices = need == Need::OwnTask && role >= Role::Reader && self.owner().is_some();
-        if role < least && !own_suffices {
-            return Err(self.too_low(role, least));
+        let own_suffices = need == Need::OwnTask && rights.role >= Role::Reader && self.owner().is_some();
+        if rights.can_meet(need) || own_suffices {
+            return Ok(());
         }
-        Ok(())
+        Err(denial::too_low(&self.gate, &self.connection.caller, self.is_behind_root(), rights, need))
     }
 
     /// Checks a client's call. Completes its ids, and marks what it creates as the caller's.
     ///
     /// # Errors
     /// The caller may not make the call, or the task or schedule that it names cannot be found.
-    async fn admit(&self, role: Role, context: Context, request: &mut ApiRequest) -> Result<(), ApiError> {
+    async fn admit(
+        &self,
+        rights: &Rights,
+        context: Context,
+        request: &mut ApiRequest,
+    ) -> Result<(), ApiError> {
         if let Hop::Token(Bearer { secret, clock }) = &self.connection.hop {
             let known = self.gate.bearer(secret, clock.wall().0);
             known.map_err(|error| ApiError::forbidden(error.to_string()))?;
         }
-        self.check_role(role, need(request))?;
+        self.check_rights(rights, need(request))?;
+        let (role, granted) = (rights.role, &rights.grants.submit);
         match request {
             ApiRequest::Submit { tasks, .. } => {
                 for Submission { spec, .. } in tasks {
+                    if role < Role::Submitter {
+                        if !grants::is_join(spec) {
+                            grants::check_task(granted, self.who(), spec)?;
+                        }
+                        grants::scope_key(self.who(), spec)?;
+                    }
                     self.take(role, spec)?;
                 }
             }
             ApiRequest::CompareTasks { tasks, .. } if role < Role::Operator => {
-                tasks.iter_mut().for_each(|task| task.spec.owner = Some(self.who().into()));
+                for Submission { spec, .. } in tasks {
+                    spec.owner = Some(self.who().into());
+                    if role < Role::Submitter {
+                        grants::scope_key(self.who(), spec)?;
+                    }
+                }
             }
             ApiRequest::ScheduleOrder { order, .. } => {
                 if role < Role::Operator {
-                    self.own_schedule(context, order).await?;
+                    self.own_schedule(rights, context, order).await?;
                 }
                 if let ScheduleOrder::Add { spec, .. } = order {
+                    if role < Role::Submitter {
+                        grants::check_task(granted, self.who(), &spec.task)?;
+                    }
                     self.take(role, &mut spec.task)?;
                 }
             }
@@ -181,11 +207,25 @@ where
             | ApiRequest::Output { id, .. }
                 if role < Role::Operator =>
             {
-                let task = self.task(context, id).await?;
-                if !owns(&task.spec, self.owner()) {
-                    return Err(self.not_yours(role, &format!("task {}", task.id), &task.spec));
+                *id = self.own_task(role, context, id).await?.id.to_string();
+            }
+            ApiRequest::Why { id, .. } if role == Role::Denied => {
+                *id = self.own_task(role, context, id).await?.id.to_string();
+            }
+            ApiRequest::WorkerSync { session, request, .. } => {
+                if role < Role::Operator {
+                    grants::check_work(&rights.grants.work, self.who(), &request.kinds)?;
                 }
-                *id = task.id.to_string();
+                // An open node does not authenticate, so its idea of the caller depends on the route of each request.
+                let is_open = *self.gate.mode() == Mode::Open;
+                session.principal = if is_open { None } else { owner(&self.connection.caller) };
+            }
+            ApiRequest::Wait { access, .. } => {
+                *access = match self.owner() {
+                    _ if role == Role::Operator => ResultAccess::All,
+                    Some(owner) => ResultAccess::Owner(owner.into()),
+                    None => ResultAccess::None,
+                };
             }
             ApiRequest::Bulk { order, .. } | ApiRequest::BulkIgnoringDependencies { order, .. }
                 if role < Role::Operator =>
@@ -226,7 +266,25 @@ where
         }
     }
 
-    async fn own_schedule(&self, context: Context, order: &ScheduleOrder) -> Result<(), ApiError> {
+    /// Returns the task with this ID or prefix if it belongs to the caller.
+    async fn own_task(&self, role: Role, context: Context, id: &str) -> Result<TaskView, ApiError> {
+        let mut task = self.task(context, id).await;
+        if role == Role::Denied {
+            redact::hide_task(&mut task, self.owner());
+        }
+        let task = task?;
+        if !owns(&task.spec, self.owner()) {
+            return Err(self.not_yours(role, &format!("task {}", task.id), &task.spec));
+        }
+        Ok(task)
+    }
+
+    async fn own_schedule(
+        &self,
+        rights: &Rights,
+        context: Context,
+        order: &ScheduleOrder,
+    ) -> Result<(), ApiError> {
         let name = order.name().clone();
         let asked = ApiRequest::Schedule { via: Via::Client, name: name.clone() };
         let found = match self.ask(context, asked).await? {
@@ -234,9 +292,20 @@ where
             _ => return Err(mixed_up()),
         };
         match found {
-            Ok(schedule) if owns(&schedule.spec.task, self.owner()) => Ok(()),
+            Ok(schedule) if owns(&schedule.spec.task, self.owner()) => {
+                // The schedule may date from a time when its owner had more rights.
+                let starts_tasks = matches!(order, ScheduleOrder::Resume(_) | ScheduleOrder::Trigger { .. });
+                if starts_tasks && rights.role < Role::Submitter {
+                    grants::check_task(&rights.grants.submit, self.who(), &schedule.spec.task)?;
+                }
+                Ok(())
+            }
+            Ok(_) if rights.role == Role::Denied => Err(ApiError::forbidden(format!(
+                "permission denied: schedule {name} does not belong to {}; use another name",
+                self.who()
+            ))),
             Ok(schedule) => {
-                Err(self.not_yours(Role::Submitter, &format!("schedule {name}"), &schedule.spec.task))
+                Err(self.not_yours(rights.role, &format!("schedule {name}"), &schedule.spec.task))
             }
             Err(error)
                 if error.kind == ApiErrorKind::NotFound && matches!(order, ScheduleOrder::Add { .. }) =>
@@ -261,69 +330,6 @@ where
         answer.map_err(|error| ApiError::new(ApiErrorKind::Internal, error.to_string()))
     }
 
-    /// Explains to a caller why its role does not suffice, and what to do.
-    fn too_low(&self, role: Role, least: Role) -> ApiError {
-        let who = self.who();
-        let mode = self.gate.mode();
-        let remedy = match (&self.connection.caller, &*mode) {
-            (Caller::User(_), _) if self.is_behind_root() => {
-                "root has read-only access over HTTP because proxies run as root; send a bearer token \
-                 (taskd token new), or use the Unix socket"
-                    .to_owned()
-            }
-            (Caller::Elsewhere(_), Mode::Open) => {
-                "run the command on one of the nodes, for example over SSH, or set access.file on the \
-                 node to enable bearer tokens"
-                    .to_owned()
-            }
-            (Caller::Elsewhere(_), _) => {
-                "run the command on one of the nodes, for example over SSH, or send a bearer token \
-                 over HTTP"
-                    .to_owned()
-            }
-            (Caller::Unknown, _) => {
-                "reconnect, and keep the connection open until the response arrives".to_owned()
-            }
-            (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Mode::File(path, rules))
-                if rules.denies(&self.connection.caller) =>
-            {
-                format!("the caller is on the deny list in {}", path.display())
-            }
-            (Caller::User(user), Mode::File(..)) if user.id == OVERFLOW_USER && least > Role::Reader => {
-                "run the command as another user".to_owned()
-            }
-            (Caller::User(user), Mode::File(..)) if !user.complete => {
-                "the user's groups cannot currently be resolved (check getent passwd); run the \
-                 command as root"
-                    .to_owned()
-            }
-            (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Mode::File(path, _)) => format!(
-                "ask an operator to run the command, or to add \"{who}\" to {least} in {} on every node",
-                path.display()
-            ),
-            (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), _) => format!(
-                "run the command as {} (sudo), or grant access to other users with access.file",
-                self.gate.operators()
-            ),
-        };
-        let may = match (&self.connection.caller, role) {
-            (Caller::Elsewhere(address), _) => {
-                format!("cannot identify the remote caller ({address})")
-            }
-            (Caller::Unknown, _) => "cannot identify the caller".to_owned(),
-            (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Role::Denied) => {
-                format!("{who} has no access to this node")
-            }
-            (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Role::Reader) => {
-                format!("{who} has read-only access")
-            }
-            (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), _) => {
-                format!("{who} can only submit tasks and modify their own tasks")
-            }
-        };
-        ApiError::forbidden(format!("permission denied: {may}; {remedy}"))
-    }
-
     fn not_yours(&self, role: Role, what: &str, spec: &TaskSpec) -> ApiError {
         let of = spec.owner.as_deref().map(|owner| format!(" belongs to {owner}"));
         let of = of.unwrap_or_else(|| " has no known owner".to_owned());
@@ -346,6 +352,9 @@ where
             _ => None,
         };
         let mut answer = Box::pin(self.inner.clone().serve(context, request)).await?;
+        if role == Role::Denied {
+            redact::hide(&mut answer, self.owner());
+        }
         if role < Role::Operator {
             redact(&mut answer, self.owner());
         }
@@ -353,7 +362,7 @@ where
             let cause = why.cause.map(|cause| cause.to_string());
             for id in [Some(id), cause].into_iter().flatten() {
                 match self.task(context, &id).await {
-                    Ok(task) => redact::why(why, &task, self.owner()),
+                    Ok(task) => redact::why(why, task, self.owner()),
                     Err(error) => return Ok(ApiResponse::Why(Err(error))),
                 }
             }
@@ -383,9 +392,11 @@ where
         let need = match intent.right {
             Right::Submit => Need::Submit,
             Right::OwnTask => Need::OwnTask,
+            Right::Wait => Need::LookOwn,
+            Right::Work => Need::Work,
             Right::Operate => Need::Operate,
         };
-        self.check_role(self.role(), need).inspect_err(|error| {
+        self.check_rights(&self.rights(), need).inspect_err(|error| {
             self.gate.requests().begin_named(intent.call).end(Some(error));
             let audit::Caller { who, from } = self.connection.named.clone();
             self.audit.record(audit::Entry {
@@ -398,6 +409,10 @@ where
                 message: Some(error.message.clone()),
             });
         })
+    }
+
+    fn grants(&self) -> Grants {
+        self.rights().grants
     }
 }
 
@@ -426,10 +441,10 @@ where
             ))
         } else {
             let counted = call.insert(self.gate.requests().begin(&request));
-            let role = self.role();
-            match self.admit(role, context, &mut request).await {
+            let rights = self.rights();
+            match self.admit(&rights, context, &mut request).await {
                 Ok(()) => {
-                    let answer = self.answer(role, context, request).await;
+                    let answer = self.answer(rights.role, context, request).await;
                     if let Ok(answer) = &answer {
                         counted.end(failure(answer));
                     }

@@ -7,12 +7,14 @@
 //! | module | contents |
 //! |---|---|
 //! | `snapshot` | [`Snapshot`]: the gauges, taken at one moment |
+//! | `workers` | the gauges of external workers |
 //! | `connections` | open connections, by listener |
 
 mod connections;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod workers;
 
 use std::sync::Arc;
 

@@ -17,7 +17,7 @@ use proto::status::{AbsentNode, Stalls};
 use proto::vip::LocalPhase;
 use quorum::Role;
 
-use super::{Entrance, Sources};
+use super::{Entrance, Sources, workers};
 use crate::guard::Mode;
 use crate::node_state::NodeState;
 
@@ -48,12 +48,12 @@ pub(super) struct Snapshot {
 }
 
 /// Builds a metric with one value; without any if `value` is none.
-fn one(name: &'static str, help: &'static str, value: Option<f64>) -> Gauge {
+pub(super) fn one(name: &'static str, help: &'static str, value: Option<f64>) -> Gauge {
     Gauge { name, help, label: "", values: value.map(|value| (String::new(), value)).into_iter().collect() }
 }
 
 /// Builds a metric with a value for each value of `label`.
-fn by<N: ToString>(
+pub(super) fn by<N: ToString>(
     name: &'static str,
     help: &'static str,
     label: &'static str,
@@ -68,7 +68,7 @@ fn yes(value: bool) -> f64 {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "every number is exported as a float")]
-fn number(value: u64) -> f64 {
+pub(super) fn number(value: u64) -> f64 {
     value as f64
 }
 
@@ -85,6 +85,7 @@ impl Snapshot {
         let mut gauges = of_node(sources, &published);
         if dispatcher.is_some() {
             let absent = published.view.as_ref().map_or(&[][..], |view| view.absent.as_slice());
+            gauges.extend(led.iter().flat_map(|led| workers::gauges(&led.workers)));
             gauges.extend(led.into_iter().flat_map(|led| of_leader(&led, absent)));
             gauges.extend(of_stalls(&sources.leader_stalls.borrow()));
         }

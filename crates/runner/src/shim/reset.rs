@@ -4,6 +4,7 @@
 //! under cron. Preferential treatment is meant for the daemon alone: a task that shared it could starve the daemon, or be exempt
 //! from the OOM killer.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -12,7 +13,7 @@ use std::ptr;
 use nix::libc;
 use nix::sys::prctl;
 use nix::sys::signal::SigSet;
-use rustix::process::{getpriority_process, setpriority_process};
+use rustix::process::{Resource, Rlimit, getpriority_process, getrlimit, setpriority_process, setrlimit};
 
 /// The kernel's default timer slack, in nanoseconds.
 const TIMER_SLACK_NS: libc::c_ulong = 50_000;
@@ -43,6 +44,17 @@ fn default_action(signal: libc::c_int) {
             mask_bytes,
         )
     };
+}
+
+/// Applies the argument `--open-files=N`, which restores the soft limit that the daemon had before it raised its own. Returns
+/// false for any other argument.
+pub(super) fn open_files(arg: &OsStr) -> bool {
+    let limit = arg.to_str().and_then(|arg| arg.strip_prefix("--open-files=")?.parse().ok());
+    if limit.is_some() {
+        // This fails only if an operator has since lowered the hard limit even further.
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: limit, ..getrlimit(Resource::Nofile) });
+    }
+    limit.is_some()
 }
 
 /// Drops a real-time scheduling policy, a negative nice value and protection from the OOM killer. None of this needs privileges;

@@ -9,10 +9,9 @@ use serde::Deserialize;
 use super::{READ_WITHIN, Shown};
 use crate::problem::Answer;
 use crate::read::{Asked, Flag};
-use crate::server::Site;
 use crate::visitor::Visitor;
 
-pub(super) fn routes() -> Router<Site> {
+pub(super) fn routes() -> Router {
     Router::new().route("/v1/audit", get(list))
 }
 

@@ -11,10 +11,9 @@ use serde::Deserialize;
 use super::{READ_WITHIN, Shown, WRITE_WITHIN};
 use crate::problem::{Answer, Problem};
 use crate::read::{Asked, Text};
-use crate::server::Site;
 use crate::visitor::Visitor;
 
-pub(super) fn routes() -> Router<Site> {
+pub(super) fn routes() -> Router {
     Router::new().route("/v1/config", get(show).put(apply))
 }
 

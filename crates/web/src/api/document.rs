@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
-use super::{audit, cluster, config, events, login, nodes, output, schedules, submit, tasks, vips};
+use super::{audit, cluster, config, events, login, nodes, output, schedules, submit, tasks, vips, workers};
 use crate::problem::Problem;
 
 /// Variable with which the test writes the document instead of comparing it.
@@ -57,6 +57,9 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
         vips::list,
         vips::release,
         vips::why,
+        workers::list,
+        workers::sync,
+        workers::wait,
     ),
     components(schemas(
         Problem,

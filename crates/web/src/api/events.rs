@@ -1,10 +1,9 @@
 //! `/v1/events`: what happens, as it happens.
 
-use axum::Router;
-use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::IntoResponse;
 use axum::routing::get;
+use axum::{Extension, Router};
 use futures::stream;
 use serde::Deserialize;
 
@@ -14,7 +13,7 @@ use crate::server::Site;
 use crate::sse;
 use crate::visitor::Visitor;
 
-pub(super) fn routes() -> Router<Site> {
+pub(super) fn routes() -> Router {
     Router::new().route("/v1/events", get(listen))
 }
 
@@ -48,7 +47,7 @@ async fn listen(
     visitor: Visitor,
     Asked(query): Asked<Query>,
     headers: HeaderMap,
-    State(site): State<Site>,
+    Extension(site): Extension<Site>,
 ) -> Answer<impl IntoResponse> {
     visitor.may_look()?;
     let place = site.streams.begin()?;

@@ -1,10 +1,9 @@
 //! `/v1/me`, and how a browser keeps a token.
 
-use axum::Router;
-use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use proto::ClusterId;
 use proto::api::Via;
 use serde::{Deserialize, Serialize};
@@ -15,7 +14,7 @@ use crate::read::Body;
 use crate::server::Site;
 use crate::visitor::{COOKIE, Visitor};
 
-pub(super) fn routes() -> Router<Site> {
+pub(super) fn routes() -> Router {
     Router::new().route("/v1/me", get(me)).route("/v1/login", post(login)).route("/v1/logout", post(logout))
 }
 
@@ -27,6 +26,14 @@ struct Me {
     who: String,
     /// The caller's role: `denied`, `reader`, `submitter` or `operator`.
     role: String,
+    /// The kinds that the caller is granted to run as a worker. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schema(required = false))]
+    work: Vec<String>,
+    /// The kinds of worker tasks that the caller is granted to submit. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schema(required = false))]
+    submit: Vec<String>,
     /// ID of the responding node.
     node: String,
     /// Cluster ID. Null if it is not known yet or the caller has no read access.
@@ -52,9 +59,12 @@ async fn me(visitor: Visitor) -> Shown {
         Err(_) => None,
     };
     let session = visitor.0;
+    let grants = session.permits.grants();
     Shown::new(&Me {
         who: session.who,
         role: session.role.to_string(),
+        work: grants.work.iter().map(str::to_owned).collect(),
+        submit: grants.submit.iter().map(str::to_owned).collect(),
         node: session.node,
         cluster,
         version: env!("CARGO_PKG_VERSION"),
@@ -78,7 +88,7 @@ struct Login {
     responses((status = 204, description = "The cookie was set")),
 ))]
 async fn login(
-    State(site): State<Site>,
+    Extension(site): Extension<Site>,
     headers: HeaderMap,
     Body(Login { token }): Body<Login>,
 ) -> Answer<Response> {
@@ -98,7 +108,7 @@ async fn login(
     responses((status = 204, description = "The cookie was cleared")),
 ))]
 async fn logout(
-    State(site): State<Site>,
+    Extension(site): Extension<Site>,
     headers: HeaderMap,
     Body(Nothing {}): Body<Nothing>,
 ) -> Answer<Response> {

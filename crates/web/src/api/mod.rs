@@ -15,6 +15,7 @@ mod schedules;
 mod submit;
 mod tasks;
 mod vips;
+mod workers;
 
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::server::Site;
+pub(crate) use self::workers::long_poll_routes;
 
 /// Time for an answer to a question.
 const READ_WITHIN: Duration = Duration::from_secs(10);
@@ -36,7 +37,7 @@ const WRITE_WITHIN: Duration = Duration::from_secs(20);
 /// The description of all calls, which a test compares with them.
 const DOCUMENT: &str = include_str!("../../../../docs/openapi.json");
 
-pub(crate) fn routes() -> Router<Site> {
+pub(crate) fn routes() -> Router {
     Router::new()
         .merge(audit::routes())
         .merge(cluster::routes())
@@ -48,6 +49,7 @@ pub(crate) fn routes() -> Router<Site> {
         .merge(schedules::routes())
         .merge(tasks::routes())
         .merge(vips::routes())
+        .merge(workers::routes())
         .layer(middleware::map_response(uncached))
         .route("/openapi.json", get(async || ([(header::CONTENT_TYPE, "application/json")], DOCUMENT)))
 }

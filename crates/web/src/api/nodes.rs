@@ -11,10 +11,9 @@ use super::cluster::operate;
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN};
 use crate::problem::Answer;
 use crate::read::{Body, Named};
-use crate::server::Site;
 use crate::visitor::Visitor;
 
-pub(super) fn routes() -> Router<Site> {
+pub(super) fn routes() -> Router {
     Router::new()
         .route("/v1/nodes", get(list))
         .route("/v1/nodes/{id}/drain", post(drain))

@@ -3,12 +3,11 @@
 mod events;
 mod reader;
 
-use axum::Router;
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use futures::{TryStreamExt as _, stream};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
@@ -20,7 +19,7 @@ use crate::server::Site;
 use crate::sse;
 use crate::visitor::Visitor;
 
-pub(super) fn routes() -> Router<Site> {
+pub(super) fn routes() -> Router {
     Router::new().route("/v1/tasks/{id}/output", get(read))
 }
 
@@ -74,7 +73,7 @@ async fn read(
     Named(id): Named<String>,
     Asked(query): Asked<Query>,
     headers: HeaderMap,
-    State(site): State<Site>,
+    Extension(site): Extension<Site>,
 ) -> Answer<Response> {
     let Query { mut attempt, mut offset, mut tail, follow: Flag(follow) } = query;
     let as_events = sse::is_requested(&headers);

@@ -11,10 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, parse};
 use crate::problem::Answer;
 use crate::read::{Asked, Body, Named, Unread};
-use crate::server::Site;
 use crate::visitor::Visitor;
 
-pub(super) fn routes() -> Router<Site> {
+pub(super) fn routes() -> Router {
     Router::new()
         .route("/v1/schedules", get(list))
         .route("/v1/schedules/{name}", get(show).put(put).delete(remove))

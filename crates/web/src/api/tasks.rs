@@ -15,7 +15,6 @@ use view::Timeline;
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, submit};
 use crate::problem::{Answer, Problem};
 use crate::read::{Asked, Body, Labels, Named, States};
-use crate::server::Site;
 use crate::visitor::Visitor;
 
 /// Time for finding out who gave a task's orders, without which a timeline is of use too.
@@ -23,7 +22,7 @@ const CALLERS_WITHIN: Duration = Duration::from_secs(3);
 /// Time for an order about all tasks that match a filter.
 const BULK_WITHIN: Duration = Duration::from_secs(55);
 
-pub(super) fn routes() -> Router<Site> {
+pub(super) fn routes() -> Router {
     Router::new()
         .route("/v1/tasks", get(list).post(submit::many))
         .route("/v1/tasks/bulk", post(bulk))

@@ -10,10 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN};
 use crate::problem::Answer;
 use crate::read::{Body, Named};
-use crate::server::Site;
 use crate::visitor::Visitor;
 
-pub(super) fn routes() -> Router<Site> {
+pub(super) fn routes() -> Router {
     Router::new()
         .route("/v1/vips", get(list))
         .route("/v1/vips/{name}/why", get(why))

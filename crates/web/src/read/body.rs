@@ -29,11 +29,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub(crate) struct Body<T>(pub(crate) T);
 
-impl<T: DeserializeOwned + Send + 'static> FromRequest<Site> for Body<T> {
+impl<T: DeserializeOwned + Send + 'static> FromRequest<()> for Body<T> {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, site: &Site) -> Answer<Self> {
-        Unread::from_request(request, site).await?.json(read).await.map(Self)
+    async fn from_request(request: Request, (): &()) -> Answer<Self> {
+        Unread::from_request(request, &()).await?.json(read).await.map(Self)
     }
 }
 
@@ -41,15 +41,15 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Site> for Body<T> {
 #[derive(Clone, Debug)]
 pub(crate) struct Text(pub(crate) String);
 
-impl FromRequest<Site> for Text {
+impl FromRequest<()> for Text {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, site: &Site) -> Answer<Self> {
+    async fn from_request(request: Request, (): &()) -> Answer<Self> {
         let parse = |bytes| {
             text::utf8(bytes)
                 .map_err(|error| Problem::invalid(format!("cannot read the request body: {error}")))
         };
-        Unread::from_request(request, site).await?.parse(parse).await.map(Self)
+        Unread::from_request(request, &()).await?.parse(parse).await.map(Self)
     }
 }
 
@@ -68,27 +68,29 @@ pub(crate) struct Unread {
     reserved: Reserved,
 }
 
-impl FromRequest<Site> for Unread {
+impl FromRequest<()> for Unread {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, site: &Site) -> Answer<Self> {
+    async fn from_request(request: Request, (): &()) -> Answer<Self> {
         let (mut parts, body) = request.into_parts();
         let uri = parts.uri.clone();
         let Route { call, object, bytes_max } = Route::of(uri.path());
         let mut caller = String::new();
         if let Some((call, right)) = call {
-            let Visitor(session) = Visitor::from_request_parts(&mut parts, site).await?;
+            let Visitor(session) = Visitor::from_request_parts(&mut parts, &()).await?;
             let request = &format!("{} {}", parts.method, uri.path());
             session.permits.check(&Intent { call, right, object, request })?;
             caller = session.who;
         }
+        let reserved = parts.extensions.remove().unwrap_or_default();
+        let site = Site::of(&parts)?;
         Ok(Self {
             body,
             is_json: is_json(&parts.headers),
             bytes_max: bytes_max.min(site.body_bytes_max),
             caller,
             budget: site.budget.clone(),
-            reserved: parts.extensions.remove().unwrap_or_default(),
+            reserved,
         })
     }
 }
@@ -104,13 +106,32 @@ impl Unread {
     ) -> Answer<T> {
         let is_json = self.is_json;
         self.parse(move |bytes| {
-            if !is_json && !bytes.is_empty() {
-                let detail = "the content type must be JSON: add the header Content-Type: application/json";
-                return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid", detail));
-            }
+            check_type(is_json, &bytes)?;
             convert(json(&bytes)?)
         })
         .await
+    }
+
+    /// Reads the body as JSON in a single pass that ignores unknown fields, and validates it with `check`. The handler decides
+    /// how long to keep the reservation.
+    ///
+    /// # Errors
+    /// The body is too large, late or invalid, or the node is busy.
+    pub(crate) async fn tolerant<T: DeserializeOwned + Send + 'static>(
+        self,
+        check: fn(&T) -> Result<(), String>,
+    ) -> Answer<(T, Reservation)> {
+        let Self { body, is_json, bytes_max, caller, budget, .. } = self;
+        let (bytes, reservation) = receive(body, bytes_max, &budget, &caller).await?;
+        let parse = move || -> Answer<T> {
+            check_type(is_json, &bytes)?;
+            let value = serde_json::from_slice(without_mark(&bytes))
+                .map_err(|error| Problem::invalid(format!("invalid request body: {error}")))?;
+            check(&value).map_err(Problem::invalid)?;
+            Ok(value)
+        };
+        let (parsed, reservation) = budget.parse(reservation, parse).await?;
+        Ok((parsed?, reservation))
     }
 
     async fn parse<T: Send + 'static>(
@@ -170,11 +191,24 @@ pub(crate) async fn receive(
 /// # Errors
 /// The body is not JSON. The error names the encoding if that is the cause.
 pub(crate) fn json(bytes: &[u8]) -> Answer<&RawValue> {
-    let text = if bytes.is_empty() { b"{}" } else { bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes) };
+    let text = if bytes.is_empty() { b"{}" } else { without_mark(bytes) };
     serde_json::from_slice(text).map_err(|error| {
         let cause = text::utf8(bytes.to_vec()).map_or_else(|error| error.to_string(), |_| error.to_string());
         Problem::invalid(format!("the request body is not valid JSON: {cause}"))
     })
+}
+
+/// Removes a byte order mark.
+fn without_mark(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes)
+}
+
+fn check_type(is_json: bool, bytes: &[u8]) -> Answer<()> {
+    if is_json || bytes.is_empty() {
+        return Ok(());
+    }
+    let detail = "the content type must be JSON: add the header Content-Type: application/json";
+    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid", detail))
 }
 
 fn too_large(bytes_max: usize) -> Problem {

@@ -19,7 +19,6 @@ pub(crate) use self::body::{json, receive};
 pub(crate) use self::strict::{field_names, read, read_fields};
 pub(crate) use self::values::{Flag, Labels, States};
 use crate::problem::{Answer, Problem};
-use crate::server::Site;
 
 /// Where a client finds the names of all fields.
 const DOCUMENT: &str = "see /openapi.json for the valid fields";
@@ -28,11 +27,11 @@ const DOCUMENT: &str = "see /openapi.json for the valid fields";
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Named<T>(pub(crate) T);
 
-impl<T: FromStr<Err: Display>> FromRequestParts<Site> for Named<T> {
+impl<T: FromStr<Err: Display>> FromRequestParts<()> for Named<T> {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, site: &Site) -> Answer<Self> {
-        let Path(text): Path<String> = Path::from_request_parts(parts, site).await.map_err(|_| {
+    async fn from_request_parts(parts: &mut Parts, (): &()) -> Answer<Self> {
+        let Path(text): Path<String> = Path::from_request_parts(parts, &()).await.map_err(|_| {
             Problem::invalid("the URL path is not valid UTF-8: percent-encode the name as UTF-8")
         })?;
         text.parse().map(Self).map_err(|error: T::Err| Problem::invalid(error.to_string()))
@@ -43,10 +42,10 @@ impl<T: FromStr<Err: Display>> FromRequestParts<Site> for Named<T> {
 #[derive(Clone, Debug)]
 pub(crate) struct Asked<T>(pub(crate) T);
 
-impl<T: DeserializeOwned> FromRequestParts<Site> for Asked<T> {
+impl<T: DeserializeOwned> FromRequestParts<()> for Asked<T> {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Site) -> Answer<Self> {
+    async fn from_request_parts(parts: &mut Parts, (): &()) -> Answer<Self> {
         let Query(query) = Query::try_from_uri(&parts.uri).map_err(|error| {
             let said = error.body_text();
             let said = said.split_once(": ").map_or(said.as_str(), |(_, said)| said);

@@ -12,6 +12,9 @@ const OPTIONS_BYTES_MAX: usize = 64 << 10;
 /// message reports a text that is slightly too long.
 const DOCUMENT_BYTES_MAX: usize = 512 << 10;
 
+/// Upper bound on the sync of a worker, in bytes. It leaves room for escaped results, and keeps a forwarded sync within one frame.
+const SYNC_BYTES_MAX: usize = 6 << 20;
+
 /// The conditions under which the body of a request is read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Route<'a> {
@@ -31,6 +34,8 @@ impl<'a> Route<'a> {
             ["login" | "logout"] => return Self { call: None, object: None, bytes_max: LOGIN_BYTES_MAX },
             ["tasks"] => ("submit", Right::Submit, None, usize::MAX),
             ["tasks", "bulk"] => ("bulk", Right::OwnTask, None, OPTIONS_BYTES_MAX),
+            ["tasks", "wait"] => ("wait", Right::Wait, None, OPTIONS_BYTES_MAX),
+            ["workers", _, "sync"] => ("worker_sync", Right::Work, None, SYNC_BYTES_MAX),
             ["tasks", id] => ("submit", Right::Submit, Some(id), usize::MAX),
             ["tasks", id, "cancel"] => ("cancel", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
             ["tasks", id, "retry"] => ("retry", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),

@@ -87,3 +87,47 @@ async fn health_checks_get_through_when_every_slot_is_taken() {
     assert!(response.contains("429 Too Many") && response.contains("retry-after: 1"), "{response}");
     assert!(!is_closed(&mut stream).await);
 }
+
+/// Sends a sync or a wait that keeps the connection open, and returns the status.
+async fn poll(client: &mut DuplexStream, path: &str, token: &str) -> u16 {
+    let body = r#"{"seq":1,"name":"w","kinds":[],"slots":1,"ids":[]}"#;
+    let request = format!(
+        "POST {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n{JSON}\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    client.write_all(request.as_bytes()).await.unwrap();
+    hear(client, "}").await[9..12].parse().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn workers_and_waiters_have_connection_limits_of_their_own() {
+    let scene = Scene::with(Limits { long_polls_max: 2, ..Limits::default() });
+    let mut slots = Slots::new(1, 1);
+    let (sync, wait) = (&format!("/v1/workers/{TASK}/sync")[..], "/v1/tasks/wait");
+    let mut open = Vec::new();
+    for (path, token, status) in [
+        (sync, "reader", 403),
+        (wait, "denied", 403),
+        (sync, "operator", 200),
+        (sync, "operator", 200),
+        (sync, "operator", 429),
+        (wait, "reader", 200),
+        (wait, "reader", 200),
+        (wait, "reader", 429),
+    ] {
+        let mut client = scene.connect(slots.acquire().await, 4_096);
+        assert_eq!(poll(&mut client, path, token).await, status, "{path} as {token}");
+        open.push((client, status));
+        sleep(SECOND).await;
+    }
+    let mut stream = scene.connect(slots.acquire().await, 4_096);
+    assert!(get(&mut stream, "/v1/events").await.contains("200 OK"));
+    for (client, status) in &mut open {
+        assert_eq!(is_closed(client).await, *status != 200, "only rejected connections are evicted");
+    }
+
+    drop(open);
+    sleep(SECOND).await;
+    let mut overflow = scene.connect(slots.acquire().await, 4_096);
+    assert_eq!(poll(&mut overflow, sync, "operator").await, 200, "a busy listener still serves workers");
+}

@@ -13,7 +13,8 @@ use proto::operate::OperateOrder;
 use proto::schedule::ScheduleOrder;
 use proto::task::TaskSpec;
 use proto::vip::VipOrder;
-use proto::{NodeId, TaskId};
+use proto::worker::{ResultAccess, Session, SyncRequest, WaitRequest};
+use proto::{Incarnation, NodeId, TaskId};
 
 use super::*;
 
@@ -87,6 +88,23 @@ fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::Incarnation { via }, Reader),
         (ApiRequest::Audit { via, filter: AuditFilter::default() }, Operator),
         (ApiRequest::Changes { via, after: None, patience_ms: 0 }, Reader),
+        (
+            ApiRequest::WorkerSync {
+                via,
+                session: Session { id: Incarnation::from_u128(1), principal: None },
+                request: SyncRequest { leaving: true, ..SyncRequest::default() },
+            },
+            Operator,
+        ),
+        (ApiRequest::Workers { via }, Reader),
+        (
+            ApiRequest::Wait {
+                via,
+                request: WaitRequest { ids: vec![task], wait_ms: 0 },
+                access: ResultAccess::All,
+            },
+            Reader,
+        ),
         // For those who do not operate, it is about their own tasks.
         (ApiRequest::BulkIgnoringDependencies { via, order: count.clone() }, Reader),
         (ApiRequest::Bulk { via, order: count }, Reader),

@@ -24,6 +24,9 @@ use proto::vip::{
     Applied, Backend, ConfigEntry, ConfigText, Drained, LocalPhase, LocalService, NodeReport, ServiceName,
     ServiceState, ServiceView, VipEvent, VipOrder, VipPage, VipView, VipWhy,
 };
+use proto::worker::{
+    ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
+};
 use proto::{ClusterId, Epoch, FencingToken, Grant, Incarnation, NodeId, TaskId};
 use tarpc::context::Context;
 use taskd::net::{Identity, Limits, Listener, Tcp, serve};
@@ -397,6 +400,30 @@ impl Api for Fake {
         tasks: Vec<Submission>,
     ) -> Result<Vec<Option<bool>>, ApiError> {
         Ok(vec![None; tasks.len()])
+    }
+
+    async fn worker_sync(
+        self,
+        _: Context,
+        _: Via,
+        _: Session,
+        _: SyncRequest,
+    ) -> Result<SyncResponse, ApiError> {
+        Ok(SyncResponse::default())
+    }
+
+    async fn workers(self, _: Context, _: Via) -> Result<WorkerList, ApiError> {
+        Ok(WorkerList::default())
+    }
+
+    async fn wait(
+        self,
+        _: Context,
+        _: Via,
+        _: WaitRequest,
+        _: ResultAccess,
+    ) -> Result<WaitResponse, ApiError> {
+        Ok(WaitResponse::default())
     }
 
     async fn release_node(self, _: Context, _: Via, node: NodeId) -> Result<NodeReleased, ApiError> {

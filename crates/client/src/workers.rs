@@ -1,0 +1,23 @@
+//! External workers.
+
+use proto::api::Via;
+use proto::task::TaskSpec;
+use proto::worker::WorkerList;
+
+use super::{CallError, Client, Repeat, TimeLimits};
+
+/// Lists the workers and the backlog of each kind.
+///
+/// # Errors
+/// Returns an error if the leader or the contacted node runs a release before 0.3.0. See [`CallError`] for other errors.
+pub async fn list(client: &Client) -> Result<WorkerList, CallError> {
+    let call = client.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, |api, context| async move {
+        api.workers(context, Via::Client).await
+    });
+    call.await
+}
+
+/// Returns the oldest release that understands all options of the tasks. An older node would silently drop the new ones.
+pub(crate) fn release_for<'a>(specs: impl IntoIterator<Item = &'a TaskSpec>) -> &'static str {
+    if specs.into_iter().any(|spec| spec.rules().needs_third_level().is_some()) { "0.3.0" } else { "" }
+}

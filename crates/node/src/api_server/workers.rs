@@ -1,0 +1,48 @@
+//! The worker protocol on the receiving node: feature level checks, and the forwarding of syncs.
+
+use proto::api::{ApiError, Via};
+use proto::level;
+use proto::worker::{Session, SyncRequest, SyncResponse};
+use tarpc::context::Context;
+
+use super::ApiServer;
+use super::forward::{CallKind, Leader};
+
+impl ApiServer {
+    /// Passes a sync to the leader exactly once. The worker retries with a new sequence number and its current state.
+    pub(super) async fn sync(
+        &self,
+        context: Context,
+        via: Via,
+        session: Session,
+        request: SyncRequest,
+    ) -> Result<SyncResponse, ApiError> {
+        let kind = CallKind::Sync;
+        self.require_third_level(&context, via, kind, level::WORKERS_ARE).await?;
+        match self.leader(&context, via, kind).await? {
+            Leader::Here(handle) => handle.worker_sync(session, request).await,
+            Leader::There(client, context, address) => {
+                self.forward(&address, client.worker_sync(context, Via::Peer, session, request), kind).await
+            }
+        }
+    }
+
+    /// Checks that the cluster has reached feature level 3, which the feature `what` requires. An older leader would drop the
+    /// new fields of a task, so a node that does not know the level yet first waits for a leader.
+    pub(super) async fn require_third_level(
+        &self,
+        context: &Context,
+        via: Via,
+        kind: CallKind,
+        what: &str,
+    ) -> Result<(), ApiError> {
+        let known = || self.node_state.view().filter(|view| view.cluster.is_some());
+        if known().is_none() {
+            self.leader(context, via, kind).await?;
+        }
+        match known() {
+            Some(view) if view.level < level::THIRD => view.levels().require(level::THIRD, what),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! The gauges of external workers and their backlog.
+
+use std::cmp::Reverse;
+
+use instruments::OTHER;
+use proto::worker::{KindView, WorkerList};
+
+use super::snapshot::{Gauge, by, number, one};
+
+/// Upper bound on the kinds that have their own label value.
+const KINDS_MAX: usize = 500;
+
+/// Returns the gauges. They exist for each kind that has a worker or an unfinished task.
+pub(super) fn gauges(list: &WorkerList) -> Vec<Gauge> {
+    let kinds = bounded(&list.kinds);
+    let by_kind = |name, help, value: fn(&KindView) -> u64| {
+        by(name, help, "kind", kinds.iter().map(|kind| (&kind.kind, number(value(kind)))))
+    };
+    vec![
+        one("workers", "Number of worker sessions", Some(number(list.total))),
+        by_kind("worker_kind_workers", "Number of ready workers that run the kind", |kind| kind.workers),
+        by_kind("worker_kind_slots", "Number of slots of the ready workers that run the kind", |kind| {
+            kind.slots
+        }),
+        by_kind(
+            "worker_kind_queued",
+            "Number of worker tasks that are ready to start or waiting for a retry",
+            |kind| kind.queued,
+        ),
+        by_kind("worker_kind_running", "Number of running worker tasks", |kind| kind.running),
+    ]
+}
+
+/// Keeps the kinds with the most tasks, and sums up the rest as `other`. A kind with that name is part of the sum.
+fn bounded(kinds: &[KindView]) -> Vec<KindView> {
+    let mut kinds = kinds.to_vec();
+    kinds.sort_by_key(|kind| (kind.kind == OTHER, Reverse(kind.queued + kind.running)));
+    let rest = kinds.split_off(kinds.len().min(KINDS_MAX));
+    let other = rest.into_iter().reduce(|sum, kind| KindView {
+        workers: sum.workers + kind.workers,
+        slots: sum.slots + kind.slots,
+        queued: sum.queued + kind.queued,
+        running: sum.running + kind.running,
+        ..sum
+    });
+    kinds.extend(other.map(|sum| KindView { kind: OTHER.to_owned(), ..sum }));
+    kinds
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_kinds_with_the_fewest_tasks_share_one_label() {
+        let kind = |kind: String, queued| KindView { kind, queued, ..KindView::default() };
+        let mut kinds: Vec<_> = (1..=502).map(|queued| kind(format!("k{queued}"), queued)).collect();
+        kinds.push(kind(OTHER.to_owned(), 1_000));
+        let kinds = bounded(&kinds);
+        assert_eq!((kinds.len(), &kinds[0].kind[..]), (501, "k502"));
+        assert_eq!(kinds[500], kind(OTHER.to_owned(), 1_003));
+    }
+}

@@ -1,0 +1,62 @@
+// The Workers view: the backlog of each kind, and the connected workers.
+import { get, now } from "./api.js";
+import { reads } from "./cluster.js";
+import { count, span } from "./format.js";
+import { head, named, nothing as empty, some, toTasks } from "./parts.js";
+import { slots } from "./places.js";
+import { state } from "./states.js";
+import { led, s } from "./store.js";
+import { html, nothing } from "./vendor/lit-html.js";
+import { repeat } from "./vendor/directives/repeat.js";
+
+reads("workers", async () => (s.workers = await get("workers")));
+
+export function workers() {
+  if (!s.workers) return html`<p class="empty dim">${led() ? "Loading…" : "Waiting for a leader. The workers will load when one is available."}</p>`;
+  const { kinds, total, oldest_result_ms } = s.workers;
+  return html`<h1 class="unseen">Workers</h1>
+    ${kinds.length > 0 ? backlog(kinds) : nothing}
+    ${total > 0 ? sessions(s.workers) : empty("No workers are connected.", "Workers run the functions of an application as tasks. Their tasks wait until one connects.")}
+    ${typeof oldest_result_ms === "number" ? html`<section><p class="dim">The oldest retained result is ${span(oldest_result_ms)} old.</p></section>` : nothing}`;
+}
+
+const isStranded = ({ workers, queued }) => workers === 0 && queued > 0;
+
+function backlog(kinds) {
+  const [shown, more] = some("kinds", kinds, isStranded);
+  return html`<section>
+    <h2>Backlog</h2>
+    <table class="kinds">
+      ${head(["Kind"], ["Workers", "number"], ["Slots", "wide number"], ["Running", "number"], ["Queued", "number"], ["Deferred", "wide number"])}
+      <tbody>${repeat(shown, ({ kind }) => kind, (one) => html`<tr>
+        <th scope="row"><a class="open" href=${toTasks({ kind: one.kind })}>${one.kind}</a></th>
+        <td class="number">${isStranded(one) ? state("nobody", "none") : count(one.workers)}</td>
+        <td class="wide number">${count(one.slots)}</td>
+        <td class="number">${count(one.running)}</td>
+        <td class="number">${count(one.queued)}</td>
+        <td class="wide number dim">${count(one.deferred)}</td>
+      </tr>`)}</tbody>
+    </table>
+    ${more}
+  </section>`;
+}
+
+function sessions({ workers: all, total }) {
+  const [shown, more] = some("workers", all, (worker) => worker.state === "unresponsive");
+  return html`<section>
+    <h2>Workers</h2>
+    <table class="workers">
+      ${head(["Worker"], ["State"], ["Slots"], ["Kinds", "wide"], ["Caller", "wide"], ["Last seen", "wide number"])}
+      <tbody>${repeat(shown, ({ worker }) => worker, (one) => html`<tr>
+        <th scope="row"><a class="open" href=${toTasks({ node: one.worker })}>${one.worker}</a></th>
+        <td>${state(one.state)}</td>
+        <td>${slots(one)}</td>
+        <td class="wide dim"><span class="clamp">${one.kinds.join(", ")}${one.kind_count > one.kinds.length ? ` and ${count(one.kind_count - one.kinds.length)} more` : ""}</span></td>
+        <td class="wide dim">${one.principal ? named(one.principal) : "–"}</td>
+        <td class="wide number dim">${span(one.last_seen_ms + now() - (s.known.workers ?? now()))} ago</td>
+      </tr>`)}</tbody>
+    </table>
+    ${more}
+    ${total > all.length ? html`<p class="dim">Showing ${count(all.length)} of ${count(total)} workers.</p>` : nothing}
+  </section>`;
+}
