@@ -15,6 +15,7 @@ mod token;
 mod values;
 mod vip;
 mod work;
+mod worker;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -49,6 +50,7 @@ pub(super) use self::token::{NewTokenArgs, TokenArgs, TokenCommand};
 use self::values::{duration, path};
 pub(super) use self::vip::{ApplyArgs, CheckArgs, ConfigArgs, ConfigCommand, Expect, VipArgs, VipCommand};
 pub(super) use self::work::{Value, WorkArgs};
+pub(super) use self::worker::{WorkerArgs, WorkerCommand};
 
 use crate::exit;
 
@@ -143,6 +145,8 @@ acknowledged writes.")]
     Doctor(DoctorArgs),
     /// List, drain and manage nodes
     Node(NodeArgs),
+    /// List external workers and their backlog
+    Worker(WorkerArgs),
     /// Limit the number and size of tasks of a given kind
     Quota(QuotaArgs),
     /// List virtual IPs and move them between nodes

@@ -13,6 +13,7 @@ use super::args::LogsArgs;
 use super::failure::{Failure, reworded};
 use super::output::{self, Output, raw};
 use super::task::warn_of_leftovers;
+use super::worker;
 use crate::exit::Exit;
 
 /// Upper bound on the output that one request returns, in bytes.
@@ -46,10 +47,20 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
         return Err(Failure::new(Exit::Usage, "task output cannot be printed as JSON; omit -o json"));
     }
     let id = &args.task.id;
+    let task = client.show(id).await?;
+    if task.spec.rules().worker {
+        output::say("taskd: workers keep their own logs; taskd stores only the result or error of this task");
+        if !args.follow {
+            worker::print_outcome(client, &task).await?;
+            return Ok(Exit::Ok);
+        }
+    }
     if args.follow {
-        let task = client.show(id).await?;
         let from = args.attempt.map_or(From::NewestAttempt, From::Only);
         let ended = follow(client, task.id, from).await?;
+        if ended.spec.rules().worker {
+            worker::print_outcome(client, &ended).await?;
+        }
         warn_of_leftovers(&ended, args.attempt);
         return Ok(if ended.is_purged() { Exit::NotFound } else { Exit::Ok });
     }
@@ -143,6 +154,14 @@ pub(super) async fn follow(client: &Client, task: TaskId, from: From) -> Result<
             said.clone_from(&view.progress);
         }
         waits.look(client, &view).await;
+        if view.spec.rules().worker {
+            // Workers keep their own logs.
+            if view.state.is_final() {
+                return Ok(view);
+            }
+            pause = PAUSE_MAX;
+            continue;
+        }
         if printed.attempt == 0 {
             printed.attempt = match from {
                 From::FirstAttempt => view.attempt_count.min(1),

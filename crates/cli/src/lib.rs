@@ -44,13 +44,14 @@ mod timeline;
 mod token;
 mod vip;
 mod wait;
+mod worker;
 
 use ::client::{Addresses, Client};
 use clap::Parser;
 
 use self::args::{
     CertCommand, Cli, ClusterCommand, Command, Common, ConfigCommand, CoordinationCommand, NodeCommand,
-    QuotaCommand, ScheduleCommand, TaskCommand, TokenCommand, VipCommand,
+    QuotaCommand, ScheduleCommand, TaskCommand, TokenCommand, VipCommand, WorkerCommand,
 };
 #[cfg(feature = "fuzzing")]
 pub use self::batch::fuzz::check as check_batch;
@@ -119,6 +120,9 @@ pub fn main() -> Exit {
             NodeCommand::Undrain(args) => node::undrain(client, output, &args.node).await,
             NodeCommand::Forget(args) => node::forget(client, output, &args.node).await,
             NodeCommand::Release(args) => node::release(client, output, &args.node).await,
+        }),
+        Command::Worker(args) => on_client(&args.common, async |client, output| match &args.command {
+            WorkerCommand::List => worker::list(client, output).await,
         }),
         Command::Quota(args) => on_client(&args.common, async |client, output| match &args.command {
             QuotaCommand::List => node::quotas(client, output).await,

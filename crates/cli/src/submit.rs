@@ -99,6 +99,9 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
         }
         ended = follow(client, id, From::FirstAttempt) => {
             let task = ended?;
+            if task.spec.rules().worker {
+                super::worker::print_outcome(client, &task).await?;
+            }
             super::task::warn_of_leftovers(&task, None);
             let exit = status(&task);
             if task.state != TaskState::Succeeded {
@@ -190,6 +193,7 @@ pub(super) fn work<const SCHEDULE: bool>(
     let explain = |problem: Invalid| match problem {
         Invalid::NoCommand => "no command given; put it after --, for example: -- uname -a".to_owned(),
         Invalid::PayloadForExec => format!("{problem}; specify the command after --"),
+        Invalid::WorkerCommand => "--worker requires --kind, and cannot be used with a command".to_owned(),
         _ => problem.to_string(),
     };
     let mut document = Document::default();

@@ -10,9 +10,9 @@ use proto::task::{Attempt, Retries, TaskSpec, TaskState, TaskView};
 use view::Timeline;
 
 use super::args::{CancelArgs, RetryArgs, ShowArgs, TaskId};
-use super::bulk;
 use super::failure::Failure;
 use super::output::{self, Output, Tone, ago, date, fields, json, span, table};
+use super::{bulk, worker};
 use crate::exit::Exit;
 
 /// Upper bound on searching the audit log for a timeline, which is of use without it too.
@@ -23,7 +23,7 @@ pub(super) async fn show(client: &Client, output: Output, args: &ShowArgs) -> Re
     if args.timeline {
         let mut timeline = Timeline::of(&task);
         timeline.add_callers(&callers(client, &task).await);
-        output.either(|| json(&timeline), || super::timeline::text(&timeline))?;
+        output.either(|| json(&timeline), || super::timeline::text(&timeline, runner_column(&task.spec)))?;
         return Ok(Exit::Ok);
     }
     output.either(|| json(&task), || describe(&task))?;
@@ -47,6 +47,12 @@ fn describe(task: &TaskView) -> String {
     ];
     if let Some(progress) = &task.progress {
         rows.insert(2, ("progress", progress.to_string()));
+    }
+    if let Some(result) = &task.result {
+        rows.insert(rows.len() - 1, ("result", payload(result.as_bytes())));
+    }
+    if let Some(error) = &task.error {
+        rows.insert(rows.len() - 1, ("error", worker::summary(error)));
     }
     if let Some(checkpoint) = &task.checkpoint {
         rows.push(("checkpoint", payload(checkpoint.as_bytes())));
@@ -79,11 +85,20 @@ fn describe(task: &TaskView) -> String {
     }
     let mut text = fields(&rows);
     if !task.attempts.is_empty() {
-        let attempts: Vec<_> = task.attempts.iter().map(attempt).collect();
+        let attempts: Vec<_> = task.attempts.iter().map(|one| attempt(spec, one)).collect();
         text.push_str("\n\n");
-        text.push_str(&table(&["ATTEMPT", "NODE", "EPOCH", "ASSIGNED", "DURATION", "RESULT"], &attempts));
+        text.push_str(&table(
+            &["ATTEMPT", runner_column(spec), "EPOCH", "ASSIGNED", "DURATION", "RESULT"],
+            &attempts,
+        ));
     }
+    text.extend(worker::traceback(task).map(|traceback| format!("\n\n{traceback}")));
     text
+}
+
+/// Returns the heading of the column that shows where the attempts of a task ran.
+fn runner_column(spec: &TaskSpec) -> &'static str {
+    if spec.rules().worker { "WORKER" } else { "NODE" }
 }
 
 /// Lists a task's dependencies to print, and marks those that it still waits for.
@@ -115,6 +130,17 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
             1 => rows.push(("lock", limit.key.clone())),
             max => rows.push(("limit", format!("{}={max}", limit.key))),
         }
+    }
+    if let Some(keys) = &rules.keys {
+        let values = [
+            ("rate", keys.rate.map(|rate| rate.to_string())),
+            ("rate key", keys.rate_key.clone()),
+            ("fairness key", keys.fair.clone()),
+            ("unique key", keys.unique.clone()),
+            ("debounce", keys.debounce_ms.map(span)),
+            ("debounce max", keys.debounce_max_ms.map(span)),
+        ];
+        rows.extend(values.into_iter().filter_map(|(name, value)| Some((name, value?))));
     }
     if let Some(command) = &rules.on_failure {
         let command = if command.is_empty() { "none".to_owned() } else { command.clone() };
@@ -162,14 +188,14 @@ fn joined(values: &[impl ToString]) -> String {
     values.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-fn attempt(attempt: &Attempt) -> (Tone, Vec<String>) {
+fn attempt(spec: &TaskSpec, attempt: &Attempt) -> (Tone, Vec<String>) {
     let ended_ms = attempt.ended_ms.unwrap_or_else(output::now_ms);
     let tone = match &attempt.end {
         None => Tone::Busy,
         Some(end) if end.is_success() => Tone::Good,
         Some(_) => Tone::Bad,
     };
-    let mut end = attempt.end.as_ref().map_or_else(|| "running".to_owned(), ToString::to_string);
+    let mut end = attempt.end.as_ref().map_or_else(|| "running".to_owned(), |end| view::outcome(spec, end));
     end.extend(attempt.leftovers.as_ref().map(|leftovers| format!("; {leftovers}")));
     let cells = vec![
         attempt.number.to_string(),

@@ -19,11 +19,11 @@ const fn words(what: What) -> &'static str {
     }
 }
 
-/// Formats a timeline as a table, with sentences on what it lacks.
-pub(super) fn text(told: &Timeline) -> String {
+/// Formats a timeline as a table, with sentences on what it lacks. `runner_column` is the heading for nodes or workers.
+pub(super) fn text(told: &Timeline, runner_column: &str) -> String {
     let first = told.timeline.first().map_or(0, |event| event.at_ms);
-    let rows: Vec<_> = told.timeline.iter().map(|event| row(event, first)).collect();
-    let mut text = table(&["TIME", "ELAPSED", "ATTEMPT", "NODE", "EVENT", "DETAIL"], &rows);
+    let rows: Vec<_> = told.timeline.iter().map(|event| row(event, first, runner_column)).collect();
+    let mut text = table(&["TIME", "ELAPSED", "ATTEMPT", runner_column, "EVENT", "DETAIL"], &rows);
     for gap in &told.gaps {
         text.push_str(&format!("\nnot retained: {gap}"));
     }
@@ -49,7 +49,7 @@ fn caller(event: &Event) -> Option<String> {
     })
 }
 
-fn row(event: &Event, first_ms: u64) -> (Tone, Vec<String>) {
+fn row(event: &Event, first_ms: u64, runner_column: &str) -> (Tone, Vec<String>) {
     let none = || "-".to_owned();
     let mut detail = event.detail.as_deref().map_or_else(String::new, output::clean);
     if let Some(caller) = caller(event) {
@@ -59,7 +59,7 @@ fn row(event: &Event, first_ms: u64) -> (Tone, Vec<String>) {
         detail.push_str(&format!("until {}", date(until)));
     }
     if event.clock == "node" {
-        detail.push_str("measured by the node's clock");
+        detail.push_str(&format!("measured by the {}'s clock", runner_column.to_lowercase()));
     }
     let cells = vec![
         date(event.at_ms),
@@ -110,11 +110,11 @@ mod tests {
             entry(100_001, "unknown", "submit", "done"),
         ];
         let mut timeline = Timeline::of(&task);
-        let without = text(&timeline);
+        let without = text(&timeline, "NODE");
         timeline.add_callers(&[]);
-        assert_eq!(text(&timeline), without);
+        assert_eq!(text(&timeline, "NODE"), without);
         timeline.add_callers(&entries);
-        let table = output_free(&text(&timeline));
+        let table = output_free(&text(&timeline, "NODE"));
         let lines: Vec<_> = table.lines().skip(1).map(|line| line.trim_end()).collect();
         let ends = [
             "submitted  via n2",

@@ -25,6 +25,8 @@ const POLL_SEEN: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Number of tasks for which the leader lets one call wait.
 const WATCHED_MAX: usize = 10_000;
+/// Length to which a result is shortened in text output.
+const RESULT_CHARS_MAX: usize = 200;
 /// Pause after a call that was not answered.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -63,7 +65,9 @@ pub(super) async fn run(client: &Client, output: Output, args: &WaitArgs) -> Res
         match client.watch(open, left).await {
             Ok(views) => {
                 answered = Instant::now();
-                tasks.extend(views.into_iter().map(|view| (view.id, view)));
+                for view in views {
+                    tasks.insert(view.id, with_result(client, view).await);
+                }
             }
             Err(error) if is_transient(&error) && answered.elapsed() < PATIENCE + POLL + CALL_DEADLINE => {
                 tokio::time::sleep(PAUSE.min(left)).await;
@@ -80,6 +84,15 @@ pub(super) async fn run(client: &Client, output: Output, args: &WaitArgs) -> Res
     }
     let well = tasks.values().all(|task| task.state == TaskState::Succeeded);
     Ok(if well { Exit::Ok } else { Exit::Failure })
+}
+
+/// Adds the result or error to a finished worker task, because a watched task has neither. They are omitted if that fails.
+async fn with_result(client: &Client, task: TaskView) -> TaskView {
+    if !(task.spec.rules().worker && task.state.is_final()) {
+        return task;
+    }
+    let shown = client.show(&task.id.to_string()).await;
+    shown.ok().filter(|shown| shown.state == task.state).unwrap_or(task)
 }
 
 /// Returns the task with this id or prefix. Of a purged task, which only its whole id finds, returns the final state.
@@ -110,7 +123,9 @@ fn tell(
         bar.set_position(told.len() as u64);
         if !output.is_json() {
             let end = task.last_end().filter(|_| task.state != TaskState::Succeeded);
-            let end = end.map(|end| format!("  {}", output::clean(&end.to_string()))).unwrap_or_default();
+            let result = || task.result.as_ref().map(|result| output::shorten(result, RESULT_CHARS_MAX));
+            let end = end.map(ToString::to_string).or_else(result);
+            let end = end.map(|end| format!("  {}", output::clean(&end))).unwrap_or_default();
             let text = format!("{}  {}{end}", task.id, task.state);
             bar.suspend(|| line(&Tone::of(task.state).paint(&text)))?;
             bar.suspend(|| super::task::warn_of_leftovers(task, None));

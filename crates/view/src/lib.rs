@@ -4,4 +4,4 @@ mod json;
 mod timeline;
 
 pub use json::json;
-pub use timeline::{Event, Timeline, What};
+pub use timeline::{Event, Timeline, What, outcome};

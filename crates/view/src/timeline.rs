@@ -1,7 +1,7 @@
 //! The events of a task in chronological order, derived only from recorded data.
 
 use proto::audit::{AuditAnswer, AuditEntry, AuditFilter, ENTRIES_MAX};
-use proto::task::{Attempt, TaskState, TaskView};
+use proto::task::{Attempt, AttemptEnd, TaskSpec, TaskState, TaskView};
 use proto::{NodeId, TaskId};
 use serde::Serialize;
 
@@ -132,7 +132,7 @@ impl Timeline {
             }
             if let (Some(at_ms), Some(end)) = (attempt.ended_ms, &attempt.end) {
                 let leftovers = attempt.leftovers.as_ref().map(|leftovers| format!("; {leftovers}"));
-                let detail = Some(format!("{end}{}", leftovers.unwrap_or_default()));
+                let detail = Some(format!("{}{}", outcome(&task.spec, end), leftovers.unwrap_or_default()));
                 add((at_ms, of + 6), Event { detail, ..its(at_ms, What::AttemptEnded) });
             }
         }
@@ -201,6 +201,11 @@ impl Event {
     }
 }
 
+/// Describes the outcome of an attempt of a task. A worker's handler has no exit code.
+pub fn outcome(spec: &TaskSpec, end: &AttemptEnd) -> String {
+    if spec.rules().worker && end.is_success() { "succeeded".to_owned() } else { end.to_string() }
+}
+
 const fn event(at_ms: u64, what: What) -> Event {
     Event {
         at_ms,
@@ -247,7 +252,6 @@ fn gaps(task: &TaskView) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use proto::history::{Step, Steps};
-    use proto::task::{AttemptEnd, TaskSpec};
     use proto::{ClusterId, Epoch, FencingToken, Grant, Incarnation};
 
     use super::*;

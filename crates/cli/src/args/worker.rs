@@ -1,0 +1,36 @@
+//! Grammar of `taskd worker`.
+
+use clap::{Args, Subcommand};
+
+use super::Common;
+
+#[derive(Debug, Args)]
+#[command(subcommand_required = true, arg_required_else_help = true)]
+pub(crate) struct WorkerArgs {
+    #[command(flatten)]
+    pub(crate) common: Common,
+    #[command(subcommand)]
+    pub(crate) command: WorkerCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum WorkerCommand {
+    /// List the connected workers and the backlog of each kind
+    #[command(after_help = "\
+Examples:
+  taskd worker list
+  taskd worker list -o json
+
+QUEUED counts the tasks that are ready to start or waiting for a retry. DEFERRED
+counts those that are waiting for their start time or a dependency. A worker
+shares its slots among its kinds.
+
+With -o json (stable: fields may be added, but are never renamed or removed):
+  {\"workers\": [WORKER…], \"total\", \"kinds\": [KIND…], \"oldest_result_ms\": age
+   of the oldest retained result, or null}
+  WORKER  {\"worker\", \"principal\", \"state\": \"ready\"|\"draining\"|\"unresponsive\",
+           \"kinds\": the first 16, \"kind_count\", \"slots\", \"used\",
+           \"last_seen_ms\": time since the last contact}
+  KIND    {\"kind\", \"workers\", \"slots\", \"queued\", \"running\", \"deferred\"}")]
+    List,
+}

@@ -1,0 +1,93 @@
+//! `taskd worker list`, and the results and errors of worker tasks.
+
+use client::Client;
+use proto::task::{TaskState, TaskView};
+use proto::worker::{KindView, TaskError, WorkerList, WorkerState, WorkerView};
+
+use super::failure::Failure;
+use super::output::{self, Output, Tone, json, span, table};
+use crate::exit::Exit;
+
+/// The number of kinds that the row of a worker names.
+const KINDS_SHOWN: usize = 3;
+
+pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failure> {
+    let list = client::workers::list(client).await?;
+    output.either(|| json(&list), || describe(&list))?;
+    Ok(Exit::Ok)
+}
+
+fn describe(list: &WorkerList) -> String {
+    let mut parts = Vec::new();
+    if list.workers.is_empty() {
+        parts.push("no workers are connected".to_owned());
+    } else {
+        let rows: Vec<_> = list.workers.iter().map(worker_row).collect();
+        let mut text = table(&["WORKER", "STATE", "SLOTS", "LAST SEEN", "CALLER", "KINDS"], &rows);
+        if list.total > rows.len() as u64 {
+            text.push_str(&format!("\nshowing {} of {} workers", rows.len(), list.total));
+        }
+        parts.push(text);
+    }
+    if !list.kinds.is_empty() {
+        let rows: Vec<_> = list.kinds.iter().map(kind_row).collect();
+        parts.push(table(&["KIND", "WORKERS", "SLOTS", "RUNNING", "QUEUED", "DEFERRED"], &rows));
+    }
+    parts.extend(list.oldest_result_ms.map(|ms| format!("the oldest retained result is {} old", span(ms))));
+    parts.join("\n\n")
+}
+
+fn worker_row(worker: &WorkerView) -> (Tone, Vec<String>) {
+    let (tone, state) = match worker.state {
+        WorkerState::Ready => (Tone::Good, "ready"),
+        WorkerState::Draining => (Tone::Busy, "draining"),
+        WorkerState::Unresponsive => (Tone::Bad, "unresponsive"),
+    };
+    let shown = &worker.kinds[..worker.kinds.len().min(KINDS_SHOWN)];
+    let kinds = match worker.kind_count.saturating_sub(shown.len() as u64) {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    };
+    let cells = vec![
+        worker.worker.to_string(),
+        state.to_owned(),
+        format!("{}/{}", worker.used, worker.slots),
+        format!("{} ago", span(worker.last_seen_ms)),
+        worker.principal.clone().unwrap_or_else(|| "-".to_owned()),
+        kinds,
+    ];
+    (tone, cells)
+}
+
+fn kind_row(kind: &KindView) -> (Tone, Vec<String>) {
+    let counts = [kind.workers, kind.slots, kind.running, kind.queued, kind.deferred];
+    let cells = std::iter::once(kind.kind.clone()).chain(counts.map(|count| count.to_string())).collect();
+    (if kind.workers == 0 && kind.queued > 0 { Tone::Bad } else { Tone::Plain }, cells)
+}
+
+/// Returns the type and the message of an error in one line.
+pub(super) fn summary(error: &TaskError) -> String {
+    let parts = [&error.type_name, &error.message].into_iter().filter(|part| !part.is_empty());
+    parts.map(|part| output::clean(part)).collect::<Vec<_>>().join(": ")
+}
+
+/// Returns the traceback of a task's error, with its line breaks but without other control characters.
+pub(super) fn traceback(task: &TaskView) -> Option<String> {
+    let traceback = task.error.as_ref()?.traceback.as_ref()?;
+    Some(traceback.trim_end().lines().map(output::clean).collect::<Vec<_>>().join("\n"))
+}
+
+/// Prints the result of a worker task to stdout, or the traceback of its error to stderr.
+///
+/// # Errors
+/// The task cannot be read, or stdout cannot be written.
+pub(super) async fn print_outcome(client: &Client, task: &TaskView) -> Result<(), Failure> {
+    // A watched task has neither its result nor its error.
+    let task = client.show(&task.id.to_string()).await?;
+    if let Some(result) = task.result.as_ref().filter(|_| task.state == TaskState::Succeeded) {
+        output::raw(format!("{result}\n").as_bytes())?;
+    } else if let Some(error) = &task.error {
+        output::say(&traceback(&task).unwrap_or_else(|| summary(error)));
+    }
+    Ok(())
+}
