@@ -273,3 +273,24 @@ tests:
         summary: Any client that can reach n1 can run commands on it
         description: The node has no access rules.
         runbook: docs/guides/monitoring.md#taskdopen
+
+# shop.charge has no worker for 15 minutes, shop.mail has a backlog and a worker, and shop.later has neither.
+- interval: 1m
+  input_series:
+  - {series: 'taskd_worker_kind_queued{job="taskd",instance="n1",kind="shop.charge"}', values: '3x20'}
+  - {series: 'taskd_worker_kind_workers{job="taskd",instance="n1",kind="shop.charge"}', values: '0x14 1x5'}
+  - {series: 'taskd_worker_kind_queued{job="taskd",instance="n1",kind="shop.mail"}', values: '9x20'}
+  - {series: 'taskd_worker_kind_workers{job="taskd",instance="n1",kind="shop.mail"}', values: '1x20'}
+  - {series: 'taskd_worker_kind_queued{job="taskd",instance="n1",kind="shop.later"}', values: '0x20'}
+  - {series: 'taskd_worker_kind_workers{job="taskd",instance="n1",kind="shop.later"}', values: '0x20'}
+  alert_rule_test:
+  - {eval_time: 9m, alertname: TaskdNoWorkers, exp_alerts: []}
+  - eval_time: 11m
+    alertname: TaskdNoWorkers
+    exp_alerts:
+    - exp_labels: {job: taskd, kind: shop.charge, severity: warning}
+      exp_annotations:
+        summary: No worker in cluster taskd runs shop.charge tasks (3 queued)
+        description: The tasks wait until a worker for this kind connects. taskd worker list shows the connected workers.
+        runbook: docs/guides/monitoring.md#taskdnoworkers
+  - {eval_time: 16m, alertname: TaskdNoWorkers, exp_alerts: []}

@@ -80,6 +80,17 @@ groups:
       description: Slots are busy, or no available node meets their requirements. taskd task why ID shows the cause.
       runbook: docs/guides/monitoring.md#taskdqueuestands
 
+  - alert: TaskdNoWorkers
+    expr: >-
+      max by (job, kind) (taskd_worker_kind_queued) > 0
+      and max by (job, kind) (taskd_worker_kind_workers) == 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: No worker in cluster {{ $labels.job }} runs {{ $labels.kind }} tasks ({{ $value }} queued)
+      description: The tasks wait until a worker for this kind connects. taskd worker list shows the connected workers.
+      runbook: docs/guides/monitoring.md#taskdnoworkers
+
   - alert: TaskdLogFills
     expr: max by (job) (taskd_log_live_bytes / taskd_log_budget_bytes) > 0.8
     for: 5m
