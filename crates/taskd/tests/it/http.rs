@@ -2,6 +2,7 @@
 
 mod idempotency;
 mod load;
+mod workers;
 
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::release::Release;
 use crate::support::node::TASKD;
-use crate::support::{Cluster, SOON, run_at};
+use crate::support::{Cluster, SOON, free_addresses, run_at};
 
 /// Stops a node and starts it with another program.
 async fn replace(cluster: &mut Cluster, node: &str, program: &Path) {
@@ -47,6 +47,8 @@ async fn upgrade_and_finish(release: &Release) {
     let finish = async |cluster: &Cluster, node: &str, more: &[&str]| {
         run_at(&cluster.node(node).address, &[&["cluster", "finish-upgrade"], more].concat()).await
     };
+    let http = free_addresses(1).remove(0);
+    cluster.node_mut("n1").configure(|config| config.set_quoted("http.listen", &http)).unwrap();
     replace(&mut cluster, "n1", new).await;
     replace(&mut cluster, "n2", new).await;
     let next =
@@ -58,6 +60,9 @@ async fn upgrade_and_finish(release: &Release) {
     let asked = finish(&cluster, "n3", &[]).await;
     asked.refused(1, &[&was, "upgrade"]);
     assert!(asked.took < Duration::from_secs(5), "{asked:?}");
+    let worker_task = ["task", "submit", "--worker", "--kind", "shop.charge"];
+    run_at(&cluster.node("n1").address, &worker_task).await.refused(1, &["workers require feature level 3"]);
+    run_at(&cluster.node("n3").address, &worker_task).await.refused(1, &["the request was not sent"]);
 
     // One goes back, and comes again. While the last one is away, it is not forgotten.
     replace(&mut cluster, "n2", &old).await;
@@ -74,6 +79,10 @@ async fn upgrade_and_finish(release: &Release) {
     cluster.healthy(3).await;
     let still = notes(&cluster).await;
     assert!(still.contains(&format!("all nodes run {now}: run `taskd cluster finish-upgrade`")), "{still}");
+    let sync = r#"{"seq": 1, "name": "web", "kinds": [], "slots": 1}"#;
+    let path = "POST /v1/workers/00112233445566778899aabbccddeeff/sync";
+    let rejected = crate::http::ask_with(&http, path, &[], sync).await.body;
+    assert!(rejected.contains("workers require feature level 3"), "{rejected}");
 
     let finished = finish(&cluster, "n2", &["-o", "json"]).await.json();
     let away = "n9 is offline; start it with this release, because older releases can no longer join";

@@ -1,0 +1,261 @@
+//! The worker protocol over HTTP: forwarding, leader changes and grants.
+
+use harness::until;
+use serde_json::{Value, json};
+
+use super::{Answer, ask_with};
+use crate::support::{Cluster, SOON, free_addresses, run};
+
+const SYNC: &str = "POST /v1/workers/00112233445566778899aabbccddeeff/sync";
+
+/// An HTTP client of one node, with an optional token.
+#[derive(Clone, Copy)]
+struct Caller<'a>(&'a str, Option<&'a str>);
+
+impl Caller<'_> {
+    async fn ask(self, request: &str, body: Value) -> Answer {
+        let header = self.1.map(|token| format!("Authorization: Bearer {token}"));
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        ask_with(self.0, request, header.as_deref().as_slice(), &body).await
+    }
+
+    async fn get(self, path: &str) -> Answer {
+        self.ask(&format!("GET {path}"), Value::Null).await
+    }
+
+    async fn submit(self, task: Value) -> String {
+        let accepted = self.ask("POST /v1/tasks", task).await;
+        assert_eq!(accepted.status, 201, "{accepted:?}");
+        accepted.json()["id"].as_str().unwrap().to_owned()
+    }
+
+    async fn wait(self, id: &str) -> Value {
+        let finished = self.ask("POST /v1/tasks/wait", json!({ "ids": [id], "wait_ms": 25_000 })).await;
+        assert_eq!(finished.status, 200, "{finished:?}");
+        finished.json()["tasks"][0].clone()
+    }
+}
+
+/// A worker for the kind `shop.charge`.
+struct Worker<'a> {
+    caller: Caller<'a>,
+    seq: u64,
+}
+
+impl Worker<'_> {
+    /// Repeats a sync with the additional `fields` until it succeeds.
+    async fn sync(&mut self, mut fields: Value) -> Value {
+        fields["name"] = "web".into();
+        fields["kinds"] = json!(["shop.charge"]);
+        fields["slots"] = 1.into();
+        let deadline = tokio::time::Instant::now() + SOON;
+        loop {
+            self.seq += 1;
+            fields["seq"] = self.seq.into();
+            let response = self.caller.ask(SYNC, fields.clone()).await;
+            if response.status == 200 {
+                return response.json();
+            }
+            assert!(response.status > 500 && tokio::time::Instant::now() < deadline, "{response:?}");
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Waits for an assignment and returns it.
+    async fn next(&mut self) -> Value {
+        let assigned = async {
+            loop {
+                if let Some(start) = self.sync(json!({ "wait_ms": 2_000 })).await["starts"].get(0) {
+                    return start.clone();
+                }
+            }
+        };
+        tokio::time::timeout(SOON, assigned).await.expect("an assignment")
+    }
+
+    async fn end(&mut self, start: &Value, mut end: Value) {
+        end["attempt"] = start["attempt"].clone();
+        assert_eq!(self.sync(json!({ "ends": [end] })).await["acknowledged"], json!([start["attempt"]]));
+    }
+}
+
+fn charge() -> Value {
+    json!({ "kind": "shop.charge", "worker": true, "payload": "[7]" })
+}
+
+#[tokio::test]
+async fn an_attempt_survives_a_leader_change_and_its_result_reaches_a_waiter() {
+    let http = free_addresses(2);
+    let mut cluster = Cluster::start_with(2, |config| {
+        config.set_quoted("http.listen", &http[usize::from(config.id == "n2")]);
+    })
+    .await;
+    let (leader, _) = cluster.leader(&cluster.nodes[0]).await;
+    let follower = Caller(&http[usize::from(leader == "n1")], None);
+    let mut worker = Worker { caller: follower, seq: 0 };
+
+    let id = follower.submit(charge()).await;
+    let metrics = Caller(&http[usize::from(leader == "n2")], None).get("/metrics").await.body;
+    assert!(metrics.contains("taskd_worker_kind_queued{kind=\"shop.charge\"} 1"), "{metrics}");
+    let (finished, ()) = tokio::join!(follower.wait(&id), async {
+        let start = worker.next().await;
+        assert_eq!((&start["attempt"]["task"], &start["payload"]), (&json!(id), &json!("[7]")));
+        worker.end(&start, json!({ "outcome": "succeeded", "result": "\"paid\"" })).await;
+    });
+    assert_eq!(finished, json!({ "id": id, "state": "succeeded", "result": "\"paid\"" }));
+    let listed = cluster.cli(&["worker", "list"]).await.stdout;
+    assert!(listed.contains("web-") && listed.contains("shop.charge"), "{listed}");
+    let waited = cluster.cli(&["task", "wait", &id]).await.stdout;
+    assert_eq!(waited, format!("{id}  succeeded  \"paid\"\n"));
+    let audit = cluster.cli(&["audit"]).await.stdout;
+    assert_eq!(audit.matches("worker_sync").count(), 1, "only the start of the session: {audit}");
+
+    let command = ["task", "submit", "--wait", "--worker", "--kind", "shop.charge"];
+    let (ran, ()) = tokio::join!(cluster.cli(&command), async {
+        let start = worker.next().await;
+        let error =
+            json!({ "type": "ValueError", "message": "declined", "traceback": "line 1\n\u{1b}[2Jline 2" });
+        worker.end(&start, json!({ "outcome": "failed", "error": error })).await;
+    });
+    ran.refused(125, &["line 1\nline 2\n", "ValueError: declined"]);
+
+    let id = follower.submit(charge()).await;
+    let start = worker.next().await;
+    cluster.node_mut(&leader).kill();
+    let held = worker.sync(json!({ "holding": [start["attempt"]] })).await;
+    assert_eq!(
+        (&held["registered"], &held["starts"], &held["cancel"]),
+        (&json!(true), &json!([]), &json!([]))
+    );
+    worker.end(&start, json!({ "outcome": "succeeded", "result": "2" })).await;
+    let task = follower.get(&format!("/v1/tasks/{id}")).await.json();
+    assert_eq!((&task["result"], &task["attempt_count"]), (&json!("2"), &json!(1)), "{task}");
+}
+
+/// Creates a token, and returns it with its lines for the access rules.
+async fn token(args: &[&str]) -> (String, String) {
+    let printed = run(&[&["token", "new"], args].concat()).await.stdout;
+    (
+        printed.lines().next().unwrap().to_owned(),
+        format!("{}\n", &printed[printed.find("[token.").unwrap()..]),
+    )
+}
+
+#[tokio::test]
+async fn grants_permit_only_their_kinds_and_no_commands() {
+    let (ops, reader, app, other, work) = tokio::join!(
+        token(&["ops"]),
+        token(&["reader"]),
+        token(&["app", "--submit", "shop.*"]),
+        token(&["other", "--submit", "shop.*"]),
+        token(&["work", "--work", "shop.*"]),
+    );
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("access.toml");
+    let tables: String = [&ops, &reader, &app, &other, &work].map(|(_, table)| table.as_str()).concat();
+    let rules = format!("operator = ['user:*', 'token:ops']\nreader = 'token:reader'\n{tables}");
+    std::fs::write(&file, &rules).unwrap();
+    let http = free_addresses(1).remove(0);
+    let cluster = Cluster::start_with(1, |config| {
+        config.set_quoted("http.listen", &http);
+        config.set_quoted("access.file", &file);
+    })
+    .await;
+    let [ops, reader, app, other, work] =
+        [&ops, &reader, &app, &other, &work].map(|(secret, _)| Caller(&http, Some(secret)));
+
+    let with = |name: &str, value: Value| {
+        let mut task = charge();
+        task[name] = value;
+        task
+    };
+    let sync = |kinds: Value| json!({ "seq": 1, "name": "web", "kinds": kinds, "slots": 1 });
+    let schedule = |task: Value| json!({ "cron": "@yearly", "task": task });
+    let command = || json!({ "command": ["true"] });
+    let many: Vec<_> =
+        (0..65).map(|n| json!({ "ref": format!("n{n}"), "kind": "shop.later", "worker": true })).collect();
+    let joined = json!({ "tasks": ([many, vec![with("after", json!(["n*"]))]].concat()) });
+    let (submit, put) = ("POST /v1/tasks", "PUT /v1/schedules/mine");
+    for (caller, request, body, status) in [
+        (app, submit, command(), 403),
+        (app, submit, json!({ "tasks": [charge(), command()] }), 403),
+        (app, submit, json!({ "kind": "noop" }), 403),
+        (app, submit, with("kind", json!("mail.send")), 403),
+        (app, submit, with("worker", json!(false)), 403),
+        (app, submit, with("on_failure", json!("id")), 403),
+        (app, submit, with("lock", json!(["volume"])), 403),
+        (
+            app,
+            submit,
+            json!({ "kind": "shop.x", "worker": true, "rate": "1/s", "rate_key": "mail.send" }),
+            403,
+        ),
+        (app, submit, joined, 200),
+        (app, put, schedule(command()), 403),
+        (app, put, schedule(charge()), 201),
+        (other, "DELETE /v1/schedules/mine", Value::Null, 403),
+        (other, "GET /v1/schedules/mine", Value::Null, 404),
+        (app, SYNC, sync(json!(["shop.charge"])), 403),
+        (reader, SYNC, sync(json!(["shop.charge"])), 403),
+        (work, SYNC, sync(json!(["shop.charge", "mail.send"])), 403),
+        (work, submit, charge(), 403),
+    ] {
+        let response = caller.ask(request, body.clone()).await;
+        assert!(
+            response.status == status && !response.body.contains("\"error\""),
+            "{request} {body}: {response:?}"
+        );
+    }
+    for path in ["/v1/status", "/v1/tasks", "/v1/schedules", "/v1/workers", "/v1/events", "/metrics"] {
+        assert_eq!([app.get(path).await.status, work.get(path).await.status], [403; 2], "{path}");
+    }
+    assert_eq!(app.get("/v1/me").await.json()["submit"], json!(["shop.*"]));
+
+    let mut worker = Worker { caller: work, seq: 0 };
+    let error = json!({ "type": "Error", "message": "s3cret", "traceback": "s3cret" });
+    let keyed = || with("idempotency_key", json!("order-7"));
+    let failing = app.submit(keyed()).await;
+    for outcome in ["lost", "failed"] {
+        let start = worker.next().await;
+        worker.end(&start, json!({ "outcome": outcome, "error": error })).await;
+    }
+    let repeated = app.ask(submit, keyed()).await.json();
+    assert_eq!(repeated, json!({ "id": failing, "existing": true, "differs": false }));
+    // The same idempotency key names a different task for each caller.
+    let succeeding = other.submit(keyed()).await;
+    let start = worker.next().await;
+    worker.end(&start, json!({ "outcome": "succeeded", "result": "s3cret" })).await;
+    for (owner, id) in [(app, &failing), (other, &succeeding)] {
+        for caller in [owner, ops] {
+            assert!(caller.wait(id).await.to_string().contains("s3cret"));
+            assert!(caller.get(&format!("/v1/tasks/{id}")).await.body.contains("s3cret"));
+        }
+        assert_eq!(reader.wait(id).await["unavailable"], "forbidden");
+        for part in ["", "/why", "/timeline"] {
+            let seen = reader.get(&format!("/v1/tasks/{id}{part}")).await;
+            assert!(seen.status == 200 && !seen.body.contains("s3cret"), "{seen:?}");
+        }
+    }
+    assert!(!reader.get("/v1/tasks").await.body.contains("s3cret"));
+    let mut events =
+        super::open(&http, "GET /v1/events", &[&format!("Authorization: Bearer {}", reader.1.unwrap())], "")
+            .await;
+    let last = app.submit(with("name", json!("the-last-change"))).await;
+    let heard = super::hear(&mut events, "the-last-change").await;
+    assert!(heard.contains(&failing) && !heard.contains("s3cret"), "{heard}");
+    for part in ["", "/why", "/timeline"] {
+        assert_eq!(other.get(&format!("/v1/tasks/{last}{part}")).await.status, 404, "{part}");
+    }
+    let cancel = format!("POST /v1/tasks/{last}/cancel");
+    assert_eq!(
+        [other.ask(&cancel, Value::Null).await.status, app.ask(&cancel, Value::Null).await.status],
+        [404, 200]
+    );
+
+    std::fs::write(&file, format!("denied = 'token:work'\n{rules}")).unwrap();
+    cluster.nodes[0].signal(nix::sys::signal::Signal::SIGHUP);
+    until("the worker is denied", SOON, async || {
+        (work.ask(SYNC, sync(json!(["shop.charge"]))).await.status == 403).then_some(())
+    })
+    .await;
+}
