@@ -51,9 +51,9 @@ async fn fence_under_crashing_leaders(failpoints: Failpoints) -> Option<Duration
 
 #[tokio::test(start_paused = true)]
 async fn finds_planted_restart_fence() {
-    let waited = fence_under_crashing_leaders(Failpoints::none()).await;
+    let waited = Box::pin(fence_under_crashing_leaders(Failpoints::none())).await;
     assert!(waited.is_some_and(|waited| (FENCE..FENCE * 3 / 2).contains(&waited)), "{waited:?}");
-    assert_eq!(fence_under_crashing_leaders(Bug::RestartFence.planted()).await, None);
+    assert_eq!(Box::pin(fence_under_crashing_leaders(Bug::RestartFence.planted())).await, None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,6 +11,7 @@ use text::count;
 
 use crate::changes::{Entry, News};
 use crate::core::Core;
+use crate::core::workers::LOST_BY_WORKER;
 
 /// Maximum length of a task's name in a sentence, in bytes.
 const NAME_BYTES_MAX: usize = 80;
@@ -176,6 +177,7 @@ fn reason(end: &AttemptEnd) -> Cow<'static, str> {
         AttemptEnd::TimedOut => "timed out".into(),
         AttemptEnd::NoProgress { .. } => "no progress reported".into(),
         AttemptEnd::Cancelled => "terminated".into(),
+        AttemptEnd::Lost { reason } if reason.starts_with(LOST_BY_WORKER) => LOST_BY_WORKER.into(),
         AttemptEnd::Lost { reason } => reason.clone().into(),
         AttemptEnd::Failed { .. } | AttemptEnd::Refused { .. } => "see taskd task why for the error".into(),
     }

@@ -12,3 +12,4 @@ mod stalls;
 mod ticks;
 mod waiting_cost;
 mod work;
+mod workers;

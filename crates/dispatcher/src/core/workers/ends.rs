@@ -10,7 +10,7 @@ use proto::task::{AttemptEnd, Rules, TaskState};
 use proto::worker::{RESULT_BYTES_MAX, TaskError, WorkerEnd, WorkerOutcome};
 use task_store::{Returned, Task};
 
-use super::LogState;
+use super::{LOST_BY_WORKER, LogState};
 use crate::attempt::{Budget, Sent};
 use crate::core::Core;
 use crate::effect::Now;
@@ -91,7 +91,7 @@ impl Core {
         self.close_checkpoint(attempt, checkpoint);
         self.db.note_start(attempt, end.started_ms);
         self.attempts.set_retry_after(attempt, end.retry_after_ms.map(|ms| ms.min(Rules::DELAY_MS_MAX)));
-        let lost = |reason: &str| AttemptEnd::Lost { reason: format!("worker {}: {reason}", id.name) };
+        let lost = |reason| AttemptEnd::Lost { reason };
         let message = || end.error.as_ref().map_or_else(|| "no reason was reported".to_owned(), summary);
         let (outcome, budget) = match end.outcome {
             WorkerOutcome::Succeeded => (AttemptEnd::Exited { code: 0 }, Budget::Counts),
@@ -104,8 +104,8 @@ impl Core {
                 (AttemptEnd::NoProgress { after_ms: progress_timeout_ms }, Budget::Counts)
             }
             WorkerOutcome::Cancelled => (AttemptEnd::Cancelled, Budget::Counts),
-            WorkerOutcome::Lost => (lost(&message()), Budget::Counts),
-            WorkerOutcome::Released => (lost("the attempt was interrupted and released"), Budget::Moved),
+            WorkerOutcome::Lost => (lost(format!("{LOST_BY_WORKER}: {}", message())), Budget::Counts),
+            WorkerOutcome::Released => (lost("the worker released the attempt".to_owned()), Budget::Moved),
             WorkerOutcome::Declined => {
                 self.never_started(now, attempt, "the worker declined the attempt");
                 return true;

@@ -36,6 +36,9 @@ use crate::effect::{Effect, Now};
 use crate::fleet::Seat;
 use crate::sessions::{OpenSync, SESSIONS_MAX, WorkerId};
 
+/// The beginning of the reason for a loss that a worker reports. The rest is the worker's text, which is not for every reader.
+pub(super) const LOST_BY_WORKER: &str = "the worker lost the attempt";
+
 /// Divisor of the lease for the longest wait, so that a worker can retry several times before its lease expires.
 const WAITS_PER_LEASE: u32 = 4;
 

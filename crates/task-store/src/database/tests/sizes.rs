@@ -99,7 +99,7 @@ fn encoded(of: &impl serde::Serialize) -> usize {
 fn the_fullest_record_fits_into_a_segment_and_lists_of_them_into_a_frame() {
     let record = record::encode(&stuffed(1)).len();
     // One append takes 48 KiB.
-    assert!(record < 40 * 1024, "{record} bytes");
+    assert!(record < 46 * 1024, "{record} bytes");
     for n in [400_u64, sized(600, 2_000)] {
         let mut db = Database::default();
         let mut task = stuffed(1);

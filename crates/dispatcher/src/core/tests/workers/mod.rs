@@ -1,0 +1,258 @@
+//! Worker sessions: lost and delayed messages, leases, leader changes and cancellation.
+
+mod fixture;
+mod results;
+
+use proto::api::{ApiErrorKind, Submitted};
+use proto::task::{Limit, LostPolicy, TaskState};
+use proto::worker::{TaskError, WorkerOutcome, WorkerState};
+
+use self::fixture::{FENCE_MS, KIND, Leader, Worker, task};
+use crate::attempt::attempt_id;
+use crate::core::LogState;
+
+#[test]
+fn a_task_waits_for_a_worker_and_wakes_its_open_request() {
+    let mut leader = Leader::new();
+    let first = leader.submit(task(&[]));
+    leader.pass(20_000);
+    assert_eq!(leader.why(first), format!("no worker for kind {KIND:?} is connected"));
+    assert_eq!(leader.core.stalled_work(leader.now()).expect("stalled").tasks, 1);
+
+    let mut other = Worker::new("other", 1);
+    other.request.kinds = vec!["shop.refund".to_owned()];
+    assert_eq!(leader.starts(&mut other), []);
+    let mut worker = Worker::new("w", 2);
+    assert_eq!(leader.starts(&mut worker), [attempt_id(first, 1)]);
+
+    worker.request.wait_ms = 60_000;
+    leader.send(&mut worker).expect("accepted");
+    assert_eq!(leader.respond(&worker), None);
+    let second = leader.submit(task(&[]));
+    assert_eq!(leader.respond(&worker).expect("woken").starts[0].attempt.task, second);
+
+    let third = leader.submit(task(&[]));
+    assert!(leader.why(third).starts_with("all 2 slots of the workers"), "{}", leader.why(third));
+    let list = leader.core.workers(leader.now(), true);
+    let kind = &list.kinds[0];
+    assert_eq!((list.total, kind.workers, kind.slots, kind.queued, kind.running), (2, 1, 2, 1, 2));
+    assert_eq!(leader.core.operations(leader.now()).nodes, [], "a worker is not a node");
+}
+
+#[test]
+fn only_a_worker_with_an_open_request_is_assigned_attempts() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
+    leader.sync(&mut worker);
+    let id = leader.submit(task(&[]));
+    leader.pass(1_000);
+    assert_eq!(leader.state(id), TaskState::Queued);
+
+    // The worker disconnects before its response is built, which costs the task neither a retry nor a fence.
+    leader.send(&mut worker).expect("accepted");
+    leader.core.dispatch(leader.now());
+    leader.core.abandon_sync(leader.now(), &worker.id.name);
+    assert_eq!(leader.starts(&mut Worker::new("next", 1)), [attempt_id(id, 2)]);
+    assert_eq!(leader.core.db.get(id).map(|task| task.lost), Some(0));
+}
+
+#[test]
+fn lost_responses_are_repeated_also_by_the_next_leader() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
+    let attempt = attempt_id(leader.submit(task(&[])), 1);
+    for _ in 0..2 {
+        leader.send(&mut worker).expect("accepted");
+        assert_eq!(leader.respond(&worker).expect("due").starts[0].attempt, attempt);
+    }
+    leader.commit(usize::MAX);
+    leader.fail_over();
+    assert_eq!(leader.starts(&mut worker), [attempt]);
+    assert_eq!(leader.starts(&mut worker), []);
+
+    worker.succeed(attempt, "1");
+    assert_eq!(leader.sync(&mut worker.clone()).acknowledged, [attempt]);
+    assert_eq!(leader.send(&mut worker).map_err(|error| error.kind), Err(ApiErrorKind::Conflict));
+    leader.fail_over();
+    assert_eq!(leader.sync(&mut worker).acknowledged, [attempt]);
+    assert_eq!(leader.result(attempt.task).result.as_deref(), Some("1"));
+}
+
+#[test]
+fn a_silent_worker_keeps_its_attempt_and_lock_until_the_lease_expires() {
+    let (mut leader, mut dead, mut next) = (Leader::new(), Worker::new("dead", 1), Worker::new("next", 2));
+    let mut spec = task(&[]);
+    spec.rules.as_mut().expect("set").limits.push(Limit { key: "account".to_owned(), max: 1 });
+    let (id, _) = (leader.submit(spec.clone()), leader.submit(spec));
+    assert_eq!(leader.starts(&mut dead), [attempt_id(id, 1)]);
+    let expiry = leader.ms + FENCE_MS;
+    leader.pass(10_000);
+    assert!(leader.why(id).contains("is not responding"), "{}", leader.why(id));
+    assert_eq!(leader.core.workers(leader.now(), true).workers[0].state, WorkerState::Unresponsive);
+    assert_eq!(leader.core.fences(leader.now()), []);
+
+    // The fence continues under the next leader.
+    leader.fail_over();
+    while leader.starts(&mut next).is_empty() {
+        leader.pass(100);
+    }
+    assert!((expiry..expiry + 2_000).contains(&leader.ms), "{} instead of {expiry}", leader.ms);
+    assert_eq!(next.request.holding, [attempt_id(id, 2)]);
+    assert_eq!(leader.sync(&mut dead).cancel, [attempt_id(id, 1)]);
+}
+
+#[test]
+fn a_worker_that_returns_in_time_keeps_its_attempt() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
+    let mut spec = task(&[]);
+    let id = leader.submit(spec.clone());
+    leader.sync(&mut worker);
+    leader.pass(FENCE_MS - 2_000);
+    leader.send(&mut worker).expect("accepted");
+    assert!(leader.core.is_withdrawing(&worker.id.name), "the response must wait for the commit");
+    leader.commit(usize::MAX);
+    leader.fail_over();
+    leader.pass(FENCE_MS - 2_000);
+    assert_eq!(leader.state(id), TaskState::Running);
+
+    // A task that may run twice does not wait for the lease, but does not follow the membership of nodes either.
+    spec.on_lost = LostPolicy::RequeueNow;
+    let eager = leader.submit(spec);
+    leader.sync(&mut Worker::new("eager", 1));
+    leader.core.members(leader.now(), &[]);
+    leader.pass(4_000);
+    assert_eq!(leader.state(eager), TaskState::Running);
+    leader.pass(2_000);
+    assert_eq!(leader.state(eager), TaskState::Queued);
+}
+
+#[test]
+fn a_delayed_request_does_not_free_an_attempt() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
+    let mut delayed = worker.clone();
+    let id = leader.submit(task(&[]));
+    leader.sync(&mut worker);
+    leader.core.cancel_task(leader.now(), id).expect("running");
+    leader.commit(usize::MAX);
+    leader.fail_over();
+    assert_eq!(leader.sync(&mut delayed).cancel, [attempt_id(id, 1)]);
+    assert_eq!(leader.state(id), TaskState::Cancelling);
+    worker.end(attempt_id(id, 1), WorkerOutcome::Cancelled);
+    leader.sync(&mut worker);
+    assert_eq!(leader.state(id), TaskState::Cancelled);
+}
+
+#[test]
+fn a_cancellation_interrupts_a_wait_once() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
+    let mut spec = task(&[]);
+    spec.run_timeout_ms = Some(1_000);
+    let attempt = attempt_id(leader.submit(spec), 1);
+    leader.sync(&mut worker);
+    leader.pass(10_000);
+    worker.request.wait_ms = 2_000;
+    leader.send(&mut worker).expect("accepted");
+    leader.pass(1_100);
+    assert_eq!(leader.respond(&worker).expect("woken").cancel, [attempt]);
+    leader.send(&mut worker).expect("accepted");
+    assert_eq!(leader.respond(&worker), None);
+    worker.end(attempt, WorkerOutcome::Cancelled);
+    leader.sync(&mut worker);
+    assert_eq!(leader.state(attempt.task), TaskState::TimedOut);
+}
+
+#[test]
+fn leaving_requeues_without_using_up_retries() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 2));
+    let held = leader.submit(task(&[]));
+    leader.sync(&mut worker);
+    let unseen = leader.submit(task(&[]));
+    leader.send(&mut worker).expect("accepted");
+    assert_eq!(leader.respond(&worker).expect("due").starts.len(), 1);
+    worker.request.leaving = true;
+    assert_eq!(leader.starts(&mut worker), []);
+    assert_eq!((leader.state(held), leader.state(unseen)), (TaskState::Running, TaskState::Queued));
+    worker.end(attempt_id(held, 1), WorkerOutcome::Released).checkpoint = Some("row 7".to_owned());
+    assert_eq!(leader.starts(&mut worker), []);
+    assert_eq!(leader.core.workers(leader.now(), true).total, 0);
+
+    let starts = leader.sync(&mut Worker::new("next", 2)).starts;
+    let start = starts.iter().find(|start| start.attempt.task == held).expect("started");
+    assert_eq!((starts.len(), start.checkpoint.as_deref()), (2, Some("row 7")));
+    assert!(leader.core.db.iter().all(|task| (task.failed, task.lost) == (0, 0)));
+    leader.pass(2 * FENCE_MS);
+    assert_eq!(leader.core.sessions.len(), 0);
+}
+
+#[test]
+fn a_requested_retry_delay_survives_a_leader_change() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
+    let mut spec = task(&[]);
+    (spec.retries.max, spec.retries.backoff_ms_max) = (5, 1_000);
+    let id = leader.submit(spec);
+    assert_eq!(leader.sync(&mut worker).starts[0].retries_left, 5);
+    worker.end(attempt_id(id, 1), WorkerOutcome::Failed).retry_after_ms = Some(20_000);
+    leader.sync(&mut worker);
+    leader.fail_over();
+    leader.pass(19_900);
+    assert_eq!(leader.starts(&mut worker), []);
+    leader.pass(100);
+    assert_eq!(leader.sync(&mut worker).starts[0].retries_left, 4);
+
+    let mut error = TaskError::default();
+    (error.type_name, error.message) = ("ValueError".to_owned(), "no\x1b[2J card\nsecond line".to_owned());
+    let end = worker.end(attempt_id(id, 2), WorkerOutcome::Failed);
+    (end.permanent, end.error) = (true, Some(error.clone()));
+    leader.sync(&mut worker);
+    assert_eq!((leader.state(id), leader.result(id).error), (TaskState::Failed, Some(error)));
+    assert!(leader.why(id).ends_with("ValueError: no [2J card)"), "{}", leader.why(id));
+}
+
+#[test]
+fn another_caller_cannot_use_a_session() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
+    let attempt = attempt_id(leader.submit(task(&[])), 1);
+    leader.sync(&mut worker);
+    let mut other = Worker::of("token:other", "w", 1);
+    other.succeed(attempt, "forged");
+    assert_eq!(leader.starts(&mut other), []);
+    assert_eq!(leader.state(attempt.task), TaskState::Running);
+
+    // A payload is repeated only for the kinds that the node has just authorized.
+    (worker.request.holding, worker.request.kinds) = (Vec::new(), Vec::new());
+    let response = leader.sync(&mut worker);
+    assert_eq!((response.starts, response.cancel), (vec![], vec![attempt]));
+}
+
+#[test]
+fn a_stalled_log_renews_leases_and_nothing_else() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 2));
+    let attempt = attempt_id(leader.submit(task(&[])), 1);
+    leader.sync(&mut worker);
+    let queued = leader.submit(task(&[]));
+    worker.succeed(attempt, "1");
+    leader.log_state = LogState::Stalled;
+    for _ in 0..4 {
+        let response = leader.sync(&mut worker);
+        assert_eq!((response.lease_ms, response.acknowledged, response.starts), (30_000, vec![], vec![]));
+        leader.pass(FENCE_MS / 2);
+    }
+    leader.log_state = LogState::Writable;
+    assert_eq!(leader.starts(&mut worker), [attempt_id(queued, 1)]);
+    assert_eq!(leader.core.db.get(attempt.task).map(|task| task.attempt_count), Some(1));
+}
+
+#[test]
+fn unsuitable_tasks_and_old_clusters_are_rejected() {
+    let rejection = |leader: &mut Leader, spec| match leader.try_submit(spec) {
+        Submitted::Refused(error) => error.message,
+        other => panic!("{other:?}"),
+    };
+    let (mut command, mut binary) = (task(&[]), task(&[]));
+    (command.kind, binary.payload) = ("exec".to_owned(), vec![0xff]);
+    assert!(rejection(&mut Leader::new(), command).contains("do not run commands"));
+    assert!(rejection(&mut Leader::new(), binary).contains("UTF-8"));
+
+    let mut old =
+        Leader::with(|settings| settings.levels = tokio::sync::watch::channel(Default::default()).1);
+    assert!(rejection(&mut old, task(&[])).contains("feature level 3"));
+    assert!(old.send(&mut Worker::new("w", 1)).is_err_and(|error| error.message.contains("feature level 3")));
+}
