@@ -135,6 +135,9 @@ async fn tasks(link: &Link, layout: &Layout, nodes: &mut Vec<Copy>) -> Result<u6
             for part in body.parts() {
                 let data = reading::body_part(link, layout, &part).await.map_err(|error| unread(&error))?;
                 let Some(data) = data else {
+                    if survey.has_succeeded(key) {
+                        continue 'bodies;
+                    }
                     // The task was removed meanwhile, which the next reading of the log shows.
                     missing = format!("part {part} of the payload of task {key:032x} is missing");
                     whole = false;

@@ -210,6 +210,7 @@ impl Core {
             }
         }
         for id in consumers {
+            progress.step();
             core.db.retain_inputs(id);
         }
         core.recover_operations(now);

@@ -9,7 +9,10 @@ use proto::{AttemptId, Incarnation, NodeId};
 use sha2::{Digest, Sha256};
 
 /// Upper bound on the sessions, including those that ended within the last lease.
-pub(crate) const SESSIONS_MAX: usize = 20_000;
+const SESSIONS_MAX: usize = 20_000;
+
+/// Upper bound on the sessions of one caller and on the kinds in them, so that one application cannot lock out the others.
+const PER_CALLER_MAX: Usage = Usage { sessions: SESSIONS_MAX / 2, kinds: 500_000 };
 
 /// Maximum length of the part of a worker's name that the worker chooses, in bytes.
 const NAME_BYTES_MAX: usize = 40;
@@ -43,11 +46,19 @@ impl WorkerId {
     }
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+struct Usage {
+    sessions: usize,
+    kinds: usize,
+}
+
 /// One worker's session.
 #[derive(Debug)]
 pub(crate) struct Worker {
     pub(crate) incarnation: Incarnation,
     pub(crate) principal: Option<Box<str>>,
+    /// The number of kinds that the session runs.
+    kinds: usize,
     /// The highest sequence number that this leader has seen.
     pub(crate) seq: u64,
     /// Time at which the latest request arrived.
@@ -74,6 +85,8 @@ pub(crate) struct OpenSync {
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     workers: BTreeMap<NodeId, Worker>,
+    /// The usage of each caller that has a session. Unidentified callers share the empty name.
+    usage: BTreeMap<Box<str>, Usage>,
     open: BTreeMap<NodeId, OpenSync>,
     deadlines: BTreeSet<(Instant, NodeId)>,
     /// Workers whose open request gets its response before the deadline.
@@ -81,8 +94,24 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    pub(crate) fn len(&self) -> usize {
-        self.workers.len()
+    /// Returns true if the limits allow the worker's session, new or existing, to run this number of kinds.
+    pub(crate) fn has_room(&self, name: &NodeId, principal: Option<&str>, kinds: usize) -> bool {
+        let usage = self.usage.get(principal.unwrap_or_default()).copied().unwrap_or_default();
+        let fits = |more: usize| more == 0 || usage.kinds + more <= PER_CALLER_MAX.kinds;
+        match self.workers.get(name) {
+            Some(worker) => fits(kinds.saturating_sub(worker.kinds)),
+            None => {
+                self.workers.len() < SESSIONS_MAX && usage.sessions < PER_CALLER_MAX.sessions && fits(kinds)
+            }
+        }
+    }
+
+    pub(crate) fn set_kinds(&mut self, name: &NodeId, kinds: usize) {
+        if let Some(worker) = self.workers.get_mut(name)
+            && let Some(usage) = self.usage.get_mut(worker.principal.as_deref().unwrap_or_default())
+        {
+            usage.kinds = (usage.kinds + kinds).saturating_sub(std::mem::replace(&mut worker.kinds, kinds));
+        }
     }
 
     pub(crate) fn get(&self, name: &NodeId) -> Option<&Worker> {
@@ -98,7 +127,9 @@ impl Sessions {
     }
 
     pub(crate) fn insert(&mut self, id: &WorkerId, principal: Option<Box<str>>, now: Instant) {
+        self.usage.entry(principal.clone().unwrap_or_default()).or_default().sessions += 1;
         let worker = Worker {
+            kinds: 0,
             incarnation: id.incarnation,
             principal,
             seq: 0,
@@ -113,7 +144,14 @@ impl Sessions {
 
     pub(crate) fn remove(&mut self, name: &NodeId) {
         self.close(name);
-        self.workers.remove(name);
+        self.set_kinds(name, 0);
+        let Some(principal) = self.workers.remove(name).map(|it| it.principal.unwrap_or_default()) else {
+            return;
+        };
+        match self.usage.get_mut(&principal) {
+            Some(usage) if usage.sessions > 1 => usage.sessions -= 1,
+            _ => _ = self.usage.remove(&principal),
+        }
     }
 
     /// Returns the workers that have sent no request for longer than `limit`, each with the duration of its silence.
@@ -153,6 +191,28 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_caller_cannot_take_all_sessions() {
+        let (mut sessions, principal) = (Sessions::default(), Some("token:shop"));
+        let id = |n: usize| WorkerId {
+            name: format!("w{n}").parse().expect("valid"),
+            incarnation: Incarnation::from_u128(1),
+        };
+        for (kinds, expected) in [(1_000, 500), (1, 10_000)] {
+            let mut count = 0;
+            while sessions.has_room(&id(count).name, principal, kinds) {
+                sessions.insert(&id(count), principal.map(Box::from), Instant::default());
+                sessions.set_kinds(&id(count).name, kinds);
+                count += 1;
+            }
+            assert_eq!(count, expected);
+            assert!(sessions.has_room(&id(0).name, principal, kinds), "an existing session continues");
+            assert!(sessions.has_room(&id(count).name, Some("token:other"), kinds));
+            (0..count).for_each(|n| sessions.remove(&id(n).name));
+            assert!(sessions.usage.is_empty());
+        }
+    }
 
     #[test]
     fn an_identity_depends_on_the_caller_and_has_a_valid_name() {

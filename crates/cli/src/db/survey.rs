@@ -158,7 +158,7 @@ impl Survey {
             }
             let names = body.parts();
             let lost = names.iter().filter(|name| !parts.contains_key(*name)).count();
-            if lost > 0 {
+            if lost > 0 && !self.has_succeeded(key) {
                 missing
                     .push(format!("{lost} of {} payload parts of task {key:032x} are missing", names.len()));
             }
@@ -192,6 +192,13 @@ impl Survey {
         let live =
             self.keys.iter().filter_map(|(key, newest)| Some((key, newest.record.as_ref()?.as_ref().ok()?)));
         live.flat_map(|(key, record)| record.bodies().into_iter().map(|body| (*key, body))).collect()
+    }
+
+    /// Returns true if the task has succeeded. Its payload and result may then be missing: a busy leader purges them continuously,
+    /// also while the log is being read, and clients report them as expired.
+    pub(crate) fn has_succeeded(&self, key: u128) -> bool {
+        let record = self.keys.get(&key).and_then(|newest| newest.record.as_ref()?.as_ref().ok());
+        record.and_then(|record| record.state()) == Some(proto::task::TaskState::Succeeded)
     }
 
     /// Returns the size of all records that are still valid, in bytes.

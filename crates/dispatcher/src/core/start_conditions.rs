@@ -30,7 +30,7 @@ pub(super) struct Standing {
 impl Core {
     /// Returns the task's position in the queue. This does not change while the task waits.
     pub(super) fn place(&self, task: &Task) -> Place {
-        Place::new(task.spec.priority, task.waits_since_ms(), self.settings.priority_ageing, task.order())
+        Place::new(task.spec.priority, task.ranks_from_ms(), self.settings.priority_ageing, task.order())
     }
 
     /// Returns the first of these tasks that does not exist; none if all exist.

@@ -39,7 +39,7 @@ impl Driver {
 
     /// Sends the answer to a request that changes nothing. It waits for earlier changes to commit, unless ZooKeeper takes no
     /// writes.
-    fn tell<T: Send + 'static>(&mut self, to: Reply<T>, answer: T) {
+    pub(super) fn tell<T: Send + 'static>(&mut self, to: Reply<T>, answer: T) {
         if self.refusing.is_some() {
             let _ = to.send(answer); // The caller may have given up.
         } else {

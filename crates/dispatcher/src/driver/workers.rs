@@ -17,10 +17,14 @@ use crate::bodies::CONCURRENCY;
 use crate::core::{LogState, WorkerSync, superseded};
 use crate::effect::{Effect, Now};
 use crate::event::{SyncReply, WaitReply, not_leading};
+use crate::storage::BodyFailure;
 
 /// Divisor of the log's budget for the space that retained results may occupy beyond it. Submissions stop at the budget, so this
 /// lets a full queue drain.
 const OVERDRAFT: u64 = 64;
+
+/// Divisor of the log's budget for the space that the tracebacks of unfinished tasks leave free.
+const HEADROOM: u64 = 8;
 
 /// The open request of each worker.
 pub(super) type Syncs = BTreeMap<NodeId, SyncReply>;
@@ -45,7 +49,13 @@ impl Driver {
         self.spawn("a result write", async move {
             let written: Vec<_> = stream::iter(writes).buffer_unordered(CONCURRENCY).collect().await;
             // The worker repeats the ends whose results could not be stored.
-            sync.bodies.extend(written.into_iter().filter_map(|(attempt, body)| Some((attempt, body.ok()?))));
+            for (attempt, written) in written {
+                match written {
+                    Ok(body) => drop(sync.bodies.insert(attempt, body)),
+                    Err(BodyFailure::Full | BodyFailure::Refused(_)) => drop(sync.rejected.insert(attempt)),
+                    Err(BodyFailure::Missing | BodyFailure::Broken(_)) => {}
+                }
+            }
             Done::Results(sync, reply)
         });
     }
@@ -120,9 +130,18 @@ impl Driver {
             return LogState::Stalled;
         }
         let log = self.parts.log.status();
-        let is_over =
-            log.budget_bytes > 0 && log.live_bytes > log.budget_bytes + log.budget_bytes / OVERDRAFT;
-        if is_over { LogState::OverBudget } else { LogState::Writable }
+        match log.budget_bytes {
+            0 => LogState::Writable,
+            budget if log.live_bytes > budget + budget / OVERDRAFT => LogState::OverBudget,
+            budget if log.live_bytes > budget - budget / HEADROOM => LogState::Tight,
+            _ => LogState::Writable,
+        }
+    }
+
+    /// Returns false if the task has finished, but that cannot be committed at the moment.
+    fn is_recorded(&self, id: TaskId) -> bool {
+        let finished_ms = || self.core.db().get(id).and_then(|task| task.finished_ms);
+        self.refusing.is_none() || finished_ms().is_none_or(|at| at <= self.committed_ms)
     }
 
     /// Responds with results as soon as one of the tasks has finished, or after `timeout`.
@@ -139,7 +158,11 @@ impl Driver {
         }
         let tasks: Vec<_> = ids.into_iter().map(|id| (id, u64::MAX)).collect();
         let watching = Watching::Results(access, reply);
-        if timeout.is_zero() || tasks.iter().any(|(id, known)| self.core.db().has_changed(*id, *known)) {
+        if timeout.is_zero()
+            || tasks
+                .iter()
+                .any(|(id, known)| self.core.db().has_changed(*id, *known) && self.is_recorded(*id))
+        {
             self.respond_to_watcher(&tasks, watching);
         } else if !self.watchers.is_full(tasks.len()) {
             self.watchers.insert(tasks, now.at + timeout, watching);
@@ -157,8 +180,9 @@ impl Driver {
                 self.reply(reply, Ok(views));
             }
             Watching::Results(access, reply) => {
-                let results = self.core.results(tasks.iter().map(|(id, _)| *id), &access);
-                self.reply(reply, Ok(results));
+                let ids = tasks.iter().map(|(id, _)| *id).filter(|id| self.is_recorded(*id));
+                let results = self.core.results(ids, &access);
+                self.tell(reply, Ok(results));
             }
         }
     }

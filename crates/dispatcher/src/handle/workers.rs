@@ -1,6 +1,6 @@
 //! The calls of workers, and of clients that wait for results.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind};
@@ -32,8 +32,13 @@ impl Handle {
         request.kinds.dedup();
         let id = WorkerId::new(&session, &request.name)
             .ok_or_else(|| invalid("invalid worker name".to_owned()))?;
-        let sync =
-            Box::new(WorkerSync { id, principal: session.principal, request, bodies: BTreeMap::new() });
+        let sync = Box::new(WorkerSync {
+            id,
+            principal: session.principal,
+            request,
+            bodies: BTreeMap::new(),
+            rejected: BTreeSet::new(),
+        });
         // Like a heartbeat, the request renews a lease, so it must not wait behind submissions.
         let response = match self.call(&self.reports, CALL_DEADLINE, |reply| Event::Sync(sync, reply)).await {
             Ok(response) => response?,

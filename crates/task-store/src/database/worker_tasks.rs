@@ -12,6 +12,9 @@ use crate::record::Task;
 /// Upper bound on the dependencies of one task, including joins and their dependencies.
 pub const INPUTS_MAX: usize = 10_000;
 
+/// Upper bound on the dependencies of all unfinished worker tasks together, which bounds the memory of their index.
+const RETAINED_MAX: usize = 1_000_000;
+
 /// Numbers of unfinished worker tasks of one kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
@@ -41,6 +44,8 @@ pub(super) struct WorkerTasks {
     inputs: BTreeMap<TaskId, Vec<TaskId>>,
     /// Pairs of a retained task and an unfinished task that needs it.
     consumers: BTreeSet<(TaskId, TaskId)>,
+    /// The total length of `inputs`.
+    retained: usize,
 }
 
 impl WorkerTasks {
@@ -64,6 +69,7 @@ impl WorkerTasks {
         }
         if to.is_none_or(TaskState::is_final) {
             for input in self.inputs.remove(&task.id).unwrap_or_default() {
+                self.retained -= 1;
                 self.consumers.remove(&(input, task.id));
             }
         }
@@ -100,6 +106,11 @@ impl Database {
         Some(all.filter(|id| !self.get(*id).is_some_and(|task| is_join(&task.spec))).collect())
     }
 
+    /// Returns true if another worker task with dependencies can be accepted.
+    pub const fn has_room_for_inputs(&self) -> bool {
+        self.worker_tasks.retained < RETAINED_MAX
+    }
+
     /// Retains the inputs of an unfinished worker task until it finishes. Has no effect on other tasks.
     pub fn retain_inputs(&mut self, id: TaskId) {
         let task = self.get(id).filter(|task| task.is_for_worker() && !task.state.is_final());
@@ -107,7 +118,8 @@ impl Database {
             return;
         };
         self.worker_tasks.consumers.extend(inputs.iter().map(|input| (*input, id)));
-        self.worker_tasks.inputs.insert(id, inputs);
+        self.worker_tasks.retained += inputs.len();
+        self.worker_tasks.retained -= self.worker_tasks.inputs.insert(id, inputs).map_or(0, |old| old.len());
     }
 
     /// Returns the dependencies of a task in order, each join followed by its own dependencies.

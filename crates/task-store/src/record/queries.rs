@@ -31,6 +31,16 @@ impl Task {
         self.not_before_ms.unwrap_or(self.submitted_ms).max(self.start_ms().unwrap_or(0))
     }
 
+    /// Returns the time from which the task's position in the queue is calculated, in milliseconds since 1970. A worker task does
+    /// not lose its position while it waits for dependencies: their results are retained until it runs, so it must not be behind
+    /// a backlog that produces more of them.
+    pub fn ranks_from_ms(&self) -> u64 {
+        if self.is_for_worker() && !self.spec.rules().after.is_empty() && self.attempt_count == 0 {
+            return self.submitted_ms.max(self.start_ms().unwrap_or(0));
+        }
+        self.waits_since_ms()
+    }
+
     /// Returns true if the task has finished without success.
     pub fn can_be_retried(&self) -> bool {
         self.state.is_final() && self.state != TaskState::Succeeded

@@ -1,23 +1,24 @@
 //! The ends of attempts that workers report, and the storage of their results and errors.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use coord::log::BodyRef;
 use proto::AttemptId;
 use proto::progress::Checkpoint;
 use proto::task::{AttemptEnd, Rules, TaskState};
 use proto::worker::{RESULT_BYTES_MAX, TaskError, WorkerEnd, WorkerOutcome};
 use task_store::{Returned, Task};
 
-use super::{LOST_BY_WORKER, LogState};
+use super::{LOST_BY_WORKER, LogState, WorkerSync};
 use crate::attempt::{Budget, Sent};
 use crate::core::Core;
 use crate::effect::Now;
 use crate::sessions::WorkerId;
 
-/// Size of a result that the admission of its task has already accounted for, in bytes.
-const RESERVED_BYTES: usize = 512;
+/// Size of a result or an error message that is stored even in a full log, in bytes. It is less than the rest of an attempt's record.
+const NEGLIGIBLE_BYTES: usize = 64;
+
+/// Time for which a worker gets no attempt after it has declined one, so that the two do not spin.
+const DECLINED_PAUSE: Duration = Duration::from_millis(100);
 
 /// Time for which a result waits for room in the log. The task then succeeds without it: the log may be full of tasks that need
 /// this slot, or of results that are retained for tasks that depend on this one.
@@ -53,20 +54,27 @@ impl Core {
     pub(super) fn worker_end(
         &mut self,
         now: Now,
-        id: &WorkerId,
+        sync: &mut WorkerSync,
         mut end: WorkerEnd,
-        bodies: &mut BTreeMap<AttemptId, BodyRef>,
         log: LogState,
     ) -> bool {
+        let id = &sync.id.clone();
         let Some(task) = self.task_of_end(id, &end) else { return true };
         let (attempt, is_decided) = (end.attempt, has_succeeded(task));
         let progress_timeout_ms = task.spec.rules().progress_timeout_ms.unwrap_or(0);
+        let has_retries = task.failed.saturating_add(task.lost) < task.spec.retries.max;
         fail_if_too_large(&mut end);
+        let continues = end.outcome == WorkerOutcome::Lost || has_retries && !end.permanent;
+        if let Some(error) = end.error.as_mut().filter(|_| continues && log != LogState::Writable) {
+            // Retention cannot purge an unfinished task, and a whole backlog may fail at once.
+            error.traceback = None;
+            error.message.truncate(error.message.floor_char_boundary(NEGLIGIBLE_BYTES));
+        }
         let returned = match end.outcome {
             // The first success wins.
             _ if is_decided => None,
             WorkerOutcome::Succeeded => match end.result.take() {
-                Some(text) => match self.admit_result(now, id, attempt, text, bodies, log) {
+                Some(text) => match self.admit_result(now, sync, attempt, text, log) {
                     Some(result) => Some(Some(result)),
                     None => return false,
                 },
@@ -80,8 +88,8 @@ impl Core {
         if let Some(returned) = returned {
             self.db.note_returned(attempt.task, returned);
         }
-        if end.outcome == WorkerOutcome::Succeeded && !is_decided {
-            // A dependent that is assigned in the same turn must not survive a crash that this result does not survive.
+        if !is_decided && (end.outcome == WorkerOutcome::Succeeded || self.db.is_input(attempt.task)) {
+            // A dependent that is assigned in the same turn must not survive a crash that this end does not survive.
             self.db.write_first(attempt.task);
         }
         if let Some(worker) = self.sessions.get_mut(&id.name) {
@@ -107,6 +115,7 @@ impl Core {
             WorkerOutcome::Lost => (lost(format!("{LOST_BY_WORKER}: {}", message())), Budget::Counts),
             WorkerOutcome::Released => (lost("the worker released the attempt".to_owned()), Budget::Moved),
             WorkerOutcome::Declined => {
+                self.fleet.hold(&id.name, now.at + DECLINED_PAUSE, now.at);
                 self.never_started(now, attempt, "the worker declined the attempt");
                 return true;
             }
@@ -119,22 +128,25 @@ impl Core {
     fn admit_result(
         &mut self,
         now: Now,
-        id: &WorkerId,
+        sync: &mut WorkerSync,
         attempt: AttemptId,
         text: String,
-        bodies: &mut BTreeMap<AttemptId, BodyRef>,
         log: LogState,
     ) -> Option<Returned> {
-        if let Some(body) = bodies.remove(&attempt) {
+        if let Some(body) = sync.bodies.remove(&attempt) {
             return Some(Returned::Body(body));
         }
-        // Retention bounds all results except those that dependents need.
-        let has_room =
-            log == LogState::Writable || text.len() <= RESERVED_BYTES || !self.db.is_input(attempt.task);
-        if has_room && text.len() <= self.settings.payload_inline_max {
+        if text.len() > self.settings.payload_inline_max {
+            // Any other failure to store the result is temporary.
+            sync.rejected.get(&attempt)?;
+        } else if log != LogState::OverBudget
+            || text.len() <= NEGLIGIBLE_BYTES
+            || !self.db.is_input(attempt.task)
+        {
+            // Retention bounds all results except those that dependents need.
             return Some(Returned::Result(text.into()));
         }
-        let since = *self.sessions.get_mut(&id.name)?.deferred.entry(attempt).or_insert(now.at);
+        let since = *self.sessions.get_mut(&sync.id.name)?.deferred.entry(attempt).or_insert(now.at);
         (now.at.since(since) >= DEFERRAL_MAX).then(|| {
             tracing::warn!(target: "dispatcher::workers", %attempt, "result discarded: the task log has no room; raise tasks.log_bytes_budget");
             Returned::Discarded
@@ -144,6 +156,10 @@ impl Core {
     /// Permanently fails an attempt that cannot be sent to its worker.
     pub(crate) fn fail_unsendable(&mut self, now: Now, attempt: AttemptId, message: String) {
         if self.attempts.get(attempt).is_some_and(|open| open.sent != Sent::Accepted) {
+            if self.db.get(attempt.task).is_some_and(|task| !has_succeeded(task)) {
+                // The error of an earlier attempt is not the cause.
+                self.db.note_returned(attempt.task, None);
+            }
             self.settle(now, attempt, AttemptEnd::Refused { message }, Budget::Counts);
         }
     }

@@ -34,7 +34,7 @@ use super::Core;
 use crate::attempt::Sent;
 use crate::effect::{Effect, Now};
 use crate::fleet::Seat;
-use crate::sessions::{OpenSync, SESSIONS_MAX, WorkerId};
+use crate::sessions::{OpenSync, WorkerId};
 
 /// The beginning of the reason for a loss that a worker reports. The rest is the worker's text, which is not for every reader.
 pub(super) const LOST_BY_WORKER: &str = "the worker lost the attempt";
@@ -50,12 +50,16 @@ pub(crate) struct WorkerSync {
     pub(crate) request: SyncRequest,
     /// The large results that have been stored separately.
     pub(crate) bodies: BTreeMap<AttemptId, BodyRef>,
+    /// The attempts whose large results the log has rejected.
+    pub(crate) rejected: BTreeSet<AttemptId>,
 }
 
 /// What the log can take at the moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogState {
     Writable,
+    /// The log is nearly full, so the records of unfinished tasks must not grow by more than is necessary.
+    Tight,
     /// The log is over its budget, so results that retention could not purge have to wait.
     OverBudget,
     /// Nothing commits. Leases are renewed, and everything else waits.
@@ -73,6 +77,11 @@ impl Core {
         proto::operate::check_kind(&spec.kind).map_err(invalid)?;
         if spec.kind == task_spec::EXEC {
             return Err(invalid("workers do not run commands: specify a kind, or omit worker".to_owned()));
+        }
+        if !spec.rules().after.is_empty() && !self.db.has_room_for_inputs() {
+            let message =
+                "too many dependencies of worker tasks are pending; nothing was queued. Try again later";
+            return Err(ApiError::new(ApiErrorKind::Full, message));
         }
         match str::from_utf8(&spec.payload) {
             Ok(_) => Ok(()),
@@ -101,31 +110,36 @@ impl Core {
             let message = format!("the worker name {} is in use; start a new session", id.name);
             Err(ApiError::new(ApiErrorKind::Invalid, message))
         };
-        match self.sessions.get(&id.name) {
-            Some(worker) if worker.incarnation != id.incarnation => taken(),
-            Some(worker) if worker.seq >= request.seq => Err(superseded()),
-            Some(_) => Ok(()),
-            None => {
-                self.require(level::THIRD, level::WORKERS_ARE)?;
-                if self.sessions.len() >= SESSIONS_MAX {
-                    let message = format!("too many worker sessions (limit {SESSIONS_MAX}); try again later");
-                    return Err(ApiError::new(ApiErrorKind::Full, message));
-                }
-                let used = self.attempts.slots_on(&id.name, id.incarnation);
-                if !self.fleet.add_worker(&id.name, id.incarnation, used) {
-                    return taken();
-                }
-                tracing::debug!(target: "dispatcher::workers", worker = %id.name, "worker connected");
-                self.sessions.insert(id, principal.clone(), now.at);
-                Ok(())
-            }
+        let known = self.sessions.get(&id.name);
+        match known {
+            Some(worker) if worker.incarnation != id.incarnation => return taken(),
+            Some(worker) if worker.seq >= request.seq => return Err(superseded()),
+            Some(_) => {}
+            None => self.require(level::THIRD, level::WORKERS_ARE)?,
         }
+        let is_new = known.is_none();
+        // After a leader change, a session with attempts has to get its lease renewed in any case.
+        let used = if is_new { self.attempts.slots_on(&id.name, id.incarnation) } else { 0 };
+        if used == 0 && !self.sessions.has_room(&id.name, principal.as_deref(), request.kinds.len()) {
+            let message =
+                "too many worker sessions, or too many kinds in the sessions of this caller; try again later";
+            return Err(ApiError::new(ApiErrorKind::Full, message));
+        }
+        if is_new {
+            if !self.fleet.add_worker(&id.name, id.incarnation, used) {
+                return taken();
+            }
+            tracing::debug!(target: "dispatcher::workers", worker = %id.name, "worker connected");
+            self.sessions.insert(id, principal.clone(), now.at);
+        }
+        self.sessions.set_kinds(&id.name, request.kinds.len());
+        Ok(())
     }
 
     fn open_sync(&mut self, now: Now, sync: &mut WorkerSync, log: LogState) {
         let SyncRequest { seq, kinds, labels, slots, holding, reports, ends, wait_ms, leaving, .. } =
             std::mem::take(&mut sync.request);
-        let id = &sync.id;
+        let id = &sync.id.clone();
         let Some(worker) = self.sessions.get_mut(&id.name) else { return };
         (worker.seq, worker.seen) = (seq, now.at);
         worker.is_leaving |= leaving;
@@ -148,7 +162,7 @@ impl Core {
         };
         for end in ends {
             let attempt = end.attempt;
-            if log != LogState::Stalled && self.worker_end(now, id, end, &mut sync.bodies, log) {
+            if log != LogState::Stalled && self.worker_end(now, sync, end, log) {
                 open.acknowledged.push(attempt);
             } else {
                 open.holding.insert(attempt);
@@ -162,7 +176,7 @@ impl Core {
         let seat = match log {
             _ if is_leaving => Seat::Absent,
             LogState::Stalled => Seat::Connected,
-            LogState::Writable | LogState::OverBudget => Seat::Waiting,
+            LogState::Writable | LogState::Tight | LogState::OverBudget => Seat::Waiting,
         };
         self.fleet.set_seat(&id.name, seat, now.at);
     }
@@ -178,7 +192,10 @@ impl Core {
         let mut has_starts = false;
         for attempt in self.attempts.on(&id.name, id.incarnation) {
             let sent = self.attempts.get(attempt).map(|open| open.sent);
-            if holding.contains(&attempt) && sent != Some(Sent::Unsent) {
+            if holding.contains(&attempt) && sent == Some(Sent::Unsent) {
+                // The worker holds an attempt of an earlier task with the same ID.
+                self.never_started(now, attempt, "the attempt ID was in use");
+            } else if holding.contains(&attempt) {
                 self.attempts.runs(attempt);
             } else if is_leaving && sent == Some(Sent::Accepted) {
                 self.give_up(now, attempt, format!("worker {} left without reporting the attempt", id.name));

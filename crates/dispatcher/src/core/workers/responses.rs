@@ -86,7 +86,11 @@ impl Core {
                             self.count_start(now, attempt);
                         }
                     }
-                    Err(message) => self.fail_unsendable(now, attempt, message),
+                    Err(message) => {
+                        // Finding the excess was as costly as building a full response.
+                        bytes = RESPONSE_BYTES_MAX;
+                        self.fail_unsendable(now, attempt, message);
+                    }
                 }
             }
         }

@@ -119,7 +119,13 @@ impl Leader {
     pub(super) fn send(&mut self, worker: &mut Worker) -> Result<(), ApiError> {
         worker.request.seq += 1;
         let (id, request) = (worker.id.clone(), worker.request.clone());
-        let sync = WorkerSync { id, principal: None, request, bodies: BTreeMap::new() };
+        let sync = WorkerSync {
+            id,
+            principal: None,
+            request,
+            bodies: BTreeMap::new(),
+            rejected: Default::default(),
+        };
         self.core.begin_sync(self.now(), sync, self.log_state)
     }
 

@@ -1,7 +1,9 @@
 //! Results: their storage, their retention, and their way to dependents.
 
 use proto::task::{TaskSpec, TaskState};
-use proto::worker::{JOIN_PREFIX, RESULT_BYTES_MAX, ResultAccess, TaskResult, Unavailable};
+use proto::worker::{
+    JOIN_PREFIX, RESULT_BYTES_MAX, ResultAccess, TaskError, TaskResult, Unavailable, WorkerOutcome,
+};
 
 use super::fixture::{FENCE_MS, Leader, Worker, task};
 use crate::attempt::attempt_id;
@@ -148,5 +150,54 @@ fn oversized_results_and_inputs_fail_permanently() {
             state == TaskState::Failed && error.is_some_and(|error| error.message.contains(cause)),
             "{cause}"
         );
+    }
+}
+
+#[test]
+fn a_chain_continues_ahead_of_later_chains() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
+    let mut submitted = Vec::new();
+    for _ in 0..3 {
+        let first = leader.submit(task(&[]));
+        submitted.extend([first, leader.submit(task(&[first]))]);
+        leader.pass(100);
+    }
+    for id in submitted {
+        assert_eq!(leader.starts(&mut worker), [attempt_id(id, 1)]);
+        worker.succeed(attempt_id(id, 1), "1");
+        leader.pass(100);
+    }
+}
+
+#[test]
+fn a_large_result_is_not_discarded_for_a_temporary_failure() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
+    let attempt = attempt_id(leader.submit(task(&[])), 1);
+    leader.sync(&mut worker);
+    worker.succeed(attempt, &"x".repeat(10_000));
+    for _ in 0..4 {
+        assert_eq!(leader.sync(&mut worker).acknowledged, []);
+        leader.pass(20_000);
+    }
+}
+
+#[test]
+fn a_nearly_full_log_stores_only_the_traceback_of_a_final_failure() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
+    let mut spec = task(&[]);
+    spec.retries.max = 1;
+    let id = leader.submit(spec);
+    let mut error = TaskError::default();
+    (error.message, error.traceback) = ("m".repeat(500), Some("t".repeat(4_000)));
+    leader.log_state = LogState::Tight;
+    for bytes in [64, 4_500] {
+        let attempt = leader.starts(&mut worker)[0];
+        worker.end(attempt, WorkerOutcome::Failed).error = Some(error.clone());
+        leader.sync(&mut worker);
+        assert_eq!(
+            leader.core.db.get(id).and_then(|task| Some(task.returned.as_ref()?.bytes())),
+            Some(bytes)
+        );
+        leader.pass(1_000);
     }
 }
