@@ -72,6 +72,18 @@ def test_only_a_waiting_request_is_interrupted_and_reports_survive_errors(sessio
     assert request(session, 2)["reports"] == [{"attempt": attempt(1), "checkpoint": "7"}]
 
 
+def test_a_request_after_a_timeout_only_renews_the_lease(session: Session) -> None:
+    respond(session, 0, [1])
+    session.end(key(1), b'"outcome":"succeeded"')
+    request(session, 1)
+    session.failed(timed_out=True)
+    renewal = request(session, 6)
+    assert (renewal["ends"], renewal["holding"], renewal["wait_ms"]) == ([], [attempt(1)], 0)
+    respond(session, 6)
+    assert session.due() <= 6
+    assert len(request(session, 6)["ends"]) == 1
+
+
 def test_leaving_starts_nothing_and_needs_confirmation(session: Session) -> None:
     session.leaving = True
     assert respond(session, 0, [1]) == []

@@ -49,7 +49,7 @@ def test_failures(how: str, attempts: int, type: str, message: str) -> None:
     handle = shop.misbehave.submit(how)
     with pytest.raises(TaskFailed) as failure:
         handle.result(30)
-    assert (failure.value.state, failure.value.type) == ("failed", type)
+    assert (failure.value.state, failure.value.type) == ("dead" if attempts > 1 else "failed", type)
     assert message in failure.value.message
     assert handle.status().attempts == attempts
     if how == "raise":

@@ -10,6 +10,8 @@ from ._duration import Duration, seconds
 if TYPE_CHECKING:
     from ._handle import Handle
 
+_OUTCOMES = {"failed": "failed", "dead": "failed and has no retries left"}
+
 
 class Retry(Exception):
     """Fails the attempt and uses up a retry. `after` replaces the backoff."""
@@ -79,6 +81,6 @@ class TaskFailed(TaskdError):
         """The traceback from the worker."""
 
     def __str__(self) -> str:
-        outcome = "failed" if self.state == "failed" else f"finished in state {self.state}"
+        outcome = _OUTCOMES.get(self.state, f"finished in state {self.state}")
         summary = ": ".join(filter(None, [f"task {self.id} {outcome}", self.type, self.message]))
         return f"{summary}\n\nOn the worker:\n{self.traceback.rstrip()}" if self.traceback else summary

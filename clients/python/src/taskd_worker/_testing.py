@@ -167,7 +167,7 @@ class _Queue:
             record.state = "blocked"
             self._enqueue(record)
         else:
-            record.state = "failed"
+            record.state = "dead" if record.spec.get("retries") and not end["permanent"] else "failed"
             for dependent in record.dependents:
                 self.cancel(dependent, f"the dependency {record.id} did not succeed")
 

@@ -45,6 +45,9 @@ listen = "127.0.0.1:{http_port}"
 [coordination]
 embedded = true
 embedded_listen = "127.0.0.1:0"
+
+[vip]
+backend = "off"
 """
 
 

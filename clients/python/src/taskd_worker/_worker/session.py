@@ -64,6 +64,7 @@ class Session:
         self._identity = {"name": name, "labels": labels}
         self._encoded_identity: tuple[Sequence[str], bytes] | None = None
         self._seq = 0
+        self._renew_only = False
         self._sent: _Sent | None = None
         self._confirmed: tuple[int, bool, Sequence[str]] | None = None
         self._unreported: dict[Key, None] = {}
@@ -108,12 +109,13 @@ class Session:
     def request(self, now: float) -> tuple[bytes, float]:
         """Returns the body of the next request, and the time for which it may wait."""
         ends, size = [], 0
-        for key, end in islice(self.ends.items(), _ENTRIES_MAX):
+        entries_max, self._renew_only = 0 if self._renew_only else _ENTRIES_MAX, False
+        for key, end in islice(self.ends.items(), entries_max):
             size += len(end)
             if size > _ENDS_BYTES_MAX:
                 break
             ends.append(key)
-        reports = list(islice(self._unreported, _ENTRIES_MAX)) if now >= self._report_at else []
+        reports = list(islice(self._unreported, entries_max)) if now >= self._report_at else []
         for key in reports:
             del self._unreported[key]
         if reports:
@@ -139,9 +141,11 @@ class Session:
         )
         return body, wait
 
-    def failed(self) -> None:
+    def failed(self, timed_out: bool = False) -> None:
         """Records that the latest request has no usable response."""
         if self._sent:
+            # The request may have been too large for a slow link, so the next one only renews the lease.
+            self._renew_only = timed_out and bool(self._sent.ends or self._sent.reports)
             self._unreported.update((key, None) for key in self._sent.reports if key in self.held)
         self._sent = self._confirmed = None
 

@@ -221,15 +221,16 @@ class Supervisor:
     def _on_failure(self, endpoint: Endpoint, outcome: Response | OSError) -> None:
         assert self._link is not None
         now = clock()
+        status = outcome.status if isinstance(outcome, Response) else None
         if isinstance(outcome, Response):
             message = str(outcome.error(endpoint))
-            if outcome.status == 404:
+            if status == 404:
                 message += " (workers require taskd 0.3 or later; check the URL)"
-            is_permanent = not outcome.is_transient() and outcome.status != 409
+            is_permanent = not outcome.is_transient() and status != 409
         else:
             message = f"cannot reach {endpoint.url}: {outcome}"
             is_permanent = isinstance(outcome, ssl.SSLCertVerificationError)
-        self._session.failed()
+        self._session.failed(isinstance(outcome, TimeoutError) or status in (408, 504))
         self._link.back_off(now)
         if is_permanent and not self._session.lease:
             self._fail(message)
