@@ -73,9 +73,8 @@ def test_deferred_tasks_and_other_queues_wait(app: App, worker: Worker) -> None:
     deferred = tasks.send.using(run_after=tomorrow, priority=9).enqueue("ada")
     unserved = tasks.send.using(queue_name="unserved", priority=9).enqueue("ada")
     finished(tasks.send.enqueue("ada"))
-    deferred, unserved = tasks.send.get_result(deferred.id), tasks.send.get_result(unserved.id)
-    assert (deferred.status, deferred.task.run_after) == ("READY", tomorrow)
-    assert (unserved.status, unserved.task.queue_name) == ("READY", "unserved")
+    assert [tasks.send.get_result(result.id) for result in (deferred, unserved)] == [deferred, unserved]
+    assert (deferred.status, unserved.status) == ("READY", "READY")
 
 
 def test_database_connections_are_closed_between_tasks(app: App, worker: Worker) -> None:

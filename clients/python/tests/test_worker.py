@@ -54,6 +54,8 @@ def test_dev_is_private_and_needs_no_settings(dev: Dev) -> None:
         dev.directory / "sub", sys.executable, "-c", "import shop; print(shop.add.submit(2, 3).result(30))"
     )
     assert client.stdout == "5\n", client.stderr
+    cli = run(dev.directory, "sh", "-c", re.findall(r"CLI: +(.+)", dev.log())[0])
+    assert (cli.returncode, "succeeded" in cli.stdout) == (0, True), cli.stderr
     second = run(dev.directory, *WORKER, "dev", "shop:app", TASKD_BIN=binary())
     assert (second.returncode, "already running" in second.stderr) == (1, True)
 

@@ -34,7 +34,13 @@ class Task(Generic[P, R]):
         self._function = function
         self._is_async = inspect.iscoroutinefunction(function)
         self._signature = inspect.signature(function)
-        self._spec = Spec(kind, {}).updated(options, self._signature.parameters)
+        parameters = self._signature.parameters.values()
+        self._positional = [
+            p.name for p in parameters if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)
+        ]
+        self._defaults = {p.name: p.default for p in parameters if p.default is not p.empty}
+        named = [p.name for p in parameters if p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)]
+        self._spec = Spec(kind, {}).updated(options, named)
 
     def __repr__(self) -> str:
         return f"<Task {self.kind}>"
@@ -85,20 +91,26 @@ class Task(Generic[P, R]):
         return Group(steps)
 
     def _call(self, args: Sequence[Any], kwargs: Mapping[str, Any], piped: bool = False) -> _submit.Call:
-        try:
-            bound = self._signature.bind(*((None, *args) if piped else args), **kwargs)
-        except TypeError as error:
-            raise TypeError(f"invalid arguments for {self.kind}: {error}") from None
-        for name, value in bound.arguments.items():
+        named = self._bind((None, *args) if piped else args, kwargs)
+        for name, value in named.items():
             _json.check(value, f"argument {name!r} of {self.kind}")
         if self._spec.has_templates:
-            bound.apply_defaults()
+            named = {**self._defaults, **named}
             if piped:
-                del bound.arguments[next(iter(self._signature.parameters))]
+                del named[next(iter(self._signature.parameters))]
         arguments = f'"args":{_json.dumps(args)}'
         if kwargs:
             arguments += f',"kwargs":{_json.dumps(kwargs)}'
-        return _submit.Call(self._app, self._spec, self._spec.fields(bound.arguments), arguments, piped)
+        return _submit.Call(self._app, self._spec, self._spec.fields(named), arguments, piped)
+
+    def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        # `Signature.bind` would be the most expensive step of a typical submission.
+        if not kwargs and len(args) == len(self._positional) == len(self._signature.parameters):
+            return dict(zip(self._positional, args, strict=True))
+        try:
+            return self._signature.bind(*args, **kwargs).arguments
+        except TypeError as error:
+            raise TypeError(f"invalid arguments for {self.kind}: {error}") from None
 
 
 if TYPE_CHECKING:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import importlib.metadata
 import os
+import shlex
 import shutil
 import signal
 import socket
@@ -78,7 +79,7 @@ def running_node(port: int) -> Iterator[Node]:
         url = f"unix:{directory / DEV_SOCKET}"
         _wait_until_ready(process, url, directory / "node.log")
         command = "taskd" if shutil.which("taskd") == binary else binary
-        cli = f"{command} --addr unix:{DEV_DIRECTORY}/{DEV_SOCKET}"
+        cli = f"TASKD_ADDR=unix:{DEV_DIRECTORY}/{DEV_SOCKET} {shlex.quote(command)}"
         yield Node(process, url, f"http://127.0.0.1:{http_port}/", cli)
 
 

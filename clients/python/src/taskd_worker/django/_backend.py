@@ -11,6 +11,7 @@ import functools
 import importlib
 import json
 import sys
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timezone
 from typing import Any
@@ -123,11 +124,13 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         if at is not None and django_timezone.is_naive(at):
             at = django_timezone.make_aware(at)
         spec = self._spec(task.queue_name, path, priority=int(task.priority), at=at)
-        payload = _json.dumps({"args": [path, *args], "kwargs": kwargs})[1:-1]
+        # The response has no time, and `get_result` must return the same value as this method.
+        now_ms = time.time_ns() // 1_000_000
+        payload = _json.dumps({"args": [path, *args], "kwargs": kwargs, "enqueued_ms": now_ms})[1:-1]
         handle = yield from _submit.one(
             app._transport, _submit.Call(app, spec, spec.fields({}), payload, False)
         )
-        return self._result(task, handle.id, "READY", args, kwargs, enqueued_at=django_timezone.now())
+        return self._result(task, handle.id, "READY", args, kwargs, enqueued_at=from_ms(now_ms))
 
     def _get_result(self, id: object) -> Operation[Any]:
         missing = exceptions.TaskResultDoesNotExist(id)
@@ -166,7 +169,7 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
             status,
             args,
             payload.get("kwargs", {}),
-            enqueued_at=from_ms(view["submitted_ms"]),
+            enqueued_at=from_ms(payload.get("enqueued_ms", view["submitted_ms"])),
             started_at=starts[0] if starts else None,
             last_attempted_at=starts[-1] if starts else None,
             finished_at=from_ms(view.get("finished_ms")),

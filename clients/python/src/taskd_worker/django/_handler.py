@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import importlib
+import json
 import socket
 import traceback
 from collections.abc import Sequence
@@ -57,6 +58,7 @@ def worker_app(alias: str, queues: Sequence[str]) -> App:
 
 def _run(backend: TaskdBackend, path: object, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
     attempt, now = context(), timezone.now()
+    start = attempt._start
     # A worker with older code does not know a new task, so this error can be retried.
     task = backend._find_task(path)
     queue = attempt.kind.removeprefix(backend._kind(""))
@@ -68,7 +70,7 @@ def _run(backend: TaskdBackend, path: object, args: Sequence[Any], kwargs: dict[
         "RUNNING",
         args,
         kwargs,
-        enqueued_at=from_ms(attempt._start["submitted_ms"]),
+        enqueued_at=from_ms(json.loads(start["payload"]).get("enqueued_ms", start["submitted_ms"])),
         started_at=now,
         last_attempted_at=now,
         worker_ids=[""] * (attempt.attempt - 1) + [socket.gethostname()],
