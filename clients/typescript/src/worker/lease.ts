@@ -1,4 +1,3 @@
-import { log } from "./log.js";
 import type { Pool } from "./pool.js";
 import { LEASE_CHECK_MS, leaseClockMs } from "./system.js";
 
@@ -46,7 +45,6 @@ export class Lease {
     this.#deadline = undefined;
     this.#backstop = 0;
     this.#pool.expire();
-    log("warning", "the lease expired: running tasks were killed and will run again");
     return false;
   }
 }

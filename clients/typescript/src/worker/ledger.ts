@@ -61,7 +61,8 @@ export class Ledger {
     this.#ends.set(key, { attempt: end.attempt, json: JSON.stringify(end) });
   }
 
-  statement(): Statement {
+  /** After failed requests, a statement contains fewer ends, in case its size caused a timeout. */
+  statement(failures: number): Statement {
     const statement: Statement = {
       holding: Array.from(this.#running.values(), ({ attempt }) => attempt),
       reports: [],
@@ -72,8 +73,10 @@ export class Ledger {
     }
     let bytes = 0;
     for (const [key, { attempt, json }] of this.#ends) {
-      if (statement.ends.length < ENTRIES_MAX && (bytes += Buffer.byteLength(json)) <= ENDS_BYTES_MAX)
-        statement.ends.push([key, json]);
+      const count = statement.ends.length;
+      const fits =
+        count < ENTRIES_MAX && (bytes += Buffer.byteLength(json)) <= ENDS_BYTES_MAX / 4 ** failures;
+      if (fits || count === 0) statement.ends.push([key, json]);
       else statement.holding.push(attempt);
     }
     return statement;

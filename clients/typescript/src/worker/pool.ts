@@ -84,11 +84,11 @@ export class Pool {
 
   /** Kills every process that has attempts, because the lease has expired. */
   expire(): void {
-    for (const process of this.#processes) {
-      if (process.load > 0)
-        process.kill({ outcome: "lost", error: { message: "the worker's lease expired" } });
-    }
+    const busy = [...this.#processes].filter(({ load }) => load > 0);
+    for (const process of busy)
+      process.kill({ outcome: "lost", error: { message: "the worker's lease expired" } });
     this.setDeadline(null);
+    if (busy.length > 0) log("warning", "the lease expired, so the running tasks were killed");
   }
 
   /** Stops replacing processes. */

@@ -123,7 +123,7 @@ export class Session implements PoolListener {
   async #sync(mayWait = true): Promise<void> {
     this.#clearTimers();
     const seq = ++this.#seq;
-    const statement = this.#ledger.statement();
+    const statement = this.#ledger.statement(this.#failures);
     const leaving = this.#isLeaving;
     // A short lease must leave time for a failed request and its retry.
     const leaseMs = this.#leaseMs ?? Infinity;
