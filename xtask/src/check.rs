@@ -5,6 +5,7 @@ mod proofs;
 mod scripts;
 
 use std::process::Command;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
@@ -38,7 +39,7 @@ enum Step {
     Lock,
     /// A plain `cargo build` has no fault injection
     Failpoints,
-    /// Python passes ruff, and JavaScript and TypeScript pass ESLint
+    /// Python passes ruff and mypy, and JavaScript and TypeScript pass ESLint and tsc
     Scripts,
     /// Licenses, banned crates, sources and advisories pass cargo-deny
     Deny,
@@ -72,42 +73,22 @@ enum Outcome {
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let steps = if options.steps.is_empty() { Step::value_variants() } else { &options.steps };
     let is_selected = |step: &&Step| **step <= Step::Face || options.all || options.steps.contains(step);
-    let mut failed = Vec::new();
-    for step in steps.iter().filter(is_selected) {
-        if *step >= Step::Clippy && !failed.is_empty() {
-            break;
-        }
-        let name = format!("{step:?}").to_lowercase();
-        println!("== {name}");
-        let start = Instant::now();
-        let passed = |()| Outcome::Passed;
-        let done = match step {
-            Step::Format => cargo(workspace, &["fmt", "--all", "--check"]).map(passed),
-            Step::Graph => depgraph::check(workspace, options.bless).map(passed),
-            Step::Lock => lock_file(workspace).map(passed),
-            Step::Clippy => clippy(workspace).map(passed),
-            Step::Failpoints => has_no_failpoints(workspace).map(passed),
-            Step::Product => alone(workspace, "taskd").map(passed),
-            Step::Docs => docs(workspace).map(passed),
-            Step::Book => book(workspace).map(passed),
-            Step::Alone => {
-                workspace.packages.iter().try_for_each(|package| alone(workspace, &package.name)).map(passed)
+    let mut steps: Vec<Step> = steps.iter().filter(is_selected).copied().collect();
+    // The script checks mostly wait for downloads on a fresh machine, so they run during the build.
+    let overlaps = steps.contains(&Step::Scripts) && steps.contains(&Step::Clippy);
+    steps.retain(|step| !overlaps || *step != Step::Scripts);
+    let mut failed = thread::scope(|scope| {
+        let scripts = overlaps.then(|| scope.spawn(|| run_step(workspace, Step::Scripts, options.bless)));
+        let mut failed = Vec::new();
+        for step in steps {
+            if step >= Step::Clippy && !failed.is_empty() {
+                break;
             }
-            Step::Face => face(workspace, options.bless).map(passed),
-            Step::Scripts => scripts::run(workspace).map(passed),
-            Step::Deny => deny(workspace),
-            Step::Zones => zones(workspace),
-        };
-        match done {
-            Ok(Outcome::Passed) => println!("ok: {name} ({})", stats::human(start.elapsed())),
-            Ok(Outcome::Skipped(reason)) => println!("skipped: {name}: {reason}"),
-            Ok(Outcome::Noticed(what)) => println!("NOTICE: {name}: {what}"),
-            Err(error) => {
-                eprintln!("FAILED: {name}: {error:#}");
-                failed.push(name);
-            }
+            failed.extend(run_step(workspace, step, options.bless).err());
         }
-    }
+        failed.extend(scripts.and_then(|it| it.join().unwrap_or_else(|_| Err("scripts".to_owned())).err()));
+        failed
+    });
     if options.all
         && failed.is_empty()
         && let Err(error) = proofs::run(workspace)
@@ -118,6 +99,41 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         bail!("check failed: {}", failed.join(", "));
     }
     println!("check passed");
+    Ok(())
+}
+
+/// Runs a step and prints its outcome. The error is the name of the step.
+fn run_step(workspace: &Workspace, step: Step, bless: bool) -> Result<(), String> {
+    let name = format!("{step:?}").to_lowercase();
+    println!("== {name}");
+    let start = Instant::now();
+    let passed = |()| Outcome::Passed;
+    let done = match step {
+        Step::Format => cargo(workspace, &["fmt", "--all", "--check"]).map(passed),
+        Step::Graph => depgraph::check(workspace, bless).map(passed),
+        Step::Lock => lock_file(workspace).map(passed),
+        Step::Clippy => clippy(workspace).map(passed),
+        Step::Failpoints => has_no_failpoints(workspace).map(passed),
+        Step::Product => alone(workspace, "taskd").map(passed),
+        Step::Docs => docs(workspace).map(passed),
+        Step::Book => book(workspace).map(passed),
+        Step::Alone => {
+            workspace.packages.iter().try_for_each(|package| alone(workspace, &package.name)).map(passed)
+        }
+        Step::Face => face(workspace, bless).map(passed),
+        Step::Scripts => scripts::run(workspace).map(passed),
+        Step::Deny => deny(workspace),
+        Step::Zones => zones(workspace),
+    };
+    match done {
+        Ok(Outcome::Passed) => println!("ok: {name} ({})", stats::human(start.elapsed())),
+        Ok(Outcome::Skipped(reason)) => println!("skipped: {name}: {reason}"),
+        Ok(Outcome::Noticed(what)) => println!("NOTICE: {name}: {what}"),
+        Err(error) => {
+            eprintln!("FAILED: {name}: {error:#}");
+            return Err(name);
+        }
+    }
     Ok(())
 }
 

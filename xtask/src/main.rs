@@ -16,6 +16,7 @@ mod depgraph;
 mod docs;
 mod package;
 mod run;
+mod sdks;
 mod test;
 
 #[derive(Parser, Debug)]
@@ -33,7 +34,7 @@ enum Command {
     Test(test::Options),
     /// Start a local cluster; press Ctrl-C to stop it
     Run(RunArgs),
-    /// Build the Debian package taskd-node
+    /// Build the Debian package taskd-node, or the wheels and the npm package
     Package(package::Options),
     /// Run benchmarks of throughput, latency and resource usage
     Bench(SuiteArgs),

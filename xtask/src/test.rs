@@ -2,12 +2,13 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
 
 use anyhow::{Context, Result};
 use clap::Args;
 
 use crate::workspace::Workspace;
-use crate::{install, shell};
+use crate::{install, sdks, shell};
 
 /// The tests that are left out by default, and the packages whose simulations grow with `TASKD_LONG`.
 const LONG: &str = "not default() | package(dispatcher) | package(task-store)";
@@ -20,12 +21,18 @@ pub(crate) struct Options {
     /// Run the tests that need a coordination service on real ZooKeeper ensembles instead of the keeper
     #[arg(long)]
     zookeeper: bool,
-    /// Arguments for `cargo nextest run`, such as the name of a test
+    /// Run only the tests of the Python and TypeScript SDKs; with --long, their fault and scale tests
+    #[arg(long, conflicts_with = "zookeeper")]
+    workers: bool,
+    /// Arguments for `cargo nextest run`, such as the name of a test; with --workers, for pytest in tests/workers
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<String>,
 }
 
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
+    if options.workers {
+        return sdks::Suites::install(workspace)?.run_selected(workspace, options.long, &options.args);
+    }
     optional(install::test_tools())?;
     let promtool = optional(install::promtool(workspace))?;
     let nextest = optional(install::NEXTEST.ensure(workspace))?;
@@ -33,10 +40,14 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         install::zookeeper()?;
         install::curator()?;
     }
-    let binaries = workspace.build_for_tests()?;
-    if options.args.is_empty() && !options.long && !options.zookeeper {
+    let is_default = options.args.is_empty() && !options.long && !options.zookeeper;
+    let (binaries, suites) = thread::scope(|scope| -> Result<_> {
+        let installation = is_default.then(|| scope.spawn(|| sdks::Suites::install(workspace)));
+        let binaries = workspace.build_for_tests()?;
+        let Some(installation) = installation else { return Ok((binaries, None)) };
         shell::run("the doctests", &mut workspace.cargo(&["test", "--quiet", "--workspace", "--doc"]))?;
-    }
+        Ok((binaries, optional(shell::join(installation))?))
+    })?;
     // While the kernel writes a fresh build to disk, a node's fsync can take longer than its session timeout.
     shell::run("sync", Command::new("sync").arg("--file-system").arg(&workspace.target))?;
     let mut command = match nextest {
@@ -49,7 +60,9 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         }
     };
     command.envs(promtool.map(|path: PathBuf| ("TASKD_PROMTOOL", path)));
-    shell::run("the tests", command.args(&options.args))
+    let rust = shell::run("the tests", command.args(&options.args));
+    // Not concurrently, because some of the Rust tests have tight deadlines.
+    rust.and(suites.map_or(Ok(()), |suites| suites.run_default(workspace, &binaries.join("taskd"))))
 }
 
 fn with_nextest(workspace: &Workspace, binaries: &Path, nextest: &Path, options: &Options) -> Command {

@@ -36,6 +36,7 @@ mod owned;
 mod report;
 mod server;
 mod stamps;
+mod workers;
 
 /// What it costs and what it does per second
 #[derive(Parser, Debug)]
@@ -105,6 +106,8 @@ enum What {
         #[command(flatten)]
         options: Options,
     },
+    /// Python workers compared with Celery, Dramatiq and taskiq, which it installs
+    Workers(Forwarded),
     /// Commands beside `xargs -P`, GNU parallel and Debian's task-spooler: rate, processor time, memory of supervisors
     Commands(commands::Options),
     /// The keeper beside Debian's ZooKeeper: writes a second, latency, memory, start
@@ -146,6 +149,7 @@ fn run(what: &What) -> Result<()> {
         What::Recovery { cluster, tasks, rounds } => recovery::run(workspace, cluster, *tasks, *rounds),
         What::Scale { sizes } => scale::run(workspace, sizes),
         What::Peers { cluster, options } => peers(workspace, cluster, options),
+        What::Workers(forwarded) => workers::run(workspace, &forwarded.args),
         What::Commands(options) => commands::run(workspace, options),
         What::Keeper(forwarded) => forwarded.launch(workspace, "conformance"),
         What::Vip(forwarded) => forwarded.launch(workspace, "chaos"),
@@ -182,6 +186,7 @@ mod tests {
         for line in [
             "bench keeper --json",
             "bench peers --tasks 200 --quick --only bullmq --fsync always --report peers.md",
+            "bench workers --rounds 1 --only taskd Celery",
             "bench failover --rounds 1",
             "bench recovery --tasks 1000",
             "bench scale --sizes 3,5",

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use harness::process;
 
-pub use self::pinned::{npm_project, wheels};
+pub use self::pinned::{npm_packages, npm_project, virtual_env, wheels};
 pub use self::unpacked::Unpacked;
 use crate::shell;
 use crate::workspace::Workspace;

@@ -2,8 +2,9 @@
 
 use std::ffi::OsStr;
 use std::process::Command;
+use std::thread::ScopedJoinHandle;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 
 /// The cargo that started us, or the one on the path.
 pub fn cargo() -> String {
@@ -34,4 +35,9 @@ pub fn run(what: &str, command: &mut Command) -> Result<()> {
         bail!("{what} failed ({status})");
     }
     Ok(())
+}
+
+/// Waits for a thread that runs commands, and returns its result.
+pub fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
+    thread.join().map_err(|_| anyhow!("a thread panicked"))?
 }

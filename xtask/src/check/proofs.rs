@@ -61,6 +61,14 @@ const PROOFS: &[Proof] = &[
     ),
     proof("Model check of the election with large bounds", "cargo xtask faults --parts model"),
     proof("Detection of planted bugs", "cargo xtask faults --parts planted"),
+    proof(
+        "10,000 worker tasks through HAProxy under faults",
+        "cargo xtask test --workers --long test_faults.py",
+    ),
+    proof(
+        "1,000 workers, and fairness with 100,000 queued tasks",
+        "cargo xtask test --workers --long test_scale.py",
+    ),
     proof("2,000 tasks while leaders and runners are killed", "cargo xtask acceptance chaos"),
     proof(
         "Differential test of the keeper and ZooKeeper, one million operations",

@@ -1,26 +1,35 @@
-//! `cargo xtask check scripts`: lints Python with ruff, and JavaScript and TypeScript with ESLint.
+//! `cargo xtask check scripts`: checks Python with ruff and mypy, and JavaScript and TypeScript with ESLint and tsc.
 
 use std::process::Command;
 use std::thread;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 
 use crate::workspace::Workspace;
-use crate::{install, shell};
+use crate::{install, sdks, shell};
 
 /// The directories that ruff checks. Add every new directory that contains Python.
-const PYTHON: &[&str] = &["tests/conformance/interop/python"];
+const PYTHON: &[&str] =
+    &["clients/python", "examples/orders", "tests/conformance/interop/python", "tests/workers"];
+/// The projects that mypy checks in strict mode. Their `pyproject.toml` selects the files.
+const TYPED_PYTHON: &[&str] = &["clients/python", "tests/workers"];
 /// The directories that ESLint checks. Add every new directory that contains JavaScript or TypeScript.
-const JAVASCRIPT: &[&str] = &["tests/conformance/interop/typescript", LINTERS];
+const JAVASCRIPT: &[&str] = &[
+    "clients/typescript/src",
+    "clients/typescript/test",
+    "tests/conformance/interop/typescript",
+    "tests/workers/apps",
+    LINTERS,
+];
 /// The pinned versions and the settings of both linters.
 const LINTERS: &str = "xtask/lint";
 
-/// Runs the linters concurrently, because installing them takes most of the time.
+/// Runs the checks concurrently, because installing them takes most of the time.
 pub(super) fn run(workspace: &Workspace) -> Result<()> {
+    let checks: [fn(&Workspace) -> Result<()>; 4] = [ruff, mypy, eslint, tsc];
     thread::scope(|scope| {
-        let python = scope.spawn(|| ruff(workspace));
-        let javascript = eslint(workspace);
-        python.join().map_err(|_| anyhow!("the thread that runs ruff panicked"))?.and(javascript)
+        let threads = checks.map(|check| scope.spawn(move || check(workspace)));
+        threads.map(shell::join).into_iter().collect()
     })
 }
 
@@ -33,6 +42,23 @@ fn ruff(workspace: &Workspace) -> Result<()> {
         shell::run(&format!("ruff {}", args.join(" ")), &mut command)?;
     }
     Ok(())
+}
+
+fn mypy(workspace: &Workspace) -> Result<()> {
+    let python = sdks::python(workspace)?;
+    for project in TYPED_PYTHON {
+        let mut command = Command::new(&python);
+        command.current_dir(workspace.root.join(project)).args(["-m", "mypy", "--no-error-summary"]);
+        shell::run(
+            &format!("mypy in {project}"),
+            command.arg("--cache-dir").arg(workspace.target.join("mypy")),
+        )?;
+    }
+    Ok(())
+}
+
+fn tsc(workspace: &Workspace) -> Result<()> {
+    sdks::build_typescript(workspace).map(drop)
 }
 
 fn eslint(workspace: &Workspace) -> Result<()> {

@@ -17,9 +17,8 @@ use clap::Args;
 
 use self::contents::Contents;
 use self::sbom::Origins;
-use crate::install;
-use crate::shell;
 use crate::workspace::{Profile, Workspace};
+use crate::{install, sdks, shell};
 
 /// Name of the package and of its unit. Debian's own `taskd` is the server of Taskwarrior.
 pub(crate) const NAME: &str = "taskd-node";
@@ -29,6 +28,9 @@ pub(crate) struct Options {
     /// Build without optimization and compress less, for testing
     #[arg(long)]
     dev: bool,
+    /// Build the wheels taskd-worker and taskd-node and the npm package instead of the Debian package
+    #[arg(long, conflicts_with = "version")]
+    workers: bool,
     /// Pack this binary instead of building one. The package then has no list of dependencies
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -55,6 +57,10 @@ pub(crate) struct Release {
 }
 
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
+    if options.workers {
+        let built = || build(workspace, Profile::from_dev_flag(options.dev));
+        return sdks::package(workspace, &options.program.clone().map_or_else(built, Ok)?, options.dev);
+    }
     let (program, origins) = match &options.program {
         Some(program) => (program.clone(), None),
         None => (build(workspace, Profile::from_dev_flag(options.dev))?, Some(sbom::write(workspace)?)),

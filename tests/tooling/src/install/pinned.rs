@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Mutex;
 
 use anyhow::{Context, Result, ensure};
 use harness::process;
@@ -13,13 +14,40 @@ use crate::workspace::Workspace;
 /// Copies the files of the npm project `source` to `target/tools/NAME`, installs its locked packages there, and returns the copy.
 pub fn npm_project(workspace: &Workspace, source: &str, name: &str) -> Result<PathBuf> {
     let (source, dir) = (workspace.root.join(source), workspace.target.join("tools").join(name));
-    super::programs(&[("node", "nodejs"), ("npm", "npm")])?;
     copy_files(&source, &dir)
         .with_context(|| format!("failed to copy {} to {}", source.display(), dir.display()))?;
-    let mut npm = Command::new("npm");
-    npm.current_dir(&dir).args(["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]);
-    install_if_changed(&source.join("package-lock.json"), &dir.join("node_modules"), &mut npm)?;
+    npm_packages(&dir)?;
     Ok(dir)
+}
+
+/// Installs the locked packages of the npm project in `dir` into its `node_modules`.
+pub fn npm_packages(dir: &Path) -> Result<()> {
+    // Two threads must not run apt at the same time.
+    static NODE: Mutex<()> = Mutex::new(());
+    let guard = NODE.lock();
+    super::programs(&[("node", "nodejs"), ("npm", "npm")])?;
+    drop(guard);
+    let mut npm = Command::new("npm");
+    npm.current_dir(dir).args(["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]);
+    install_if_changed(&dir.join("package-lock.json"), &dir.join("node_modules"), || install(&mut npm))
+}
+
+/// Creates the virtual environment `target/tools/NAME` with the packages in the file `requirements`, and returns its interpreter.
+pub fn virtual_env(workspace: &Workspace, requirements: &str, name: &str) -> Result<PathBuf> {
+    let (requirements, dir) = (workspace.root.join(requirements), workspace.target.join("tools").join(name));
+    let python = dir.join("bin/python");
+    let create = |program: &str| install(Command::new(program).args(["-m", "venv", "--clear"]).arg(&dir));
+    install_if_changed(&requirements, &dir, || {
+        if create("python3").is_err() {
+            super::python()?;
+            create("/usr/bin/python3")?;
+        }
+        let mut pip = Command::new(&python);
+        pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-input"]);
+        // Few of the modules are ever imported.
+        install(pip.args(["--no-compile", "--requirement"]).arg(&requirements))
+    })?;
+    Ok(python)
 }
 
 /// Installs the wheels in `SOURCE/requirements.txt` into `target/tools/NAME`, and returns that directory. This is faster than a
@@ -30,20 +58,25 @@ pub fn wheels(workspace: &Workspace, source: &str, name: &str) -> Result<PathBuf
     let mut pip = Command::new("python3");
     pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-input", "--no-deps"]);
     pip.args(["--only-binary", ":all:", "--upgrade", "--target"]).arg(&dir);
-    install_if_changed(&requirements, &dir, pip.arg("--requirement").arg(&requirements))?;
+    install_if_changed(&requirements, &dir, || install(pip.arg("--requirement").arg(&requirements)))?;
     Ok(dir)
 }
 
 /// Runs `installer` unless `dir` contains a complete installation of the versions in the file `pins`.
-fn install_if_changed(pins: &Path, dir: &Path, installer: &mut Command) -> Result<()> {
+fn install_if_changed(pins: &Path, dir: &Path, installer: impl FnOnce() -> Result<()>) -> Result<()> {
     let wanted = fs::read(pins).with_context(|| format!("failed to read {}", pins.display()))?;
     let stamp = dir.join(".installed");
     if fs::read(&stamp).is_ok_and(|installed| installed == wanted) {
         return Ok(());
     }
-    let output = process::output(installer, FETCH_WITHIN)?;
-    ensure!(output.status.success(), "failed to install {}: {}", pins.display(), output.stderr.trim());
+    installer().with_context(|| format!("failed to install {}", pins.display()))?;
     fs::write(&stamp, wanted).with_context(|| format!("failed to write {}", stamp.display()))
+}
+
+fn install(command: &mut Command) -> Result<()> {
+    let output = process::output(command, FETCH_WITHIN)?;
+    ensure!(output.status.success(), "{}{}", output.stdout, output.stderr.trim());
+    Ok(())
 }
 
 fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {

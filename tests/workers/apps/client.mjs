@@ -1,0 +1,54 @@
+// Calls the TypeScript client for each JSON request on standard input. `client.py` accepts the same requests.
+
+import process from "node:process";
+import { createInterface } from "node:readline";
+
+import { chain, group } from "taskd-worker";
+
+import { define } from "./handlers.mjs";
+
+const apps = new Map();
+
+function configure(tasks, { task, options }) {
+  const camelCase = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
+  return tasks[task].using(Object.fromEntries(Object.entries(options).map(([name, value]) => [camelCase(name), value])));
+}
+
+function build(tasks, plan) {
+  if (plan.chain) return chain(...plan.chain.map((part) => build(tasks, part)));
+  if (plan.group) return group(plan.group.map((part) => build(tasks, part)));
+  return configure(tasks, plan)[plan.pipe ? "pipe" : "step"](...plan.args);
+}
+
+async function call({ app, tasks }, request) {
+  const { id, ids, args, plan } = request;
+  const wait = { timeout: `${Math.round(request.timeout * 1000)}ms` };
+  switch (request.call) {
+    case "submit":
+      return (await configure(tasks, request).submit(...args)).id;
+    case "submit_many":
+      return (await configure(tasks, request).submitMany(args)).map((handle) => handle.id);
+    case "submit_plan":
+      return (await build(tasks, plan).submit()).id;
+    case "result":
+      return app.handle(id).result(wait);
+    case "results":
+      return app.results(ids.map((each) => app.handle(each)), wait);
+    case "status":
+      return app.handle(id).status();
+    case "cancel":
+      return app.handle(id).cancel();
+  }
+  throw new Error(`unknown call ${request.call}`);
+}
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const request = JSON.parse(line);
+  if (!apps.has(request.app)) apps.set(request.app, define(request.app));
+  call(apps.get(request.app), request)
+    .then(
+      (value) => ({ value: value ?? null }),
+      ({ name, state, type, message, traceback }) => ({ error: { name, state, type, message, traceback } }),
+    )
+    .then((response) => process.stdout.write(`${JSON.stringify({ number: request.number, ...response })}\n`));
+}

@@ -1,0 +1,157 @@
+// The JavaScript handlers of the worker suites. `handlers.py` defines the same tasks.
+
+import { openSync, writeFileSync, writeSync } from "node:fs";
+import { dirname, join } from "node:path";
+import { performance } from "node:perf_hooks";
+import process from "node:process";
+import { setTimeout } from "node:timers/promises";
+
+import { App, context, Fail, Retry } from "taskd-worker";
+
+const BEAT_MS = 20;
+/** Only the first execution of a task runs for longer than this, so that retries finish quickly. */
+const RETRY_MS_MAX = 200;
+
+const { SUITE_RECORDS, SUITE_WORKER = "client", SUITE_APP = "unused" } = process.env;
+const records = openSync(SUITE_RECORDS, "a");
+
+class CardDeclined extends Error {}
+
+function record(event) {
+  const { id, attempt } = context();
+  writeSync(records, `${event} ${id} ${attempt} ${SUITE_WORKER} ${process.pid} ${process.hrtime.bigint()}\n`);
+}
+
+/** Records the start, and then a heartbeat for each iteration until the time has passed. */
+function* beats(ms) {
+  if (ms > RETRY_MS_MAX) {
+    try {
+      writeFileSync(join(dirname(SUITE_RECORDS), `started-${context().id}`), "", { flag: "wx" });
+    } catch (error) {
+      if (error.code !== "EEXIST") throw error;
+      ms = RETRY_MS_MAX;
+    }
+  }
+  record("start");
+  const deadline = performance.now() + ms;
+  while (performance.now() < deadline) {
+    yield BEAT_MS;
+    record("beat");
+  }
+}
+
+function finish(number) {
+  record("end");
+  return [number, context().attempt];
+}
+
+function blockFor(ms) {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+}
+
+function authorize(message) {
+  throw new CardDeclined(message);
+}
+
+const handlers = {
+  /** Checks for cancellation. */
+  async work(number, ms, failures = 0) {
+    for (const pause of beats(ms)) {
+      await setTimeout(pause);
+      if (context().signal.aborted) return record("stop");
+    }
+    if (context().attempt <= failures) throw new CardDeclined("try again");
+    return finish(number);
+  },
+
+  /** Is interrupted by a cancellation. */
+  async sleep(number, ms) {
+    try {
+      for (const pause of beats(ms)) await setTimeout(pause, undefined, { signal: context().signal });
+    } catch (error) {
+      record("stop");
+      throw error;
+    }
+    return finish(number);
+  },
+
+  /** Blocks the event loop. */
+  block(number, ms) {
+    for (const pause of beats(ms)) blockFor(pause);
+    return finish(number);
+  },
+
+  spin(number, ms) {
+    for (const pause of beats(ms)) {
+      const until = performance.now() + pause;
+      while (performance.now() < until);
+    }
+    return finish(number);
+  },
+
+  /** Blocks in native code. */
+  freeze() {
+    record("start");
+    blockFor(Infinity);
+  },
+
+  crash() {
+    record("start");
+    if (context().attempt === 1) process.kill(process.pid, "SIGKILL");
+    return finish(0);
+  },
+
+  echo: (...args) => args,
+  add: async (first, second) => first + second,
+  repeat: (text, count) => text.repeat(count),
+  nothing: () => undefined,
+
+  describe() {
+    const { id, kind, attempt, retriesLeft, token, traceparent } = context();
+    return [id, kind, attempt, retriesLeft, token, traceparent ?? null];
+  },
+
+  postpone(after) {
+    record("start");
+    if (context().attempt === 1) throw new Retry("the bank is busy", { after });
+    return finish(0);
+  },
+
+  reject(message) {
+    throw new Fail(message);
+  },
+
+  charge(text, count) {
+    authorize(text.repeat(count));
+  },
+
+  /** Attempt 1 saves a checkpoint and is killed, attempt 2 extends it and fails, and attempt 3 returns it. */
+  async resume() {
+    const attempt = context();
+    record("start");
+    if (attempt.attempt === 1) {
+      attempt.saveCheckpoint({ rows: [1] });
+      attempt.progress(40, "row 1 of ä");
+      await setTimeout(600_000);
+    }
+    if (attempt.attempt === 2) {
+      attempt.saveCheckpoint({ rows: [...attempt.checkpoint.rows, 2] });
+      throw new CardDeclined("try again");
+    }
+    return attempt.checkpoint;
+  },
+
+  /** Calls a task of another app. */
+  async relay(name, task, args) {
+    const handle = await define(name).tasks[task].submit(...args);
+    return handle.result();
+  },
+};
+
+export function define(name) {
+  const app = new App(name, { requestTimeout: "60s" });
+  const tasks = Object.fromEntries(Object.entries(handlers).map(([task, handler]) => [task, app.task(task, handler)]));
+  return { app, tasks };
+}
+
+export const { app } = define(SUITE_APP);

@@ -1,0 +1,1 @@
+"""Compares the Python SDK with Celery, Dramatiq and taskiq. See `docs/internals/benchmarks.md`."""

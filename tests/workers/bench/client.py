@@ -1,0 +1,65 @@
+"""Runs the scenarios against one system: `python -m bench.client MODULE BACKLOG TASKS SAMPLES`.
+
+Prints an empty line when the backlog is stored and the workers must start, and then the figures as JSON.
+"""
+
+import importlib
+import json
+import statistics
+import sys
+import time
+from types import ModuleType
+
+POLL_S = 0.01
+# The time for which the number of results may stay the same.
+STALL_S = 60
+
+
+def wait_for_results(system: ModuleType, wanted: int) -> tuple[int, float]:
+    """Returns the number of stored results, and the time at which it had reached `wanted`."""
+    previous, deadline = -1, 0.0
+    while (count := system.stored()) < wanted:
+        if count > previous:
+            previous, deadline = count, time.monotonic() + STALL_S
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"only {count} of {wanted} results were stored")
+        time.sleep(POLL_S)
+    return count, time.perf_counter()
+
+
+async def verify(system: ModuleType, handles: list[object]) -> None:
+    for number in range(0, len(handles), max(1, len(handles) // 20)):
+        if await system.result(handles[number]) != number + 1:
+            raise ValueError(f"task {number} has a wrong result")
+
+
+async def measure(system: ModuleType, backlog: int, tasks: int, samples: int) -> dict[str, float]:
+    handles = [await system.submit(number) for number in range(backlog)]
+    print(flush=True)
+    # The first tenth covers the startup of the workers.
+    first, start = wait_for_results(system, backlog // 10)
+    _, end = wait_for_results(system, backlog)
+    drain = (backlog - first) / (end - start)
+    await verify(system, handles)
+    del handles
+
+    start = time.perf_counter()
+    handles = [await system.submit(number) for number in range(tasks)]
+    one_by_one = tasks / (wait_for_results(system, backlog + tasks)[1] - start)
+    await verify(system, handles)
+    del handles
+
+    latencies_ms = []
+    for number in range(samples):
+        start = time.perf_counter()
+        if await system.result(await system.submit(number)) != number + 1:
+            raise ValueError(f"task {number} has a wrong result")
+        latencies_ms.append((time.perf_counter() - start) * 1000)
+    percentiles = statistics.quantiles(latencies_ms, n=100, method="inclusive")
+    return {"one_by_one": one_by_one, "drain": drain, "p50": percentiles[49], "p99": percentiles[98]}
+
+
+if __name__ == "__main__":
+    # taskiq's workers also use this event loop. The other clients are synchronous.
+    uvloop = importlib.import_module("uvloop")
+    print(json.dumps(uvloop.run(measure(importlib.import_module(sys.argv[1]), *map(int, sys.argv[2:])))))

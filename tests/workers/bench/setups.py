@@ -1,0 +1,56 @@
+"""The configurations that the benchmark compares. Each has two worker processes."""
+
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+SYSTEMS = ("taskd", "Celery", "Dramatiq", "taskiq")
+
+
+@dataclass(frozen=True)
+class Setup:
+    system: str
+    variant: str
+    # The arguments of `python -m` for each command that runs workers.
+    workers: list[str]
+    env: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def name(self) -> str:
+        return f"{self.system}, {self.variant}"
+
+    @property
+    def module(self) -> str:
+        return f"bench.systems.with_{self.system.lower()}"
+
+    def commands(self) -> list[list[str]]:
+        return [[sys.executable, "-m", *line.format(module=self.module).split()] for line in self.workers]
+
+
+def setups(concurrency: int) -> list[Setup]:
+    """Returns two configurations of each system, because none is the best in every scenario."""
+    taskd = f"taskd_worker run {{module}}:app --processes 2 --concurrency {concurrency} --log-level warning"
+    celery = (
+        "celery -A {module} worker --without-gossip --without-mingle --without-heartbeat --loglevel warning"
+    )
+    dramatiq = f"dramatiq {{module}} --processes 2 --threads {concurrency}"
+    taskiq = (
+        f"taskiq worker {{module}}:broker --workers 2 --max-async-tasks {concurrency} --max-prefetch 256 "
+        "--no-parse --log-level WARNING"
+    )
+
+    def polling(ms: int) -> dict[str, str]:
+        # An idle Dramatiq worker polls, by default with pauses of up to one second.
+        return {"dramatiq_worker_timeout": str(ms), "dramatiq_queue_prefetch": "256"}
+
+    return [
+        Setup("taskd", "threads", [taskd]),
+        Setup("taskd", "async", [taskd]),
+        Setup("Celery", "threads", [f"{celery} --pool threads -c {concurrency} -n w{n}" for n in (1, 2)]),
+        # Each process of this pool runs one task at a time.
+        Setup("Celery", "prefork", [f"{celery} --pool prefork -c 2"]),
+        Setup("Dramatiq", "2 ms polls", [dramatiq], polling(2)),
+        Setup("Dramatiq", "20 ms polls", [dramatiq], polling(20)),
+        Setup("taskiq", "stream", [taskiq]),
+        Setup("taskiq", "list", [taskiq]),
+    ]

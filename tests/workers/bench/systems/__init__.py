@@ -1,0 +1,14 @@
+"""One module for each system, with the task `increment` and these functions:
+
+- `async submit(number)` returns a handle when the task is stored.
+- `async result(handle)` waits for the result.
+- `stored()` returns the number of stored results.
+
+`BENCH_PORT` is the server's port, and `BENCH_VARIANT` selects a configuration.
+"""
+
+import os
+
+PORT = int(os.environ["BENCH_PORT"])
+VARIANT = os.environ["BENCH_VARIANT"]
+TIMEOUT_S = 60

@@ -1,0 +1,55 @@
+"""Options and required programs of the worker suites."""
+
+import contextlib
+import os
+import shutil
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NoReturn
+
+import pytest
+from harness.processes import find_program
+from harness.sdks import NPM_PACKAGE
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--tasks", type=int, default=10_000, help="number of tasks in the long fault test")
+    parser.addoption("--seed", type=int, help="seed of the fault tests (default: random)")
+    parser.addoption("--sessions", type=int, default=1_000, help="number of workers in the scale test")
+    parser.addoption("--backlog", type=int, default=100_000, help="number of tasks in the fairness test")
+
+
+def pytest_configure() -> None:
+    # Fixtures then stop their processes.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
+def missing(what: str) -> NoReturn:
+    message = f"{what}; `cargo xtask test` provides it"
+    if os.environ.get("TASKD_REQUIRE_ALL") == "1" or os.environ.get("CI") == "true":
+        pytest.fail(message)
+    pytest.skip(message)
+
+
+@pytest.fixture(scope="session")
+def taskd() -> Path:
+    return Path(os.environ.get("TASKD_BIN") or missing("TASKD_BIN is not set")).absolute()
+
+
+@pytest.fixture(scope="session")
+def haproxy() -> Path:
+    return find_program("TASKD_HAPROXY", "haproxy") or missing("HAProxy is not installed")
+
+
+@pytest.fixture(scope="session")
+def npm_package() -> Path:
+    if not shutil.which("node") or not (NPM_PACKAGE / "dist/cli.js").exists():
+        missing("clients/typescript is not built")
+    return NPM_PACKAGE
+
+
+@pytest.fixture
+def stack() -> Iterator[contextlib.ExitStack]:
+    with contextlib.ExitStack() as opened:
+        yield opened

@@ -1,0 +1,161 @@
+"""taskd nodes, a keeper and HAProxy."""
+
+import contextlib
+import http.client
+import json
+import os
+import signal
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from .processes import DEADLINE_S, Process, free_port, is_listening, poll, run
+
+# Node configuration keys, such as `tasks.fence_after`, and their values.
+Settings = Mapping[str, object]
+
+
+def short_fence(seconds: int) -> Settings:
+    return {
+        "tasks.fence_after": f"{seconds}s",
+        "tasks.drift": "200ms",
+        "tasks.heartbeat": "300ms",
+        "tasks.kill_grace": "500ms",
+    }
+
+
+class Node:
+    """A node that can be stopped and started again on the same ports."""
+
+    def __init__(
+        self, taskd: Path, directory: Path, name: str, settings: Settings, token: str | None
+    ) -> None:
+        self.name = name
+        self.port = free_port()
+        self.url = f"http://127.0.0.1:{self.port}"
+        self.address = f"127.0.0.1:{free_port()}"
+        self._taskd = taskd
+        self._token = token
+        self._config = directory / f"{name}.toml"
+        keys = {
+            "node.id": name,
+            "node.listen": self.address,
+            "node.data_dir": str(directory / name),
+            "http.listen": f"127.0.0.1:{self.port}",
+            "vip.backend": "off",
+            **settings,
+        }
+        self._config.write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items()))
+        self.start()
+
+    def start(self) -> None:
+        self.process = Process(
+            [self._taskd, "serve", "--config", self._config], self._config.with_suffix(".log")
+        )
+
+    def stop(self, number: signal.Signals) -> int:
+        self.process.signal(number)
+        return self.process.wait()
+
+    def close(self) -> None:
+        self.process.close()
+
+    def wait_until_ready(self) -> None:
+        self.process.until(f"{self.name} is ready", lambda: self.passes("/readyz"))
+
+    def passes(self, check: str) -> bool:
+        try:
+            with self.open(check) as response:
+                return response.status == 200
+        except (OSError, http.client.HTTPException):
+            return False
+
+    @contextlib.contextmanager
+    def open(self, path: str) -> Iterator[http.client.HTTPResponse]:
+        """Sends a GET request as an operator."""
+        headers = {"Authorization": f"Bearer {self._token}"} if self._token else {}
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.port, DEADLINE_S)) as connection:
+            connection.request("GET", path, headers=headers)
+            with connection.getresponse() as response:
+                yield response
+
+    def get(self, path: str) -> Any:
+        with self.open(path) as response:
+            body = response.read()
+        if response.status != 200:
+            raise RuntimeError(f"GET {path} returned {response.status}: {body!r}")
+        return json.loads(body)
+
+    def cli(self, *args: str) -> str:
+        return run([self._taskd, *args], env={"TASKD_ADDR": self.address})
+
+
+def single_node(taskd: Path, directory: Path, settings: Settings) -> Node:
+    """Starts a node with an embedded keeper and without access rules, and waits until it leads."""
+    embedded = {"coordination.embedded": True, "coordination.embedded_listen": "127.0.0.1:0"}
+    node = Node(taskd, directory, "n1", {**embedded, **settings}, None)
+    with contextlib.ExitStack() as stack:
+        stack.callback(node.close)
+        node.process.until("the node leads", lambda: node.passes("/leader"))
+        stack.pop_all()
+    return node
+
+
+class Cluster:
+    """Three nodes on a keeper. `work_token` and `submit_token` each have one grant for `app`."""
+
+    def __init__(
+        self, stack: contextlib.ExitStack, taskd: Path, directory: Path, app: str, settings: Settings
+    ) -> None:
+        rules = f'operator = ["user:{os.getuid()}", "token:admin"]\n'
+        tokens = {}
+        for name in ("admin", "work", "submit"):
+            created = json.loads(run([taskd, "token", "new", name, "-o", "json"]))
+            tokens[name] = created["token"]
+            rules += f'[token.{name}]\nsha256 = "{created["sha256"]}"\n'
+            rules += "" if name == "admin" else f'{name} = ["{app}.*"]\n'
+        self.work_token: str = tokens["work"]
+        self.submit_token: str = tokens["submit"]
+        access = directory / "access.toml"
+        access.write_text(rules)
+        access.chmod(0o644)
+
+        port = free_port()
+        hosts, tick = f"127.0.0.1:{port}", str(settings.get("coordination.tick", "2s"))
+        options = ["--listen", hosts, "--tick", tick, "--data-dir", str(directory / "keeper")]
+        keeper = Process([taskd, "keeper", *options], directory / "keeper.log")
+        stack.callback(keeper.close)
+        keeper.until("the keeper listens", lambda: is_listening(port))
+
+        settings = {"coordination.hosts": hosts, "access.file": str(access), **settings}
+        self.nodes: list[Node] = []
+        for name in ("n1", "n2", "n3"):
+            self.nodes.append(Node(taskd, directory, name, settings, tokens["admin"]))
+            stack.callback(self.nodes[-1].close)
+        for node in self.nodes:
+            node.wait_until_ready()
+        self.leader()
+
+    def leader(self) -> Node:
+        return poll("a leader", lambda: next((node for node in self.nodes if node.passes("/leader")), None))
+
+    def followers(self) -> list[Node]:
+        leader = self.leader()
+        return [node for node in self.nodes if node is not leader]
+
+
+def start_haproxy(stack: contextlib.ExitStack, program: Path, directory: Path, nodes: list[Node]) -> int:
+    """Starts HAProxy, which sends each request to the next node, and returns its port."""
+    port = free_port()
+    servers = "".join(f"  server {node.name} 127.0.0.1:{node.port} check inter 500ms\n" for node in nodes)
+    config = directory / "haproxy.cfg"
+    config.write_text(
+        "global\n  maxconn 1000\n"
+        "defaults\n  mode http\n  timeout connect 5s\n  timeout client 50s\n  timeout server 50s\n"
+        f"listen taskd\n  bind 127.0.0.1:{port}\n  balance roundrobin\n"
+        f"  option httpchk GET /readyz\n{servers}"
+    )
+    haproxy = Process([program, "-db", "-f", config], directory / "haproxy.log")
+    stack.callback(haproxy.close)
+    haproxy.until("HAProxy listens", lambda: is_listening(port))
+    return port

@@ -1,0 +1,85 @@
+"""An HTTP proxy that loses responses and simulates a network partition."""
+
+import asyncio
+import contextlib
+import re
+import socket
+import threading
+import time
+from collections.abc import Callable
+
+CONTENT_LENGTH = re.compile(rb"^content-length: *(\d+)", re.IGNORECASE | re.MULTILINE)
+
+
+async def read_response(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
+    """Returns the head and the body of a response that is not streamed."""
+    head = await reader.readuntil(b"\r\n\r\n")
+    length = CONTENT_LENGTH.search(head)
+    return head, await (reader.readexactly(int(length[1])) if length else reader.read())
+
+
+class Proxy:
+    """Forwards to a loopback port. If `drop` accepts a response's body, closes the connection instead."""
+
+    def __init__(self, upstream_port: int, drop: Callable[[bytes], bool] = lambda _: False) -> None:
+        self.dropped = 0
+        self._upstream_port = upstream_port
+        self._drop = drop
+        self._silent_until = 0.0
+        self._closing = threading.Event()
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
+        self._thread = threading.Thread(target=lambda: asyncio.run(self._serve()))
+        self._thread.start()
+
+    def partition(self, seconds: float) -> None:
+        """Delays all traffic for this long, without closing connections. The delayed requests arrive late."""
+        self._silent_until = time.monotonic() + seconds
+
+    def heal(self) -> None:
+        self._silent_until = 0.0
+
+    def close(self) -> None:
+        self._closing.set()
+        self._thread.join()
+
+    async def _serve(self) -> None:
+        server = await asyncio.start_server(self._connect, sock=self._listener)
+        await asyncio.to_thread(self._closing.wait)
+        server.close()
+
+    async def _connect(self, requests: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
+        with contextlib.closing(client), contextlib.suppress(OSError, asyncio.CancelledError):
+            responses, server = await asyncio.open_connection("127.0.0.1", self._upstream_port)
+            directions = [
+                asyncio.create_task(self._forward_requests(requests, server)),
+                asyncio.create_task(self._forward_responses(responses, client)),
+            ]
+            try:
+                await asyncio.wait(directions, return_when=asyncio.FIRST_COMPLETED)
+                await self._reachable()
+            finally:
+                server.close()
+                for direction in directions:
+                    direction.cancel()
+                await asyncio.gather(*directions, return_exceptions=True)
+
+    async def _forward_requests(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while data := await reader.read(1 << 16):
+            await self._reachable()
+            writer.write(data)
+            await writer.drain()
+
+    async def _forward_responses(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while True:
+            head, body = await read_response(reader)
+            await self._reachable()
+            if self._drop(body):
+                self.dropped += 1
+                return
+            writer.write(head + body)
+            await writer.drain()
+
+    async def _reachable(self) -> None:
+        while time.monotonic() < self._silent_until:
+            await asyncio.sleep(0.05)

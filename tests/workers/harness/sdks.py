@@ -1,0 +1,185 @@
+"""Workers and clients of both SDKs behind one interface. They run the programs in `apps`."""
+
+import contextlib
+import itertools
+import json
+import shutil
+import sys
+import threading
+from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from .cluster import Node
+from .processes import DEADLINE_S, ROOT, Process, poll
+from .records import Execution, Records
+
+PYTHON_PACKAGE = ROOT / "clients/python"
+NPM_PACKAGE = ROOT / "clients/typescript"
+
+SDKS = ("python", "typescript")
+WORKER_COMMANDS = {
+    "python": [sys.executable, "-m", "taskd_worker", "run", "handlers:app"],
+    "typescript": ["node", str(NPM_PACKAGE / "dist/cli.js"), "run", "handlers.mjs"],
+}
+CLIENT_COMMANDS = {"python": [sys.executable, "client.py"], "typescript": ["node", "client.mjs"]}
+
+Plan = dict[str, Any]
+
+
+def step(task: str, *args: object, **options: object) -> Plan:
+    return {"task": task, "args": args, "options": options, "pipe": False}
+
+
+def pipe(task: str, *args: object, **options: object) -> Plan:
+    return step(task, *args, **options) | {"pipe": True}
+
+
+def chain(*parts: Plan) -> Plan:
+    return {"chain": parts}
+
+
+def group(*members: Plan) -> Plan:
+    return {"group": members}
+
+
+class ClientError(Exception):
+    """An exception that an SDK's client raised. `name` is its class."""
+
+    def __init__(self, fields: Mapping[str, str]) -> None:
+        super().__init__(fields)
+        self.name = fields["name"]
+        self.state = fields.get("state")
+        self.type = fields.get("type")
+        self.message = fields["message"]
+        self.traceback = fields.get("traceback") or ""
+
+
+class ClientProcess:
+    """Sends concurrent requests to `client.py` or `client.mjs`."""
+
+    def __init__(self, process: Process) -> None:
+        assert process.child.stdin and process.child.stdout
+        self._process = process
+        self._requests, self._responses = process.child.stdin, process.child.stdout
+        self._numbers = itertools.count()
+        self._pending: dict[int, Future[Any]] = {}
+        self._writing = threading.Lock()
+        self._reader = threading.Thread(target=self._read)
+        self._reader.start()
+
+    def call(self, request: dict[str, object]) -> Any:
+        future: Future[Any] = Future()
+        with self._writing:
+            number = next(self._numbers)
+            self._pending[number] = future
+            self._requests.write(json.dumps({"number": number, **request}).encode() + b"\n")
+            self._requests.flush()
+        return future.result(5 * DEADLINE_S)
+
+    def close(self) -> None:
+        self._process.close()
+        self._reader.join()
+
+    def _read(self) -> None:
+        for line in self._responses:
+            response = json.loads(line)
+            future = self._pending.pop(response["number"])
+            if "error" in response:
+                future.set_exception(ClientError(response["error"]))
+            else:
+                future.set_result(response["value"])
+        for future in list(self._pending.values()):
+            future.set_exception(RuntimeError(f"the client exited:\n{self._process.output()}"))
+
+
+@dataclass(frozen=True)
+class Client:
+    """An SDK's client for one app. Options have their Python names, and tasks are identified by their IDs."""
+
+    process: ClientProcess
+    app: str
+
+    def submit(self, task: str, *args: object, **options: object) -> str:
+        return str(self._call("submit", task=task, args=args, options=options))
+
+    def submit_many(self, task: str, args: Sequence[Sequence[object]], **options: object) -> list[str]:
+        return list(self._call("submit_many", task=task, args=args, options=options))
+
+    def submit_plan(self, plan: Plan) -> str:
+        return str(self._call("submit_plan", plan=plan))
+
+    def result(self, task: str, timeout_s: float = DEADLINE_S) -> Any:
+        return self._call("result", id=task, timeout=timeout_s)
+
+    def results(self, tasks: Sequence[str]) -> list[Any]:
+        return list(self._call("results", ids=tasks, timeout=DEADLINE_S))
+
+    def run(self, task: str, *args: object, **options: object) -> Any:
+        return self.result(self.submit(task, *args, **options))
+
+    def status(self, task: str) -> dict[str, Any]:
+        return dict(self._call("status", id=task))
+
+    def cancel(self, task: str) -> None:
+        self._call("cancel", id=task)
+
+    def _call(self, call: str, **fields: object) -> Any:
+        return self.process.call({"app": self.app, "call": call, **fields})
+
+
+class Project:
+    """A copy of `apps` in which both SDKs can be imported. Its processes are killed when `stack` closes."""
+
+    def __init__(self, stack: contextlib.ExitStack, directory: Path) -> None:
+        self.stack = stack
+        self._directory = directory / "apps"
+        shutil.copytree(ROOT / "tests/workers/apps", self._directory)
+        (self._directory / "node_modules").mkdir()
+        (self._directory / "node_modules/taskd-worker").symlink_to(NPM_PACKAGE)
+        self.records = Records(self._directory / "records")
+        self._numbers = itertools.count(1)
+
+    def client(self, sdk: str, url: str, token: str = "") -> ClientProcess:
+        log = self._directory / f"{sdk}-client-{next(self._numbers)}.log"
+        client = ClientProcess(
+            Process(CLIENT_COMMANDS[sdk], log, env=self._environment(url, token), piped=True)
+        )
+        self.stack.callback(client.close)
+        return client
+
+    def worker(self, sdk: str, app: str, url: str, *flags: str, token: str = "") -> "Worker":
+        name = f"{sdk}-{next(self._numbers)}"
+        env = self._environment(url, token) | {"SUITE_APP": app, "SUITE_WORKER": name}
+        command = [*WORKER_COMMANDS[sdk], "--name", name, *flags]
+        worker = Worker(name, Process(command, self._directory / f"{app}-{name}.log", env=env))
+        self.stack.callback(worker.process.close)
+        return worker
+
+    def started(self, task: str, count: int = 1) -> Execution:
+        """Waits until a task's handler has been called `count` times, and returns that call."""
+        return poll(f"start {count} of {task}", lambda: self.records.executions(task)[count - 1 :])[0]
+
+    def _environment(self, url: str, token: str) -> dict[str, str]:
+        return {
+            "TASKD_URL": url,
+            "SUITE_RECORDS": str(self.records.path),
+            "PYTHONPATH": str(PYTHON_PACKAGE / "src"),
+            **({"TASKD_BEARER": token} if token else {}),
+        }
+
+
+@dataclass(frozen=True)
+class Worker:
+    name: str
+    process: Process
+
+    def state(self, node: Node) -> str | None:
+        """Returns the state of the worker's session, if the leader knows it."""
+        views = node.get("/v1/workers")["workers"]
+        return next((view["state"] for view in views if view["worker"].startswith(f"{self.name}-")), None)
+
+    def wait_until(self, node: Node, state: str) -> None:
+        self.process.until(f"{self.name} is {state}", lambda: self.state(node) == state)

@@ -1,0 +1,139 @@
+//! Builds, tests and packages the worker SDKs in `clients/`, and runs the suites in `tests/workers`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use harness::{process, stats};
+
+use crate::install::{self, Unpacked};
+use crate::shell;
+use crate::workspace::{Profile, Workspace};
+
+const PYTHON: &str = "clients/python";
+const TYPESCRIPT: &str = "clients/typescript";
+const SUITES: &str = "tests/workers";
+
+/// The default suites: their names, directories and command lines. They mostly wait, so they run concurrently.
+const DEFAULT_SUITES: &[(&str, &str, &str)] = &[
+    ("Python SDK and example", PYTHON, "pytest -c pyproject.toml . ../../examples/orders"),
+    ("Python wheels and quick start", PYTHON, "pytest -m slow tests/test_quick_start.py"),
+    ("TypeScript SDK", TYPESCRIPT, "npm test"),
+    ("npm package and quick start", TYPESCRIPT, "npm run test:package"),
+    ("SDK conformance", SUITES, "pytest test_conformance.py"),
+    ("workers under faults", SUITES, "pytest --ignore test_conformance.py"),
+];
+
+/// The time limit for a default suite. Each takes less than a minute on an idle machine.
+const SUITE_WITHIN: Duration = Duration::from_secs(600);
+
+/// Returns the interpreter of an environment with the Python SDK's development tools.
+pub(crate) fn python(workspace: &Workspace) -> Result<PathBuf> {
+    install::virtual_env(workspace, &format!("{PYTHON}/requirements-dev.txt"), "python-sdk")
+}
+
+/// Compiles the TypeScript SDK and its tests with strict type checking, and returns its directory.
+pub(crate) fn build_typescript(workspace: &Workspace) -> Result<PathBuf> {
+    let dir = workspace.root.join(TYPESCRIPT);
+    install::npm_packages(&dir)?;
+    shell::run("tsc", Command::new("npm").current_dir(&dir).args(["run", "--silent", "build"]))?;
+    Ok(dir)
+}
+
+/// Builds both wheels and the npm package in `target/package`. With `fast`, the binary is not compressed.
+pub(crate) fn package(workspace: &Workspace, taskd: &Path, fast: bool) -> Result<()> {
+    let (python, output) = (python(workspace)?, workspace.target.join("package"));
+    let source = workspace.root.join(PYTHON);
+    let mut node = Command::new(&python);
+    node.arg(source.join("build_node_wheel.py")).args(fast.then_some("--fast"));
+    shell::run("build_node_wheel.py", node.arg(taskd).arg(&output))?;
+    let mut pip = Command::new(&python);
+    pip.args(["-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation", "--no-index"]);
+    shell::run("pip wheel", pip.arg("--wheel-dir").arg(&output).arg(&source))?;
+    let mut npm = Command::new("npm");
+    npm.current_dir(build_typescript(workspace)?).args(["pack", "--silent", "--ignore-scripts"]);
+    shell::run("npm pack", npm.arg("--pack-destination").arg(&output))?;
+    println!("made the wheels and the npm package in {}", output.display());
+    Ok(())
+}
+
+/// The programs that the suites need.
+#[derive(Debug)]
+pub(crate) struct Suites {
+    python: PathBuf,
+    haproxy: Unpacked,
+}
+
+impl Suites {
+    /// Installs the programs and builds the TypeScript SDK.
+    pub(crate) fn install(workspace: &Workspace) -> Result<Self> {
+        // In sequence, because each of them may run apt.
+        let (python, haproxy) = (python(workspace)?, Unpacked::ensure(workspace, "haproxy")?);
+        build_typescript(workspace)?;
+        Ok(Self { python, haproxy })
+    }
+
+    /// Runs the suites that `cargo xtask test --workers` selects. `TASKD_BIN` can name the binary to test.
+    pub(crate) fn run_selected(&self, workspace: &Workspace, long: bool, args: &[String]) -> Result<()> {
+        let taskd = match std::env::var_os("TASKD_BIN") {
+            Some(path) => std::path::absolute(path).context("TASKD_BIN is not a valid path")?,
+            None if long => workspace.build_taskd(Profile::Release)?,
+            None => workspace.build_for_tests()?.join("taskd"),
+        };
+        if !long && args.is_empty() {
+            return self.run_default(workspace, &taskd);
+        }
+        let line = if long { "pytest -m long --capture no" } else { "pytest" };
+        shell::run("pytest", self.command(workspace, &taskd, SUITES, line).args(args))
+    }
+
+    /// Runs the default suites, and prints the output of those that fail.
+    pub(crate) fn run_default(&self, workspace: &Workspace, taskd: &Path) -> Result<()> {
+        let run = |name: &str, dir: &str, line: &str| -> Result<()> {
+            let start = Instant::now();
+            let output = process::output(&mut self.command(workspace, taskd, dir, line), SUITE_WITHIN)?;
+            ensure!(output.status.success(), "`{line}` in {dir}:\n{}{}", output.stdout, output.stderr);
+            println!("ok: {name} ({})", stats::human(start.elapsed()));
+            Ok(())
+        };
+        let failed = thread::scope(|scope| {
+            let threads: Vec<_> = DEFAULT_SUITES
+                .iter()
+                .map(|&(name, dir, line)| (name, scope.spawn(move || run(name, dir, line))))
+                .collect();
+            let mut failed = Vec::new();
+            for (name, thread) in threads {
+                if let Err(error) = shell::join(thread) {
+                    eprintln!("FAILED: {name}: {error:#}");
+                    failed.push(name);
+                }
+            }
+            failed
+        });
+        ensure!(failed.is_empty(), "worker suites failed: {}", failed.join("; "));
+        Ok(())
+    }
+
+    fn command(&self, workspace: &Workspace, taskd: &Path, dir: &str, line: &str) -> Command {
+        let mut command = match line.strip_prefix("npm ") {
+            Some(args) => {
+                let mut npm = Command::new("npm");
+                npm.args(args.split(' '));
+                npm
+            }
+            None => {
+                let mut python = Command::new(&self.python);
+                python.arg("-m").args(line.split(' ')).arg("--quiet");
+                python
+            }
+        };
+        process::without_settings(&mut command).current_dir(workspace.root.join(dir));
+        // Everything is installed, so a skipped test would be a mistake.
+        command.env("TASKD_REQUIRE_ALL", "1").env("TASKD_BIN", taskd);
+        command.env("TASKD_HAPROXY", self.haproxy.path("usr/sbin/haproxy"));
+        command.env("LD_LIBRARY_PATH", self.haproxy.library_path());
+        command
+    }
+}
