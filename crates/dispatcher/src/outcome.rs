@@ -1,6 +1,6 @@
 //! Descriptions of how a task ended, for `taskd task why`, the log output and hooks.
 
-use proto::task::TaskState;
+use proto::task::{AttemptEnd, TaskState};
 use task_store::Task;
 
 /// Explains why a finished task ended in its state. The second text is the command that queues the task again, if it did not
@@ -24,7 +24,11 @@ pub(crate) fn why_ended(task: &Task) -> (String, Option<String>) {
         TaskState::Lost => {
             (format!("the task's node was lost, and its on-lost policy is fail ({end})"), retry)
         }
-        TaskState::TimedOut => ("the last attempt exceeded the run timeout".to_owned(), retry),
+        TaskState::TimedOut => {
+            let end = task.attempts.last().and_then(|attempt| attempt.end.as_ref());
+            let timeout = if matches!(end, Some(AttemptEnd::NoProgress { .. })) { "progress" } else { "run" };
+            (format!("the last attempt exceeded the {timeout} timeout"), retry)
+        }
         _ if task.spec.retries.max > 0 => {
             (format!("the attempt failed with a non-retryable error ({end})"), retry)
         }
