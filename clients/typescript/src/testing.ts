@@ -206,7 +206,7 @@ export class TestBackend implements Backend, Testing {
     if (signal.aborted) this.#finish(entry, { state: "cancelled" });
     else if (outcome === "succeeded") this.#finish(entry, { state: "succeeded", result });
     else if (!permanent && start.retries_left > 0) this.#waiting.add(entry);
-    else this.#finish(entry, { state: "failed", error });
+    else this.#finish(entry, { state: permanent || retries === 0 ? "failed" : "dead", error });
   }
 
   #finish(entry: Entry, outcome: Omit<TaskResult, "id">): void {

@@ -26,6 +26,7 @@ export function itRunsTasks(): void {
         "twice",
         2,
         {
+          state: "dead",
           type: "CardDeclined",
           message: "insufficient funds",
           stack: /On the worker:[^]*at decline [^]*Caused by: RangeError/,

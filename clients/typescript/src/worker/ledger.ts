@@ -24,7 +24,10 @@ export class Ledger {
   /** An entry is replaced on every change, so that its identity shows whether the leader has the latest report. */
   readonly #running = new Map<string, Running>();
   readonly #unreported = new Set<string>();
-  readonly #ends = new Map<string, { attempt: AttemptId; json: string }>();
+  readonly #ends = new Map<string, { attempt: AttemptId; json: string; size: number }>();
+  /** The number of consecutive requests with ends that timed out. */
+  #timeouts = 0;
+  #withholdsEnds = false;
 
   get running(): number {
     return this.#running.size;
@@ -58,11 +61,20 @@ export class Ledger {
     const key = attemptKey(end.attempt);
     this.#running.delete(key);
     this.#unreported.delete(key);
-    this.#ends.set(key, { attempt: end.attempt, json: JSON.stringify(end) });
+    const json = JSON.stringify(end);
+    this.#ends.set(key, { attempt: end.attempt, json, size: Buffer.byteLength(json) });
   }
 
-  /** After failed requests, a statement contains fewer ends, in case its size caused a timeout. */
-  statement(failures: number): Statement {
+  /** Records that a request timed out. The next statement has no ends, so that it renews the lease, and later ones have fewer. */
+  timedOut({ ends }: Statement): void {
+    if (ends.length === 0) return;
+    this.#timeouts++;
+    this.#withholdsEnds = true;
+  }
+
+  statement(): Statement {
+    const withholdsEnds = this.#withholdsEnds;
+    this.#withholdsEnds = false;
     const statement: Statement = {
       holding: Array.from(this.#running.values(), ({ attempt }) => attempt),
       reports: [],
@@ -72,11 +84,12 @@ export class Ledger {
       if (statement.reports.push([key, this.#running.get(key) as Running]) === ENTRIES_MAX) break;
     }
     let bytes = 0;
-    for (const [key, { attempt, json }] of this.#ends) {
+    for (const [key, { attempt, json, size }] of this.#ends) {
       const count = statement.ends.length;
       const fits =
-        count < ENTRIES_MAX && (bytes += Buffer.byteLength(json)) <= ENDS_BYTES_MAX / 4 ** failures;
-      if (fits || count === 0) statement.ends.push([key, json]);
+        count === 0 || (count < ENTRIES_MAX && bytes + size <= ENDS_BYTES_MAX / 4 ** this.#timeouts);
+      bytes += size;
+      if (fits && !withholdsEnds) statement.ends.push([key, json]);
       else statement.holding.push(attempt);
     }
     return statement;
@@ -84,6 +97,7 @@ export class Ledger {
 
   /** Applies the response to a statement. Returns false if the leader did not acknowledge all of its ends. */
   confirm({ reports, ends }: Statement, acknowledged: AttemptId[], isNewLeader: boolean): boolean {
+    if (ends.length > 0) this.#timeouts = 0;
     // A new leader does not have the progress that its predecessor kept in memory.
     if (isNewLeader)
       for (const [key, { report }] of this.#running)

@@ -123,7 +123,7 @@ export class Session implements PoolListener {
   async #sync(mayWait = true): Promise<void> {
     this.#clearTimers();
     const seq = ++this.#seq;
-    const statement = this.#ledger.statement(this.#failures);
+    const statement = this.#ledger.statement();
     const leaving = this.#isLeaving;
     // A short lease must leave time for a failed request and its retry.
     const leaseMs = this.#leaseMs ?? Infinity;
@@ -154,7 +154,12 @@ export class Session implements PoolListener {
     if (seq !== this.#seq) return;
     this.#clearTimers();
     this.#phase = "requesting";
-    if (response instanceof RequestError) return this.#retry(response);
+    if (response instanceof RequestError) {
+      // Rule 8. Timers and the lease clock are not exact.
+      const isLate = leaseClockMs() - sentAt > 0.9 * timeoutMs;
+      if (isLate || response.status === 408 || response.status === 504) this.#ledger.timedOut(statement);
+      return this.#retry(response);
+    }
     if (!isSyncResponse(response))
       return this.#retry(new RequestError("the response to a sync is not from a taskd node", 502));
 
