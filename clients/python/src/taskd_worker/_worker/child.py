@@ -60,11 +60,7 @@ def main(config: dict[str, Any]) -> None:
 
 def _load(config: dict[str, Any], send: Any) -> tuple[Executor, dict[str, Any]]:
     app = loading.load(config)
-    # This has no effect if the application has configured logging.
-    logging.basicConfig(
-        format=logs.FORMAT, level=max(logging.getLevelName(config["log_level"]), logging.INFO)
-    )
-    logs.log.setLevel(config["log_level"])
+    _configure_logging(config)
     client = app._client
     if config["dev_url"]:
         if client.settings.url:
@@ -78,6 +74,18 @@ def _load(config: dict[str, Any], send: Any) -> tuple[Executor, dict[str, Any]]:
     executor = Executor(app, config["concurrency"], send)
     executor.prepare()
     return executor, {"kinds": sorted(app._tasks), "settings": tuple(settings), "schedules": app._schedules}
+
+
+def _configure_logging(config: dict[str, Any]) -> None:
+    """Logs to standard error, unless the application has configured logging."""
+    logs.log.setLevel(config["log_level"])
+    if not config["django"]:
+        logging.basicConfig(format=logs.FORMAT, level=max(logs.log.level, logging.INFO))
+    elif not logs.log.hasHandlers():
+        # A root handler would repeat the messages that Django's own handlers print.
+        handler = logging.StreamHandler()
+        handler.setFormatter(logging.Formatter(logs.FORMAT))
+        logs.log.addHandler(handler)
 
 
 def _describe(error: BaseException) -> str:
