@@ -42,6 +42,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &SubmitArgs) -> R
 
 async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSpec) -> Result<Exit, Failure> {
     let drawn = draw_id();
+    let is_unique = spec.rules().keys.as_ref().is_some_and(|keys| keys.unique.is_some());
     let submission = Submission { id: drawn, spec };
     let answer = tokio::select! {
         biased;
@@ -62,7 +63,8 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
         None => return Err(Failure::new(Exit::Unknown, "the node returned no result for the task")),
     };
     if let Some(state) = existing {
-        output::say(&format!("taskd: the idempotency key was already used for task {id} ({state})"));
+        let key = if is_unique { "unique" } else { "idempotency" };
+        output::say(&format!("taskd: the {key} key was already used for task {id} ({state})"));
     }
     if differs == Some(true) {
         output::say(&format!(

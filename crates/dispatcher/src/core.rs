@@ -27,6 +27,7 @@ mod heartbeats;
 mod hook_dispatch;
 mod hooks;
 mod operations;
+mod rate_limits;
 mod release;
 mod reports;
 mod requests;
@@ -40,6 +41,7 @@ mod starts;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod unique;
 mod unplaceable;
 mod why;
 mod workers;
@@ -74,6 +76,7 @@ use crate::hook_slots::HookSlots;
 use crate::members::MemberInfo;
 use crate::metrics::{Counted, Metrics};
 use crate::queue::Queue;
+use crate::rates::Rates;
 use crate::sessions::Sessions;
 use crate::users;
 use crate::waiting::Waiting;
@@ -116,6 +119,7 @@ pub(crate) struct Core {
     sessions: Box<Sessions>,
     attempts: Attempts,
     waiting: Waiting,
+    rates: Box<Rates>,
     schedules: Schedules,
     /// Failed tasks for which the command to run after a failure has not been created yet.
     hooks_due: BTreeSet<TaskId>,
@@ -155,6 +159,7 @@ impl Core {
             sessions: Box::default(),
             attempts: Attempts::new(fence),
             waiting: Waiting::default(),
+            rates: Box::default(),
             schedules: Schedules::new(now),
             hooks_due: BTreeSet::new(),
             hook_slots: Box::default(),
@@ -175,7 +180,7 @@ impl Core {
         core.db.set_hook_for_all(core.settings.on_failure.command.is_some());
         let mut waiting = Vec::new();
         let mut running = Vec::new();
-        let mut bare = Vec::new();
+        let (mut bare, mut rated) = (Vec::new(), Vec::new());
         let (mut scheduled, mut blocked) = (Vec::new(), Vec::new());
         let (mut made, mut consumers) = (Vec::new(), Vec::new());
         for task in core.db.iter() {
@@ -184,6 +189,7 @@ impl Core {
                 core.hooks_due.insert(task.id());
             }
             made.extend(core.db.undecided_tick(task));
+            rated.extend(task.rate().map(|_| task.id()));
             if task.is_for_worker() && !task.state.is_final() && !task.spec.rules().after.is_empty() {
                 consumers.push(task.id());
             }
@@ -214,6 +220,7 @@ impl Core {
             core.db.retain_inputs(id);
         }
         core.recover_operations(now);
+        core.recover_rates(now, &rated);
         for id in waiting.iter().map(|(id, _)| id).chain(&scheduled).chain(&blocked) {
             if core.db.get(*id).is_some_and(|task| users::is_hidden(&task.spec)) {
                 core.db.change(*id, |task| users::take_out(&mut task.spec));
@@ -303,6 +310,7 @@ impl Core {
         });
         let Some(attempt) = attempt else { return };
         self.clear_queue_deadline(id);
+        self.count_rate(now, id);
         let attempt_id = attempt_id(id, attempt.number);
         self.opened(now, attempt_id, &attempt, Sent::Unsent);
         if self.attempts.get(attempt_id).is_some_and(|open| open.is_on_worker) {

@@ -143,6 +143,8 @@ pub(crate) struct Driver {
     ticked_ms: u64,
     /// True if work was left over, so that the loop goes on without waiting for an event.
     behind: bool,
+    /// The time at which a rate limit allows another start. Waiting for the next tick would lower a rate per second by a tenth.
+    rate_timer: Option<tokio::time::Instant>,
     broken: bool,
 }
 
@@ -181,6 +183,7 @@ impl Driver {
             committed_ms: 0,
             ticked_ms: 0,
             behind: false,
+            rate_timer: None,
             broken: false,
         }
     }
@@ -250,6 +253,7 @@ impl Driver {
                 count = self.parts.reports.recv_many(&mut reported, TURN_MAX) => gone = count == 0,
                 count = self.parts.events.recv_many(&mut taken, TURN_MAX), if accepting => gone = count == 0,
                 () = std::future::ready(()), if self.behind => {}
+                () = sleep_until(self.rate_timer) => {}
             }
             if gone {
                 // All handles are dropped; the owner of the loop still stops it.
@@ -311,7 +315,7 @@ impl Driver {
             return;
         }
         let now = self.now();
-        self.behind = false;
+        (self.behind, self.rate_timer) = (false, None);
         let effective = self.parts.lease.holds();
         let decides = effective && !self.parts.drain.is_cancelled();
         if self.parts.drain.is_cancelled() {
@@ -324,6 +328,8 @@ impl Driver {
             self.run_hooks(now);
             self.behind = self.advance_bulk(now);
             self.behind |= self.core.dispatch(now);
+            let left = self.core.next_rate_timer().map(|at| at.since(now.at)).filter(|left| *left < TICK);
+            self.rate_timer = left.map(|left| tokio::time::Instant::now() + left);
         }
         if effective {
             self.send(now);
@@ -481,6 +487,14 @@ impl Driver {
         }
         self.failures.close();
         self.io.shutdown().await;
+    }
+}
+
+/// Waits until `deadline`, or forever if there is none.
+async fn sleep_until(deadline: Option<tokio::time::Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
+        None => std::future::pending().await,
     }
 }
 

@@ -140,9 +140,16 @@ impl Handle {
                 format!("cannot compare {} tasks: the limit is {}", tasks.len(), proto::BATCH_TASKS_MAX);
             return Err(ApiError::new(ApiErrorKind::Invalid, message));
         }
-        let tasks =
-            tasks.into_iter().map(|task| (task.id, task_store::Fingerprint::of(&task.spec))).collect();
-        self.ask(CALL_DEADLINE, |reply| Event::Compare(tasks, reply)).await
+        let fingerprints =
+            tasks.iter().map(|task| (task.id, task_store::Fingerprint::of(&task.spec))).collect();
+        let results = self.ask(CALL_DEADLINE, |reply| Event::Compare(fingerprints, reply)).await?;
+        // A unique task is expected to differ from the submissions that were merged into it.
+        let is_comparable = |task: &Submission| task_store::unique_key(&task.spec).is_none();
+        Ok(results
+            .into_iter()
+            .zip(&tasks)
+            .map(|(differs, task)| differs.filter(|_| is_comparable(task)))
+            .collect())
     }
 
     /// Returns a page of tasks, newest first.

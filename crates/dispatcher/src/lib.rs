@@ -106,6 +106,7 @@ mod fence;
 mod fleet;
 mod hook_slots;
 mod queue;
+mod rates;
 mod sessions;
 mod waiting;
 mod watch;

@@ -12,9 +12,13 @@
 //! So a pass costs as many looks as there are assignments and changes, however many tasks wait. A node or limit that may have
 //! room again stands in the order itself, at the place of the first task that waits for it. Tasks then come back one by one, in
 //! their order, and only while there is room.
+//!
+//! Tasks with a fairness key, and worker tasks, do not have positions of their own in a lane: see [`flows`].
 
+mod flows;
 mod need;
 mod parked;
+mod rounds;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included};
@@ -23,10 +27,12 @@ use std::sync::Arc;
 use proto::task::Limit;
 use proto::{NodeId, TaskId};
 
+use self::flows::Flows;
 use self::parked::ParkedClasses;
 
 pub(crate) use self::need::{ANY, Label, Need, Place, worker_label};
 pub(crate) use self::parked::Parked;
+pub(crate) use self::rounds::Share;
 
 /// Number of a class, which is a group of waiting tasks with the same requirements to their node. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,7 +108,7 @@ enum Turn {
 /// The next step in a round of assignments.
 #[derive(Debug)]
 pub(crate) enum Next {
-    /// Try to start the first task of a class. If it cannot start, tell the queue why with [`park`](Queue::park),
+    /// Try to [`start`](Queue::start) the first task of a class. If it cannot start, tell the queue why with [`park`](Queue::park),
     /// [`gather`](Queue::gather), [`hold`](Queue::hold) or [`set_aside`](Queue::set_aside).
     Task(Head),
     /// A limit may have room again, so call [`admit`](Queue::admit) for it.
@@ -134,6 +140,7 @@ pub(crate) struct Queue {
     parked: ParkedClasses,
     /// Nodes that may have room again, with their positions in `order`.
     nodes: BTreeMap<NodeId, Place>,
+    flows: Box<Flows>,
     ids: u64,
     /// Number of steps in all rounds of assignments; tests use it to measure the cost.
     #[cfg(test)]
@@ -142,24 +149,20 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) fn len(&self) -> usize {
-        self.tasks.len()
+        self.tasks.len() + self.flows.behind()
     }
 
     pub(crate) fn insert(&mut self, need: Need, place: Place, task: TaskId) {
         if self.tasks.contains_key(&place) {
             return;
         }
-        let class = match self.by_need.get(&need) {
-            Some(class) => *class,
-            None => self.new_class(need),
-        };
-        let lane = self.lane(class, Vec::new());
+        let lane = self.first_lane(need);
         self.join(lane, place, task);
     }
 
     /// Removes the task at a position from the queue. Returns none if there is no task at this position.
     pub(crate) fn remove(&mut self, place: Place) -> Option<TaskId> {
-        let (task, lane) = self.tasks.remove(&place)?;
+        let Some((task, lane)) = self.tasks.remove(&place) else { return self.leave_flow(place) };
         self.leave(lane, place);
         Some(task)
     }
@@ -222,6 +225,9 @@ impl Queue {
             keys.push(limit.clone());
             keys.sort_unstable();
             let to = self.lane(class, keys);
+            if let Some(turn) = self.switch_lane(place, to) {
+                return self.hold(turn, limit);
+            }
             self.leave(from, place);
             self.join(to, place, task);
         }
@@ -295,14 +301,15 @@ impl Queue {
         }
     }
 
-    /// Returns the number of tasks in front of a position, but at most `limit`.
+    /// Returns the number of tasks in front of a position, but at most `limit`. Other flows count as one task each.
     pub(crate) fn ahead(&self, place: Place, limit: usize) -> usize {
-        self.tasks.range(..place).take(limit).count()
+        let turns = self.tasks.range(..self.flows.turn_of(place)).take(limit).count();
+        turns + self.ahead_in_flow(place, limit - turns)
     }
 
     /// Returns true if the task at a position waits for a node or a slot, and not for a lock or limit.
     pub(crate) fn only_lacks_a_slot(&self, place: Place) -> bool {
-        let lane = self.tasks.get(&place).and_then(|(_, lane)| self.lanes.get(lane));
+        let lane = self.tasks.get(&self.flows.turn_of(place)).and_then(|(_, lane)| self.lanes.get(lane));
         lane.is_some_and(|lane| lane.waits_for.is_none())
     }
 
@@ -327,6 +334,15 @@ impl Queue {
     fn new_id(&mut self) -> u64 {
         self.ids += 1;
         self.ids
+    }
+
+    /// Returns the lane in which new tasks with this need begin to wait. The caller has to add a task to it.
+    fn first_lane(&mut self, need: Need) -> LaneId {
+        let class = match self.by_need.get(&need) {
+            Some(class) => *class,
+            None => self.new_class(need),
+        };
+        self.lane(class, Vec::new())
     }
 
     fn new_class(&mut self, need: Need) -> ClassId {

@@ -15,6 +15,7 @@ mod settings;
 mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
+mod unique;
 mod usage;
 mod worker_tasks;
 mod writing;
@@ -30,6 +31,7 @@ use proto::{Epoch, TaskId};
 use self::finished::Finished;
 use self::purged::Purged;
 use self::schedules::UnfinishedRuns;
+use self::unique::UniqueTasks;
 use self::usage::Usage;
 use self::worker_tasks::WorkerTasks;
 use crate::moved::Moved;
@@ -98,6 +100,7 @@ pub struct Database {
     /// For each kind of task with a quota, the number of waiting tasks and the payload bytes of all unfinished tasks.
     usage: Usage,
     worker_tasks: WorkerTasks,
+    unique_tasks: UniqueTasks,
     meta: Meta,
     meta_dirty: bool,
     /// Counts of the changes since the last [`take_tally`](Self::take_tally).

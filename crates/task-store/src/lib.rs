@@ -36,6 +36,7 @@ mod record;
 pub use record::{
     Fingerprint, Meta, NEVER_STARTED, Returned, Revocation, Schedule, ScheduleProgress, Spared, Task,
     Unreadable, hook_key, hook_of, hook_task, node_key, record_bytes, rules_bytes, schedule_key, tick_task,
+    unique_key,
 };
 
 mod database;

@@ -26,7 +26,7 @@ pub use self::fingerprint::Fingerprint;
 pub(crate) use self::hook::needs_hook;
 pub use self::hook::{hook_key, hook_of};
 pub(crate) use self::keys::{configured_key, key_key, pause_key, quota_key};
-pub use self::keys::{hook_task, node_key, schedule_key, tick_task};
+pub use self::keys::{hook_task, node_key, schedule_key, tick_task, unique_key};
 pub use self::meta::{Meta, Revocation};
 pub(crate) use self::page::Page;
 pub use self::page::{record_bytes, rules_bytes};

@@ -6,6 +6,7 @@
 use std::ops::Bound::{Excluded, Unbounded};
 
 use proto::NodeId;
+use task_store::Task;
 
 use super::Core;
 use crate::effect::Now;
@@ -108,12 +109,20 @@ impl Core {
         if let Some(limit) = self.kind_exhausted(&need.kind) {
             return self.queue.hold(place, limit);
         }
-        let rules = self.db.get(task).map(|task| task.spec.rules());
+        let stored = self.db.get(task);
+        let rules = stored.map(|task| task.spec.rules());
         if let Some(limit) = rules.and_then(|rules| self.exhausted(&rules.limits)) {
             return self.queue.set_aside(place, limit.clone());
         }
-        if let Some(lock) = self.db.get(task).and_then(|task| self.overlap_lock(task)) {
+        if let Some(lock) = stored.and_then(|it| self.overlap_lock(it).or_else(|| self.unique_lock(it))) {
             return self.queue.set_aside(place, lock);
+        }
+        let rate = stored.and_then(Task::rate);
+        if let Some(limit) = rate.and_then(|(key, rate)| self.rates.wait(key, rate, now.at)) {
+            return self.queue.set_aside(place, limit);
+        }
+        if self.queue.defer(place, now.wall_ms) {
+            return;
         }
         if let Some(node) = gathers {
             self.fleet.reserve(&node, place, class);
@@ -123,7 +132,7 @@ impl Core {
         let wishes = placing.filter(|placing| placing.spread.is_some() || !placing.prefer.is_empty());
         let node = if wishes.is_some() { self.fleet.best(&need, wishes).cloned() } else { free };
         if let Some(node) = node
-            && let Some(id) = self.queue.remove(place)
+            && let Some(id) = self.queue.start(place, now.wall_ms)
         {
             self.assign(now, id, node);
             // The task may have taken the last place under a key that a task with a reserved node needs.

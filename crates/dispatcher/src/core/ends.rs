@@ -6,7 +6,7 @@ use clock::Instant;
 use proto::task::{Attempt, AttemptEnd, LostPolicy, TaskState};
 use proto::{AttemptId, NodeId};
 use rand::RngExt;
-use task_store::{NEVER_STARTED, Spared, Task};
+use task_store::{NEVER_STARTED, Spared, Task, unique_key};
 
 use super::Core;
 use crate::attempt::{Budget, Open, Sent, attempt_id};
@@ -32,6 +32,9 @@ impl Core {
         // Saves an unsaved checkpoint, unless the end has brought a newer one.
         self.close_checkpoint(attempt, None);
         let open = self.close(now, attempt);
+        if budget == Budget::Free && open.is_some() {
+            self.refund_rate(now, attempt);
+        }
         let Some(task) = self.db.get(attempt.task) else { return };
         let present = task.attempt_count == attempt.number
             && matches!(task.state, TaskState::Running | TaskState::Cancelling);
@@ -212,6 +215,7 @@ impl Core {
                     && task.spec.on_lost == LostPolicy::RequeueNow
                     // Locks are free only once nothing of the attempt can run any more.
                     && task.spec.rules().limits.is_empty()
+                    && unique_key(&task.spec).is_none()
             }) {
                 self.give_up(now, attempt, reason.to_owned());
             }

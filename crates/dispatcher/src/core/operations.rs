@@ -217,7 +217,20 @@ impl Core {
     /// # Errors
     /// The quota is used up.
     pub(super) fn check_quota(&self, kind: &str, payload_bytes: u64) -> Result<(), ApiError> {
-        let Some(Quota { queued, bytes, .. }) = self.db.settings().quota(kind) else { return Ok(()) };
+        let queued = self.db.settings().quota(kind).and_then(|quota| quota.queued);
+        self.check_usage(kind, queued, payload_bytes)
+    }
+
+    /// Checks whether the quota of a kind allows the payload of a waiting task to grow by `bytes`.
+    ///
+    /// # Errors
+    /// The quota is used up.
+    pub(super) fn check_payload_quota(&self, kind: &str, bytes: u64) -> Result<(), ApiError> {
+        self.check_usage(kind, None, bytes)
+    }
+
+    fn check_usage(&self, kind: &str, queued: Option<u64>, payload_bytes: u64) -> Result<(), ApiError> {
+        let Some(Quota { bytes, .. }) = self.db.settings().quota(kind) else { return Ok(()) };
         let used = self.db.used(kind);
         let full = |what: String, more: &str| {
             let message = format!(

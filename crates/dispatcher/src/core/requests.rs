@@ -10,6 +10,7 @@ use proto::{AttemptId, NodeId, TaskId, level};
 use task_store::{FRESH, READER, Task, WAITER, hook_task, record_bytes};
 
 use super::Core;
+use super::unique::record_growth;
 use crate::attempt::{Sent, attempt_id};
 use crate::effect::{Effect, Now};
 use crate::metrics::Refusal;
@@ -38,7 +39,8 @@ impl Core {
         submission.spec.payload.len() > self.settings.payload_inline_max && self.examine(submission).is_none()
     }
 
-    /// Returns the answer to a submission that cannot be accepted or was accepted before. None if a new task has to be created.
+    /// Returns the answer to a submission that cannot be accepted or was accepted before. None if a new task has to be
+    /// created, or the submission has to be merged into a waiting one.
     fn examine(&self, submission: &Submission) -> Option<Submitted> {
         if let Some(state) = self.db.state_of(submission.id) {
             return Some(Submitted::Existing { id: submission.id, state });
@@ -69,7 +71,10 @@ impl Core {
         if let Err(error) = self.check_runnable(spec) {
             return Some(Submitted::Refused(error));
         }
-        let room = || self.check_room(&spec.kind, spec.payload.len() as u64);
+        let room = || match self.db.waiting_duplicate(spec) {
+            Some(waiting) => self.check_merge(waiting, spec),
+            None => self.check_room(&spec.kind, spec.payload.len() as u64),
+        };
         self.check_hook(spec)
             .and_then(|()| self.check_abilities(spec))
             .and_then(|()| room())
@@ -210,7 +215,11 @@ impl Core {
                 return Some(Submitted::Refused(ApiError::new(ApiErrorKind::Invalid, message)));
             }
             let inline = if body.is_some() { 0 } else { spec.payload.len() };
-            match room.checked_sub(record_bytes(spec) + inline as u64) {
+            let bytes = match self.db.waiting_duplicate(spec) {
+                Some(waiting) => record_growth(waiting, spec, body.is_some()),
+                None => record_bytes(spec) + inline as u64,
+            };
+            match room.checked_sub(bytes) {
                 Some(left) => {
                     *room = left;
                     None
@@ -231,6 +240,9 @@ impl Core {
             return answer;
         }
         let Submission { id, spec } = submission;
+        if let Some(waiting) = self.db.waiting_duplicate(&spec) {
+            return self.merge(now, waiting.id(), spec, body);
+        }
         self.create(now, id, spec, body);
         Submitted::Accepted { id }
     }

@@ -11,6 +11,7 @@ use task_store::Task;
 
 use super::Core;
 use super::schedules::schedule_lock_key;
+use super::unique::unique_lock_key;
 use crate::effect::{Completion, Now};
 use crate::queue::Place;
 
@@ -28,7 +29,8 @@ pub(super) struct Standing {
 }
 
 impl Core {
-    /// Returns the task's position in the queue. This does not change while the task waits.
+    /// Returns the task's position in the queue. This does not change while the task waits. For a task that takes turns
+    /// with other fairness keys, it is the position within its key.
     pub(super) fn place(&self, task: &Task) -> Place {
         Place::new(task.spec.priority, task.ranks_from_ms(), self.settings.priority_ageing, task.order())
     }
@@ -77,7 +79,7 @@ impl Core {
             TaskState::Scheduled => {
                 let left = task.not_before_ms.unwrap_or(0).saturating_sub(now.wall_ms);
                 // The wall clock may have jumped: no delay is longer than what was asked for.
-                let left = task.spec.rules().delay_ms.map_or(left, |delay| left.min(delay));
+                let left = task.delay_ms().map_or(left, |delay| left.min(delay));
                 if left == 0 {
                     // The time has passed while no node led.
                     self.db.change(id, |task| task.state = TaskState::Queued);
@@ -191,7 +193,7 @@ impl Core {
     pub(super) fn hold_keys(&mut self, attempt: AttemptId) -> Vec<String> {
         let Some(task) = self.db.get(attempt.task) else { return Vec::new() };
         let limits = task.spec.rules().limits.iter().map(|limit| limit.key.clone());
-        let keys: Vec<String> = limits.chain(schedule_lock_key(task)).collect();
+        let keys: Vec<String> = limits.chain(schedule_lock_key(task)).chain(unique_lock_key(task)).collect();
         for key in &keys {
             self.waiting.hold(key, attempt);
         }

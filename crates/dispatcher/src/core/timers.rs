@@ -11,7 +11,7 @@ use proto::{AttemptId, TaskId, level};
 use super::Core;
 use crate::attempt::{Sent, attempt_id};
 use crate::effect::{Effect, Now, Timer};
-use crate::queue::Need;
+use crate::queue::{Need, Share};
 
 /// Upper bound on the number of finished tasks that are forgotten at once.
 const EXPIRE_MAX: usize = 2_048;
@@ -38,7 +38,11 @@ impl Core {
 
     pub(super) fn enqueue(&mut self, now: Now, id: TaskId) {
         if let Some(task) = self.db.get(id) {
-            self.queue.insert(Need::of(&task.spec), self.place(task), id);
+            let (need, place) = (Need::of(&task.spec), self.place(task));
+            match Share::of(&task.spec, self.settings.priority_ageing) {
+                Some(share) => self.queue.insert_fair(need, place, id, share, now.wall_ms),
+                None => self.queue.insert(need, place, id),
+            }
             self.hook_slots.enqueue(task);
             self.dispatch_due = true;
             self.set_queue_deadline(now, id);
@@ -128,6 +132,7 @@ impl Core {
 
     /// Handles the timers that are due. If there are more than [`FIRED_MAX`], the rest follows soon.
     pub(super) fn fire_timers(&mut self, now: Now) {
+        self.fire_rate_timers(now);
         for _ in 0..FIRED_MAX {
             let Some(timer) = self.waiting.next_due(now.at) else { return };
             match timer {

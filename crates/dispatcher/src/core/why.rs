@@ -8,7 +8,7 @@ use proto::runner::NodeFault;
 use proto::status::FenceStatus;
 use proto::task::{Condition, LostPolicy, TaskSpec, TaskState};
 use proto::{AttemptId, NodeId};
-use task_store::Task;
+use task_store::{Task, unique_key};
 use text::seconds;
 
 use super::Core;
@@ -80,8 +80,12 @@ impl Core {
 
     fn why_scheduled(&self, now: Now, task: &Task) -> Reason {
         let left = self.waiting.delayed_until(task.id()).map_or(Duration::ZERO, |until| until.since(now.at));
+        let debounced = match task.spec.rules().keys.as_ref().and_then(|keys| keys.debounce_ms) {
+            Some(_) => "; it is debounced, so another submission with its unique key may restart the delay",
+            None => "",
+        };
         (
-            format!("the task will start in {} at the earliest", seconds(left)),
+            format!("the task will start in {} at the earliest{debounced}", seconds(left)),
             Some(format!("taskd task cancel {0} && taskd task retry {0}", task.id())),
         )
     }
@@ -190,7 +194,7 @@ impl Core {
             return ("the eligible nodes have no slots".to_owned(), None);
         }
         let Some(task) = task else { return ("no eligible node is accepting tasks".to_owned(), None) };
-        if let Some(reason) = self.why_held(&need, task) {
+        if let Some(reason) = self.why_held(now, &need, task) {
             return reason;
         }
         let taking = || suiting.iter().filter(|(_, runner)| takes(runner)).map(|(_, runner)| runner.free());
@@ -216,12 +220,15 @@ impl Core {
     }
 
     /// Explains why a queued task cannot start even with a free slot. `None` if it can.
-    pub(super) fn why_held(&self, need: &Need, task: &Task) -> Option<Reason> {
+    pub(super) fn why_held(&self, now: Now, need: &Need, task: &Task) -> Option<Reason> {
         if let Some(reason) = self.why_quota(need) {
             return Some(reason);
         }
         if let Some(limit) = self.exhausted(&task.spec.rules().limits) {
             return Some(self.why_limited(&limit.key, limit.max));
+        }
+        if let Some(reason) = self.why_not_unique(task).or_else(|| self.why_rate_limited(now, task)) {
+            return Some(reason);
         }
         let other = self.waiting.holders(&self.overlap_lock(task)?.key).next()?;
         Some((
@@ -234,7 +241,14 @@ impl Core {
     pub(super) fn tasks_ahead(&self, task: &Task) -> String {
         let ahead = self.queue.ahead(self.place(task), AHEAD_MAX);
         let many = if ahead >= AHEAD_MAX { "more than " } else { "" };
-        format!("tasks ahead in the queue: {many}{ahead}")
+        let turns = match task.spec.rules().keys.as_ref().and_then(|keys| keys.fair.as_ref()) {
+            Some(key) => {
+                let own = self.queue.ahead_in_flow(self.place(task), AHEAD_MAX);
+                format!(" ({own} with the same fairness key {key:?}, which takes turns with other keys)")
+            }
+            None => String::new(),
+        };
+        format!("tasks ahead in the queue: {many}{ahead}{turns}")
     }
 
     /// Explains that all `count` nodes that could run the task are drained, and names `node` as an example.
@@ -416,7 +430,7 @@ impl Core {
                  terminated",
                 task.attempt_count
             ),
-            Some(if task.spec.rules().limits.is_empty() {
+            Some(if task.spec.rules().limits.is_empty() && unique_key(&task.spec).is_none() {
                 format!(
                     "restore node {node}, or use --on-lost requeue-now for tasks that can safely run \
                      twice; {release}"

@@ -64,6 +64,8 @@ impl Need {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     rank: i64,
+    /// The round of a turn between fairness keys, from 1 on. Zero for the position of a single task.
+    round: u64,
     order: u64,
 }
 
@@ -78,7 +80,16 @@ impl Place {
         let point = i64::try_from(ageing.as_millis()).unwrap_or(NEVER_MS).min(NEVER_MS);
         let point = if point == 0 { NEVER_MS } else { point };
         let since = i64::try_from(since_ms).unwrap_or(i64::MAX).min(NEVER_MS - 1);
-        Self { rank: since.saturating_sub(i64::from(priority).saturating_mul(point)), order }
+        Self { rank: since.saturating_sub(i64::from(priority).saturating_mul(point)), round: 0, order }
+    }
+
+    /// Returns the position of a turn with the same rank. `order` sorts the turns of one round.
+    pub(super) const fn in_round(self, round: u64, order: u64) -> Self {
+        Self { rank: self.rank, round, order }
+    }
+
+    pub(super) const fn round(self) -> u64 {
+        self.round
     }
 }
 

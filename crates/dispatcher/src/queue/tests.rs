@@ -44,6 +44,7 @@ impl Queue {
         }
         order.extend(self.nodes.iter().map(|(node, place)| (*place, Turn::Node(node.clone()))));
         assert_eq!(order, self.order);
+        self.check_flows();
     }
 
     /// The orders of submission of the tasks that come next, `deal` with each.

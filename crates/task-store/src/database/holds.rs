@@ -8,6 +8,7 @@
 //! | one that an earlier leader accepted | for [`WAITER`] after the leader change, because holds of clients are not in the log |
 //! | one that was cancelled because of a prerequisite | as long as any of its prerequisites |
 //! | a dependency of a worker task | until that task has finished |
+//! | one with a rate limit | until its last start has left the period, because the next leader recounts the starts |
 //! | a hook | as long as the failure that it follows |
 //! | a failure | until its hook has finished |
 //!
@@ -80,7 +81,10 @@ impl Database {
     /// Returns the reason to retain a finished task; none if it can be purged.
     pub(super) fn hold_on(&self, task: &Task, now_ms: u64) -> Option<Hold> {
         let inherited = if task.order < self.term.first_order { self.term.inherited_until_ms } else { 0 };
-        let until_ms = task.held_until_ms.max(inherited);
+        let last_start = task.rate().zip(task.attempts.last());
+        let counted =
+            last_start.map_or(0, |((_, rate), last)| last.assigned_ms.saturating_add(rate.period_ms));
+        let until_ms = task.held_until_ms.max(inherited).max(counted);
         let hook = || task.state.is_failure().then(|| hook_task(&hook_key(task)));
         let is_open = |hook: &TaskId| self.get(*hook).is_some_and(|hook| !hook.state.is_final());
         self.hold_by_owner(task.id)

@@ -120,6 +120,7 @@ impl Database {
         let task = self.tasks.remove(id.as_u128())?;
         self.all.remove(&task.order);
         self.unfinished_runs.remove(&task);
+        self.unique_tasks.remove(&task);
         self.worker_tasks.moved(&task, Some(task.state), None);
         if let Some(ids) = self.by_state.get_mut(&task.state) {
             ids.remove(&task.order);

@@ -48,6 +48,7 @@ impl Database {
         }
         self.finished.insert(&task);
         self.unfinished_runs.update(&task);
+        self.unique_tasks.update(&task);
         if task.state != TaskState::Succeeded {
             self.purged.protect(&task);
         }
@@ -58,8 +59,8 @@ impl Database {
 
     /// Changes a task, updates the indices, and marks the task to be written to the log. Returns none if it does not exist.
     ///
-    /// `change` must not alter the time of submission, or the kind, idempotency key, origin or dependencies in the spec. These
-    /// are indexed only when the task is inserted.
+    /// `change` must not alter the time of submission, or the kind, idempotency key, unique key, origin or dependencies in the
+    /// spec. These are indexed only when the task is inserted.
     pub fn change<R>(&mut self, id: TaskId, change: impl FnOnce(&mut Task) -> R) -> Option<R> {
         let task = self.tasks.get_mut(id.as_u128())?;
         let (state, finished) = (task.state, task.finished_ms);
@@ -78,6 +79,7 @@ impl Database {
             self.moved.push((task.finished_ms.unwrap_or(wall_ms), Moved::of(task, Some(state))));
             task.step(state, finished, wall_ms);
             self.unfinished_runs.update(task);
+            self.unique_tasks.update(task);
             self.worker_tasks.moved(task, Some(state), Some(task.state));
             if task.state == TaskState::Succeeded {
                 self.purged.release(task);

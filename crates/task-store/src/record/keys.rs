@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use proto::schedule::ScheduleName;
+use proto::task::TaskSpec;
 use proto::{NodeId, ScheduleId, TaskId};
 use sha2::{Digest, Sha256};
 
@@ -39,6 +40,13 @@ pub(crate) fn quota_key(kind: &str) -> u128 {
 /// Returns the key under which the log stores the idempotency key of a forgotten task.
 pub(crate) fn key_key(key: &str) -> u128 {
     digest("taskd idempotency key", &[key.as_bytes()])
+}
+
+/// Returns the task's unique key combined with its scope, which is the owner and the kind. `None` if the task has no unique key.
+pub fn unique_key(spec: &TaskSpec) -> Option<u128> {
+    let key = spec.rules().keys.as_ref()?.unique.as_deref()?;
+    let owner = spec.owner.as_deref().unwrap_or_default();
+    Some(digest("taskd unique key", &[owner, &spec.kind, key].map(str::as_bytes)))
 }
 
 /// Returns the id of the task that a schedule creates for the due time `tick_ms`. Every leader gets the same id, so that no task

@@ -1,7 +1,7 @@
 //! Properties of a task that follow from its record.
 
 use proto::schedule::{RecentRun, Run};
-use proto::task::{AttemptEnd, TaskState};
+use proto::task::{AttemptEnd, Rate, TaskState};
 
 use super::task::{ATTEMPTS_KEPT, Task};
 
@@ -12,8 +12,29 @@ impl Task {
     /// Returns the earliest time at which the task may start, in milliseconds since 1970. None if it may start at any time.
     pub fn start_ms(&self) -> Option<u64> {
         let rules = self.spec.rules();
-        let delayed = rules.delay_ms.map(|delay| self.submitted_ms.saturating_add(delay));
+        let delayed = self.delay_ms().map(|delay| self.submitted_ms.saturating_add(delay));
         rules.start_at_ms.max(delayed)
+    }
+
+    /// Returns the delay or the debounce delay with which the task was submitted, in milliseconds.
+    pub fn delay_ms(&self) -> Option<u64> {
+        let rules = self.spec.rules();
+        rules.delay_ms.or_else(|| rules.keys.as_ref()?.debounce_ms)
+    }
+
+    /// Returns the task's rate limit with the key under which its starts are counted.
+    pub fn rate(&self) -> Option<(&str, Rate)> {
+        let keys = self.spec.rules().keys.as_deref()?;
+        Some((keys.rate_key.as_deref().unwrap_or(&self.spec.kind), keys.rate?))
+    }
+
+    /// Returns the times at which attempts that may have started were assigned, in Unix milliseconds, each with a number of
+    /// attempts. Attempts that the record has dropped are counted at the time of the oldest retained one.
+    pub fn starts(&self) -> impl Iterator<Item = (u64, u32)> {
+        let dropped = self.attempts.first().filter(|_| self.attempt_count as usize > ATTEMPTS_KEPT);
+        let dropped = dropped.filter(|oldest| oldest.number > 1).map(|it| (it.assigned_ms, it.number - 1));
+        let started = self.attempts.iter().filter(|attempt| !self.never_started(attempt.number));
+        dropped.into_iter().chain(started.map(|attempt| (attempt.assigned_ms, 1)))
     }
 
     /// Returns the number of slots that the task occupies on its node.

@@ -280,6 +280,9 @@ impl Core {
             return Err(invalid("the task ID is reserved; use a random ID"));
         }
         let spec = tick_spec(schedule, now.wall_ms, true);
+        if let Some(waiting) = self.db.waiting_duplicate(&spec) {
+            return self.done(now, name, false, Some(waiting.id()));
+        }
         self.check_room(&spec.kind, spec.payload.len() as u64)?;
         *room = room.checked_sub(record_bytes(&spec) + spec.payload.len() as u64).ok_or_else(full)?;
         self.create(now, id, spec, None);

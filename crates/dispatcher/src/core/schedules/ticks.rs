@@ -274,8 +274,9 @@ impl Core {
         Turn::More
     }
 
-    /// Creates the task for a due time of the schedule. No task is created if it already exists, or if another run is
-    /// unfinished and the schedule forbids overlaps. Returns what was done, or none if there was no room.
+    /// Creates the task for a due time of the schedule. No task is created if it already exists, if a task with its unique
+    /// key is waiting, or if another run is unfinished and the schedule forbids overlaps. Returns what was done, or none if there
+    /// was no room.
     fn make(
         &mut self,
         now: Now,
@@ -303,6 +304,9 @@ impl Core {
             if !busy.is_empty() {
                 let after = busy.iter().map(|task| Dependency { task: *task, on: Condition::Always });
                 spec.rules.get_or_insert_default().after.extend(after);
+            }
+            if let Some(waiting) = self.db.waiting_duplicate(&spec) {
+                return Some(TickEnd::Overlapped(waiting.id()));
             }
             self.check_room(&spec.kind, spec.payload.len() as u64).ok()?;
             *room = room.checked_sub(record_bytes(&spec) + spec.payload.len() as u64)?;

@@ -6,6 +6,7 @@ mod gauges;
 mod hook_slots;
 mod hooks;
 mod placing;
+mod queue_keys;
 mod retention;
 mod simulation;
 mod stalls;

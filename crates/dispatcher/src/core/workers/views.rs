@@ -87,7 +87,7 @@ impl Core {
         let Some(task) = task else {
             return ("no worker is accepting tasks".to_owned(), Some(LIST.to_owned()));
         };
-        if let Some(reason) = self.why_held(need, task) {
+        if let Some(reason) = self.why_held(now, need, task) {
             return reason;
         }
         if eligible().any(|runner| runner.free() >= need.slots) {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use proto::api::ListFilter;
 use proto::progress::{CHECKPOINT_BYTES_MAX, Checkpoint};
-use proto::task::{Attempt, AttemptEnd, Condition, Dependency, Limit, QueueKeys, Rate, Rules, TaskSpec, TaskState};
+use proto::task::{
+    Attempt, AttemptEnd, Condition, Dependency, Limit, QueueKeys, Rate, Rules, TaskSpec, TaskState,
+};
 use proto::{ClusterId, Epoch, FRAME_BYTES_MAX, FencingToken, Grant, Incarnation, TaskId};
 
 use super::sized;

@@ -1,0 +1,184 @@
+//! One key's backlog delays another key's task by at most one round of slots, whatever the backlog waits for.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proptest::prelude::*;
+use proto::task::{Limit, Rate, TaskSpec, TaskState};
+use proto::worker::{Session, SyncRequest};
+use proto::{Incarnation, TaskId};
+
+use super::{Cluster, cluster, rules, task};
+use crate::core::{LogState, WorkerSync};
+use crate::sessions::WorkerId;
+
+const SLOTS: u32 = 4;
+
+fn of(tenant: &str) -> TaskSpec {
+    task(|keys| keys.fair = Some(tenant.to_owned()))
+}
+
+fn with_limit(mut spec: TaskSpec, key: &str, max: u32) -> TaskSpec {
+    rules(&mut spec).limits.push(Limit { key: key.to_owned(), max });
+    spec
+}
+
+fn with_rate(mut spec: TaskSpec, key: &str, count: u32) -> TaskSpec {
+    let keys = rules(&mut spec).keys.get_or_insert_default();
+    (keys.rate, keys.rate_key) = (Some(Rate::new(count, Duration::from_secs(10))), Some(key.to_owned()));
+    spec
+}
+
+#[track_caller]
+fn assert_in_next_round(cluster: &mut Cluster, id: TaskId) {
+    let round = cluster.round(0);
+    assert!(round.contains(&id), "{id} is not in {round:?}");
+}
+
+#[test]
+fn a_hundred_thousand_tasks_delay_another_tenant_by_one_round() {
+    let mut cluster = cluster(SLOTS);
+    let big: Vec<_> = (0..100_000).map(|_| cluster.accept(of("big"))).collect();
+    // Sixty points of priority, by ageing.
+    cluster.pass(60_000);
+    let small = cluster.accept(of("small"));
+    cluster.assert_why(small, "tasks ahead in the queue: 1 (0 with the same fairness key \"small\"");
+    cluster.assert_why(big[14], "tasks ahead in the queue: 10 (10 with");
+    assert_eq!(cluster.core.load(), (4, 99_997));
+    let looked_at = cluster.core.queue.looked_at;
+    cluster.round(0);
+    assert_in_next_round(&mut cluster, small);
+    assert!(cluster.core.queue.looked_at - looked_at < 10);
+
+    let small = cluster.accept(of("small"));
+    cluster.change_leader();
+    let mut round = cluster.round(0);
+    round.sort_unstable_by(|a, b| b.cmp(a));
+    assert_eq!(round, [big[7], big[8], big[9], small], "a key keeps its own order");
+}
+
+#[test]
+fn a_backlog_that_was_held_back_gets_no_extra_turns() {
+    let backlogs: [fn(usize) -> TaskSpec; 4] = [
+        |_| with_limit(of("big"), "pool", 100),
+        |_| with_rate(of("big"), "api", 100),
+        |n| with_rate(of("big"), &format!("user-{}", n % 100), 1),
+        |_| TaskSpec { labels: [("gpu".to_owned(), "yes".to_owned())].into(), ..of("big") },
+    ];
+    for backlog in backlogs {
+        let mut cluster = cluster(101);
+        let blocker = TaskSpec::new("noop", Vec::new());
+        (0..100).for_each(|_| _ = cluster.accept(with_limit(blocker.clone(), "pool", 100)));
+        let blockers = cluster.running();
+        (0..1_000).for_each(|n| _ = cluster.accept(backlog(n)));
+        // The last slot serves the big tenant until its tasks are held back, and then only the small one.
+        let mut last = None;
+        for _ in 0..150 {
+            last = Some(cluster.accept(of("small")));
+            let attempts = cluster.running();
+            attempts.into_iter().filter(|it| !blockers.contains(it)).for_each(|it| cluster.end(it));
+        }
+        while last.is_some_and(|id| cluster.state_of(id) != TaskState::Succeeded) {
+            let attempts = cluster.running();
+            attempts.into_iter().filter(|it| !blockers.contains(it)).for_each(|it| cluster.end(it));
+        }
+        let own = cluster.accept(of("big"));
+        assert!(cluster.running().iter().any(|it| it.task == own), "held tasks do not block their key");
+
+        cluster.round(0);
+        cluster.ms += 10_000;
+        cluster.nodes[0].capacity.slots = SLOTS;
+        cluster.nodes[0].capacity.labels.insert("gpu".to_owned(), "yes".to_owned());
+        cluster.beat(0);
+        for _ in 0..10 {
+            let small = cluster.accept(of("small"));
+            let round = cluster.round(0);
+            assert!(round.len() == SLOTS as usize && round.contains(&small), "{:?}", backlog(0));
+            cluster.core.queue.check();
+        }
+    }
+}
+
+#[test]
+fn tenants_take_turns_for_a_shared_rate() {
+    let mut cluster = cluster(SLOTS);
+    (0..100).for_each(|_| _ = cluster.accept(with_rate(of("big"), "api", 2)));
+    cluster.round(0);
+    let small = cluster.accept(with_rate(of("small"), "api", 2));
+    cluster.pass(10_000);
+    assert_in_next_round(&mut cluster, small);
+}
+
+#[test]
+fn worker_tasks_without_a_key_share_one() {
+    let mut cluster = cluster(0);
+    let for_worker = |mut spec: TaskSpec| {
+        rules(&mut spec).worker = true;
+        spec
+    };
+    (0..100).for_each(|_| _ = cluster.accept(for_worker(TaskSpec::new("noop", Vec::new()))));
+    cluster.pass(20_000);
+    let small = cluster.accept(for_worker(of("small")));
+    assert_eq!(cluster.core.stalled_work(cluster.now()).expect("no worker").tasks, 100);
+    let session = Session { id: Incarnation::from_u128(1), principal: None };
+    let id = WorkerId::new(&session, "w").expect("valid");
+    let request = SyncRequest { seq: 1, kinds: vec!["noop".to_owned()], slots: 2, ..SyncRequest::default() };
+    let sync =
+        WorkerSync { id, principal: None, request, bodies: BTreeMap::new(), rejected: Default::default() };
+    cluster.core.begin_sync(cluster.now(), sync, LogState::Writable).expect("accepted");
+    assert_in_next_round(&mut cluster, small);
+}
+
+#[test]
+fn tasks_behind_their_key_time_out_and_can_be_cancelled() {
+    let (mut cluster, mut hurried) = (cluster(1), of("big"));
+    rules(&mut hurried).queue_timeout_ms = Some(1_000);
+    let ids = [of("big"), of("big"), hurried, of("big"), of("big")].map(|spec| cluster.accept(spec));
+    cluster.pass(1_000);
+    assert_eq!(cluster.state_of(ids[2]), TaskState::TimedOut);
+    assert!(
+        cluster
+            .core
+            .queue
+            .only_lacks_a_slot(cluster.core.place(cluster.core.db.get(ids[4]).expect("queued")))
+    );
+    for id in [ids[1], ids[3]] {
+        cluster.core.cancel_task(cluster.now(), id).expect("waiting");
+    }
+    assert_eq!([(); 3].map(|()| cluster.round(0)), [vec![ids[0]], vec![ids[4]], vec![]]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn no_task_is_stranded(steps in prop::collection::vec((0..10u8, 0..3u8, 0..3usize), 1..120)) {
+        let (mut cluster, mut ids) = (cluster(3), Vec::new());
+        for (step, tenant, n) in steps {
+            let (mut spec, key) = (of(&tenant.to_string()), n.to_string());
+            match step {
+                0 => ids.push(cluster.accept(spec)),
+                1 => ids.push(cluster.accept(with_limit(spec, &key, 1))),
+                2 => ids.push(cluster.accept(with_rate(spec, &key, 2))),
+                3 => ids.push(cluster.accept(with_limit(with_rate(spec, "0", 2), &key, 1))),
+                4 => {
+                    spec.priority = n as i32;
+                    rules(&mut spec).placing.get_or_insert_default().slots = 2;
+                    ids.push(cluster.accept(spec));
+                }
+                5 => ids.push(cluster.accept(with_limit(TaskSpec::new("noop", Vec::new()), &key, 1))),
+                6 => drop(ids.iter().rev().nth(n).map(|id| cluster.core.cancel_task(cluster.now(), *id))),
+                7 => cluster.ms += 4_000,
+                _ => drop(cluster.running().get(n).map(|attempt| cluster.end(*attempt))),
+            }
+            cluster.core.queue.check();
+        }
+        while cluster.core.db.open_len() > 0 {
+            cluster.ms += 10_000;
+            cluster.beat(0);
+            prop_assert!(!cluster.round(0).is_empty());
+            cluster.core.queue.check();
+        }
+        prop_assert_eq!(cluster.core.load(), (0, 0));
+    }
+}

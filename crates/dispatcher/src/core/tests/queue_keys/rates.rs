@@ -1,0 +1,55 @@
+//! Rate limits count retries, survive a leader change, and do not count attempts that never started.
+
+use std::time::Duration;
+
+use proto::task::{Rate, TaskSpec, TaskState};
+
+use super::{cluster, task};
+
+fn limited(count: u32, seconds: u64) -> TaskSpec {
+    task(|keys| keys.rate = Some(Rate::new(count, Duration::from_secs(seconds))))
+}
+
+#[test]
+fn starts_and_retries_share_a_sliding_window() {
+    let (mut cluster, mut spec) = (cluster(8), limited(3, 10));
+    (spec.retries.max, spec.retries.backoff_ms) = (1, 0);
+    cluster.accept(spec.clone());
+    assert_eq!(cluster.round(0).len(), 1);
+    cluster.pass(4_000);
+    let ids = [(); 4].map(|()| cluster.accept(spec.clone()));
+    assert_eq!(cluster.round(1).len(), 2);
+    cluster.assert_why(
+        ids[3],
+        "rate limit 3/10s of key \"noop\" has been reached; it allows the next start in 6",
+    );
+    let unlimited = cluster.accept(TaskSpec::new("noop", Vec::new()));
+    assert_eq!(cluster.round(0), [unlimited]);
+    cluster.core.cancel_task(cluster.now(), ids[2]).expect("waiting");
+
+    let mut seconds = Vec::new();
+    for _ in 0..200 {
+        cluster.pass(100);
+        seconds.extend(cluster.round(0).iter().map(|_| (cluster.ms - 1_000) as f64 / 1e3));
+    }
+    assert_eq!(seconds, [10.0, 14.0, 14.0]);
+    assert_eq!(cluster.core.next_rate_timer(), None);
+}
+
+#[test]
+fn a_new_leader_continues_the_window_although_retention_is_short() {
+    let mut cluster = cluster(8);
+    cluster.core.settings.retention.count = 0;
+    let [first, second] = [(); 2].map(|()| cluster.accept(limited(1, 100)));
+    let attempt = cluster.running()[0];
+    cluster.core.never_started(cluster.now(), attempt, "the node refused it");
+    assert_eq!(cluster.round(0), [first], "the start is not wasted");
+    cluster.pass(60_000);
+    cluster.change_leader();
+    cluster.pass(39_900);
+    assert_eq!(cluster.state_of(second), TaskState::Queued);
+    cluster.pass(100);
+    assert_eq!(cluster.round(0), [second]);
+    cluster.pass(1_000);
+    assert!(cluster.core.db.get(first).is_none(), "retained only while it counts");
+}

@@ -1,0 +1,52 @@
+//! The index of waiting tasks by unique key.
+
+use std::collections::BTreeMap;
+
+use proto::TaskId;
+use proto::task::{TaskSpec, TaskState};
+
+use super::Database;
+use crate::record::{Task, unique_key};
+
+/// A unique key, and whether its task runs on a worker. Nodes and workers accept different payloads, so their tasks never merge.
+type Key = (u128, bool);
+
+/// The tasks into which submissions can be merged, by key and order of submission. A key has several only after a manual retry, or
+/// after an assigned attempt never started.
+#[derive(Debug, Default)]
+pub(super) struct UniqueTasks(BTreeMap<(Key, u64), TaskId>);
+
+impl UniqueTasks {
+    /// Updates the index after a task was added or has changed its state.
+    pub(super) fn update(&mut self, task: &Task) {
+        let Some(key) = key(&task.spec) else { return };
+        // A task that has run may resume from a checkpoint and has used up retries, so it cannot stand in for a new one.
+        if matches!(task.state, TaskState::Scheduled | TaskState::Queued) && task.has_not_run() {
+            self.0.insert((key, task.order), task.id);
+        } else {
+            self.0.remove(&(key, task.order));
+        }
+    }
+
+    pub(super) fn remove(&mut self, task: &Task) {
+        if let Some(key) = key(&task.spec) {
+            self.0.remove(&(key, task.order));
+        }
+    }
+}
+
+/// Returns `None` for a task with dependencies, which is never merged: the merged task would ignore either its dependencies or
+/// those of the other task.
+fn key(spec: &TaskSpec) -> Option<Key> {
+    let rules = spec.rules();
+    rules.after.is_empty().then(|| Some((unique_key(spec)?, rules.worker))).flatten()
+}
+
+impl Database {
+    /// Returns the waiting task into which a submission is merged because of its unique key.
+    pub fn waiting_duplicate(&self, spec: &TaskSpec) -> Option<&Task> {
+        let key = key(spec)?;
+        let (_, id) = self.unique_tasks.0.range((key, 0)..=(key, u64::MAX)).next_back()?;
+        self.get(*id)
+    }
+}
