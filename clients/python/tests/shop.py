@@ -100,4 +100,18 @@ async def offload(path: str) -> None:
     await asyncio.to_thread(work)
 
 
+@app.task
+async def spawn() -> None:
+    process = await asyncio.create_subprocess_exec("sleep", "60")
+    context().progress(message=str(process.pid))
+    await process.wait()
+
+
+@app.task
+def wait_for_file(path: str) -> int:
+    while not os.path.exists(path):
+        time.sleep(0.01)
+    return context().attempt
+
+
 app.schedule("new_year", "0 0 1 1 *", add.step(1, 2), tz="Europe/Berlin", overlap="forbid")

@@ -83,7 +83,7 @@ def test_database_connections_are_closed_between_tasks(app: App, worker: Worker)
 
 @pytest.mark.parametrize(
     ("path", "message"),
-    [("mailer.tasks.undecorated", "decorated with @task"), ("this.s", "not in an installed app")],
+    [("mailer.tasks.undecorated", "decorated with @task"), ("mailer.script.main", "is not imported")],
 )
 def test_only_tasks_of_the_project_run(
     dev: Dev, worker: Worker, tmp_path: Path, path: str, message: str

@@ -24,7 +24,7 @@ def test_quick_start(tmp_path: Path) -> None:
     ):
         subprocess.run([sys.executable, *arguments], check=True, timeout=300)
     env = {name: value for name, value in os.environ.items() if not name.startswith(("TASKD_", "PYTHON"))}
-    env |= {"PATH": f"{tmp_path}/venv/bin:{os.defpath}", "PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(wheels)}
+    env |= {"PATH": f"{tmp_path}/venv/bin:{os.defpath}", "PACKAGES": str(wheels)}
 
     def shell(script: str) -> str:
         return subprocess.check_output(["sh", "-ec", script], cwd=project, env=env, text=True, timeout=300)

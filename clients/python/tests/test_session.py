@@ -68,7 +68,7 @@ def test_only_a_waiting_request_is_interrupted_and_reports_survive_errors(sessio
     assert (interruption["wait_ms"], len(interruption["reports"])) == (0, 1)
     session.end(key(2), b'"outcome":"succeeded"')
     assert session.due() == math.inf
-    session.failed()
+    session.failed(1)
     assert request(session, 2)["reports"] == [{"attempt": attempt(1), "checkpoint": "7"}]
 
 
@@ -76,12 +76,29 @@ def test_a_request_after_a_timeout_only_renews_the_lease(session: Session) -> No
     respond(session, 0, [1])
     session.end(key(1), b'"outcome":"succeeded"')
     request(session, 1)
-    session.failed(timed_out=True)
+    session.failed(6, timed_out=True)
     renewal = request(session, 6)
     assert (renewal["ends"], renewal["holding"], renewal["wait_ms"]) == ([], [attempt(1)], 0)
     respond(session, 6)
     assert session.due() <= 6
     assert len(request(session, 6)["ends"]) == 1
+
+
+@pytest.mark.parametrize(("limit", "outcome"), [(1_048_576, "succeeded"), (100_000, "failed")])
+def test_ends_pass_a_proxy_with_a_body_limit(session: Session, limit: int, outcome: str) -> None:
+    respond(session, 0, range(10))
+    for number in range(10):
+        session.end(key(number), b'"outcome":"succeeded","result":"%b"' % (b"1" * 250_000))
+    delivered = []
+    for _ in range(50):
+        body, _ = session.request(1)
+        if len(body) > limit:
+            session.failed(1, too_large=True)
+        else:
+            ends = json.loads(body)["ends"]
+            delivered += [end["outcome"] for end in ends]
+            respond(session, 1, acknowledged=[end["attempt"] for end in ends])
+    assert delivered == [outcome] * 10
 
 
 def test_leaving_starts_nothing_and_needs_confirmation(session: Session) -> None:

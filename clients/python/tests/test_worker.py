@@ -1,6 +1,7 @@
 """The commands `run` and `dev`. The conformance suite in tests/workers covers kills, leases and shutdowns."""
 
 import re
+import signal
 import stat
 import subprocess
 import sys
@@ -32,6 +33,38 @@ def test_an_attempt_ends_only_after_its_offloaded_thread(app: App, tmp_path: Pat
     with pytest.raises(TaskFailed, match="timed_out"):
         shop.offload.submit(str(tmp_path / "done")).result(30)
     assert (tmp_path / "done").exists()
+
+
+def test_a_stopped_attempt_ends_only_after_its_subprocess(app: App) -> None:
+    handle = shop.spawn.submit()
+    pid = until(lambda: handle.status().message, "the subprocess")
+    handle.cancel()
+    with pytest.raises(TaskFailed, match="cancelled"):
+        handle.result(30)
+
+    def is_gone() -> bool:
+        try:
+            return ") Z " in Path(f"/proc/{pid}/stat").read_text()
+        except OSError:
+            return True
+
+    # The process has been sent SIGKILL, but may not have been scheduled since.
+    until(is_gone, "the subprocess to exit", timeout=5)
+
+
+def test_a_duplicated_signal_does_not_hurry(app: App, dev: Dev, tmp_path: Path) -> None:
+    handle = shop.wait_for_file.using(require=["zone=c"]).submit(str(tmp_path / "go"))
+    command = [*WORKER, "run", "shop:app", "--label", "zone=c"]
+    with Worker(dev.directory, command, environment(TASKD_URL=dev.url)) as worker:
+        # The queue is ordered, so the worker has received the first task when the second one has finished.
+        shop.add.using(require=["zone=c"]).submit(1, 1).result(30)
+        # Signals of different numbers are not merged, and a stopped process receives them together.
+        for number in (signal.SIGSTOP, signal.SIGTERM, signal.SIGINT, signal.SIGCONT):
+            worker.process.send_signal(number)
+        until(lambda: "shutting down" in worker.log(), "the shutdown")
+        (tmp_path / "go").touch()
+        assert worker.process.wait(30) == 0
+    assert handle.result(5) == 1
 
 
 def test_a_second_worker_has_labels_and_leaves_schedules_unchanged(app: App, dev: Dev) -> None:

@@ -94,7 +94,7 @@ def _binary() -> str:
                 return os.path.abspath(path)
     if found := shutil.which("taskd"):
         return os.path.abspath(found)
-    raise DevError("cannot find the taskd binary: run pip install 'taskd-worker[dev]', or set TASKD_BIN")
+    raise DevError("cannot find the taskd binary: install the taskd-node wheel, or set TASKD_BIN")
 
 
 def _lock(directory: Path, stack: ExitStack) -> None:

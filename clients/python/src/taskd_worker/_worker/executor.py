@@ -7,6 +7,7 @@ import inspect
 import os
 import queue
 import threading
+import time
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
@@ -15,11 +16,14 @@ from typing import Any, ParamSpec, TypeVar
 from .. import _execution, _json
 from .._app import App
 from .._context import Context, current
+from . import subprocesses
 from .channel import Key
 from .logs import log
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_SUBPROCESS_POLL_SECONDS = 0.05
 
 
 class Executor:
@@ -29,6 +33,7 @@ class Executor:
         self._concurrency = concurrency
         self._send = send
         self._pid = os.getpid()
+        self._initial_members: set[int] = set()
         self._variables = copy_context()
         self._queue: queue.SimpleQueue[Context] = queue.SimpleQueue()
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -41,6 +46,8 @@ class Executor:
             if inspect.isawaitable(result := hook()):
                 asyncio.run_coroutine_threadsafe(_wait_for(result), self._event_loop()).result()
         self._variables = copy_context()
+        # The guard, and helpers that the application has started, belong to no attempt.
+        self._initial_members = subprocesses.members() or set()
         if not all(task._is_async for task in self._app._tasks.values()):
             for _ in range(self._concurrency):
                 _start_thread(self._serve)
@@ -76,6 +83,21 @@ class Executor:
         if os.getpid() != self._pid:
             # A process that the handler forked has returned from the handler.
             os._exit(0)
+        if context.cancelled:
+            threading.Thread(target=self._end_after_subprocesses, args=(context, end), daemon=True).start()
+        else:
+            self._end(context, end)
+
+    def _end_after_subprocesses(self, context: Context, end: _execution.End) -> None:
+        """Holds back the end of a stopped attempt while a subprocess that it may have started is running.
+
+        The supervisor kills the process group after the grace period, which also ends this wait.
+        """
+        while (members := subprocesses.members()) is None or members - self._initial_members:
+            time.sleep(_SUBPROCESS_POLL_SECONDS)
+        self._end(context, end)
+
+    def _end(self, context: Context, end: _execution.End) -> None:
         key = (context.id, context.attempt)
         del self.running[key]
         self._send("end", key, _json.dumps(end)[1:-1].encode())

@@ -30,6 +30,16 @@ _PAUSE_SECONDS = 0.1
 # Short tasks then share one request and one commit, and no waiting request has to be interrupted.
 _LINGER_SECONDS = 0.002
 
+# The time for which requests stay smaller after one has timed out or has been rejected as too large.
+_SHRUNK_SECONDS = 60.0
+
+# If a proxy rejects a single end that is larger than this, the end can never be delivered and is replaced.
+_SMALL_END_BYTES = 16 * 1024
+_REJECTED_RESULT = (
+    b'"outcome":"failed","permanent":true,"error":{"message":'
+    b'"a proxy rejected the result with status 413: raise its limit for request bodies to 8 MiB"}'
+)
+
 
 class _Sent(NamedTuple):
     time: float
@@ -65,6 +75,8 @@ class Session:
         self._encoded_identity: tuple[Sequence[str], bytes] | None = None
         self._seq = 0
         self._renew_only = False
+        self._divisor = 1
+        self._shrunk_until = 0.0
         self._sent: _Sent | None = None
         self._confirmed: tuple[int, bool, Sequence[str]] | None = None
         self._unreported: dict[Key, None] = {}
@@ -108,11 +120,15 @@ class Session:
 
     def request(self, now: float) -> tuple[bytes, float]:
         """Returns the body of the next request, and the time for which it may wait."""
-        ends, size = [], 0
-        entries_max, self._renew_only = 0 if self._renew_only else _ENTRIES_MAX, False
+        if now >= self._shrunk_until:
+            self._divisor = 1
+        entries_max = 0 if self._renew_only else _ENTRIES_MAX // self._divisor
+        self._renew_only = False
+        ends: list[Key] = []
+        size = 0
         for key, end in islice(self.ends.items(), entries_max):
             size += len(end)
-            if size > _ENDS_BYTES_MAX:
+            if ends and size > _ENDS_BYTES_MAX // self._divisor:
                 break
             ends.append(key)
         reports = list(islice(self._unreported, entries_max)) if now >= self._report_at else []
@@ -141,13 +157,23 @@ class Session:
         )
         return body, wait
 
-    def failed(self, timed_out: bool = False) -> None:
+    def failed(self, now: float, timed_out: bool = False, too_large: bool = False) -> None:
         """Records that the latest request has no usable response."""
-        if self._sent:
-            # The request may have been too large for a slow link, so the next one only renews the lease.
-            self._renew_only = timed_out and bool(self._sent.ends or self._sent.reports)
-            self._unreported.update((key, None) for key in self._sent.reports if key in self.held)
-        self._sent = self._confirmed = None
+        sent, self._sent, self._confirmed = self._sent, None, None
+        if sent is None:
+            return
+        self._unreported.update((key, None) for key in sent.reports if key in self.held)
+        if not (timed_out or too_large) or not (sent.ends or sent.reports):
+            return
+        # A slow link or a proxy may not pass a request of this size. The next request only renews the lease,
+        # and the following ones are smaller.
+        self._renew_only = True
+        if too_large and self._divisor == _ENTRIES_MAX and sent.ends:
+            key = sent.ends[0]
+            if len(self.ends[key]) > _SMALL_END_BYTES:
+                self.end(key, _REJECTED_RESULT)
+        self._divisor = min(4 * self._divisor, _ENTRIES_MAX)
+        self._shrunk_until = now + _SHRUNK_SECONDS
 
     def accept(self, response: Mapping[str, Any], now: float) -> Update:
         """Applies the response to the latest request."""

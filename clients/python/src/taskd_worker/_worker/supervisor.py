@@ -35,6 +35,9 @@ _LEAVE_SECONDS = 2.0
 # The time that idle handler processes have for the application's exit handlers.
 _EXIT_SECONDS = 2.0
 
+# A service manager and a wrapper that forwards signals can both deliver the same request to stop.
+_REPEATED_SIGNAL_SECONDS = 0.2
+
 _RESPONSE_SECONDS_MAX = 5.0
 
 # A shorter outage, such as one closed connection, is logged only at debug level.
@@ -67,6 +70,7 @@ class Supervisor:
         self._description: dict[str, Any] = {}
         self._wakeups, self._waker = socket.socketpair()
         self._release_at = self._exit_at = math.inf
+        self._signaled_at = 0.0
         self._warn_at = math.inf
         self._warned = False
         self._failed = False
@@ -128,6 +132,8 @@ class Supervisor:
     def _shut_down(self, now: float) -> None:
         self._pool.stop_replacing()
         if self._session.leaving:
+            if now < self._signaled_at + _REPEATED_SIGNAL_SECONDS:
+                return
             log.info("stopping immediately")
             self._exit_at = min(self._exit_at, now + _LEAVE_SECONDS)
             for process in self._pool.processes.values():
@@ -137,6 +143,7 @@ class Supervisor:
         waiting = f"; waiting up to {timeout:g} s for {running} running tasks" if running else ""
         log.info("shutting down%s", waiting)
         self._session.leaving = True
+        self._signaled_at = now
         self._release_at = now + timeout
         self._exit_at = self._release_at + self._config.kill_grace + _LEAVE_SECONDS
 
@@ -230,7 +237,7 @@ class Supervisor:
         else:
             message = f"cannot reach {endpoint.url}: {outcome}"
             is_permanent = isinstance(outcome, ssl.SSLCertVerificationError)
-        self._session.failed(isinstance(outcome, TimeoutError) or status in (408, 504))
+        self._session.failed(now, isinstance(outcome, TimeoutError) or status in (408, 504), status == 413)
         self._link.back_off(now)
         if is_permanent and not self._session.lease:
             self._fail(message)

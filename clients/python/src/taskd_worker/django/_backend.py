@@ -16,11 +16,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timezone
 from typing import Any
 
-from django.apps import apps
 from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone as django_timezone
+from django.utils.module_loading import autodiscover_modules
 
 from .. import _json, _submit
 from .._app import KIND, TASK_ID, App
@@ -191,24 +191,21 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
             **{**times, "errors": [], "worker_ids": [], **fields},
         )
 
+    def _import_tasks(self) -> None:
+        autodiscover_modules("tasks")
+        for name in self.options.get("MODULES", ()):
+            importlib.import_module(name)
+
     def _find_task(self, path: object) -> Any:
         """Returns the task that is defined at `path`, or raises `LookupError`.
 
-        The path comes from a payload. Importing a module runs its code, so only modules of the project are
-        imported.
+        The path comes from a payload. Importing a module runs its code, so the path never causes an import.
         """
         name, _, attribute = str(path).rpartition(".")
-        parts = name.split(".")
-        packages = [config.name for config in apps.get_app_configs()] + list(self.options.get("MODULES", ()))
-        is_allowed = any(f"{name}.".startswith(f"{package}.") for package in packages)
-        if name not in sys.modules and not (is_allowed and all(parts) and "__main__" not in parts):
-            raise LookupError(f"{path!r:.200} is not in an installed app or in the backend's MODULES option")
-        try:
-            module = importlib.import_module(name)
-        except ModuleNotFoundError as error:
-            if not f"{name}.".startswith(f"{error.name}."):
-                raise
-            raise LookupError(f"the module of {path!r:.200} does not exist") from None
+        if name not in sys.modules:
+            self._import_tasks()
+        if (module := sys.modules.get(name)) is None:
+            raise LookupError(f"the module of {path!r:.200} is not imported: add it to the MODULES option")
         task = vars(module).get(attribute)
         if issubclass(type(task), base.Task):
             return task

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import importlib
 import json
 import socket
 import traceback
@@ -14,7 +13,6 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import close_old_connections, reset_queries
 from django.utils import timezone
-from django.utils.module_loading import autodiscover_modules
 
 from .. import _json
 from .._app import App
@@ -36,9 +34,7 @@ def worker_app(alias: str, queues: Sequence[str]) -> App:
     if not queues and not backend.queues:
         raise ImproperlyConfigured(f"TASKS[{alias!r}]['QUEUES'] is empty: select the queues with --queue")
     # Importing now reports errors at startup, and saves the first task the time.
-    autodiscover_modules("tasks")
-    for name in backend.options.get("MODULES", ()):
-        importlib.import_module(name)
+    backend._import_tasks()
 
     def run(path: object, /, *args: Any, **kwargs: Any) -> Any:
         # Like a request, a task must neither inherit nor leave a broken or outdated connection.

@@ -1,0 +1,1 @@
+raise SystemExit("a payload must not be able to import this module")
