@@ -1,6 +1,6 @@
-import type { RequestError } from "./errors.js";
+import { RequestError } from "./errors.js";
 import type { Status } from "./handle.js";
-import type { Submission, TaskResult } from "./protocol.js";
+import type { Payload, Submission, TaskResult } from "./protocol.js";
 
 /** The destination of an app's requests: a cluster, or the test mode. */
 export interface Backend {
@@ -17,4 +17,13 @@ export interface Backend {
 /** Returns the outcome that represents a task that the backend does not know. */
 export function unknownTask(id: string): TaskResult {
   return { id, state: "unknown", unavailable: "expired" };
+}
+
+/** Rejects a step that needs one result for each member of a group if some members are the same task. `after` has the stored IDs. */
+export function checkMembers({ kind, payload }: Submission, after: string[]): RequestError | undefined {
+  if (new Set(after).size === after.length || !(JSON.parse(payload) as Payload).pass) return undefined;
+  return new RequestError(
+    `cannot pass results to ${kind}: members of the group have the same key or unique key`,
+    400,
+  );
 }

@@ -1,8 +1,8 @@
 // The test mode: an in-memory queue that runs attempts with the same code as a worker.
 
-import { type Backend, unknownTask } from "./backend.js";
+import { type Backend, checkMembers, unknownTask } from "./backend.js";
 import { currentContext } from "./context.js";
-import { ResultExpired } from "./errors.js";
+import { type RequestError, ResultExpired } from "./errors.js";
 import { parsePayload } from "./execute.js";
 import type { Status } from "./handle.js";
 import type { Report, Submission, TaskResult } from "./protocol.js";
@@ -85,16 +85,18 @@ export class TestBackend implements Backend, Testing {
     this.#onClose = undefined;
   }
 
-  async submit(tasks: Submission[]): Promise<string[]> {
+  async submit(tasks: Submission[]): Promise<(string | RequestError)[]> {
     const stored = new Map<string, Entry>();
-    const ids = tasks.map((task) => {
-      const entry = this.#store(
-        task,
-        (task.after ?? []).flatMap((id) => stored.get(id) ?? []),
-      );
+    const ids: string[] = [];
+    for (const task of tasks) {
+      const after = (task.after ?? []).flatMap((id) => stored.get(id) ?? []);
+      const afterIds = after.map((entry) => entry.task.id);
+      const error = checkMembers(task, afterIds);
+      if (error) return [...ids, error];
+      const entry = this.#store(task, after);
       stored.set(task.id, entry);
-      return entry.task.id;
-    });
+      ids.push(entry.task.id);
+    }
     if (this.#eager && !this.#isInHandler() && !this.#isStartingUp) await this.run();
     return ids;
   }

@@ -2,18 +2,27 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { rmSync, writeFileSync } from "node:fs";
+import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer, request } from "node:http";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
-import { json } from "node:stream/consumers";
+import { buffer, json } from "node:stream/consumers";
 import { after, before, describe, it } from "node:test";
 
 import { App, RequestError } from "taskd-worker";
 
 import { itRunsTasks } from "./shared.js";
 import { add, app, crunch, strayRejection, wait } from "./shop.js";
+import { app as subApp, convert, repeat } from "./subprocesses.js";
 import { pathOf, Program, taskdWorker, temporaryDirectory, until } from "./support.js";
+
+function isRunning(pid: string): boolean {
+  try {
+    return !readFileSync(`/proc/${pid}/stat`, "latin1").includes(") Z ");
+  } catch {
+    return false;
+  }
+}
 
 describe("a worker with a development node", { timeout: 120_000 }, () => {
   const directory = temporaryDirectory();
@@ -83,6 +92,46 @@ describe("a worker with a development node", { timeout: 120_000 }, () => {
     assert.ok(handles.every(({ existing }) => !existing));
     assert.deepEqual(await Promise.all(handles.map((handle) => handle.result())), numbers);
     assert.ok(paths.length < 100, `${paths.length} requests`);
+  });
+
+  it("ends a stopped attempt only after its subprocesses, and kills the process only if one remains", async (t) => {
+    const other = taskdWorker(["run", pathOf("subprocesses.js"), "--kill-grace", "1500ms"], directory);
+    t.after(() => other.interrupt());
+    for (const passesSignal of [true, false]) {
+      const handle = await convert.submit(passesSignal);
+      const pids = await until("the subprocess", async () => (await handle.status()).message);
+      await handle.cancel();
+      await assert.rejects(handle.result(), { state: "cancelled" });
+      assert.deepEqual(pids.split(" ").map(isRunning), [passesSignal, false], other.output);
+    }
+  });
+
+  it("reports results through a proxy that limits the size of requests", async (t) => {
+    let rejections = 0;
+    const proxy = createServer((incoming, outgoing) => {
+      const { url: path, method, headers } = incoming;
+      const forward = (body: Buffer): unknown => {
+        // Rejecting the first end regardless of its size lets the others accumulate.
+        if (body.length > 10_000 || (rejections === 0 && body.includes("succeeded"))) {
+          rejections++;
+          return outgoing.writeHead(413).end("<html>");
+        }
+        return request({ socketPath, path, method, headers }, (response) =>
+          response.pipe(outgoing.writeHead(response.statusCode ?? 502)),
+        )
+          .on("error", () => outgoing.destroy())
+          .end(body);
+      };
+      buffer(incoming).then(forward, () => outgoing.destroy());
+    });
+    await once(proxy.listen(0, "127.0.0.1"), "listening");
+    const handles = await repeat.submitMany([[6000], [6000], [6000]]);
+    const other = taskdWorker(["run", pathOf("subprocesses.js")], directory, {
+      TASKD_URL: `http://127.0.0.1:${(proxy.address() as AddressInfo).port}`,
+    });
+    t.after(() => other.interrupt().finally(() => proxy.close().closeAllConnections()));
+    assert.deepEqual(await subApp.results(handles, { timeout: "30s" }), Array(3).fill("x".repeat(6000)));
+    assert.ok(rejections > 1, `${rejections} rejections`);
   });
 
   it("rejects only the invalid one of several concurrent submissions", async () => {

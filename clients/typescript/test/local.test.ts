@@ -1,6 +1,8 @@
 // Tests that need no node.
 
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { text } from "node:stream/consumers";
 import { afterEach, beforeEach, describe, it } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { runInNewContext } from "node:vm";
@@ -9,6 +11,7 @@ import { App, chain, type Handle, type Testing } from "taskd-worker";
 
 import { itRunsTasks } from "./shared.js";
 import { add, app, echo, reindex, sum } from "./shop.js";
+import { pathOf } from "./support.js";
 
 describe("test mode", () => {
   let tasks: Testing;
@@ -111,4 +114,14 @@ it("rejects mistakes both at compile time and at run time", async () => {
   assert.throws(() => add.using({ lock: (a) => `n-${a}` }).pipe(1), /cannot depend on the piped argument/);
   assert.throws(() => app.task("add", () => 0), /already defined/);
   await assert.rejects(add.pipe(1).submit(), /needs a previous step/);
+});
+
+it("drops log messages while stderr is not read", { timeout: 30_000 }, async (t) => {
+  const script = `import { log } from ${JSON.stringify(pathOf("../dist/worker/log.js"))};
+    for (let line = 0; line < 2000; line++) log("error", "x".repeat(4000));
+    process.stdout.write(String(process.stderr.writableLength), () => process.exit());`;
+  const child = spawn(process.execPath, ["--input-type=module", "-e", script]);
+  t.after(() => child.kill());
+  const backlog = Number(await text(child.stdout));
+  assert.ok(backlog > 0 && backlog < 1_100_000, `${backlog} bytes are waiting`);
 });

@@ -1,7 +1,7 @@
 // Packs the package, installs it outside the checkout, and runs the quick start of the guide. Needs the npm registry for tsx.
 
 import assert from "node:assert/strict";
-import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { it } from "node:test";
 
@@ -20,7 +20,6 @@ it("runs the quick start as written", { timeout: 300_000 }, async (t) => {
     pathOf(".."),
   );
   assert.equal(await pack.exitCode, 0, pack.output);
-  const [archive] = readdirSync(directory);
 
   const guide = readFileSync(pathOf("../../../docs/guides/typescript.md"), "utf8");
   const section = guide.split("\n## ").find((text) => text.startsWith("Quick start")) ?? "";
@@ -29,7 +28,7 @@ it("runs the quick start as written", { timeout: 300_000 }, async (t) => {
     if (language === "ts") writeFileSync(join(directory, /^\/\/ (\S+)/.exec(block)?.[1] ?? ""), block);
     if (language !== "console") continue;
     for (const [, written = "", expected] of block.matchAll(/^\$ (.*)\n((?:[^$].*\n)*)/gm)) {
-      const command = written.replace(/^npm install taskd-worker/, `npm install ./${archive}`);
+      const command = written.replace("$PACKAGES", ".");
       const program = new Program("sh", ["-c", command], directory);
       programs.push(program);
       if (command.includes("taskd-worker dev")) {

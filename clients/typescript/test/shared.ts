@@ -63,6 +63,17 @@ export function itRunsTasks(): void {
     assert.equal(await (await chain(keyed.step(8, 3), add.pipe(100)).submit()).result(), 109);
   });
 
+  it("refuses to pipe the results of a group whose members are the same task", async () => {
+    const keyed = add.using({ key: (a) => `member-${a}` });
+    const members = group([keyed.step(1, 1), keyed.step(1, 1), keyed.step(2, 2)]);
+    await assert.rejects(chain(members, echo.pipe()).submit(), {
+      name: "RequestError",
+      status: 400,
+      message: /same key/,
+    });
+    assert.equal(await (await chain(members, add.step(1, 2)).submit()).result(), 3);
+  });
+
   it("passes the trace context to the tasks that a handler submits", async () => {
     const traceparent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
     assert.equal(await (await traced.using({ traceparent }).submit(2)).result(), traceparent);

@@ -1,5 +1,6 @@
 // Sends tasks in batches. Every task has its ID before it is sent, so repeating a request never duplicates it.
 
+import { checkMembers } from "../backend.js";
 import { messageOf, RequestError } from "../errors.js";
 import type { Submission } from "../protocol.js";
 import { type Connection, isTransient } from "./connection.js";
@@ -59,10 +60,14 @@ export class Submitter {
     const replaced = new Map<string, string>();
     while (answers.length < tasks.length) {
       const candidates = tasks.slice(answers.length, answers.length + BATCH_TASKS_MAX);
-      const batch = candidates.slice(0, batchLength(candidates)).map((task) => {
-        if (!task.after || replaced.size === 0) return task;
-        return { ...task, after: [...new Set(task.after.map((id) => replaced.get(id) ?? id))] };
-      });
+      const batch: Submission[] = [];
+      for (const task of candidates.slice(0, batchLength(candidates))) {
+        const after = task.after?.map((id) => replaced.get(id) ?? id);
+        const error = after && checkMembers(task, after);
+        if (error) return [...answers, error];
+        // The node rejects duplicate dependencies.
+        batch.push(after ? { ...task, after: [...new Set(after)] } : task);
+      }
       const received = await this.#send(batch).catch((error: unknown) => [asRequestError(error)]);
       answers.push(...received);
       if (received.some((answer) => typeof answer !== "string")) break;

@@ -25,8 +25,8 @@ export class Ledger {
   readonly #running = new Map<string, Running>();
   readonly #unreported = new Set<string>();
   readonly #ends = new Map<string, { attempt: AttemptId; json: string; size: number }>();
-  /** The number of consecutive requests with ends that timed out. */
-  #timeouts = 0;
+  /** The number of times in a row that a request has proved too large. Each divides the limits by 4. */
+  #shrinks = 0;
   #withholdsEnds = false;
 
   get running(): number {
@@ -65,11 +65,15 @@ export class Ledger {
     this.#ends.set(key, { attempt: end.attempt, json, size: Buffer.byteLength(json) });
   }
 
-  /** Records that a request timed out. The next statement has no ends, so that it renews the lease, and later ones have fewer. */
-  timedOut({ ends }: Statement): void {
-    if (ends.length === 0) return;
-    this.#timeouts++;
-    this.#withholdsEnds = true;
+  /**
+   * Records that a request timed out or was rejected for its size. The next statement has no ends, so that it renews the
+   * lease, and later ones have fewer ends and reports.
+   */
+  shrink({ ends, reports }: Statement): void {
+    if (ends.length + reports.length > 0) this.#shrinks++;
+    this.#withholdsEnds = ends.length > 0;
+    // An end that is too large by itself must not block the others.
+    if (ends.length === 1) for (const [key] of ends) this.#postpone(key);
   }
 
   statement(): Statement {
@@ -80,14 +84,14 @@ export class Ledger {
       reports: [],
       ends: [],
     };
+    const divisor = 4 ** this.#shrinks;
     for (const key of this.#unreported) {
-      if (statement.reports.push([key, this.#running.get(key) as Running]) === ENTRIES_MAX) break;
+      if (statement.reports.push([key, this.#running.get(key) as Running]) >= ENTRIES_MAX / divisor) break;
     }
     let bytes = 0;
     for (const [key, { attempt, json, size }] of this.#ends) {
       const count = statement.ends.length;
-      const fits =
-        count === 0 || (count < ENTRIES_MAX && bytes + size <= ENDS_BYTES_MAX / 4 ** this.#timeouts);
+      const fits = count === 0 || (count < ENTRIES_MAX && bytes + size <= ENDS_BYTES_MAX / divisor);
       bytes += size;
       if (fits && !withholdsEnds) statement.ends.push([key, json]);
       else statement.holding.push(attempt);
@@ -97,7 +101,7 @@ export class Ledger {
 
   /** Applies the response to a statement. Returns false if the leader did not acknowledge all of its ends. */
   confirm({ reports, ends }: Statement, acknowledged: AttemptId[], isNewLeader: boolean): boolean {
-    if (ends.length > 0) this.#timeouts = 0;
+    if (ends.length > 0 || this.#ends.size === 0) this.#shrinks = 0;
     // A new leader does not have the progress that its predecessor kept in memory.
     if (isNewLeader)
       for (const [key, { report }] of this.#running)
@@ -108,13 +112,16 @@ export class Ledger {
     }
     for (const attempt of acknowledged) this.#ends.delete(attemptKey(attempt));
     let isComplete = true;
-    for (const [key] of ends) {
-      const end = this.#ends.get(key);
-      if (!end) continue;
-      this.#ends.delete(key);
-      this.#ends.set(key, end);
-      isComplete = false;
-    }
+    for (const [key] of ends) if (this.#postpone(key)) isComplete = false;
     return isComplete;
+  }
+
+  /** Moves an end behind the others. Returns false if it has been acknowledged. */
+  #postpone(key: string): boolean {
+    const end = this.#ends.get(key);
+    if (!end) return false;
+    this.#ends.delete(key);
+    this.#ends.set(key, end);
+    return true;
   }
 }

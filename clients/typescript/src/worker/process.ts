@@ -2,6 +2,7 @@
 
 import { type ChildProcess, spawn } from "node:child_process";
 import type { Duplex } from "node:stream";
+import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 
 import { attemptKey, type End, type Outcome, type Report, type Start, type StopReason } from "../protocol.js";
@@ -9,7 +10,10 @@ import type { Description } from "../runtime.js";
 import { startTimer } from "../time.js";
 import { log } from "./log.js";
 import { type Command, type Event, FD, readMessages } from "./messages.js";
-import { killGroup } from "./system.js";
+import { hasSubprocesses } from "./subprocesses.js";
+import { killGroup, leaseClockMs } from "./system.js";
+
+const SUBPROCESS_CHECK_MS = 100;
 
 export interface ProcessOptions {
   /** `FILE` or `FILE:EXPORT`. */
@@ -54,6 +58,8 @@ export class HandlerProcess {
   readonly #killGraceMs: number;
   readonly #attempts = new Map<string, Attempt>();
   #state: "starting" | "ready" | "ending" = "starting";
+  /** A time on the lease clock. Older subprocesses, such as the compiler of tsx, were not started by an attempt. */
+  #readyAt = 0;
   #stopping = 0;
   #outbox = "";
   /** Set when the supervisor ends the process: the outcome of attempts that have no other reason to stop. */
@@ -107,11 +113,12 @@ export class HandlerProcess {
     this.#stopping++;
     this.#send({ type: "abort", key, reason });
     attempt.timers.kill = startTimer(this.#killGraceMs, () => {
+      // Logging can block, so it must not precede the kill.
+      this.kill({ outcome: "released" });
       log(
         "warning",
-        `killing handler process ${this.#child.pid}: ${attempt.start.kind} ${key} did not stop in time (${reason})`,
+        `killed handler process ${this.#child.pid}: ${attempt.start.kind} ${key} or a subprocess did not stop in time (${reason})`,
       );
-      this.kill({ outcome: "released" });
     });
   }
 
@@ -164,6 +171,7 @@ export class HandlerProcess {
     if (event.type === "ready") {
       if (this.#state !== "starting") return;
       this.#state = "ready";
+      this.#readyAt = leaseClockMs();
       return this.#listener.ready(event.description);
     }
     if (event.type === "crash") {
@@ -174,7 +182,12 @@ export class HandlerProcess {
     const attempt = this.#attempts.get(key);
     // A handler can leave a timer behind that reports progress after the end.
     if (!attempt) return;
-    if (event.type === "end") return this.#end(key, attempt, event.outcome);
+    if (event.type === "end") {
+      if (attempt.stop && attempt.startedMs !== undefined)
+        void this.#endAfterSubprocesses(key, attempt, event.outcome);
+      else this.#end(key, attempt, event.outcome);
+      return;
+    }
     const { run_timeout_ms: runMs, progress_timeout_ms: progressMs } = attempt.start;
     if (event.type === "started") {
       attempt.startedMs = Date.now();
@@ -186,6 +199,17 @@ export class HandlerProcess {
     attempt.timers.progress?.();
     if (progressMs !== undefined)
       attempt.timers.progress = startTimer(progressMs, () => this.stop(key, "no_progress"));
+  }
+
+  /**
+   * A stopped handler can settle while its subprocess still runs, which must not overlap with the next attempt.
+   * If a subprocess remains, the attempt's kill timer ends the process group, and `#close` reports the end.
+   */
+  async #endAfterSubprocesses(key: string, attempt: Attempt, outcome: Outcome): Promise<void> {
+    const isHeld = (): boolean => this.#state === "ready";
+    while (isHeld() && (await hasSubprocesses(this.#child.pid as number, this.#readyAt)))
+      await sleep(SUBPROCESS_CHECK_MS);
+    if (isHeld()) this.#end(key, attempt, outcome);
   }
 
   #end(key: string, { start, startedMs, checkpoint, stop, timers }: Attempt, natural: Outcome): void {

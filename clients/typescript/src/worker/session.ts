@@ -155,9 +155,9 @@ export class Session implements PoolListener {
     this.#clearTimers();
     this.#phase = "requesting";
     if (response instanceof RequestError) {
-      // Rule 8. Timers and the lease clock are not exact.
+      // Rule 8, which also applies if a proxy limits the size of requests. Timers and the lease clock are not exact.
       const isLate = leaseClockMs() - sentAt > 0.9 * timeoutMs;
-      if (isLate || response.status === 408 || response.status === 504) this.#ledger.timedOut(statement);
+      if (isLate || [408, 413, 504].includes(response.status ?? 0)) this.#ledger.shrink(statement);
       return this.#retry(response);
     }
     if (!isSyncResponse(response))
@@ -222,6 +222,7 @@ function explain({ status, message }: RequestError): string {
     401: "check TASKD_BEARER",
     403: "TASKD_BEARER must be a token with a work grant for the app's kinds",
     404: "check TASKD_URL; workers require taskd 0.3.0 or later",
+    413: "raise the proxy's limit on the size of requests",
   };
   const hint = hints[status ?? 0];
   return `the cluster rejected the worker: ${message}${hint ? ` (${hint})` : ""}`;
