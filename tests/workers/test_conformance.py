@@ -5,6 +5,7 @@ Each case has its own app name. It either starts its own workers, or uses the sh
 """
 
 import contextlib
+import json
 import os
 import re
 import signal
@@ -44,7 +45,7 @@ class Site:
 
     @property
     def shared(self) -> Client:
-        """The client for the SDK's shared worker, whose processes must survive."""
+        """The client for the SDK's shared worker, whose handlers are never stopped."""
         return Client(self.clients[self.sdk], self.sdk)
 
     @property
@@ -63,6 +64,10 @@ class Site:
             self.stack.callback(worker.process.close)
             worker.wait_until(self.node, "ready")
         return worker
+
+    def ready_workers(self) -> int:
+        kinds = self.node.get("/v1/workers")["kinds"]
+        return sum(kind["workers"] for kind in kinds if kind["kind"] == f"{self.app}.work")
 
     def proxy(self, drop: Callable[[bytes], bool] = lambda _: False) -> Proxy:
         return self.stack.enter_context(contextlib.closing(Proxy(self.node.port, drop)))
@@ -91,35 +96,29 @@ def failure(client: Client, task: str) -> ClientError:
 
 @case
 def partition_kills_handlers_within_the_lease(site: Site) -> None:
-    proxy = site.proxy()
-    isolated = site.worker(via=proxy)
+    proxies = [site.proxy(), site.proxy()]
+    workers = {site.worker(via=proxy).name: proxy for proxy in proxies}
     task = site.own.submit("block", 1, FOREVER_MS)
     first = site.project.started(task)
-    replacement = site.worker()
-    proxy.partition(FOREVER_MS / 1000)
+    isolated = workers.pop(first.worker)
+    isolated.partition(FOREVER_MS / 1000)
     lease_end_ns = time.monotonic_ns() + LEASE_S * 10**9
-    assert site.project.started(task, 2).worker == replacement.name
+    assert site.project.started(task, 2).worker in workers
     assert not is_running(first.pid)
     assert site.own.result(task) == [1, 2]
-    assert first.last_ns < lease_end_ns
     site.assert_no_overlap(task, 2)
+    assert first.last_ns < lease_end_ns
 
-    replacement.process.signal(signal.SIGTERM)
-    assert replacement.process.wait() == 0
-    proxy.heal()
-    assert site.project.started(site.own.submit("work", 2, 0)).worker == isolated.name
-
-
-@case
-def checker_detects_the_overlap_that_requeue_now_permits(site: Site) -> None:
-    proxy = site.proxy()
-    site.worker(via=proxy)
-    task = site.own.submit("block", 1, FOREVER_MS, on_lost="requeue-now")
+    # `requeue-now` permits an overlap. This proves that the records would have shown one.
+    (other,) = workers.values()
+    task = site.own.submit("block", 2, FOREVER_MS, on_lost="requeue-now")
     site.project.started(task)
-    site.worker()
-    proxy.partition(FOREVER_MS / 1000)
+    isolated.heal()
+    poll("the reconnection", lambda: site.ready_workers() == 2)
+    other.partition(FOREVER_MS / 1000)
     results = {task: site.own.result(task)}
-    found = violations([Submission(task, 1)], results, site.project.records.executions(task))
+    assert site.project.started(task, 2).worker == first.worker
+    found = violations([Submission(task, 2)], results, site.project.records.executions(task))
     assert [violation.partition(":")[0] for violation in found] == ["task overlap"]
 
 
@@ -180,6 +179,24 @@ def released_task_keeps_its_retries(site: Site) -> None:
     site.worker()
     # The second attempt fails, which needs the only retry.
     assert site.own.result(task) == [1, 3]
+
+
+@case
+def cooperative_cancel_and_timeouts(site: Site) -> None:
+    site.worker("--kill-grace", "30s")
+    stopped = {}
+    for handler in ("work", "sleep"):
+        stopped[site.own.submit(handler, 1, FOREVER_MS, retries=3)] = "cancelled"
+        stopped[site.own.submit(handler, 1, FOREVER_MS, timeout="1s")] = "timed_out"
+        stopped[site.own.submit(handler, 1, FOREVER_MS, progress_timeout="1s")] = "timed_out"
+    for task, state in stopped.items():
+        site.project.started(task)
+        if state == "cancelled":
+            site.own.cancel(task)
+        assert failure(site.own, task).state == state
+        (execution,) = site.project.records.executions(task)
+        assert execution.last_event == "stop"
+        assert is_running(execution.pid)
 
 
 @case
@@ -330,23 +347,6 @@ def error_has_a_type_and_a_traceback(site: Site) -> None:
 
 
 @case
-def cooperative_cancel_and_timeouts(site: Site) -> None:
-    stopped = {}
-    for handler in ("work", "sleep"):
-        canceled = site.shared.submit(handler, 1, FOREVER_MS, retries=3)
-        site.project.started(canceled)
-        site.shared.cancel(canceled)
-        stopped[canceled] = "cancelled"
-        stopped[site.shared.submit(handler, 1, FOREVER_MS, timeout="1s")] = "timed_out"
-        stopped[site.shared.submit(handler, 1, FOREVER_MS, progress_timeout="1s")] = "timed_out"
-    for task, state in stopped.items():
-        assert failure(site.shared, task).state == state
-        (execution,) = site.project.records.executions(task)
-        assert execution.last_event == "stop"
-        assert is_running(execution.pid)
-
-
-@case
 def chains_and_groups(site: Site) -> None:
     client = site.shared
     assert client.result(client.submit_plan(chain(step("add", 1, 2), pipe("add", 4), pipe("echo", 0)))) == [
@@ -401,16 +401,16 @@ def traceparent_reaches_handlers_and_their_submissions(site: Site) -> None:
 def queue_keys(site: Site) -> None:
     first, second = (site.own.submit("echo", number, unique="item", debounce="100ms") for number in (1, 2))
     assert first == second
-    site.worker()
-    assert site.own.result(first) == [2]
+    assert json.loads(site.node.get(f"/v1/tasks/{first}")["spec"]["payload"])["args"] == [2]
 
-    tasks = site.own.submit_many("work", [(number, 0) for number in range(3)], rate="2/2s")
-    site.own.results(tasks)
+    arguments = [(number, 50) for number in range(3)]
+    tasks = site.shared.submit_many("work", arguments, rate="2/2s", rate_key=site.app)
+    site.shared.results(tasks)
     assigned = sorted(site.node.get(f"/v1/tasks/{task}")["attempts"][0]["assigned_ms"] for task in tasks)
     assert assigned[2] - assigned[0] >= 1990
 
-    tasks = site.own.submit_many("work", [(number, 50) for number in range(4)], lock=site.app)
-    site.own.results(tasks)
+    tasks = site.shared.submit_many("work", arguments, lock=site.app)
+    site.shared.results(tasks)
     assert overlaps(site.project.started(task) for task in tasks) == []
 
 

@@ -130,6 +130,8 @@ impl Suites {
             }
         };
         process::without_settings(&mut command).current_dir(workspace.root.join(dir));
+        // The packages are installed without bytecode, which each process would otherwise compile again.
+        command.env_remove("PYTHONDONTWRITEBYTECODE");
         // Everything is installed, so a skipped test would be a mistake.
         command.env("TASKD_REQUIRE_ALL", "1").env("TASKD_BIN", taskd);
         command.env("TASKD_HAPROXY", self.haproxy.path("usr/sbin/haproxy"));
