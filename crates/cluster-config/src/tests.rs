@@ -79,7 +79,8 @@ fn what_people_write_has_several_forms() {
 fn spellings_that_an_older_leader_rejects_need_a_higher_level() {
     let level =
         |key| good(&format!("[schedule.s]\ncron = '@daily'\ncommand = ['x']\n{key}")).workload_level().0;
-    assert_eq!(["lock = ['a']", "task_cpu_quota = 50"].map(level), [level::THIRD; 2]);
+    let keys = ["lock = ['a']", "task_cpu_quota = 50", "worker = false", "rate = '1/s'", "fair = 'a'"];
+    assert_eq!(keys.map(level), [level::THIRD; 5]);
     assert_eq!(good(include_str!("tests/every-key.toml")).workload_level().0, level::WORKLOAD);
 }
 

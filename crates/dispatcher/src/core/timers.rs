@@ -39,7 +39,8 @@ impl Core {
     pub(super) fn enqueue(&mut self, now: Now, id: TaskId) {
         if let Some(task) = self.db.get(id) {
             let (need, place) = (Need::of(&task.spec), self.place(task));
-            match Share::of(&task.spec, self.settings.priority_ageing) {
+            // An interrupted task has had its turn, and must not be overtaken by the tasks that wait for its locks.
+            match Share::of(&task.spec, self.settings.priority_ageing).filter(|_| !task.was_interrupted()) {
                 Some(share) => self.queue.insert_fair(need, place, id, share, now.wall_ms),
                 None => self.queue.insert(need, place, id),
             }

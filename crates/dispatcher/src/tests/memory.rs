@@ -137,9 +137,13 @@ impl Log for MemoryLog {
     }
 
     fn put_body(&self, key: u128, data: Bytes) -> BoxFuture<'static, Result<BodyRef, BodyFailure>> {
-        let body = body_ref(key, data.len());
-        self.state().bodies.insert(u128::from(key as u32), data);
-        async move { Ok(body) }.boxed()
+        let (log, body) = (self.clone(), body_ref(key, data.len()));
+        // Written only when polled, so that the garbage collection at the start of the term comes first.
+        async move {
+            log.state().bodies.insert(u128::from(key as u32), data);
+            Ok(body)
+        }
+        .boxed()
     }
 
     fn get_body(&self, body: BodyRef) -> BoxFuture<'static, Result<Bytes, BodyFailure>> {

@@ -10,6 +10,7 @@ mod fences;
 mod memory;
 mod operations;
 mod overlaps;
+mod rates;
 mod requeue;
 mod reused_ids;
 pub(crate) mod schedules;

@@ -62,6 +62,13 @@ impl Task {
         self.waits_since_ms()
     }
 
+    /// Returns true if the task was requeued automatically and without a backoff, because its last attempt was lost or never
+    /// started. A manual retry sets `not_before_ms`.
+    pub fn was_interrupted(&self) -> bool {
+        let ended_ms = self.attempts.last().and_then(|attempt| attempt.ended_ms);
+        self.state == TaskState::Queued && ended_ms > self.not_before_ms
+    }
+
     /// Returns true if the task has finished without success.
     pub fn can_be_retried(&self) -> bool {
         self.state.is_final() && self.state != TaskState::Succeeded
