@@ -80,11 +80,16 @@ class Node:
                 yield response
 
     def get(self, path: str) -> Any:
-        with self.open(path) as response:
-            body = response.read()
-        if response.status != 200:
-            raise RuntimeError(f"GET {path} returned {response.status}: {body!r}")
-        return json.loads(body)
+        """Returns a JSON response. Waits while the cluster has no leader."""
+
+        def request() -> bytes | None:
+            with self.open(path) as response:
+                body = response.read()
+            if response.status not in (200, 503):
+                raise RuntimeError(f"GET {path} returned {response.status}: {body!r}")
+            return body if response.status == 200 else None
+
+        return json.loads(poll(f"a leader to respond to GET {path}", request))
 
     def cli(self, *args: str) -> str:
         return run([self._taskd, *args], env={"TASKD_ADDR": self.address})
