@@ -77,6 +77,7 @@ pub struct Server {
     names: Names,
     limits: Limits,
     budget: Budget,
+    sync_budget: Budget,
     streams: Streams,
     long_polls: LongPolls,
     hub: Hub,
@@ -95,6 +96,8 @@ pub(crate) struct Site {
     names: Names,
     pub(crate) body_bytes_max: usize,
     pub(crate) budget: Budget,
+    /// A separate budget for large syncs, so that a worker's lease does not expire while its sync waits behind submissions.
+    pub(crate) sync_budget: Budget,
     /// True if the last request was rejected and has a body, which the client may still be sending.
     rejected_body: Arc<AtomicBool>,
     activity: Arc<Activity>,
@@ -154,6 +157,7 @@ impl Server {
             names: Names::new(names),
             limits,
             budget: Budget::default(),
+            sync_budget: Budget::default(),
             streams: Streams::new(limits.streams_max),
             long_polls: LongPolls::new(limits.long_polls_max),
             hub: Hub::default(),
@@ -200,6 +204,7 @@ impl Server {
             names: self.names.clone(),
             body_bytes_max: self.limits.body_bytes_max,
             budget: self.budget(),
+            sync_budget: self.sync_budget.clone(),
             rejected_body: Arc::default(),
             activity: Arc::clone(&slot.activity),
             streams: self.streams.clone(),

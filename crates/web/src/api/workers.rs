@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use proto::Incarnation;
-use proto::api::Via;
+use proto::api::{ApiError, ApiErrorKind, Via};
 use proto::worker::{
-    ResultAccess, SYNC_WAIT_MS_MAX, Session, SyncRequest, SyncResponse, WAIT_MS_MAX, WAIT_TASKS_MAX,
-    WaitRequest, WaitResponse, WorkerList,
+    ResultAccess, SYNC_WAIT_MS_MAX, Session, SyncRequest, SyncResponse, TaskResult, WAIT_MS_MAX,
+    WAIT_TASKS_MAX, WaitRequest, WaitResponse, WorkerList, WorkerStart,
 };
+use serde::Serialize;
 
 use super::READ_WITHIN;
 use crate::activity::Poller;
@@ -17,6 +19,9 @@ use crate::problem::{Answer, Problem};
 use crate::read::{Named, Unread};
 use crate::server::Site;
 use crate::visitor::Visitor;
+
+/// Size of the text in a response above which it is serialized on a blocking thread, in bytes.
+const INLINE_BYTES_MAX: usize = 64 << 10;
 
 pub(super) fn routes() -> Router {
     long_poll_routes().route("/v1/workers", get(list))
@@ -58,7 +63,7 @@ async fn sync(
     Extension(site): Extension<Site>,
     Named(id): Named<String>,
     body: Unread,
-) -> Answer<Json<SyncResponse>> {
+) -> Answer<Response> {
     let id: Incarnation =
         id.parse().map_err(|_| Problem::invalid("invalid session ID: expected 32 hexadecimal digits"))?;
     site.admit(Poller::Worker)?;
@@ -70,7 +75,9 @@ async fn sync(
     let response = visitor.ask(within, |api, context| async move {
         api.worker_sync(context, Via::Client, session, request).await
     });
-    response.await.map(Json)
+    let response: SyncResponse = response.await?;
+    let start_bytes = |start: &WorkerStart| start.payload.len() + result_bytes(&start.inputs);
+    respond(response.starts.iter().map(start_bytes).sum(), response).await
 }
 
 /// Waits until one of the tasks has finished or is unknown, and returns the results of all finished ones.
@@ -85,11 +92,7 @@ async fn sync(
     ),
     responses((status = 200, description = "The finished and the unknown tasks", body = WaitResponse)),
 ))]
-async fn wait(
-    visitor: Visitor,
-    Extension(site): Extension<Site>,
-    body: Unread,
-) -> Answer<Json<WaitResponse>> {
+async fn wait(visitor: Visitor, Extension(site): Extension<Site>, body: Unread) -> Answer<Response> {
     site.admit(Poller::Waiter)?;
     let check = |request: &WaitRequest| match request.ids.len() {
         count if count > WAIT_TASKS_MAX => Err(format!("too many tasks ({count}, maximum {WAIT_TASKS_MAX})")),
@@ -101,5 +104,23 @@ async fn wait(
     let response = visitor.ask(within, |api, context| async move {
         api.wait(context, Via::Client, request, ResultAccess::None).await
     });
-    response.await.map(Json)
+    let response: WaitResponse = response.await?;
+    respond(result_bytes(&response.tasks), response).await
+}
+
+fn result_bytes(tasks: &[TaskResult]) -> usize {
+    let texts = tasks
+        .iter()
+        .filter_map(|task| task.result.as_ref().or_else(|| task.error.as_ref()?.traceback.as_ref()));
+    texts.map(String::len).sum()
+}
+
+/// Serializes a response that contains `bytes` of text. A large one would block a thread that the node needs for its lease.
+async fn respond(bytes: usize, response: impl Serialize + Send + 'static) -> Answer<Response> {
+    let serialize = move || Json(response).into_response();
+    if bytes <= INLINE_BYTES_MAX {
+        return Ok(serialize());
+    }
+    let stopping = |_| ApiError::new(ApiErrorKind::Unknown, "the node is shutting down: use another node");
+    Ok(tokio::task::spawn_blocking(serialize).await.map_err(stopping)?)
 }

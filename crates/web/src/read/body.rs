@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::read;
 use super::routes::Route;
-use crate::backend::Intent;
+use crate::backend::{Intent, Right};
 use crate::problem::{Answer, Problem};
 use crate::server::Site;
 use crate::visitor::Visitor;
@@ -84,12 +84,13 @@ impl FromRequest<()> for Unread {
         }
         let reserved = parts.extensions.remove().unwrap_or_default();
         let site = Site::of(&parts)?;
+        let budget = if matches!(call, Some((_, Right::Work))) { &site.sync_budget } else { &site.budget };
         Ok(Self {
             body,
             is_json: is_json(&parts.headers),
             bytes_max: bytes_max.min(site.body_bytes_max),
             caller,
-            budget: site.budget.clone(),
+            budget: budget.clone(),
             reserved,
         })
     }

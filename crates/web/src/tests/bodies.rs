@@ -26,14 +26,18 @@ async fn every_route_checks_the_role_and_the_size_before_it_reads_a_body() {
         let with_body =
             methods.as_object().unwrap().iter().filter(|(_, call)| call["requestBody"].is_object());
         for (method, _) in with_body {
-            let request =
-                format!("{} {}", method.to_uppercase(), path.replace("{id}", TASK).replace("{name}", "x"));
+            let request = format!(
+                "{} {}",
+                method.to_uppercase(),
+                path.replace("{id}", TASK).replace("{session}", TASK).replace("{name}", "x")
+            );
             let (least, bytes_max) = match path.split('/').skip(2).collect::<Vec<_>>()[..] {
                 ["login" | "logout"] => (0, 4 << 10),
                 ["tasks"] | ["tasks", "{id}"] => (2, 8 * MIB),
                 ["tasks", ..] => (1, 64 << 10),
                 ["schedules", _] => (2, 512 << 10),
                 ["schedules", ..] => (2, 64 << 10),
+                ["workers", _, "sync"] => (3, 6 * MIB),
                 ["config"] => (3, 512 << 10),
                 _ => (3, 64 << 10),
             };
