@@ -2,6 +2,7 @@
 
 use access::Patterns;
 use proto::api::{ApiError, ApiErrorKind};
+use proto::bulk::{BulkAction, BulkOrder};
 use proto::task::{Rules, TaskSpec};
 
 /// The maximum length of a kind or key that an error message quotes, in bytes.
@@ -48,6 +49,18 @@ pub(super) fn check_task(granted: &Patterns, who: &str, spec: &TaskSpec) -> Resu
         }
         None => Ok(()),
     }
+}
+
+/// Checks that a bulk retry is limited to a kind that the `submit` grant of the caller `who` covers.
+pub(super) fn check_bulk(granted: &Patterns, who: &str, order: &BulkOrder) -> Result<(), ApiError> {
+    let is_granted = order.filter.kind.as_deref().is_some_and(|kind| granted.matches(kind));
+    if is_granted || order.action == BulkAction::Cancel {
+        return Ok(());
+    }
+    Err(ApiError::forbidden(format!(
+        "permission denied: {who} can retry tasks in bulk only with a filter for a kind in its grant \
+         submit = {granted}"
+    )))
 }
 
 fn shared_keys(rules: &Rules) -> impl Iterator<Item = &str> {

@@ -101,6 +101,11 @@ pub(super) fn why(why: &mut Why, mut task: TaskView, caller: Option<&str>) {
             why.reason = why.reason.replace(message.as_str(), HIDDEN);
         }
     }
+    if let Some(keys) = &task.spec.rules().keys {
+        for key in [&keys.rate_key, &keys.fair, &keys.unique].into_iter().flatten() {
+            why.reason = why.reason.replace(&format!("{key:?}"), HIDDEN);
+        }
+    }
 }
 
 fn schedule(schedule: &mut ScheduleView, caller: Option<&str>) {
@@ -128,5 +133,9 @@ fn spec(spec: &mut TaskSpec) {
     spec.idempotency_key = None;
     if let Some(rules) = &mut spec.rules {
         rules.on_failure = None;
+        // The SDKs derive these keys from the task's arguments.
+        if let Some(keys) = &mut rules.keys {
+            (keys.rate_key, keys.fair, keys.unique) = (None, None, None);
+        }
     }
 }

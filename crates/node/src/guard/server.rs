@@ -200,6 +200,18 @@ where
                     self.take(role, &mut spec.task)?;
                 }
             }
+            // The task may date from a time when its owner had a role.
+            ApiRequest::Retry { id, .. }
+            | ApiRequest::RetryWithDependents { id, .. }
+            | ApiRequest::RetryIgnoringDependencies { id, .. }
+                if role == Role::Denied =>
+            {
+                let task = self.own_task(role, context, id).await?;
+                if !grants::is_join(&task.spec) {
+                    grants::check_task(granted, self.who(), &task.spec)?;
+                }
+                *id = task.id.to_string();
+            }
             ApiRequest::Cancel { id, .. }
             | ApiRequest::Retry { id, .. }
             | ApiRequest::RetryWithDependents { id, .. }
@@ -230,6 +242,9 @@ where
             ApiRequest::Bulk { order, .. } | ApiRequest::BulkIgnoringDependencies { order, .. }
                 if role < Role::Operator =>
             {
+                if role == Role::Denied {
+                    grants::check_bulk(granted, self.who(), order)?;
+                }
                 order.owner = Some(self.who().to_owned());
             }
             _ => {}

@@ -108,7 +108,7 @@ async fn an_attempt_survives_a_leader_change_and_its_result_reaches_a_waiter() {
     let waited = cluster.cli(&["task", "wait", &id]).await.stdout;
     assert_eq!(waited, format!("{id}  succeeded  \"paid\"\n"));
     let audit = cluster.cli(&["audit"]).await.stdout;
-    assert_eq!(audit.matches("worker_sync").count(), 1, "only the start of the session: {audit}");
+    assert_eq!(audit.matches("worker sync web-").count(), 1, "only the start of the session: {audit}");
 
     let command = ["task", "submit", "--wait", "--worker", "--kind", "shop.charge"];
     let (ran, ()) = tokio::join!(cluster.cli(&command), async {
@@ -191,8 +191,10 @@ async fn grants_permit_only_their_kinds_and_no_commands() {
             403,
         ),
         (app, submit, joined, 200),
+        (app, "POST /v1/tasks/bulk", json!({ "action": "retry" }), 403),
+        (app, "POST /v1/tasks/bulk", json!({ "action": "retry", "filter": { "kind": "shop.charge" } }), 200),
         (app, put, schedule(command()), 403),
-        (app, put, schedule(charge()), 201),
+        (app, put, schedule(charge()), 200),
         (other, "DELETE /v1/schedules/mine", Value::Null, 403),
         (other, "GET /v1/schedules/mine", Value::Null, 404),
         (app, SYNC, sync(json!(["shop.charge"])), 403),
@@ -236,6 +238,9 @@ async fn grants_permit_only_their_kinds_and_no_commands() {
             assert!(seen.status == 200 && !seen.body.contains("s3cret"), "{seen:?}");
         }
     }
+    let waiting = json!({ "kind": "shop.later", "worker": true, "fair": "s3cret", "unique": "s3cret" });
+    let waiting = app.submit(waiting).await;
+    assert!(!reader.get(&format!("/v1/tasks/{waiting}/why")).await.body.contains("s3cret"));
     assert!(!reader.get("/v1/tasks").await.body.contains("s3cret"));
     let mut events =
         super::open(&http, "GET /v1/events", &[&format!("Authorization: Bearer {}", reader.1.unwrap())], "")
@@ -252,10 +257,15 @@ async fn grants_permit_only_their_kinds_and_no_commands() {
         [404, 200]
     );
 
+    // A reload denies the worker, and leaves the operator with only a grant.
+    let failed = ops.submit(json!({ "command": ["false"] })).await;
+    assert_eq!(ops.wait(&failed).await["state"], "failed");
+    let rules = rules.replace(", 'token:ops'", "").replace("[token.ops]", "[token.ops]\nsubmit = '*'");
     std::fs::write(&file, format!("denied = 'token:work'\n{rules}")).unwrap();
     cluster.nodes[0].signal(nix::sys::signal::Signal::SIGHUP);
     until("the worker is denied", SOON, async || {
         (work.ask(SYNC, sync(json!(["shop.charge"]))).await.status == 403).then_some(())
     })
     .await;
+    assert_eq!(ops.ask(&format!("POST /v1/tasks/{failed}/retry"), Value::Null).await.status, 403);
 }
