@@ -47,22 +47,26 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
         return Err(Failure::new(Exit::Usage, "task output cannot be printed as JSON; omit -o json"));
     }
     let id = &args.task.id;
-    let task = client.show(id).await?;
-    if task.spec.rules().worker {
+    let shown = client.show(id).await;
+    if let Some(task) = shown.as_ref().ok().filter(|task| task.spec.rules().worker) {
         output::say("taskd: workers keep their own logs; taskd stores only the result or error of this task");
         if !args.follow {
-            worker::print_outcome(client, &task).await?;
+            worker::print_outcome(client, task).await?;
             return Ok(Exit::Ok);
         }
     }
     if args.follow {
         let from = args.attempt.map_or(From::NewestAttempt, From::Only);
-        let ended = follow(client, task.id, from).await?;
+        let ended = follow(client, shown?.id, from).await?;
         if ended.spec.rules().worker {
             worker::print_outcome(client, &ended).await?;
         }
         warn_of_leftovers(&ended, args.attempt);
         return Ok(if ended.is_purged() { Exit::NotFound } else { Exit::Ok });
+    }
+    // The request for output explains a missing task in more detail.
+    if let Some(error) = shown.err().filter(|error| error.kind() != Some(ApiErrorKind::NotFound)) {
+        return Err(error.into());
     }
     let (attempt, mut offset) = (args.attempt.unwrap_or(0), 0);
     loop {

@@ -160,7 +160,7 @@ mod tests {
             (
                 &["list"],
                 Some(
-                    "use `taskd task list`, or `taskd schedule list`, `taskd node list`, `taskd quota list`, `taskd vip list`",
+                    "use `taskd task list`, or `taskd schedule list`, `taskd node list`, `taskd worker list`, `taskd quota list`, `taskd vip list`",
                 ),
             ),
             (&["drain", "n1"], Some("use `taskd node drain n1`, or `taskd vip drain`")),
