@@ -19,5 +19,5 @@ pub async fn list(client: &Client) -> Result<WorkerList, CallError> {
 
 /// Returns the oldest release that understands all options of the tasks. An older node would silently drop the new ones.
 pub(crate) fn release_for<'a>(specs: impl IntoIterator<Item = &'a TaskSpec>) -> &'static str {
-    if specs.into_iter().any(|spec| spec.rules().needs_third_level().is_some()) { "0.3.0" } else { "" }
+    if specs.into_iter().any(|spec| proto::level::third_level_feature(spec).is_some()) { "0.3.0" } else { "" }
 }

@@ -88,6 +88,11 @@ impl Window {
     }
 }
 
+/// Returns the limit under which tasks wait in the queue for this rate.
+pub(crate) fn queue_limit(key: &str, rate: Rate) -> Limit {
+    Limit { key: format!("\u{1}rate {} {key}", rate.period_ms), max: rate.count }
+}
+
 /// The reason why a rate does not allow a start now.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Delay {
@@ -124,7 +129,7 @@ impl Rates {
         let limit = if has_too_many_keys {
             Limit { key: TABLE_KEY.to_owned(), max: 1 }
         } else {
-            Limit { key: format!("\u{1}rate {} {key}", rate.period_ms), max: rate.count }
+            queue_limit(key, rate)
         };
         self.timers.insert((until, limit.key.clone()));
         Some(limit)

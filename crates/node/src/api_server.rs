@@ -125,7 +125,7 @@ impl ApiServer {
 }
 
 /// What a leader of a release before 0.3.0 cannot do, for messages.
-const IGNORE_DEPENDENCIES: &str = "accept --ignore-dependencies (its retries do not check dependencies)";
+const IGNORE_DEPENDENCIES: &str = "accept --ignore-dependencies (that release does not check dependencies on retry)";
 
 impl Api for ApiServer {
     async fn submit(
@@ -135,7 +135,7 @@ impl Api for ApiServer {
         tasks: Vec<Submission>,
     ) -> Result<Vec<Submitted>, ApiError> {
         self.check_levels(tasks.iter().map(|task| &task.spec))?;
-        if let Some(what) = tasks.iter().find_map(|task| task.spec.rules().needs_third_level()) {
+        if let Some(what) = tasks.iter().find_map(|task| level::third_level_feature(&task.spec)) {
             self.require_third_level(&context, via, CallKind::Write, what).await?;
         }
         at_leader!(self, context, via, Write, submit(tasks))
@@ -217,7 +217,7 @@ impl Api for ApiServer {
     ) -> Result<ScheduleDone, ApiError> {
         if let ScheduleOrder::Add { spec, .. } = &order {
             self.check_levels([&spec.task])?;
-            if let Some(what) = spec.task.rules().needs_third_level() {
+            if let Some(what) = level::third_level_feature(&spec.task) {
                 self.require_third_level(&context, via, CallKind::Schedule, what).await?;
             }
         }

@@ -16,7 +16,9 @@ use crate::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, S
 use crate::status::ClusterStatus;
 use crate::task::{TaskSpec, TaskState, TaskView};
 use crate::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPage, VipWhy};
-use crate::worker::{ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList};
+use crate::worker::{
+    ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
+};
 use crate::{Incarnation, NodeId, TaskId};
 
 /// RPC service for clients and peers, served by every node.

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 use crate::api::{ApiError, ApiErrorKind};
+use crate::task::TaskSpec;
 
 /// The lowest feature level. A new cluster has it, and so do members that announce no level.
 pub const FIRST: u32 = 1;
@@ -56,6 +57,12 @@ pub const WORKERS_ARE: &str = "workers";
 
 /// Description of [queue keys](crate::task::QueueKeys), which require [`THIRD`], as an argument for [`Levels::require`].
 pub const QUEUE_KEYS_ARE: &str = "rate limits, fairness keys and unique tasks";
+
+/// Returns the description of a feature of the task that requires [`THIRD`], or `None` if it uses no such feature.
+pub fn third_level_feature(spec: &TaskSpec) -> Option<&'static str> {
+    let rules = spec.rules();
+    rules.worker.then_some(WORKERS_ARE).or(rules.keys.is_some().then_some(QUEUE_KEYS_ARE))
+}
 
 /// Upper bound on the nodes that a message lists by name. Further nodes are only counted, which keeps the message to one readable
 /// sentence.

@@ -181,7 +181,9 @@ pub fn without_joins<T>(
 /// A name is not a task id.
 pub fn add_by_id(spec: &mut TaskSpec, after: Vec<(String, Condition)>) -> Result<(), String> {
     for (name, on) in after {
-        let task = name.parse().map_err(|_| format!("\"after\" {name:?} is not a full task ID"))?;
+        let task = name
+            .parse()
+            .map_err(|_| format!("invalid value {name:?} for \"after\": expected a full task ID"))?;
         spec.rules.get_or_insert_default().after.push(Dependency { task, on });
     }
     Ok(())

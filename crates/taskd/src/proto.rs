@@ -102,6 +102,7 @@ pub mod task {
         LostPolicy, PidNamespace, QueueKeys, Rate, ResourceLimits, Retries, Rules, SleepPayload, TaskLimits,
         TaskSpec, TaskState, TaskView,
     };
+    pub use ::proto::worker::TaskError;
 
     include!("frozen/proto/task.rs");
 }

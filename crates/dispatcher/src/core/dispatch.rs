@@ -11,6 +11,7 @@ use task_store::Task;
 use super::Core;
 use crate::effect::Now;
 use crate::queue::{Head, Next};
+use crate::rates::queue_limit;
 
 /// Number of steps after which the assignment of waiting tasks pauses, so that other requests do not wait for long.
 const STEPS_MAX: usize = 4_096;
@@ -121,7 +122,9 @@ impl Core {
         if let Some(limit) = rate.and_then(|(key, rate)| self.rates.wait(key, rate, now.at)) {
             return self.queue.set_aside(place, limit);
         }
-        if self.queue.defer(place, now.wall_ms) {
+        let limits = rules.into_iter().flat_map(|rules| rules.limits.iter().cloned());
+        let limits = limits.chain(rate.map(|(key, rate)| queue_limit(key, rate)));
+        if self.queue.follow_older(place, limits) || self.queue.defer(place, now.wall_ms) {
             return;
         }
         if let Some(node) = gathers {

@@ -10,7 +10,7 @@ use text::seconds;
 use super::Core;
 use super::why::Reason;
 use crate::effect::Now;
-use crate::rates::KEYS_MAX;
+use crate::rates::{KEYS_MAX, queue_limit};
 
 impl Core {
     /// Counts a start of the task against its rate, if it has one.
@@ -23,8 +23,9 @@ impl Core {
     /// Stops counting an attempt that never started, so that its task can use the start again.
     pub(super) fn refund_rate(&mut self, now: Now, attempt: AttemptId) {
         let Some(task) = self.db.get(attempt.task) else { return };
-        if let (Some((key, _)), Some(attempt)) = (task.rate(), task.attempt(attempt.number)) {
+        if let (Some((key, rate)), Some(attempt)) = (task.rate(), task.attempt(attempt.number)) {
             self.rates.refund(key, now.at, age(now, attempt.assigned_ms));
+            self.dispatch_due |= self.queue.give_back(&queue_limit(key, rate).key);
         }
     }
 

@@ -100,7 +100,7 @@ impl Core {
     /// # Errors
     /// The cluster's feature level is too low.
     pub(super) fn check_level(&self, spec: &TaskSpec) -> Result<(), ApiError> {
-        spec.rules().needs_third_level().map_or(Ok(()), |what| self.require(level::THIRD, what))
+        level::third_level_feature(spec).map_or(Ok(()), |what| self.require(level::THIRD, what))
     }
 
     /// Checks whether any node runs tasks of this kind. If that is not certain, the kind is accepted.

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::TaskId;
+use proto::task::Limit;
 
 use super::rounds::{Rounds, Share};
 use super::{LaneId, Need, Place, Queue};
@@ -92,6 +93,24 @@ impl Queue {
         flow.is_deferred = true;
         self.move_turn(id, later);
         true
+    }
+
+    /// Moves the first task of the flow at `turn` behind an older task of its key that has waited for one of `limits`. Returns
+    /// false if there is no such task. Otherwise the younger task could take a free lock while the older one is deferred.
+    pub(crate) fn follow_older(&mut self, turn: Place, mut limits: impl Iterator<Item = Limit>) -> bool {
+        let Flows { flows, by_share, by_turn, .. } = &*self.flows;
+        let first = |flow: &Flow| flow.tasks.keys().next().copied();
+        let Some(flow) = by_turn.get(&turn).and_then(|id| flows.get(id)) else { return false };
+        let lane_of_older = |limit| {
+            let lane = self.lanes.get(&flow.lane)?;
+            let mut keys = [&lane.keys[..], &[limit]].concat();
+            keys.sort_unstable();
+            let to = *self.classes.get(&lane.class)?.lanes.get(&keys)?;
+            let other = flows.get(by_share.get(&flow.share)?.get(&to)?)?;
+            (first(other) < first(flow)).then_some(to)
+        };
+        let to = limits.find_map(lane_of_older);
+        to.and_then(|to| self.switch_lane(turn, to)).is_some()
     }
 
     /// Returns the number of tasks that are ahead of the task at `place` in its flow, but at most `limit`.

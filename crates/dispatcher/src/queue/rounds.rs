@@ -25,7 +25,8 @@ impl Share {
     pub(crate) fn of(spec: &TaskSpec, ageing: Duration) -> Option<Self> {
         let rules = spec.rules();
         let key = rules.keys.as_ref().and_then(|keys| keys.fair.clone());
-        let key = key.or_else(|| rules.worker.then(String::new))?;
+        // A dependent keeps its rank across kinds, so that the results that are retained for it do not accumulate.
+        let key = key.or_else(|| (rules.worker && rules.after.is_empty()).then(String::new))?;
         Some(Self { group: (spec.kind.clone(), spec.priority), key, ageing })
     }
 }

@@ -5,8 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{QueueKeys, TaskState};
+use crate::TaskId;
 use crate::placing::Placing;
-use crate::{TaskId, level};
 
 /// Rules that control when a task may start and when it is terminated early. They are separate from the rest of the
 /// [`TaskSpec`](super::TaskSpec) because most tasks have none.
@@ -67,12 +67,6 @@ impl Rules {
     pub const ON_FAILURE_BYTES_MAX: usize = 4_096;
     /// The maximum delay, in milliseconds (ten years).
     pub const DELAY_MS_MAX: u64 = 10 * 366 * 24 * 3_600_000;
-
-    /// Returns the name of a feature in these rules that requires cluster feature level 3, or `None` if there is none.
-    pub fn needs_third_level(&self) -> Option<&'static str> {
-        let keys = self.keys.is_some().then_some(level::QUEUE_KEYS_ARE);
-        self.worker.then_some(level::WORKERS_ARE).or(keys)
-    }
 }
 
 /// A dependency on a task that must finish before the dependent task starts.

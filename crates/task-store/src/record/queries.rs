@@ -31,7 +31,9 @@ impl Task {
     /// Returns the times at which attempts that may have started were assigned, in Unix milliseconds, each with a number of
     /// attempts. Attempts that the record has dropped are counted at the time of the oldest retained one.
     pub fn starts(&self) -> impl Iterator<Item = (u64, u32)> {
-        let dropped = self.attempts.first().filter(|_| self.attempt_count as usize > ATTEMPTS_KEPT);
+        // A record that is not nearly full has dropped only attempts that never started.
+        let dropped = self.attempts.first().filter(|_| self.attempts.len() + 1 >= ATTEMPTS_KEPT);
+        let dropped = dropped.filter(|_| self.attempt_count as usize > ATTEMPTS_KEPT);
         let dropped = dropped.filter(|oldest| oldest.number > 1).map(|it| (it.assigned_ms, it.number - 1));
         let started = self.attempts.iter().filter(|attempt| !self.never_started(attempt.number));
         dropped.into_iter().chain(started.map(|attempt| (attempt.assigned_ms, 1)))

@@ -247,7 +247,7 @@ mod tests {
             (json!({ "command": [] }), "the command is empty"),
             (json!({ "command": ["true"], "secret": { "A": "" } }), "empty"),
             (json!({ "command": ["true"], "secret": { "A": "../f" } }), "dot"),
-            (json!({ "kind": "noop", "after": ["a"] }), "\"after\" \"a\" is not a full task ID"),
+            (json!({ "kind": "noop", "after": ["a"] }), "for \"after\": expected a full task ID"),
         ] {
             let said = spec(wrong).unwrap_err();
             assert!(said.contains(expected), "{said:?} should contain {expected:?}");

@@ -182,3 +182,14 @@ proptest! {
         prop_assert_eq!(cluster.core.load(), (0, 0));
     }
 }
+
+#[test]
+fn tasks_of_one_key_take_a_lock_in_the_order_of_submission() {
+    let mut cluster = cluster(2);
+    let locked = || with_limit(of("tenant"), "x", 1);
+    let [first, second, _, third] =
+        [locked(), locked(), of("tenant"), locked()].map(|spec| cluster.accept(spec));
+    for expected in [first, second, third] {
+        assert_in_next_round(&mut cluster, expected);
+    }
+}
