@@ -53,6 +53,8 @@ pub const CALL_DEADLINE: Duration = Duration::from_secs(10);
 const REACH_WITHIN: Duration = Duration::from_millis(1_500);
 /// Timeout of one node's answer. After it, the client asks another node.
 const ATTEMPT: Duration = Duration::from_secs(5);
+/// Lower bound on the timeout of an attempt that is shortened to meet a target time. A working node responds well within it.
+const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 
 /// The addresses of one or more nodes, parsed from a comma-separated list. Each address is either `HOST:PORT` or `unix:PATH` for
 /// the Unix socket of a local node.
@@ -422,7 +424,7 @@ impl Client {
             let mut context = tarpc::context::current();
             // A call that may be repeated does not wait long for one node, since another may answer.
             let by = match repeat {
-                Repeat::Yes => patience.deadline.min(Instant::now() + patience.attempt),
+                Repeat::Yes => patience.attempt_deadline(Instant::now()),
                 Repeat::No => patience.deadline,
             };
             context.deadline = by.into_std();
@@ -514,13 +516,23 @@ struct TimeLimits {
     reach_by: Instant,
     /// Timeout of one node's answer.
     attempt: Duration,
+    /// Time by which the request should succeed if any node can serve it. Attempts get shorter as it approaches.
+    target: Option<Instant>,
 }
 
 impl TimeLimits {
+    /// Returns the deadline of an attempt that begins at `now`. Before the target time, one node gets at most half of the
+    /// remaining time, so that an unresponsive node leaves time to try another.
+    fn attempt_deadline(&self, now: Instant) -> Instant {
+        let left = self.target.and_then(|target| target.checked_duration_since(now));
+        let attempt = left.map_or(self.attempt, |left| self.attempt.min(ATTEMPT_MIN.max(left / 2)));
+        self.deadline.min(now + attempt)
+    }
+
     /// Returns the limits for a request that a node answers at once.
     fn short() -> Self {
         let now = Instant::now();
-        Self { deadline: now + CALL_DEADLINE, reach_by: now + REACH_WITHIN, attempt: ATTEMPT }
+        Self { deadline: now + CALL_DEADLINE, reach_by: now + REACH_WITHIN, attempt: ATTEMPT, target: None }
     }
 
     /// Returns the limits for a request that a node answers only when there is news, or after `patience`.
@@ -530,6 +542,7 @@ impl TimeLimits {
             deadline: now + patience + CALL_DEADLINE,
             reach_by: now + REACH_WITHIN,
             attempt: patience + ATTEMPT,
+            target: None,
         }
     }
 }

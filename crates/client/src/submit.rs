@@ -12,8 +12,10 @@ use super::{ATTEMPT, CallError, Client, PAUSE_FIRST, PAUSE_MAX, Repeat, TimeLimi
 
 /// Timeout of one node's answer to a submission. Longer than for other calls, because ZooKeeper has to write the tasks to disk.
 const SUBMIT_ATTEMPT: Duration = Duration::from_secs(10);
+/// Time within which submitted work starts after a fault, if a working leader is possible.
+const PROGRESS_WITHIN: Duration = Duration::from_secs(20);
 /// Upper bound on the tasks of a batch that gets only the shorter timeout of other calls if the client has further addresses. A
-/// node that cannot forward the batch must not use up the 20 s within which work starts after a fault.
+/// node that cannot forward the batch must not use up [`PROGRESS_WITHIN`].
 const SMALL_BATCH_TASKS_MAX: usize = 16;
 /// Shortest remaining time in which a submission is tried again. With less time, the answer would probably be lost, and the
 /// caller would not know whether the task was queued.
@@ -58,7 +60,8 @@ impl Client {
         within: Duration,
         mut answered: impl FnMut(usize, &Submitted),
     ) -> Result<Vec<Submitted>, CallError> {
-        let deadline = Instant::now() + within;
+        let begun = Instant::now();
+        let deadline = begun + within;
         let mut answers: Vec<Option<Submitted>> = vec![None; tasks.len()];
         let mut pause = PAUSE_FIRST;
         loop {
@@ -68,11 +71,9 @@ impl Client {
             }
             // In order, because a task must exist before another can wait for it.
             'batches: for batch in batches(&tasks, &open) {
-                let may_switch = self.addresses.len() > 1 && batch.len() <= SMALL_BATCH_TASKS_MAX;
-                let attempt = if may_switch { ATTEMPT } else { SUBMIT_ATTEMPT };
                 let outcome = self
                     .call(
-                        TimeLimits { deadline, reach_by: deadline, attempt },
+                        limits(begun, deadline, self.addresses.len(), batch.len()),
                         Repeat::Yes,
                         |api, context| {
                             let sent = batch.iter().map(|&i| tasks[i].clone()).collect();
@@ -134,6 +135,17 @@ impl Client {
             ))
         };
         Ok(answers.into_iter().map(|answer| answer.unwrap_or_else(unsent)).collect())
+    }
+}
+
+/// Returns the time limits of one batch of `tasks` tasks, in a submission that began at `begun`.
+fn limits(begun: Instant, deadline: Instant, addresses: usize, tasks: usize) -> TimeLimits {
+    let may_switch = addresses > 1 && tasks <= SMALL_BATCH_TASKS_MAX;
+    TimeLimits {
+        deadline,
+        reach_by: deadline,
+        attempt: if may_switch { ATTEMPT } else { SUBMIT_ATTEMPT },
+        target: may_switch.then(|| begun + PROGRESS_WITHIN),
     }
 }
 
@@ -201,4 +213,30 @@ pub(super) fn batches(tasks: &[Submission], open: &[usize]) -> Vec<Vec<usize>> {
         }
     }
     batches
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// While the leader is impaired, every node times out. An attempt at the former leader may begin just after its handover.
+    #[test]
+    fn an_unresponsive_node_leaves_time_for_another_before_work_has_to_start() {
+        let begun = Instant::now();
+        let at = |ms| begun + Duration::from_millis(ms);
+        for (addresses, tasks, from_ms, until_ms) in [
+            (3, 1, 0, 5_000),
+            (3, 1, 10_000, 15_000),
+            (3, 1, 15_000, 17_500),
+            (3, 1, 18_500, 19_500),
+            // The full timeout applies again, so that a slow path still works.
+            (3, 1, 20_500, 25_500),
+            (3, 1, 28_000, 30_000),
+            (1, 1, 15_000, 25_000),
+            (3, SMALL_BATCH_TASKS_MAX + 1, 15_000, 25_000),
+        ] {
+            let until = limits(begun, at(30_000), addresses, tasks).attempt_deadline(at(from_ms));
+            assert_eq!(until, at(until_ms), "{addresses} addresses, {tasks} tasks, from {from_ms} ms");
+        }
+    }
 }
