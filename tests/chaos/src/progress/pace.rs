@@ -15,7 +15,9 @@ const MEASUREMENTS_MAX: usize = 10;
 
 /// Waits until the machine has room for another case. Only one thread at a time may call this.
 pub(super) fn admit(interrupt: &Interrupt) -> Result<()> {
-    let read = || fs::read_to_string("/proc/stat").ok().and_then(|text| ticks(&text));
+    let outranks_nice =
+        fs::read_to_string("/proc/self/stat").ok().and_then(|text| nice(&text)).is_some_and(|own| own <= 0);
+    let read = || fs::read_to_string("/proc/stat").ok().and_then(|text| ticks(&text, outranks_nice));
     for _ in 0..MEASUREMENTS_MAX {
         let before = read();
         interrupt.sleep(INTERVAL)?;
@@ -29,11 +31,18 @@ pub(super) fn admit(interrupt: &Interrupt) -> Result<()> {
     Ok(())
 }
 
-/// Returns the idle and the total ticks of all CPUs, given the text of `/proc/stat`.
-fn ticks(stat: &str) -> Option<(f64, f64)> {
+/// Returns a process's nice value, given the text of its `stat` file.
+fn nice(stat: &str) -> Option<i32> {
+    stat.rsplit_once(')')?.1.split_whitespace().nth(16)?.parse().ok()
+}
+
+/// Returns the idle and the total ticks of all CPUs, given the text of `/proc/stat`. If the suite `outranks_nice` processes, such
+/// as a background build, their time counts as idle.
+fn ticks(stat: &str, outranks_nice: bool) -> Option<(f64, f64)> {
     let fields = stat.split_whitespace().skip(1).take(8).map(|field| field.parse().ok());
     let fields: Vec<f64> = fields.collect::<Option<_>>()?;
-    Some((fields.get(3)? + fields.get(4)?, fields.iter().sum()))
+    let yielded = if outranks_nice { *fields.get(1)? } else { 0.0 };
+    Some((fields.get(3)? + fields.get(4)? + yielded, fields.iter().sum()))
 }
 
 #[cfg(test)]
@@ -41,8 +50,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn idle_time_includes_waiting_for_io() {
-        assert_eq!(ticks("cpu  10 20 30 400 5 0 1 2 0 0\ncpu0 1"), Some((405.0, 468.0)));
-        assert_eq!(ticks("cpu 1"), None);
+    fn idle_time_includes_waiting_for_io_and_processes_of_lower_priority() {
+        let stat = "cpu  10 20 30 400 5 0 1 2 0 0\ncpu0 1";
+        assert_eq!(ticks(stat, false), Some((405.0, 468.0)));
+        assert_eq!(ticks(stat, true), Some((425.0, 468.0)));
+        assert_eq!(ticks("cpu 1", false), None);
+        assert_eq!(nice("7 (a) b) R 1 7 7 0 -1 0 0 0 0 0 0 0 0 0 39 19 1 0"), Some(19));
     }
 }
