@@ -125,7 +125,8 @@ impl ApiServer {
 }
 
 /// What a leader of a release before 0.3.0 cannot do, for messages.
-const IGNORE_DEPENDENCIES: &str = "accept --ignore-dependencies (that release does not check dependencies on retry)";
+const IGNORE_DEPENDENCIES: &str =
+    "accept --ignore-dependencies (that release does not check dependencies on retry)";
 
 impl Api for ApiServer {
     async fn submit(

@@ -62,7 +62,7 @@ pub use handshake::{Identity, IdentityConflict, Peer};
 pub use listener::{Limits, Listener};
 pub use metered::serve_metered;
 pub use origin::Origin;
-pub use peers::Peers;
+pub use peers::{Peers, api_for_syncs, api_for_waits};
 pub use rewound::first_byte;
 pub use serve::serve;
 pub use socket::{Accepted, Acceptor, Duplex, Network, SharedNetwork, Tcp, Wire};

@@ -94,25 +94,6 @@ impl Peers {
         self.client(&self.0.api, address).await
     }
 
-    /// Like [`api`](Self::api), but uses a separate connection for the syncs of workers, so that they neither delay other calls
-    /// nor wait behind them.
-    ///
-    /// # Errors
-    /// See [`ConnectError`].
-    #[doc(hidden)]
-    pub async fn api_for_syncs(&self, address: &str) -> Result<ApiClient, ConnectError> {
-        Ok(self.client(&self.0.syncs, address).await?.0.0)
-    }
-
-    /// Like [`api_for_syncs`](Self::api_for_syncs), for calls that wait for results.
-    ///
-    /// # Errors
-    /// See [`ConnectError`].
-    #[doc(hidden)]
-    pub async fn api_for_waits(&self, address: &str) -> Result<ApiClient, ConnectError> {
-        Ok(self.client(&self.0.waits, address).await?.0.0)
-    }
-
     /// Returns a client for the runner of the node at `address`.
     ///
     /// # Errors
@@ -253,6 +234,23 @@ impl<C: Rpc> Pool<C> {
         }
         Arc::clone(slots.entry(address.to_owned()).or_default())
     }
+}
+
+/// Like [`Peers::api`], but uses a separate connection for the syncs of workers, so that they neither delay other calls nor wait
+/// behind them.
+///
+/// # Errors
+/// See [`ConnectError`].
+pub async fn api_for_syncs(peers: &Peers, address: &str) -> Result<ApiClient, ConnectError> {
+    Ok(peers.client(&peers.0.syncs, address).await?.0.0)
+}
+
+/// Like [`api_for_syncs`], for calls that wait for results.
+///
+/// # Errors
+/// See [`ConnectError`].
+pub async fn api_for_waits(peers: &Peers, address: &str) -> Result<ApiClient, ConnectError> {
+    Ok(peers.client(&peers.0.waits, address).await?.0.0)
 }
 
 /// Locks `mutex`, even if a thread has panicked while it held the lock. The data is consistent at every step.

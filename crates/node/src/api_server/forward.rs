@@ -133,8 +133,8 @@ impl ApiServer {
                 (Via::Client, Some(address)) if address != self.options.address => {
                     let peers = &self.options.peers;
                     let client = match kind {
-                        CallKind::Sync => peers.api_for_syncs(&address).await,
-                        CallKind::Wait => peers.api_for_waits(&address).await,
+                        CallKind::Sync => client::net::api_for_syncs(peers, &address).await,
+                        CallKind::Wait => client::net::api_for_waits(peers, &address).await,
                         _ => peers.api(&address).await,
                     };
                     match client {
