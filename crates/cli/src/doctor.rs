@@ -106,7 +106,7 @@ fn finding(finding: &Finding) -> String {
         Severity::Warning => ("warning", Tone::Busy),
     };
     format!(
-        "{}: {}\n  impact: {}\n  hint: {}",
+        "{}: {}\n  impact: {}\n  what to do: {}",
         tone.paint(word),
         clean(&finding.problem),
         clean(&finding.consequence),
