@@ -52,23 +52,36 @@ impl Core {
         // Only a dependency can be unknown here, and it has met its condition.
         let state = self.db.state_of(id).unwrap_or(TaskState::Succeeded);
         let mut result = TaskResult { id, state, result: None, error: None, unavailable: None };
-        let (mut body, mut bytes) = (None, RESULT_BYTES);
+        let mut body = None;
         match self.db.get(id) {
             None => result.unavailable = Some(Unavailable::Expired),
             Some(task) if !may_read(access, task) => result.unavailable = Some(Unavailable::Forbidden),
-            Some(task) => {
-                bytes += task.returned.as_deref().map_or(0, Returned::bytes);
-                match task.returned.as_deref() {
-                    _ if !state.is_final() => {}
-                    _ if state != TaskState::Succeeded => result.error = Some(error_of(task)),
-                    Some(Returned::Result(text)) => result.result = Some(text.to_string()),
-                    Some(Returned::Body(stored)) => body = Some(stored.clone()),
-                    Some(Returned::Discarded) => result.unavailable = Some(Unavailable::Expired),
-                    Some(Returned::Error(_)) | None => {}
-                }
-            }
+            Some(task) => match task.returned.as_deref() {
+                _ if !state.is_final() => {}
+                _ if state != TaskState::Succeeded => result.error = Some(self.root_error(task, access)),
+                Some(Returned::Result(text)) => result.result = Some(text.to_string()),
+                Some(Returned::Body(stored)) => body = Some(stored.clone()),
+                Some(Returned::Discarded) => result.unavailable = Some(Unavailable::Expired),
+                Some(Returned::Error(_)) | None => {}
+            },
         }
+        let error = result
+            .error
+            .as_ref()
+            .map_or(0, |it| it.message.len() + it.traceback.as_ref().map_or(0, String::len));
+        let stored = body.as_ref().map_or(0, |body| body.bytes() as usize);
+        let bytes = RESULT_BYTES + result.result.as_ref().map_or(0, String::len) + stored + error;
         Found { result, body, bytes }
+    }
+
+    /// Returns the error of an unsuccessful task. If a failed dependency has cancelled the task, that is the dependency's error.
+    fn root_error(&self, task: &Task, access: &ResultAccess) -> TaskError {
+        let is_visible = |cause: &&Task| cause.spec.owner == task.spec.owner && may_read(access, cause);
+        let cause = self.failed_first(task).filter(is_visible).filter(|cause| cause.state.is_failure());
+        let Some(cause) = cause else { return error_of(task) };
+        let mut error = error_of(cause);
+        error.message = format!("dependency {} failed: {}", cause.id(), error.message);
+        error
     }
 
     /// Returns a task as `task show` displays it. A worker task includes its large payload and result.

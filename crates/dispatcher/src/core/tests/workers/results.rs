@@ -201,3 +201,23 @@ fn a_nearly_full_log_stores_only_the_traceback_of_a_final_failure() {
         leader.pass(1_000);
     }
 }
+
+#[test]
+fn the_end_of_a_failed_chain_reports_the_original_error() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
+    let first = leader.submit(task(&[]));
+    let second = leader.submit(task(&[first]));
+    let last = leader.submit(task(&[second]));
+    let foreign = leader.submit(TaskSpec { owner: Some("user:ada".into()), ..task(&[first]) });
+    leader.sync(&mut worker);
+    let mut error = TaskError::default();
+    (error.type_name, error.message) = ("ValueError".to_owned(), "bad".to_owned());
+    worker.end(attempt_id(first, 1), WorkerOutcome::Failed).error = Some(error.clone());
+    leader.sync(&mut worker);
+    error.message = format!("dependency {first} failed: bad");
+    assert_eq!((leader.state(last), leader.result(last).error), (TaskState::Cancelled, Some(error)));
+    assert_eq!(
+        leader.result(foreign).error.map(|error| error.message),
+        Some(format!("dependency {first} failed"))
+    );
+}
