@@ -50,7 +50,9 @@ fn section<'a>(help: &'a str, heading: &str) -> impl Iterator<Item = &'a str> {
 fn flags<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<String, Facts> {
     let mut flags = BTreeMap::new();
     let mut name = None;
-    for line in lines.map(str::trim) {
+    // Wrapping can separate a default from its label.
+    let text = lines.map(str::trim).collect::<Vec<_>>().join("\n").replace("[default:\n", "[default: ");
+    for line in text.lines() {
         if line.starts_with('-') && !line.starts_with("- ") {
             // "-o, --output <FORMAT>  Description"
             let head = line.split("  ").next().unwrap();
