@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import shop
 from opentelemetry import trace
-from taskd_worker import ResultExpired, TaskFailed, chain, group
+from taskd_worker import ResultExpired, Step, TaskFailed, chain, group
 
 TRACEPARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 
@@ -88,6 +88,23 @@ def test_a_debounced_task_waits_once_per_key() -> None:
         handle.cancel()
     with pytest.raises(TaskFailed, match="cancelled"):
         second.result(30)
+
+
+def test_cancelling_a_chain_cancels_the_tasks_that_it_created() -> None:
+    def waiting(key: str) -> Step[int]:
+        return shop.add.using(key=f"chain-{key}", delay="1h").step(1, 1)
+
+    shared = waiting("shared").submit()
+    flow = chain(waiting("first"), group([waiting("shared"), waiting("member")]), shop.add.step(2, 2))
+    handle, sibling = group([flow, waiting("sibling")]).submit()
+    handle.cancel()
+    handle.cancel()
+    # The keys return the tasks of the chain.
+    for created in (waiting("first").submit(), waiting("member").submit(), handle):
+        assert created.status().state == "cancelled"
+    for other in (shared, sibling):
+        assert other.status().state != "cancelled"
+        other.cancel()
 
 
 def test_an_unknown_task_is_expired() -> None:

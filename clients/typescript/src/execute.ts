@@ -9,6 +9,8 @@ import type { Outcome, Payload, RemoteError, Report, Start } from "./protocol.js
 import { CHECKPOINT_BYTES_MAX, RESULT_BYTES_MAX } from "./protocol.js";
 import { withTraceparent } from "./trace.js";
 
+const PAYLOAD_SHAPE = '{"args": [...], "kwargs": {...}}';
+
 export type Handler = (...args: unknown[]) => unknown;
 export type AroundHook = (context: Context, run: () => Promise<unknown>) => unknown;
 
@@ -89,7 +91,15 @@ export function parsePayload(text: string): Payload {
     Array.isArray(payload) ||
     !Array.isArray(payload.args ?? [])
   ) {
-    throw new TypeError('the payload must be an object such as {"args": []}');
+    throw new TypeError(`the payload must have the form ${PAYLOAD_SHAPE}`);
+  }
+  if (payload.args === undefined && payload.kwargs === undefined) {
+    const key = Object.keys(payload).find((name) => name !== "pass" && name !== "traceparent");
+    if (key !== undefined) {
+      throw new TypeError(
+        `the payload must have the form ${PAYLOAD_SHAPE}, but it has the key ${JSON.stringify(clip(key, 40))}`,
+      );
+    }
   }
   return {
     ...payload,

@@ -28,10 +28,13 @@ export class Handle<R = unknown> {
   /** True if the submission returned another task because of `key` or `unique`. */
   readonly existing: boolean;
   readonly #backend: Backend;
+  /** The IDs of the tasks that a chain created, in submission order. Undefined for a single task. */
+  readonly #created: readonly string[] | undefined;
   #outcome: TaskResult | undefined;
 
   /** @internal */
-  constructor(backend: Backend, id: string, existing = false) {
+  constructor(backend: Backend, id: string, existing = false, created?: readonly string[]) {
+    this.#created = created;
     this.#backend = backend;
     this.id = id;
     this.existing = existing;
@@ -53,9 +56,13 @@ export class Handle<R = unknown> {
     return this.#backend.status(this.id);
   }
 
-  /** Requests cancellation without waiting for it. Has no effect on a finished task. */
-  cancel(): Promise<void> {
-    return this.#backend.cancel(this.id);
+  /**
+   * Requests cancellation without waiting for it. Has no effect on a finished task.
+   * The handle that a chain returned cancels all tasks that the chain created.
+   */
+  async cancel(): Promise<void> {
+    // In reverse order, a step that finishes in the meantime cannot release the next one.
+    for (const id of [...(this.#created ?? [this.id])].reverse()) await this.#backend.cancel(id);
   }
 
   /**
@@ -69,7 +76,10 @@ export class Handle<R = unknown> {
     if (pending.size === 0) return;
     signal?.throwIfAborted();
     const timedOut = (handle?: Handle): Error =>
-      new DOMException(`task ${handle?.id} did not finish within ${timeoutMs} ms`, "TimeoutError");
+      new DOMException(
+        `task ${handle?.id} did not finish within ${timeoutMs} ms; see \`taskd task why ${handle?.id}\``,
+        "TimeoutError",
+      );
     if (timeoutMs === 0) {
       for (const handle of pending) {
         handle.#outcome ??= await handle.#backend.peek(handle.id);

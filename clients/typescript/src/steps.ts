@@ -60,18 +60,30 @@ export class Group<R = unknown> {
   /** Submits all tasks and returns one handle for each member. */
   async submit(): Promise<Handle<R>[]> {
     const plan = new Plan();
-    const last = plan.addGroup(this, { after: [] });
+    const last = new Set(plan.addGroup(this, { after: [] }));
     const { backend, tasks } = plan;
     if (!backend) return [];
     const answers = await backend.submit(tasks);
-    const handles = new Map<string, Handle<R>>();
-    for (const [index, { id }] of tasks.entries()) {
-      const answer = answers[index];
-      if (typeof answer === "string") handles.set(id, new Handle(backend, answer, answer !== id));
-    }
     const error = answers.find((answer) => typeof answer !== "string");
-    if (error) throw new RequestError(error.message, error.status, [...handles.values()]);
-    return last.map((id) => handles.get(id) as Handle<R>);
+    if (error) {
+      const accepted = answers.flatMap((answer, index) =>
+        typeof answer === "string" ? new Handle(backend, answer, answer !== tasks[index]?.id) : [],
+      );
+      throw new RequestError(error.message, error.status, accepted);
+    }
+    // The tasks of a member are consecutive.
+    const handles: Handle<R>[] = [];
+    let start = 0;
+    let created: string[] = [];
+    for (const [index, { id }] of tasks.entries()) {
+      const answer = answers[index] as string;
+      if (answer === id) created.push(id);
+      if (!last.has(id)) continue;
+      handles.push(new Handle(backend, answer, answer !== id, index > start ? created : undefined));
+      start = index + 1;
+      created = [];
+    }
+    return handles;
   }
 }
 

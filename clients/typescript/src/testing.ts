@@ -5,7 +5,7 @@ import { currentContext } from "./context.js";
 import { type RequestError, ResultExpired } from "./errors.js";
 import { parsePayload } from "./execute.js";
 import type { Status } from "./handle.js";
-import type { Report, Submission, TaskResult } from "./protocol.js";
+import type { RemoteError, Report, Submission, TaskResult } from "./protocol.js";
 import type { Runtime } from "./runtime.js";
 
 /** A task that was submitted in test mode. */
@@ -37,6 +37,8 @@ interface Entry {
   /** Set while an attempt is running. */
   running?: AbortController;
   outcome?: TaskResult;
+  /** The error that dependents inherit, if this task or one of its dependencies failed. */
+  cause?: RemoteError | undefined;
   listeners: Set<(outcome: TaskResult) => void>;
 }
 
@@ -166,12 +168,13 @@ export class TestBackend implements Backend, Testing {
     await this.#startUp;
     for (let entry = this.#next(); entry; entry = this.#next()) {
       const unmet = entry.after.find(({ outcome }) => outcome?.state !== "succeeded");
-      if (unmet)
-        this.#finish(entry, {
-          state: "cancelled",
-          error: { message: `dependency ${unmet.task.id} did not succeed` },
-        });
-      else await this.#attempt(entry);
+      if (unmet) {
+        entry.cause = unmet.cause;
+        const error = unmet.cause ?? { message: `dependency ${unmet.task.id} did not succeed` };
+        this.#finish(entry, { state: "cancelled", error });
+      } else {
+        await this.#attempt(entry);
+      }
     }
   }
 
@@ -208,7 +211,10 @@ export class TestBackend implements Backend, Testing {
     if (signal.aborted) this.#finish(entry, { state: "cancelled" });
     else if (outcome === "succeeded") this.#finish(entry, { state: "succeeded", result });
     else if (!permanent && start.retries_left > 0) this.#waiting.add(entry);
-    else this.#finish(entry, { state: permanent || retries === 0 ? "failed" : "dead", error });
+    else {
+      entry.cause = { ...error, message: `dependency ${id} failed: ${error?.message}` };
+      this.#finish(entry, { state: permanent || retries === 0 ? "failed" : "dead", error });
+    }
   }
 
   #finish(entry: Entry, outcome: Omit<TaskResult, "id">): void {

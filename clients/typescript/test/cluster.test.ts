@@ -11,7 +11,7 @@ import { after, before, describe, it } from "node:test";
 
 import { App, RequestError } from "taskd-worker";
 
-import { itRunsTasks } from "./shared.js";
+import { checkChainCancellation, itRunsTasks } from "./shared.js";
 import { add, app, crunch, strayRejection, wait } from "./shop.js";
 import { app as subApp, convert, repeat } from "./subprocesses.js";
 import { pathOf, Program, taskdWorker, temporaryDirectory, until } from "./support.js";
@@ -42,6 +42,8 @@ describe("a worker with a development node", { timeout: 120_000 }, () => {
   });
 
   itRunsTasks();
+
+  it("cancels the tasks that a chain created", checkChainCancellation);
 
   it("declares schedules", async () => {
     const spec = await until("the schedule", async () => {

@@ -9,7 +9,7 @@ import { runInNewContext } from "node:vm";
 
 import { App, chain, type Handle, type Testing } from "taskd-worker";
 
-import { itRunsTasks } from "./shared.js";
+import { checkChainCancellation, itRunsTasks } from "./shared.js";
 import { add, app, echo, reindex, sum } from "./shop.js";
 import { pathOf } from "./support.js";
 
@@ -19,6 +19,12 @@ describe("test mode", () => {
   afterEach(() => tasks.close());
 
   itRunsTasks();
+
+  it("cancels the tasks that a chain created", async () => {
+    tasks.close();
+    tasks = app.testing({ eager: false });
+    await checkChainCancellation();
+  });
 
   it("rejects arguments that are not JSON, and names their place", async () => {
     const cycle: { self?: unknown } = {};

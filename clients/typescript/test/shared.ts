@@ -3,9 +3,27 @@
 import assert from "node:assert/strict";
 import { it } from "node:test";
 
-import { chain, group, ResultExpired, TaskFailed } from "taskd-worker";
+import { chain, group, ResultExpired, type Step, TaskFailed } from "taskd-worker";
 
 import { add, app, echo, fail, resume, sum, traced } from "./shop.js";
+
+/** In test mode, this requires `eager: false`. */
+export async function checkChainCancellation(): Promise<void> {
+  const waiting = (key: string): Step<number> => add.using({ key: `chain-${key}`, delay: "1h" }).step(1, 1);
+  const shared = await waiting("shared").submit();
+  const flow = chain(waiting("first"), group([waiting("shared"), waiting("member")]), add.step(2, 2));
+  const [handle, sibling] = await group([flow, waiting("sibling")]).submit();
+  assert.ok(handle && sibling);
+  await handle.cancel();
+  await handle.cancel();
+  // The keys return the tasks of the chain.
+  for (const created of [await waiting("first").submit(), await waiting("member").submit(), handle])
+    assert.equal((await created.status()).state, "cancelled");
+  for (const other of [shared, sibling]) {
+    assert.notEqual((await other.status()).state, "cancelled");
+    await other.cancel();
+  }
+}
 
 export function itRunsTasks(): void {
   it("passes arguments and results unchanged", async () => {

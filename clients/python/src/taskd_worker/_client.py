@@ -174,7 +174,8 @@ class _Tries:
     def __init__(self, client: Client, request: Request) -> None:
         self._client = client
         self._request = request
-        self._end = request.deadline or time.monotonic() + request.wait + client.timeout
+        self._start = time.monotonic()
+        self._end = request.deadline or self._start + request.wait + client.timeout
         self._failures = 0
 
     def deadline(self) -> float:
@@ -205,10 +206,14 @@ class _Tries:
             # The server probably closed the connection while it was idle, along with the others.
             self._client.discard_idle()
             return 0
-        elif expired or isinstance(outcome, ssl.SSLCertVerificationError):
-            configured = self._client.settings.configured_url()
-            hint = "" if configured else "; set TASKD_URL, or run `taskd-worker dev` in the project directory"
-            raise RequestError(f"no response from taskd at {endpoint.url}: {outcome}{hint}") from outcome
+        elif isinstance(outcome, ssl.SSLCertVerificationError):
+            raise RequestError(f"no response from taskd at {endpoint.url}: {outcome}") from outcome
+        elif expired:
+            raise RequestError(
+                f"no response from taskd at {endpoint.url}: {outcome} "
+                f"(retried for {time.monotonic() - self._start:.1f} s). Is the node running? "
+                "Check TASKD_URL, or run `taskd-worker dev` in the project directory"
+            ) from outcome
         return self._backoff(endpoint)
 
     def _backoff(self, endpoint: Endpoint) -> float:

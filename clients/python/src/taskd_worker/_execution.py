@@ -25,6 +25,8 @@ _TYPE_BYTES_MAX = 128
 _MESSAGE_BYTES_MAX = 512
 _TRACEBACK_BYTES_MAX = 4096
 
+_PAYLOAD_SHAPE = '{"args": [...], "kwargs": {...}}'
+
 # The fields of an end in the worker protocol, without `attempt`.
 End = dict[str, Any]
 
@@ -90,7 +92,9 @@ def _arguments(context: Context) -> tuple[list[Any], dict[str, Any]]:
     if isinstance(payload, dict):
         args, kwargs = payload.get("args", []), payload.get("kwargs", {})
     if not isinstance(args, list) or not isinstance(kwargs, dict):
-        raise Fail('invalid payload: expected {"args": [...], "kwargs": {...}}')
+        raise Fail(f"invalid payload: expected {_PAYLOAD_SHAPE}")
+    if not payload.keys() & {"args", "kwargs"} and (unknown := payload.keys() - {"pass", "traceparent"}):
+        raise Fail(f"invalid payload: expected {_PAYLOAD_SHAPE}, but found the key {min(unknown)!r:.40}")
     if _trace.is_valid(traceparent := payload.get("traceparent")):
         context.traceparent = traceparent
     if passing := payload.get("pass"):

@@ -65,16 +65,14 @@ class Group(Generic[R_co]):
         if not self._steps:
             return []
         transport, nodes, last = self._plan()
-        handles = transport.run(_submit.many(transport, nodes))
-        return [handles[index] for index in last]
+        return _member_handles(transport.run(_submit.many(transport, nodes)), last)
 
     async def asubmit(self) -> list[Handle[R_co]]:
         """The async variant of `submit`."""
         if not self._steps:
             return []
         transport, nodes, last = self._plan()
-        handles = await transport.arun(_submit.many(transport, nodes))
-        return [handles[index] for index in last]
+        return _member_handles(await transport.arun(_submit.many(transport, nodes)), last)
 
     def _plan(self) -> tuple[Transport, list[Node], list[int]]:
         nodes: list[Node] = []
@@ -88,6 +86,16 @@ class Group(Generic[R_co]):
                     "connection settings and must not be in test mode"
                 )
         return first._transport, nodes, last
+
+
+def _member_handles(handles: Sequence[Handle[R]], last: Sequence[int]) -> list[Handle[R]]:
+    """Returns the handle of each member's last task. The tasks of a member are consecutive in `handles`."""
+    start = 0
+    for end in last:
+        if end > start:
+            handles[end]._created = [handle.id for handle in handles[start : end + 1] if not handle.existing]
+        start = end + 1
+    return [handles[end] for end in last]
 
 
 def group(steps: Iterable[Step[R]]) -> Group[R]:

@@ -33,7 +33,7 @@ class Status:
 class Handle(Generic[R_co]):
     """A reference to a submitted task. Store its `id`, and restore it with `App.handle`."""
 
-    __slots__ = ("_outcome", "_transport", "existing", "id")
+    __slots__ = ("_created", "_outcome", "_transport", "existing", "id")
 
     def __init__(self, transport: Transport, id: str, existing: bool = False) -> None:
         self.id = id
@@ -42,6 +42,8 @@ class Handle(Generic[R_co]):
         """True if the submission returned another task because of `key` or `unique`."""
         self._transport = transport
         self._outcome: _waiting.Outcome | None = None
+        # The IDs of the tasks that a chain created, in submission order. None for a single task.
+        self._created: list[str] | None = None
 
     def __repr__(self) -> str:
         return f"<Handle {self.id}>"
@@ -76,7 +78,10 @@ class Handle(Generic[R_co]):
         return await self._transport.arun(self._status())
 
     def cancel(self) -> None:
-        """Requests cancellation without waiting for it. Has no effect on a finished task."""
+        """Requests cancellation without waiting for it. Has no effect on a finished task.
+
+        The handle that a chain returned cancels all tasks that the chain created.
+        """
         self._transport.run(self._cancel())
 
     async def acancel(self) -> None:
@@ -96,13 +101,15 @@ class Handle(Generic[R_co]):
         )
 
     def _cancel(self) -> Operation[None]:
-        try:
-            yield Request("POST", f"/v1/tasks/{self.id}/cancel", b"{}")
-        except RequestError as error:
-            if error.status == 404:
-                yield from self._purged()
-            elif error.status != 409:
-                raise
+        # In reverse order, a step that finishes in the meantime cannot release the next one.
+        for id in [self.id] if self._created is None else reversed(self._created):
+            try:
+                yield Request("POST", f"/v1/tasks/{id}/cancel", b"{}")
+            except RequestError as error:
+                if error.status not in (404, 409):
+                    raise
+                if error.status == 404 and self._created is None:
+                    yield from self._purged()
 
     def _purged(self) -> Operation[_waiting.Outcome]:
         """Returns the final state, which the cluster retains for longer than the task."""
@@ -156,6 +163,7 @@ def wait_for_all(handles: Iterable[Handle[Any]], deadline: float | None) -> Oper
                     handle._outcome = outcome
             expired = deadline is not None and time.monotonic() >= deadline
             if expired and not found and (not wait or len(pending) == 1):
-                raise TimeoutError(f"timed out while waiting for task {pending[0]}")
+                id = pending[0]
+                raise TimeoutError(f"timed out while waiting for task {id}; see `taskd task why {id}`")
             pending = [id for id in pending if id in by_id]
             wait = not wait and not expired

@@ -80,6 +80,8 @@ class _Record:
         self.reported: dict[str, Any] = {}
         self.end: _execution.End = {}
         self.context: Context | None = None
+        # The error that dependents inherit, if this task or one of its dependencies failed.
+        self.cause: dict[str, str] | None = None
 
     def outcome(self) -> dict[str, Any]:
         return {**self.end, "id": self.id, "state": self.state}
@@ -117,20 +119,23 @@ class _Queue:
                 dependency.dependents.append(record)
                 record.blockers += 1
             elif dependency.state != "succeeded":
-                self.cancel(record, f"the dependency {dependency.id} did not succeed")
+                self.cancel(record, dependency)
         self._enqueue(record)
         return {"id": id}
 
-    def cancel(self, record: _Record, reason: str) -> None:
-        pending = [(record, reason)]
+    def cancel(self, record: _Record, dependency: _Record | None = None) -> None:
+        """Cancels a task and its dependents, on request or because `dependency` did not succeed."""
+        pending = [(record, dependency)]
         while pending:
-            record, reason = pending.pop()
+            record, dependency = pending.pop()
             if record.context:
                 record.context._cancelled = True
             elif record.state in _UNFINISHED:
-                record.state, record.end = "cancelled", {"error": {"message": reason}}
-                reason = f"the dependency {record.id} did not succeed"
-                pending.extend((dependent, reason) for dependent in record.dependents)
+                reason = "the task was cancelled"
+                if dependency:
+                    record.cause, reason = dependency.cause, f"the dependency {dependency.id} did not succeed"
+                record.state, record.end = "cancelled", {"error": record.cause or {"message": reason}}
+                pending.extend((dependent, record) for dependent in record.dependents)
 
     def start(self) -> Context | None:
         """Starts an attempt of the next task, if there is one."""
@@ -157,7 +162,7 @@ class _Queue:
         record = self.records[context.id]
         record.context, record.end = None, end
         if context.cancelled:
-            self.cancel(record, "the task was cancelled")
+            self.cancel(record)
         elif end["outcome"] == "succeeded":
             record.state = "succeeded"
             for dependent in record.dependents:
@@ -168,8 +173,10 @@ class _Queue:
             self._enqueue(record)
         else:
             record.state = "dead" if record.spec.get("retries") and not end["permanent"] else "failed"
+            error = end["error"]
+            record.cause = {**error, "message": f"dependency {record.id} failed: {error['message']}"}
             for dependent in record.dependents:
-                self.cancel(dependent, f"the dependency {record.id} did not succeed")
+                self.cancel(dependent, record)
 
     def _report(self, context: Context, fields: dict[str, Any]) -> None:
         self.records[context.id].reported.update(fields)
@@ -282,7 +289,7 @@ class _LocalTransport(Transport):
             if (record := records.get(path[0])) is None:
                 raise RequestError(f"task {path[0]} does not exist", 404)
             if path[1:] == ["cancel"]:
-                self.queue.cancel(record, "the task was cancelled")
+                self.queue.cancel(record)
             return {"state": record.state, "attempt_count": record.attempts, "progress": record.reported}
 
 

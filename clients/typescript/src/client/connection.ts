@@ -62,7 +62,8 @@ export class Connection {
   /** Sends a request that is safe to repeat, and retries it on all nodes in turn until the request timeout expires. */
   async call<T>(request: Request): Promise<T> {
     const { waitMs = 0, signal } = request;
-    let deadline = performance.now() + this.#timeoutMs;
+    const start = performance.now();
+    let deadline = start + this.#timeoutMs;
     for (let failures = 1; ; failures++) {
       const sent = performance.now();
       try {
@@ -77,7 +78,13 @@ export class Connection {
         deadline += Math.min(now - sent, waitMs);
         const pauseMs = failures < this.#endpoints.length ? 0 : backoffMs(failures, 25, 1000);
         // A try that has almost no time would replace the real error with a timeout.
-        if (now + pauseMs + 100 >= deadline) throw error;
+        if (now + pauseMs + 100 >= deadline) {
+          if (error.status !== undefined) throw error;
+          throw new RequestError(
+            `${error.message} (retried for ${((now - start) / 1000).toFixed(1)} s). Is the node running? ` +
+              "Check TASKD_URL, or run `taskd-worker dev` in the project directory",
+          );
+        }
         await sleep(pauseMs, undefined, { signal });
       }
     }
