@@ -8,8 +8,10 @@ use crate::audit::{AuditFilter, AuditPage};
 use crate::bulk::{BulkDone, BulkOrder};
 use crate::change::Changes;
 use crate::config::ConfigChange;
+use crate::job::{JobList, JobName, RunQuery, RunView};
 use crate::level::{FinishUpgrade, UpgradeFinished};
-use crate::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
+use crate::notify::TargetStatus;
+use crate::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
 use crate::rollback::RollbackAccepted;
 use crate::runner::OutputChunk;
 use crate::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
@@ -186,6 +188,24 @@ pub trait Api {
     /// Waits until one of the tasks has finished, and returns the results of all finished ones. Releases before 0.3.0 do not
     /// support this call and close the connection.
     async fn wait(via: Via, request: WaitRequest, access: ResultAccess) -> Result<WaitResponse, ApiError>;
+
+    /// Lists the jobs, or only the one with this name. Releases before 0.3.0 do not support this call and close the connection.
+    async fn jobs(via: Via, name: Option<JobName>) -> Result<JobList, ApiError>;
+
+    /// Returns a run with the states of its steps. `id` is the ID of the run or a unique prefix. Releases before 0.3.0 do not
+    /// support this call and close the connection.
+    async fn run(via: Via, id: String, query: RunQuery) -> Result<RunView, ApiError>;
+
+    /// Records that a task's failure needs no further attention. Repeating the call is safe. Requires feature level 3.
+    async fn acknowledge(via: Via, id: String, said: Said) -> Result<TaskView, ApiError>;
+
+    /// Lists the notification targets with their delivery states. Releases before 0.3.0 do not support this call and close the
+    /// connection.
+    async fn notify_targets(via: Via) -> Result<Vec<TargetStatus>, ApiError>;
+
+    /// Has the leader send a test message to a notification target, and returns a description of the receiver's response.
+    /// Releases before 0.3.0 do not support this call and close the connection.
+    async fn notify_test(via: Via, target: String) -> Result<String, ApiError>;
 }
 
 /// Origin of a call: a client, or a peer that forwards it. A forwarded call is not forwarded again.
@@ -255,6 +275,18 @@ pub struct ListFilter {
     /// Matches tasks created by this schedule.
     #[serde(default)]
     pub schedule: Option<ScheduleName>,
+    /// Matches the runs of this job.
+    #[serde(default)]
+    pub job: Option<JobName>,
+    /// Matches the tasks that this run has created for its steps.
+    #[serde(default)]
+    pub run: Option<TaskId>,
+    /// Matches only tasks that are not steps of a run.
+    #[serde(default)]
+    pub without_steps: bool,
+    /// Matches only tasks that have not been acknowledged.
+    #[serde(default)]
+    pub unacknowledged: bool,
     /// Matches tasks accepted at or after this time, in Unix milliseconds.
     #[serde(default)]
     pub since_ms: Option<u64>,

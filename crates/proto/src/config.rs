@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
+use crate::job::{Job, JobName};
+use crate::notify::Route;
 use crate::operate::Quota;
 use crate::schedule::{ScheduleName, ScheduleSpec};
 
@@ -28,19 +30,25 @@ pub struct ConfigChange {
     pub by: Option<NodeId>,
 }
 
-/// Schedules and quotas that the cluster's configuration describes.
+/// Schedules, quotas, jobs and notification routes that the cluster's configuration describes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {
     /// The schedules by name.
     pub schedules: BTreeMap<ScheduleName, PlannedSchedule>,
     /// The quotas by kind of task. A limit that is none does not exist, whatever it was before.
     pub quotas: BTreeMap<String, Quota>,
+    /// The jobs by name.
+    #[serde(default)]
+    pub jobs: BTreeMap<JobName, Job>,
+    /// The events that each notification target receives, by the name of the target.
+    #[serde(default)]
+    pub routes: BTreeMap<String, Route>,
 }
 
 impl Workload {
-    /// Returns true if there is neither a schedule nor a quota.
+    /// Returns true if the configuration describes none of these.
     pub fn is_empty(&self) -> bool {
-        self.schedules.is_empty() && self.quotas.is_empty()
+        self.schedules.is_empty() && self.quotas.is_empty() && self.jobs.is_empty() && self.routes.is_empty()
     }
 }
 
@@ -61,6 +69,12 @@ pub struct PresentWorkload {
     pub schedules: BTreeMap<ScheduleName, PresentSchedule>,
     /// All quotas, by kind of task.
     pub quotas: BTreeMap<String, PresentQuota>,
+    /// The jobs by name.
+    #[serde(default)]
+    pub jobs: BTreeMap<JobName, Job>,
+    /// The events that each notification target receives, by the name of the target.
+    #[serde(default)]
+    pub routes: BTreeMap<String, Route>,
 }
 
 /// A schedule that exists in the cluster.
@@ -93,7 +107,7 @@ impl From<&Workload> for PresentWorkload {
         let quotas = workload.quotas.iter();
         let quotas =
             quotas.map(|(kind, quota)| (kind.clone(), PresentQuota { quota: *quota, configured: true }));
-        Self { schedules: schedules.collect(), quotas: quotas.collect() }
+        Self { schedules: schedules.collect(), quotas: quotas.collect(), jobs: workload.jobs.clone(), routes: workload.routes.clone() }
     }
 }
 

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 use crate::api::{ApiError, ApiErrorKind};
+use crate::schedule::ScheduleSpec;
 use crate::task::TaskSpec;
 
 /// The lowest feature level. A new cluster has it, and so do members that announce no level.
@@ -58,10 +59,31 @@ pub const WORKERS_ARE: &str = "workers";
 /// Description of [queue keys](crate::task::QueueKeys), which require [`THIRD`], as an argument for [`Levels::require`].
 pub const QUEUE_KEYS_ARE: &str = "rate limits, fairness keys and unique tasks";
 
+/// Description of [jobs](crate::job), which require [`THIRD`], as an argument for [`Levels::require`].
+pub const JOBS_ARE: &str = "jobs";
+
+/// Description of [notifications](crate::notify), which require [`THIRD`], as an argument for [`Levels::require`].
+pub const NOTIFICATIONS_ARE: &str = "notifications and acknowledgments";
+
 /// Returns the description of a feature of the task that requires [`THIRD`], or `None` if it uses no such feature.
 pub fn third_level_feature(spec: &TaskSpec) -> Option<&'static str> {
     let rules = spec.rules();
-    rules.worker.then_some(WORKERS_ARE).or(rules.keys.is_some().then_some(QUEUE_KEYS_ARE))
+    let has_timing = rules.jitter_ms.or(rules.stop_grace_ms).or(rules.warn_after_ms).is_some();
+    let features = [
+        (rules.worker, WORKERS_ARE),
+        (rules.keys.is_some(), QUEUE_KEYS_ARE),
+        (rules.job.is_some() || rules.step.is_some(), JOBS_ARE),
+        (rules.fan_out.is_some(), "tasks on all nodes"),
+        (has_timing, "the options jitter, stop_grace and warn_after"),
+    ];
+    features.into_iter().find_map(|(is_used, what)| is_used.then_some(what))
+}
+
+/// Like [`third_level_feature`], for a schedule and its task.
+pub fn third_level_schedule_feature(spec: &ScheduleSpec) -> Option<&'static str> {
+    let first_word = spec.cron.split_whitespace().next().unwrap_or_default();
+    let is_new = ["@every", "@reboot"].iter().any(|word| first_word.eq_ignore_ascii_case(word));
+    third_level_feature(&spec.task).or(is_new.then_some("@every and @reboot"))
 }
 
 /// Upper bound on the nodes that a message lists by name. Further nodes are only counted, which keeps the message to one readable

@@ -67,6 +67,29 @@ pub struct Start {
     /// The last checkpoint that an earlier attempt saved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<Checkpoint>,
+    /// Information from the leader for a command that belongs to a schedule or a run. Older releases ignore this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<Box<StartContext>>,
+}
+
+/// The maximum size of [`Outcome::tail`], in bytes.
+pub const TAIL_BYTES_MAX: usize = 4 * 1024;
+
+/// Information for a command that is not part of its task's specification.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartContext {
+    /// Environment variables, whose names start with `TASKD_`.
+    #[serde(default)]
+    pub variables: BTreeMap<String, String>,
+    /// The results of the preceding steps as a JSON object, of up to 2 MiB.
+    #[serde(default)]
+    pub inputs: Option<String>,
+    /// Whether the command can return a result in [`Outcome::result`].
+    #[serde(default)]
+    pub wants_result: bool,
+    /// Whether the outcome is to include [`Outcome::tail`].
+    #[serde(default)]
+    pub wants_tail: bool,
 }
 
 /// Reply to one [`Start`].
@@ -162,6 +185,12 @@ pub struct Outcome {
     /// Processes that outlived the command's main process and were killed. Older releases ignore this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leftovers: Option<Box<Leftovers>>,
+    /// The result of a successful attempt as JSON, if [`StartContext::wants_result`] was set and the command returned one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<Box<str>>,
+    /// The end of the attempt's output, if [`StartContext::wants_tail`] was set and there was any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tail: Option<Box<str>>,
 }
 
 /// Beginning of the reason for an attempt that was [lost](AttemptEnd::Lost) because its node was stopped in an orderly way. Part
@@ -204,6 +233,18 @@ pub struct Capacity {
     /// node has the ability, and says why if it has not. Runners of older releases leave the map empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub abilities: BTreeMap<String, String>,
+    /// The current boot of the node's machine. Not set for runners of older releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot: Option<Boot>,
+}
+
+/// One boot of a machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Boot {
+    /// The kernel's random boot ID.
+    pub id: Incarnation,
+    /// The time of the boot according to the node's clock, in Unix milliseconds.
+    pub at_ms: u64,
 }
 
 /// All attempts that a runner runs, or whose outcome no leader has acknowledged.

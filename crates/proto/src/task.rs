@@ -7,6 +7,7 @@ pub mod environment;
 mod keys;
 mod leftovers;
 mod rules;
+mod runs;
 pub mod secret;
 
 use std::collections::BTreeMap;
@@ -21,7 +22,9 @@ pub use self::encoding::without_defaults;
 pub use self::keys::{QueueKeys, Rate, check_keys};
 pub use self::leftovers::{Leftovers, leftovers};
 pub use self::rules::{Condition, Dependency, Limit, Rules};
+pub use self::runs::check_run_options;
 use crate::history::Steps;
+use crate::operate::Said;
 use crate::progress::{Checkpoint, Progress};
 use crate::schedule::Origin;
 use crate::worker::TaskError;
@@ -107,6 +110,12 @@ impl TaskSpec {
             on_failure: None,
             worker: false,
             keys: None,
+            job: None,
+            fan_out: None,
+            step: None,
+            jitter_ms: None,
+            stop_grace_ms: None,
+            warn_after_ms: None,
         };
         self.rules.as_deref().unwrap_or(&NONE)
     }
@@ -422,12 +431,18 @@ pub struct TaskView {
     /// The earlier state transitions. Omitted from task lists.
     #[serde(default)]
     pub steps: Steps,
-    /// The result that a worker returned. Omitted from task lists.
+    /// The result that a worker, a step or a run returned. Omitted from task lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<String>,
     /// The error that a worker's handler raised in the latest failed attempt. Omitted from task lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Box<TaskError>>,
+    /// The time at which a run started or was last resumed, in Unix milliseconds. A run has no attempts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_started_ms: Option<u64>,
+    /// The author, reason and time of the acknowledgment of the task's failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acknowledged: Option<Box<Said>>,
 }
 
 impl TaskView {

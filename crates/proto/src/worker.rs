@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::job::StepOf;
+use crate::schedule::Origin;
 use crate::task::{TaskSpec, TaskState};
 use crate::{AttemptId, Incarnation, NodeId, TaskId};
 
@@ -220,6 +222,15 @@ pub struct WorkerStart {
     /// The results of the task's dependencies, in the order of `after`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inputs: Vec<TaskResult>,
+    /// The time that a cancelled or timed-out handler has to stop before it is killed, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_grace_ms: Option<u64>,
+    /// The schedule and the tick that created the task or its run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Box<Origin>>,
+    /// The run and the step that the task belongs to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<Box<StepOf>>,
 }
 
 /// The final state of a task, with its result or error.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{QueueKeys, TaskState};
 use crate::TaskId;
+use crate::job::{FanOut, JobName, StepOf};
 use crate::placing::Placing;
 
 /// Rules that control when a task may start and when it is terminated early. They are separate from the rest of the
@@ -51,6 +52,25 @@ pub struct Rules {
     /// The rate limit, fairness key and unique key, if the task has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<Box<QueueKeys>>,
+    /// The job that the task runs. The task's kind must be `job`, and its payload is a JSON object of parameters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<JobName>,
+    /// The options for running on all nodes, or for each item of a list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fan_out: Option<FanOut>,
+    /// The run that created the task, if any. Must not be set in a submission.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<Box<StepOf>>,
+    /// The maximum random delay before the task starts, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jitter_ms: Option<u64>,
+    /// The time between SIGTERM and SIGKILL when an attempt is cancelled, times out or is drained, in milliseconds. It never
+    /// extends past the fence. The node's `tasks.kill_grace` applies if this is not set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_grace_ms: Option<u64>,
+    /// The duration after which an attempt or a run is reported to notification targets as overlong, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warn_after_ms: Option<u64>,
 }
 
 impl Rules {

@@ -1,0 +1,379 @@
+//! Jobs: stored definitions of parameters and steps, and their runs.
+//!
+//! A *run* is a task without attempts. The leader creates one further task for each of its steps, and derives the run's state from
+//! these. A task that runs on all nodes is a run with a single step.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::label_id;
+use crate::progress::Progress;
+use crate::schedule::ScheduleName;
+use crate::task::{Condition, TaskSpec, TaskState, TaskView};
+use crate::{NodeId, TaskId};
+
+/// The kind of the tasks that run a job. Their payload is a JSON object that maps parameter names to strings.
+pub const KIND: &str = "job";
+/// The maximum number of jobs in a cluster.
+pub const JOBS_MAX: usize = 1_000;
+/// The maximum number of steps in a job's definition.
+pub const STEPS_MAX: usize = 1_000;
+/// The maximum number of parameters of a job.
+pub const PARAMS_MAX: usize = 64;
+/// The maximum number of tasks that one step fans out to.
+pub const ITEMS_MAX: usize = 10_000;
+/// The maximum size of the parameters of a run, and of the payload of a step after substitution, in bytes. Both are stored in the
+/// task's record.
+pub const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
+
+label_id!(
+    /// The name of a job: 1 to 63 characters from `a-z`, `0-9` and `-`, with no leading or trailing `-`.
+    JobName,
+    "job name"
+);
+
+/// Returns true if the task is a run: it runs a job, or runs on all nodes.
+pub fn is_run(spec: &TaskSpec) -> bool {
+    let rules = spec.rules();
+    rules.job.is_some() || rules.fan_out.as_ref().is_some_and(|fan_out| fan_out.all_nodes)
+}
+
+/// Parses the payload of a task that runs a job.
+///
+/// # Errors
+/// The payload is neither empty nor a JSON object of strings.
+pub fn params(payload: &[u8]) -> Result<BTreeMap<String, String>, String> {
+    if payload.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    serde_json::from_slice(payload).map_err(|_| "the parameters must be a JSON object of strings".to_owned())
+}
+
+/// The definition of a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Job {
+    /// A description for the people who run the job.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub description: String,
+    /// The parameters, in the order of the file.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub params: Vec<Param>,
+    /// The steps, in the order of the file, with the job's defaults applied.
+    pub steps: Vec<JobStep>,
+    /// The maximum duration of a run, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_ms: Option<u64>,
+    /// The duration after which a run is reported as overlong, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warn_after_ms: Option<u64>,
+    /// The maximum number of concurrent runs. Further runs wait.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub concurrency: Option<u32>,
+}
+
+/// A parameter of a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Param {
+    /// The name: a lowercase letter, followed by lowercase letters, digits and underscores.
+    pub name: String,
+    /// A description for the people who run the job.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub description: String,
+    /// The type of the value.
+    #[serde(default, rename = "type")]
+    pub value_type: ParamType,
+    /// The default value. The parameter is required if this is not set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default: Option<String>,
+    /// The permitted values, or the permitted items of a list. Any value is permitted if this is empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub choices: Vec<String>,
+    /// A regular expression that must match the whole value, or each item of a list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pattern: Option<String>,
+    /// The smallest permitted integer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min: Option<i64>,
+    /// The largest permitted integer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max: Option<i64>,
+    /// Whether the value can start with `-`, which a command might interpret as an option.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_dash: bool,
+}
+
+/// The type of a parameter. Values of all types are submitted as strings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ParamType {
+    /// A decimal integer.
+    Integer,
+    /// `true` or `false`.
+    Boolean,
+    /// Strings that are separated by commas.
+    List,
+    /// Any text.
+    #[default]
+    #[serde(other)]
+    String,
+}
+
+/// A step in the definition of a job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobStep {
+    /// The name, which is unique within the job.
+    pub name: String,
+    /// The steps that must finish first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub after: Vec<StepDependency>,
+    /// The list for whose items the step runs, as JSON: an array, or a string that is a placeholder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub for_each: Option<String>,
+    /// The task to create, with placeholders.
+    #[serde(serialize_with = "crate::task::without_defaults")]
+    pub task: TaskSpec,
+}
+
+/// A dependency on another step of the same job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct StepDependency {
+    /// The name of the other step.
+    pub step: String,
+    /// The required outcome. The dependent step is skipped if it is not met.
+    #[serde(default)]
+    pub on: Condition,
+}
+
+/// Options for a task or step that runs once for each node or item.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct FanOut {
+    /// Whether the task runs once on each matching node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_nodes: bool,
+    /// The maximum number of nodes or items that are processed concurrently.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parallel: Option<u32>,
+    /// Whether the remaining nodes or items are left out after a failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stop_on_failure: bool,
+}
+
+/// The run and the step that a task belongs to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct StepOf {
+    /// The ID of the run.
+    pub run: TaskId,
+    /// The job. Not set if the run is a task on all nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<JobName>,
+    /// The name of the step.
+    pub step: String,
+    /// The position of the item or node in the step's list, starting at 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub index: Option<u32>,
+    /// The node, if the step runs on all nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
+    /// The number of times that the run had been retried when the task was created.
+    #[serde(default)]
+    pub round: u32,
+}
+
+/// The jobs of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct JobList {
+    /// The jobs, sorted by name.
+    pub jobs: Vec<JobView>,
+}
+
+/// A job without its commands and payloads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct JobView {
+    /// The name of the job.
+    pub name: JobName,
+    /// The description, or an empty string.
+    pub description: String,
+    /// The parameters.
+    pub params: Vec<Param>,
+    /// The steps.
+    pub steps: Vec<StepOutline>,
+    /// The maximum duration of a run, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_ms: Option<u64>,
+    /// The schedules that run the job, up to 20.
+    pub schedules: Vec<ScheduleName>,
+    /// The latest runs, newest first, up to 10.
+    pub recent: Vec<RunSummary>,
+}
+
+/// The position of a step in its job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct StepOutline {
+    /// The name of the step.
+    pub name: String,
+    /// The kind of the step's tasks.
+    pub kind: String,
+    /// The steps that must finish first.
+    pub after: Vec<StepDependency>,
+    /// Whether the step runs once for each item of a list.
+    pub for_each: bool,
+    /// Whether the step runs once on each matching node.
+    pub all_nodes: bool,
+}
+
+/// The state and the times of a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct RunSummary {
+    /// The ID of the run.
+    pub id: TaskId,
+    /// The state of the run.
+    pub state: TaskState,
+    /// The caller that started the run, or that owns its schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// The time at which the run was accepted, in Unix milliseconds.
+    pub submitted_ms: u64,
+    /// The time at which the run started or was last resumed, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
+    /// The time at which the run finished, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finished_ms: Option<u64>,
+}
+
+/// Selects the tasks that a [`RunView`] lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunQuery {
+    /// Lists up to 1,000 tasks of this step in the order of their items, and no tasks of other steps. If not set, each step lists
+    /// up to 20 tasks: the unsuccessful ones, then the unfinished ones, then the others.
+    #[serde(default)]
+    pub step: Option<String>,
+    /// The index of the first item to list, if `step` is set.
+    #[serde(default)]
+    pub offset: u32,
+}
+
+/// A run with the states of its steps.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct RunView {
+    /// The run, without its payload and result.
+    pub task: TaskView,
+    /// The values of the parameters, including defaults.
+    pub params: BTreeMap<String, String>,
+    /// The number of times that the run has been retried.
+    pub round: u32,
+    /// The steps, in the order of the definition that the run began with.
+    pub steps: Vec<StepView>,
+}
+
+/// The state of one step of a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct StepView {
+    /// The step's name, kind and dependencies.
+    pub step: StepOutline,
+    /// The state of the step.
+    pub state: StepState,
+    /// The number of items or nodes, or 1 for a plain step. Zero until the step is ready to start.
+    pub total: u32,
+    /// The number of unfinished tasks.
+    pub running: u32,
+    /// The number of successful tasks.
+    pub succeeded: u32,
+    /// The number of tasks that finished unsuccessfully.
+    pub failed: u32,
+    /// The time at which the first attempt was assigned, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
+    /// The time at which the last task finished, in Unix milliseconds. Not set while the step is running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finished_ms: Option<u64>,
+    /// The tasks that the query selects.
+    pub tasks: Vec<StepTask>,
+    /// The nodes on which the step has not been started, up to 100.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remaining_nodes: Vec<NodeId>,
+}
+
+/// The state of a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum StepState {
+    /// The step has unfinished tasks.
+    Running,
+    /// All tasks of the step succeeded.
+    Succeeded,
+    /// A task of the step finished unsuccessfully.
+    Failed,
+    /// The step did not run because the condition of a dependency was not met.
+    Skipped,
+    /// The run was cancelled or timed out before the step finished.
+    Cancelled,
+    /// The step has not started yet.
+    #[serde(other)]
+    Pending,
+}
+
+impl fmt::Display for StepState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Running => "running",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::Skipped => "skipped",
+            Self::Cancelled => "cancelled",
+            Self::Pending => "pending",
+        })
+    }
+}
+
+/// One task of a step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct StepTask {
+    /// The ID of the task.
+    pub id: TaskId,
+    /// The position of the item or node in the step's list, starting at 0.
+    pub index: u32,
+    /// The item, truncated to 128 bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub item: Option<String>,
+    /// The node that the task must run on, or else the node or worker of its latest attempt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
+    /// The state of the task.
+    pub state: TaskState,
+    /// The number of attempts so far.
+    pub attempt_count: u32,
+    /// The time at which the task was created, in Unix milliseconds.
+    pub submitted_ms: u64,
+    /// The time at which the oldest retained attempt was assigned, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
+    /// The time at which the task finished, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finished_ms: Option<u64>,
+    /// The progress that the running attempt has reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Progress>,
+    /// The cause, if the task finished unsuccessfully.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// The result as JSON, truncated to 512 bytes. The task itself has the whole result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<String>,
+}

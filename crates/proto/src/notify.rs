@@ -1,0 +1,156 @@
+//! Notifications: the events that operators subscribe to, and the notices that wait in the task log for delivery.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{NodeId, TaskId};
+
+/// The maximum number of notification targets in a cluster.
+pub const TARGETS_MAX: usize = 200;
+
+/// The type of an event that a target can subscribe to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Event {
+    /// A run finished unsuccessfully and was not cancelled.
+    Failed,
+    /// A run succeeded after the previous run of its schedule or job had failed.
+    Recovered,
+    /// A run succeeded.
+    Succeeded,
+    /// A scheduled command succeeded and printed output.
+    Output,
+    /// A tick of a schedule was skipped.
+    Missed,
+    /// A scheduled run has not started in time.
+    Late,
+    /// A run has exceeded its `warn_after` duration.
+    Overlong,
+    /// A node stopped responding without a graceful shutdown.
+    NodeLost,
+    /// A lost node is responding again.
+    NodeReturned,
+    /// A virtual IP moved to another node, or has no node.
+    VipMoved,
+}
+
+impl Event {
+    /// All events.
+    pub const ALL: [Self; 10] = [
+        Self::Failed,
+        Self::Recovered,
+        Self::Succeeded,
+        Self::Output,
+        Self::Missed,
+        Self::Late,
+        Self::Overlong,
+        Self::NodeLost,
+        Self::NodeReturned,
+        Self::VipMoved,
+    ];
+
+    /// Returns the name of the event, as configured and serialized.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Failed => "failed",
+            Self::Recovered => "recovered",
+            Self::Succeeded => "succeeded",
+            Self::Output => "output",
+            Self::Missed => "missed",
+            Self::Late => "late",
+            Self::Overlong => "overlong",
+            Self::NodeLost => "node_lost",
+            Self::NodeReturned => "node_returned",
+            Self::VipMoved => "vip_moved",
+        }
+    }
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// The events that one target receives. A pattern is a name, or a prefix followed by `*`.
+///
+/// If there are no patterns, the target receives the events of all schedules, jobs and tasks on all nodes. Otherwise it receives
+/// those of the tasks that match any pattern. Patterns do not apply to the events of nodes and virtual IPs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Route {
+    /// The types of events.
+    pub events: BTreeSet<Event>,
+    /// Patterns for the names of schedules.
+    #[serde(default)]
+    pub schedules: Vec<String>,
+    /// Patterns for the names of jobs.
+    #[serde(default)]
+    pub jobs: Vec<String>,
+    /// Patterns for the kinds of any tasks other than steps.
+    #[serde(default)]
+    pub kinds: Vec<String>,
+    /// The time after which a scheduled run that has not started is late, in milliseconds.
+    pub late_after_ms: u64,
+    /// Whether notices include the end of the command's output.
+    #[serde(default)]
+    pub output: bool,
+    /// A checksum of the target's delivery settings, by which `config diff` detects a change.
+    #[serde(default)]
+    pub delivery_checksum: u32,
+}
+
+/// An event that has yet to be delivered to one target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Notice {
+    /// A number that identifies the notice, also when its delivery is repeated. It increases with time.
+    pub id: u64,
+    /// The type of the event.
+    pub event: Event,
+    /// The time of the event according to the leader's clock, in Unix milliseconds.
+    pub at_ms: u64,
+    /// The number of events that the notice represents. If it is above 1, the other fields describe the latest one.
+    pub count: u64,
+    /// The affected object, such as `schedule nightly`, `job backup`, `task NAME`, `node n2` or `virtual IP web`.
+    pub subject: String,
+    /// The cause or a description, as a sentence without a final period. It can contain text from users.
+    pub reason: String,
+    /// The affected task or run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<TaskId>,
+    /// The affected schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<String>,
+    /// The affected job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<String>,
+    /// The affected virtual IP service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
+    /// The affected node, the node of the failed attempt, or the new holder of the virtual IP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
+    /// The end of the command's output, if the target requests it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<String>,
+}
+
+/// The delivery state of a notification target, as the leader sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetStatus {
+    /// The name of the target.
+    pub name: String,
+    /// The delivery method, such as `webhook`, `slack`, `ping` or `email`.
+    pub method: String,
+    /// The names of the events that the target receives.
+    pub events: Vec<String>,
+    /// The number of notices that have yet to be delivered.
+    pub pending: u64,
+    /// The time of the current leader's latest successful delivery, in Unix milliseconds.
+    #[serde(default)]
+    pub delivered_ms: Option<u64>,
+    /// The error of the latest delivery, if that failed.
+    #[serde(default)]
+    pub error: Option<String>,
+}

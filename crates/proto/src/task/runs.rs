@@ -1,0 +1,69 @@
+//! Validation of the options for jobs, for fan-out and for timing.
+
+use super::{LostPolicy, Retries, Rules, TaskSpec};
+use crate::job::{self, ITEMS_MAX, PARAMS_MAX, PAYLOAD_BYTES_MAX};
+
+/// The longest stop grace, in milliseconds. It bounds the time for which a cancelled attempt occupies its slot.
+const STOP_GRACE_MS_MAX: u64 = 3_600_000;
+
+/// Validates the options `job`, `all_nodes`, `parallel`, `stop_on_failure`, `jitter`, `stop_grace` and `warn_after`. `has_items` is
+/// true for a step that runs for each item of a list.
+///
+/// # Errors
+/// Returns a message that describes the first invalid value or combination.
+pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String> {
+    let rules = spec.rules();
+    let fan_out = rules.fan_out.unwrap_or_default();
+    let is_unique = rules.keys.as_ref().is_some_and(|keys| keys.unique.is_some());
+    let out_of_range = |ms: Option<u64>, max| ms.is_some_and(|ms| !(1..=max).contains(&ms));
+    let problems = [
+        (rules.step.is_some(), "step can be set only on tasks created by a run"),
+        (rules.jitter_ms > Some(Rules::DELAY_MS_MAX), "the jitter must not exceed 10 years"),
+        (rules.stop_grace_ms > Some(STOP_GRACE_MS_MAX), "the stop grace must not exceed 1h"),
+        (out_of_range(rules.warn_after_ms, Rules::DELAY_MS_MAX), "warn_after is out of range: expected 1ms to 10 years"),
+        (out_of_range(fan_out.parallel.map(u64::from), ITEMS_MAX as u64), "parallel is out of range: expected 1 to 10000"),
+        (fan_out.all_nodes && has_items, "cannot combine all_nodes with for_each"),
+        (fan_out.all_nodes && rules.worker, "all_nodes applies to nodes, not to workers"),
+        (fan_out.all_nodes && is_unique, "cannot combine all_nodes with a unique key"),
+        (
+            (fan_out.parallel.is_some() || fan_out.stop_on_failure) && !fan_out.all_nodes && !has_items,
+            "parallel and stop_on_failure require all_nodes, or for_each in a step",
+        ),
+    ];
+    if let Some((_, message)) = problems.iter().find(|(applies, _)| *applies) {
+        return Err((*message).to_owned());
+    }
+    let bytes = spec.payload.len();
+    if job::is_run(spec) && bytes > PAYLOAD_BYTES_MAX {
+        let what = if rules.job.is_some() { "the parameters of a run" } else { "the command or payload of a task on all nodes" };
+        return Err(format!(
+            "{what} must not exceed {PAYLOAD_BYTES_MAX} bytes (got {bytes}): put the data on shared storage and pass its path"
+        ));
+    }
+    if rules.job.is_some() { check_job_call(spec) } else { Ok(()) }
+}
+
+/// Rejects the options that apply to attempts, which a run does not have.
+fn check_job_call(spec: &TaskSpec) -> Result<(), String> {
+    let rules = spec.rules();
+    if spec.kind != job::KIND {
+        return Err("cannot combine a job with a command or another kind".to_owned());
+    }
+    let options = [
+        (spec.retries != Retries::default() || !rules.permanent_exit_codes.is_empty(), "retry options"),
+        (spec.on_lost != LostPolicy::default(), "on_lost"),
+        (!spec.labels.is_empty() || rules.placing.is_some(), "placement options"),
+        (rules.progress_timeout_ms.is_some(), "progress_timeout"),
+        (rules.stop_grace_ms.is_some(), "stop_grace"),
+        (rules.worker, "worker"),
+        (rules.keys.is_some(), "rate, fair or unique"),
+        (rules.fan_out.is_some(), "all_nodes"),
+    ];
+    if let Some((_, option)) = options.iter().find(|(is_set, _)| *is_set) {
+        return Err(format!("cannot use {option} when running a job: set this in the job's steps"));
+    }
+    match job::params(&spec.payload)?.len() {
+        count if count > PARAMS_MAX => Err(format!("too many parameters (maximum {PARAMS_MAX})")),
+        _ => Ok(()),
+    }
+}
