@@ -109,6 +109,8 @@ impl Ended {
             checkpoint: None,
             node_failed: false,
             leftovers: None,
+            result: None,
+            tail: None,
         };
         Self { outcome, on_disk: None, problem: None }
     }

@@ -311,5 +311,7 @@ fn lost(attempt: AttemptId, now_ms: u64) -> Outcome {
         checkpoint: None,
         node_failed: false,
         leftovers: None,
+        result: None,
+        tail: None,
     }
 }

@@ -184,6 +184,8 @@ impl InProcessAttempt {
             checkpoint: None,
             node_failed: false,
             leftovers: None,
+            result: None,
+            tail: None,
         };
         if output.is_empty() {
             return Ended { outcome, on_disk: None, problem: None };

@@ -297,6 +297,8 @@ mod tests {
             checkpoint: None,
             node_failed: false,
             leftovers: None,
+            result: None,
+            tail: None,
         }
     }
 

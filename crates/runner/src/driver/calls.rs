@@ -88,7 +88,7 @@ impl Driver {
     fn start_one(
         &mut self,
         token: FencingToken,
-        Start { attempt, spec, checkpoint }: Start,
+        Start { attempt, spec, checkpoint, context: _ }: Start,
         together: &mut Vec<(AttemptId, BoxFuture<'static, Ended>)>,
     ) -> StartReply {
         if self.live.contains_key(&attempt) {

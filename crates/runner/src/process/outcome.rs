@@ -114,6 +114,8 @@ async fn record_replacement(store: &Store, attempt: AttemptId, shim_end: ShimEnd
                 checkpoint: None,
                 node_failed: true,
                 leftovers: None,
+                result: None,
+                tail: None,
             }
         }
     }
@@ -145,6 +147,8 @@ impl ShimEnd {
             checkpoint: None,
             node_failed,
             leftovers: None,
+            result: None,
+            tail: None,
         }
     }
 }

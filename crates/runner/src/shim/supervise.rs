@@ -99,6 +99,8 @@ pub(super) fn run(
         output_bytes: capture.total(),
         node_failed,
         leftovers: leftovers.map(Box::new),
+        result: None,
+        tail: None,
     };
     // A record asserts that the process tree is gone. If this process could not ensure that, the daemon does.
     if let Err(error) = left_alive.map_or_else(|| record(dir, &outcome), Err) {

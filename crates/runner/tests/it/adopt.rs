@@ -41,7 +41,12 @@ async fn a_successor_goes_on_with_what_a_killed_daemon_ran() {
         // A start that comes twice is one that is known.
         node.start(attempt(1), sh("exit 1")).await;
         let stale = Grant::new(proto::Epoch(1), 1);
-        let mut batch = node.batch(vec![Start { attempt: attempt(9), spec: sh("true"), checkpoint: None }]);
+        let mut batch = node.batch(vec![Start {
+            attempt: attempt(9),
+            spec: sh("true"),
+            checkpoint: None,
+            context: None,
+        }]);
         batch.grant = stale;
         assert!(matches!(node.try_start(batch).await, Err(Refusal::WrongGrant { .. })));
         // Beyond what its predecessor was granted: the answers to this life extend it.
@@ -200,7 +205,8 @@ async fn a_planned_restart_has_the_time_that_it_asked_for() {
     assert!(!node.handle.status().borrow().extended);
     link.with(|leader| (leader.answers, leader.fence_after) = (true, Duration::from_secs(10)));
     eventually("the answer", || node.handle.status().borrow().extended.then_some(())).await;
-    let batch = node.batch(vec![Start { attempt: attempt(2), spec: sh("true"), checkpoint: None }]);
+    let batch =
+        node.batch(vec![Start { attempt: attempt(2), spec: sh("true"), checkpoint: None, context: None }]);
     assert_eq!(node.try_start(batch).await, Err(Refusal::Draining), "it takes no more work");
     let asked = link.with(|leader| leader.beats.len());
     eventually("more beats", || link.with(|leader| leader.beats.len() > asked + 1).then_some(())).await;

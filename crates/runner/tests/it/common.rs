@@ -173,7 +173,8 @@ impl Node {
     }
 
     pub(crate) async fn start(&self, attempt: AttemptId, spec: TaskSpec) {
-        let replies = self.try_start(self.batch(vec![Start { attempt, spec, checkpoint: None }])).await;
+        let replies =
+            self.try_start(self.batch(vec![Start { attempt, spec, checkpoint: None, context: None }])).await;
         assert_eq!(replies, Ok(vec![StartReply::Accepted]));
     }
 

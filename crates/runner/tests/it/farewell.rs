@@ -25,7 +25,8 @@ async fn a_runner_ends_once_a_leader_has_recorded_its_farewell() {
     });
     let farewell = farewell.await;
     assert_eq!((farewell.running, farewell.farewell), (vec![attempt(2)], Some(vec![attempt(1)])));
-    let start = Start { attempt: attempt(3), spec: TaskSpec::new("noop", vec![]), checkpoint: None };
+    let start =
+        Start { attempt: attempt(3), spec: TaskSpec::new("noop", vec![]), checkpoint: None, context: None };
     assert_eq!(node.try_start(node.batch(vec![start])).await, Err(Refusal::Draining));
     assert!(!node.handle.status().borrow().parted);
 

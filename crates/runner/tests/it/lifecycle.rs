@@ -66,7 +66,12 @@ async fn attempts_that_end_at_once_take_one_report() {
     let node = Node::boot(options, &link).await;
     // However slow the machine is, no attempt takes long.
     tokio::time::pause();
-    let noop = |n| Start { attempt: attempt(n), spec: TaskSpec::new("noop", vec![]), checkpoint: None };
+    let noop = |n| Start {
+        attempt: attempt(n),
+        spec: TaskSpec::new("noop", vec![]),
+        checkpoint: None,
+        context: None,
+    };
     let replies = node.try_start(node.batch((1..=50).map(noop).collect())).await.unwrap();
     assert_eq!(replies, vec![StartReply::Accepted; 50]);
     link.end_of(attempt(50)).await;

@@ -84,7 +84,7 @@ async fn messages_are_bounded_whatever_they_quote() {
         let mut spec = exec(&[&long]);
         spec.kind = long.clone();
         let replies = node
-            .try_start(node.batch(vec![Start { attempt: attempt(2), spec, checkpoint: None }]))
+            .try_start(node.batch(vec![Start { attempt: attempt(2), spec, checkpoint: None, context: None }]))
             .await
             .unwrap();
         assert!(matches!(&replies[..], [StartReply::Refused { reason }] if reason.len() <= 1024), "{mode:?}");
@@ -110,7 +110,7 @@ async fn a_node_that_cannot_start_shims_loses_attempts_and_fails_none() {
     let fault = eventually("a heartbeat that says so", || capacity().fault).await;
     assert!(fault.words.contains("no-shim") && fault.remedy.contains("install"), "{fault:?}");
     assert!(capacity().draining, "for leaders that do not look at the fault");
-    let start = Start { attempt: attempt(2), spec: sh("true"), checkpoint: None };
+    let start = Start { attempt: attempt(2), spec: sh("true"), checkpoint: None, context: None };
     let refused = node.try_start(node.batch(vec![start])).await;
     assert!(matches!(&refused, Err(Refusal::Failed(why)) if why.contains("no-shim")), "{refused:?}");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_taskd-shim"), dir.path().join("no-shim")).unwrap();
@@ -285,7 +285,12 @@ async fn many_small_tasks_of_both_sorts() {
         let mut next = 0;
         while next < total {
             let starts = (next..total.min(next + 64))
-                .map(|n| Start { attempt: attempt(first + n), spec: spec.clone(), checkpoint: None })
+                .map(|n| Start {
+                    attempt: attempt(first + n),
+                    spec: spec.clone(),
+                    checkpoint: None,
+                    context: None,
+                })
                 .collect();
             let replies = node.try_start(node.batch(starts)).await.unwrap();
             next += replies.iter().take_while(|reply| **reply == StartReply::Accepted).count() as u128;

@@ -17,7 +17,7 @@ fn noop() -> TaskSpec {
 async fn orders_of_the_deposed_the_foreign_and_the_outdated_are_refused() {
     let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
     let node = Node::boot(options(dir.path(), &link, 1), &link).await;
-    let good = node.batch(vec![Start { attempt: attempt(1), spec: noop(), checkpoint: None }]);
+    let good = node.batch(vec![Start { attempt: attempt(1), spec: noop(), checkpoint: None, context: None }]);
     let foreign = FencingToken { cluster: ClusterId::from_u128(2), epoch: Epoch(EPOCH) };
     let (other_life, other_grant) = (Incarnation::from_u128(9), Grant::new(Epoch(EPOCH), 9));
     let cases: [(StartBatch, Refusal); 4] = [
@@ -66,7 +66,7 @@ async fn a_repeated_start_runs_once_even_after_its_end_was_acknowledged() {
     let node = Node::boot(options(dir.path(), &link, 1), &link).await;
     let traces = dir.path().join("traces");
     let spec = sh(&format!("echo run >> {}", traces.display()));
-    let start = Start { attempt: attempt(1), spec, checkpoint: None };
+    let start = Start { attempt: attempt(1), spec, checkpoint: None, context: None };
     assert_eq!(node.try_start(node.batch(vec![start.clone(); 3])).await, Ok(vec![StartReply::Accepted; 3]));
     link.end_of(attempt(1)).await;
     eventually("the acknowledgement", || (node.handle.status().borrow().unacknowledged == 0).then_some(()))
@@ -110,7 +110,7 @@ async fn a_repeated_start_runs_once_even_after_its_output_was_removed() {
             .then_some(())
     })
     .await;
-    let again = node.batch(vec![Start { attempt: attempt(1), spec, checkpoint: None }]);
+    let again = node.batch(vec![Start { attempt: attempt(1), spec, checkpoint: None, context: None }]);
     assert_eq!(node.try_start(again).await, Ok(vec![StartReply::Busy]));
     assert!(matches!(node.confirm(attempt(1)).await, Presence::Ended(_)));
     assert_eq!(node.output(attempt(1), 0).await, Err(Refusal::OutputRemoved { bytes: 4 }));
@@ -127,7 +127,11 @@ async fn what_was_declared_unknown_is_refused_for_ever() {
     let refused = |replies: Result<Vec<StartReply>, Refusal>| {
         replies.is_ok_and(|replies| replies.iter().all(|reply| matches!(reply, StartReply::Refused { .. })))
     };
-    let starts = || (1..=2).map(|n| Start { attempt: attempt(n), spec: noop(), checkpoint: None }).collect();
+    let starts = || {
+        (1..=2)
+            .map(|n| Start { attempt: attempt(n), spec: noop(), checkpoint: None, context: None })
+            .collect()
+    };
     assert!(refused(node.try_start(node.batch(starts())).await));
     node.stop().await;
     let node = Node::boot(options(dir.path(), &link, 2), &link).await;
@@ -151,8 +155,12 @@ async fn a_service_that_crashes_ends_nothing_but_its_own() {
     let mut options = options(dir.path(), &link, 1);
     options.services = options.services.with("crashing", Crashing);
     let node = Node::boot(options, &link).await;
-    let starts =
-        vec![Start { attempt: attempt(1), spec: TaskSpec::new("crashing", vec![]), checkpoint: None }];
+    let starts = vec![Start {
+        attempt: attempt(1),
+        spec: TaskSpec::new("crashing", vec![]),
+        checkpoint: None,
+        context: None,
+    }];
     let replies = node.try_start(node.batch(starts)).await.unwrap();
     assert!(matches!(&replies[..], [StartReply::Refused { .. }]), "{replies:?}");
     node.start(attempt(2), noop()).await;
@@ -174,8 +182,10 @@ async fn each_start_gets_its_own_answer() {
         TaskSpec::new("sleep", br#"{"ms": 100000}"#.to_vec()),
         noop(),
     ];
-    let starts =
-        (1..).zip(specs).map(|(n, spec)| Start { attempt: attempt(n), spec, checkpoint: None }).collect();
+    let starts = (1..)
+        .zip(specs)
+        .map(|(n, spec)| Start { attempt: attempt(n), spec, checkpoint: None, context: None })
+        .collect();
     let replies = node.try_start(node.batch(starts)).await.unwrap();
     let [StartReply::Refused { reason }, StartReply::Refused { .. }, StartReply::Accepted, StartReply::Busy] =
         &replies[..]
@@ -187,7 +197,8 @@ async fn each_start_gets_its_own_answer() {
     assert_eq!(link.end_of(attempt(3)).await, AttemptEnd::Cancelled);
 
     let handle = node.handle.clone();
-    let batch = node.batch(vec![Start { attempt: attempt(5), spec: noop(), checkpoint: None }]);
+    let batch =
+        node.batch(vec![Start { attempt: attempt(5), spec: noop(), checkpoint: None, context: None }]);
     let draining = node.runner.drain();
     eventually("the drain", || (handle.status().borrow().free == 0).then_some(())).await;
     assert_eq!(handle.server().start(context::current(), batch).await, Err(Refusal::Draining));
@@ -207,6 +218,7 @@ async fn hooks_have_slots_of_their_own() {
         attempt: attempt(n),
         spec: TaskSpec { idempotency_key: key(is_hook), ..noop() },
         checkpoint: None,
+        context: None,
     });
     let replies = node.try_start(node.batch(starts.collect())).await.unwrap();
     assert_eq!(replies, [Accepted, Accepted, Accepted, Busy, Accepted, Accepted, Accepted, Busy]);
