@@ -29,6 +29,7 @@
 //! | `wiring` | the composition root: builds every component |
 //! | `node_state` | the state that the supervisor publishes, and that all other parts read |
 //! | `dispatchers`, `standby` | builds the dispatcher of each term; reads the task log before a handover |
+//! | `notifier` | runs the delivery of notifications in each term |
 //! | `guard` | access control in front of the API |
 //! | `http`, `http_backend` | the HTTP port, and the node behind the crate `web` |
 //! | `api_server`, `links` | calls of clients, and of runners to the leader |
@@ -55,6 +56,7 @@ mod links;
 mod listeners;
 mod metrics;
 mod node_state;
+mod notifier;
 mod open_files;
 mod owner;
 mod peer_history;

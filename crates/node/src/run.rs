@@ -26,6 +26,7 @@ use crate::links::LeaderServer;
 use crate::listeners::{Accepted, Listeners};
 use crate::metrics::{Connections, Entrance, Metrics};
 use crate::node_state::StateWatch;
+use crate::notifier::Notifiers;
 use crate::reach::Prober;
 use crate::settler::Settler;
 use crate::standby::Reader;
@@ -53,6 +54,7 @@ pub(crate) struct NodeTask {
     pub(crate) audit: audit::Writer,
     pub(crate) reader: Reader,
     pub(crate) settler: Settler,
+    pub(crate) notifiers: Notifiers,
     pub(crate) prober: Prober,
     pub(crate) stalls: StallDetectors,
     pub(crate) clock: SharedClock,
@@ -75,13 +77,14 @@ impl NodeTask {
     /// Runs the supervisor, and answers connections until it has ended.
     pub(crate) async fn run(self, stop: StopRequester) -> StopReport {
         let Self { supervisor, components, mut listeners, servers, reader, settler, prober, .. } = self;
-        let Self { audit, stalls, clock, failpoints, watchdog, exclusive, .. } = self;
+        let Self { audit, notifiers, stalls, clock, failpoints, watchdog, exclusive, .. } = self;
         let (mut connections, mut visits) = (JoinSet::new(), JoinSet::new());
         let http = servers.http.clone();
         let mut reading = JoinSet::new();
         let ending = CancellationToken::new();
         reading.spawn(stalls.dispatcher.watch("the standby reader", reader.run(ending.clone())));
         reading.spawn(stalls.dispatcher.watch("the configuration reconciler", settler.run(ending.clone())));
+        reading.spawn(stalls.dispatcher.watch("the notifier", notifiers.run(ending.clone())));
         reading.spawn(stalls.quorum.watch("the prober", prober.run(ending.clone())));
         reading.spawn(servers.encryption.clone().keep(Arc::clone(&clock), ending.clone()));
         supervisor::record(&failpoints, &clock, "open", "listener");

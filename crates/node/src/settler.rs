@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! config in ZooKeeper ──follow──► Settler ──configure──► dispatcher, which knows the revision that it is in line with
-//!                                    ▲
+//!                                    ▲ └──────targets───► notifier
 //! an apply ──commit, then settle─────┘
 //! ```
 //!
@@ -20,7 +20,7 @@ use failpoints::Failpoints;
 use proto::Epoch;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::config::ConfigRevision;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use vip::store::{OwnedConfig, Store};
@@ -63,6 +63,8 @@ pub(crate) struct Settler {
     again: bool,
     /// What could not be done at the last attempt, so that it is logged once.
     trouble: Vec<String>,
+    /// The notification targets of the revision that was read last in the current term.
+    targets: watch::Sender<notify::Targets>,
 }
 
 /// A term of this node's leadership.
@@ -81,8 +83,8 @@ pub(crate) fn new(
     failpoints: Failpoints,
 ) -> (SettlerHandle, Settler) {
     let (wants, wanted) = mpsc::channel(WANTED_MAX);
-    let (again, trouble) = (false, Vec::new());
-    (SettlerHandle(wants), Settler { wanted, node_state, layout, clock, failpoints, again, trouble })
+    let (again, trouble, targets) = (false, Vec::new(), watch::Sender::default());
+    (SettlerHandle(wants), Settler { wanted, node_state, layout, clock, failpoints, again, trouble, targets })
 }
 
 impl SettlerHandle {
@@ -122,6 +124,11 @@ fn not_done(why: &str) -> ApiError {
 }
 
 impl Settler {
+    /// Returns a receiver of the notification targets. They are known only while this node leads.
+    pub(crate) fn targets(&self) -> watch::Receiver<notify::Targets> {
+        self.targets.subscribe()
+    }
+
     /// Follows the configuration whenever this node leads, until `stop` is cancelled.
     ///
     /// # Cancel safety
@@ -143,6 +150,8 @@ impl Settler {
                 () = stop.cancelled() => {}
                 () = self.lead(&term) => {}
             }
+            // The configuration can change before this node leads again.
+            self.targets.send_replace(None);
         }
     }
 
@@ -218,6 +227,7 @@ impl Settler {
         let OwnedConfig { config, owner } = found.map_err(|error| not_done(&error.to_string()))?;
         // Whoever deletes the configuration by hand removes nothing with it.
         if config.revision == 0 {
+            self.targets.send_modify(|targets| *targets = Some(targets.take().unwrap_or_default()));
             return Ok(Vec::new());
         }
         let number = config.revision;
@@ -232,6 +242,7 @@ impl Settler {
             );
             ApiError::new(ApiErrorKind::Conflict, what)
         })?;
+        self.targets.send_replace(Some(Arc::new(parsed.targets)));
         let revision = ConfigRevision { number, applied_ms: config.applied_ms };
         let order = Configuration { revision, owner, workload: parsed.workload, again };
         term.dispatcher.configure(order).await

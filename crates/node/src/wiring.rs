@@ -27,6 +27,7 @@ use crate::links::{LeaderServer, ToLeader};
 use crate::listeners::Listeners;
 use crate::metrics::{self, Counters, Metrics};
 use crate::node_state::{NodeState, StateWatch};
+use crate::notifier::{self, NotifierHandle};
 use crate::reach::{CoordinationProbe, MemberProbe, Prober};
 use crate::reload::Reloader;
 use crate::run::{Exclusive, NodeTask, Servers};
@@ -121,12 +122,21 @@ impl Resources {
         let layout = coord::Layout::new(config.coordination.root.clone());
         let (settles, settler) =
             settler::new(node_state.clone(), layout, Arc::clone(clock), self.failpoints.clone());
+        let (notifier, notifiers) = notifier::new(notifier::Options {
+            node_state: node_state.clone(),
+            targets: settler.targets(),
+            secrets: config.exec.secrets.clone(),
+            link: notifier::link(config),
+            clock: Arc::clone(clock),
+            stalls: self.stalls.dispatcher.clone(),
+            metrics: self.counters.notify.clone(),
+        });
 
         // Servers of incoming connections.
         let prober = self.prober(&node_state);
-        let metrics = self.metrics(&node_state, &prober);
-        let servers =
-            self.servers(&node_state, &peers, (standby.clone(), settles, &prober), metrics.clone(), marks);
+        let metrics = self.metrics(&node_state, &prober, settler.targets());
+        let handles = (standby.clone(), settles, notifier, &prober);
+        let servers = self.servers(&node_state, &peers, handles, metrics.clone(), marks);
 
         // The supervisor, and the task that runs it.
         let on_stop = watch::Sender::new(config.tasks.on_stop);
@@ -163,6 +173,7 @@ impl Resources {
             audit: self.audit,
             reader,
             settler,
+            notifiers,
             prober,
             stalls: self.stalls.clone(),
             clock: self.clock,
@@ -185,7 +196,7 @@ impl Resources {
         &self,
         node_state: &StateWatch,
         peers: &Peers,
-        (standby, settler, prober): (StandbyHandle, SettlerHandle, &Prober),
+        (standby, settler, notifier, prober): (StandbyHandle, SettlerHandle, NotifierHandle, &Prober),
         metrics: Metrics,
         marks: Arc<quorum::Marks>,
     ) -> Servers {
@@ -215,6 +226,7 @@ impl Resources {
             audit: self.audit.audit(),
             coordination: config.coordination.clone(),
             settler,
+            notifier,
             warm_standby: config.election.head_start,
             holds_vips: self.vips.is_some(),
         };
@@ -256,9 +268,15 @@ impl Resources {
         }
     }
 
-    fn metrics(&self, node_state: &StateWatch, prober: &Prober) -> Metrics {
+    fn metrics(
+        &self,
+        node_state: &StateWatch,
+        prober: &Prober,
+        targets: watch::Receiver<notify::Targets>,
+    ) -> Metrics {
         let sources = metrics::Sources {
             leader_stalls: prober.stalls.subscribe(),
+            targets,
             node_state: node_state.clone(),
             gate: self.gate.clone(),
             encryption: self.encryption.clone(),
@@ -417,6 +435,7 @@ impl Resources {
                 retries: tasks.on_failure_retries,
             },
             levels: membership.levels(),
+            absent: membership.absent(),
             payload_inline_max: PAYLOAD_INLINE_MAX,
             log: coord::log::LogOptions {
                 budget_bytes: tasks.log_bytes_budget,

@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use nix::unistd::Group;
 
 use super::users;
-use crate::protected::Protected;
+use crate::protected::{Kind, Protected};
 
 /// Upper bound on the symbolic links in one path, as in Linux.
 const LINKS_MAX: usize = 40;
@@ -71,7 +71,10 @@ pub(crate) fn read(paths: Vec<Protected>) -> Permissions {
 
 fn files_in(directory: &Protected) -> Vec<Protected> {
     let Some(kind) = directory.kind.contents() else { return Vec::new() };
-    let entries = fs::read_dir(&directory.path).into_iter().flatten().flatten().take(FILES_MAX);
+    // The credentials of notification targets are in a subdirectory of the secrets.
+    let notify = (directory.kind == Kind::Secrets).then(|| directory.path.join("notify"));
+    let listings = std::iter::once(&directory.path).chain(&notify).flat_map(fs::read_dir);
+    let entries = listings.flat_map(|listing| listing.flatten().take(FILES_MAX));
     let visible = entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
     let mut files: Vec<_> = visible.map(|entry| entry.path()).filter(|path| path.is_file()).collect();
     files.sort();
@@ -132,7 +135,6 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::protected::Kind;
 
     #[test]
     fn both_sides_of_a_link_are_inspected() {
@@ -161,7 +163,8 @@ mod tests {
     #[test]
     fn each_secret_is_inspected() {
         let dir = tempfile::tempdir().unwrap();
-        for name in ["b", "a", ".hidden"] {
+        fs::create_dir(dir.path().join("notify")).unwrap();
+        for name in ["b", "a", ".hidden", "notify/c"] {
             fs::write(dir.path().join(name), "").unwrap();
         }
         fs::create_dir(dir.path().join("old")).unwrap();
@@ -170,6 +173,7 @@ mod tests {
             Protected::new(Kind::Secrets, dir.path()),
             Protected::new(Kind::Secret, dir.path().join("a")),
             Protected::new(Kind::Secret, dir.path().join("b")),
+            Protected::new(Kind::Secret, dir.path().join("notify/c")),
         ];
         assert_eq!(found.paths.into_iter().map(|path| path.protected).collect::<Vec<_>>(), expected);
     }

@@ -39,6 +39,7 @@ pub(crate) struct Counters {
     pub(crate) runner: runner::Metrics,
     pub(crate) dispatcher: dispatcher::Metrics,
     pub(crate) vip: vip::Metrics,
+    pub(crate) notify: notify::Metrics,
     pub(crate) connections: Connections,
     /// Lines of the log that were dropped. Counts nothing in a program with a log of its own.
     pub(crate) log_lines_dropped: Counter,
@@ -62,6 +63,7 @@ pub(crate) struct Sources {
     /// Failures that this node has as the leader.
     pub(crate) leader_stalls: tokio::sync::watch::Receiver<proto::status::Stalls>,
     pub(crate) node_state: StateWatch,
+    pub(crate) targets: tokio::sync::watch::Receiver<notify::Targets>,
     pub(crate) gate: Gate,
     pub(crate) encryption: Encryption,
     pub(crate) stalls: StallDetectors,
@@ -93,6 +95,7 @@ impl Metrics {
         let help = "Number of log lines dropped because the output was not read fast enough";
         node.register("log_lines_dropped", help, counters.log_lines_dropped.clone());
         counters.dispatcher.register(&mut leader);
+        counters.notify.register(&mut leader);
         Self(Arc::new(Inner { sources, node, leader }))
     }
 

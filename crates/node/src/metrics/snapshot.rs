@@ -77,9 +77,11 @@ impl Snapshot {
     pub(super) async fn take(sources: &Sources) -> Self {
         let published = sources.node_state.snapshot();
         let dispatcher = published.dispatcher.as_ref().map(|(_, handle)| handle.clone());
-        let led = match &dispatcher {
-            Some(dispatcher) => dispatcher.gauges(DISPATCHER_WITHIN).await,
-            None => None,
+        let (led, notices) = match &dispatcher {
+            Some(dispatcher) => {
+                tokio::join!(dispatcher.gauges(DISPATCHER_WITHIN), of_notices(sources, dispatcher))
+            }
+            None => (None, None),
         };
         let stalled_schedules = led.as_ref().map(|led| led.stalled_schedules.clone());
         let mut gauges = of_node(sources, &published);
@@ -87,10 +89,24 @@ impl Snapshot {
             let absent = published.view.as_ref().map_or(&[][..], |view| view.absent.as_slice());
             gauges.extend(led.iter().flat_map(|led| workers::gauges(&led.workers)));
             gauges.extend(led.into_iter().flat_map(|led| of_leader(&led, absent)));
+            gauges.extend(notices);
             gauges.extend(of_stalls(&sources.leader_stalls.borrow()));
         }
         Self { dispatches: dispatcher.is_some(), gauges, stalled_schedules }
     }
+}
+
+/// Returns the number of undelivered notices of each target, or `None` if the dispatcher does not respond.
+async fn of_notices(sources: &Sources, dispatcher: &dispatcher::Handle) -> Option<Gauge> {
+    let pending = tokio::time::timeout(DISPATCHER_WITHIN, dispatcher.pending_notices()).await.ok()?.ok()?;
+    let targets = sources.targets.borrow().clone().unwrap_or_default();
+    let values = targets.keys().map(|name| (name, number(pending.get(name).copied().unwrap_or(0))));
+    Some(by(
+        "notify_pending",
+        "Events that have yet to be delivered to a notification target",
+        "target",
+        values,
+    ))
 }
 
 /// Returns the gauges that every node has.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use client::net::Identity as NetIdentity;
 use proto::level::Levels;
+use proto::status::AbsentNode;
 use tokio::sync::watch;
 
 use super::decide::{self, Next, RoleNow, SlotNow};
@@ -18,11 +19,17 @@ pub(crate) struct MembershipFeed {
     identity: NetIdentity,
     members: watch::Sender<Arc<Vec<dispatcher::MemberInfo>>>,
     levels: watch::Sender<Arc<Levels>>,
+    absent: watch::Sender<Arc<Vec<AbsentNode>>>,
 }
 
 impl MembershipFeed {
     pub(crate) fn new(identity: NetIdentity) -> Self {
-        Self { identity, members: watch::Sender::default(), levels: watch::Sender::default() }
+        Self {
+            identity,
+            members: watch::Sender::default(),
+            levels: watch::Sender::default(),
+            absent: watch::Sender::default(),
+        }
     }
 
     pub(crate) fn members(&self) -> watch::Receiver<Arc<Vec<dispatcher::MemberInfo>>> {
@@ -34,6 +41,11 @@ impl MembershipFeed {
         self.levels.subscribe()
     }
 
+    /// Returns the nodes that have left the cluster. The list is empty on a follower, and can be empty at the start of a term.
+    pub(crate) fn absent(&self) -> watch::Receiver<Arc<Vec<AbsentNode>>> {
+        self.absent.subscribe()
+    }
+
     fn follow(&self, view: &quorum::View) {
         if let Some(cluster) = view.cluster
             && let Err(conflict) = self.identity.set_cluster(cluster)
@@ -41,6 +53,7 @@ impl MembershipFeed {
             tracing::error!(%conflict, "cluster ID changed while the node was running");
         }
         send_if_new(&self.levels, view.levels());
+        send_if_new(&self.absent, view.absent.clone());
         let members = view.members.iter().map(|member| dispatcher::MemberInfo {
             node: member.node.clone(),
             address: member.address.clone(),

@@ -1,0 +1,99 @@
+use super::*;
+
+fn parse(text: &str) -> Result<BTreeMap<String, Target>, String> {
+    sections::read(text, usize::MAX, take).map_err(|errors| errors.to_string())
+}
+
+/// Parses the keys of a target.
+pub(crate) fn target(keys: &str) -> Target {
+    parse(&format!("[notify.ops]\n{keys}")).unwrap().remove("ops").unwrap()
+}
+
+pub(crate) const HOOK: &str = "webhook = 'http://127.0.0.1:1/hook'\n";
+pub(crate) const MAIL: &str =
+    "email = ['Zoë <a@example.com>', 'root@localhost']\nfrom = 'taskd@example.com'\n";
+
+#[test]
+fn default_events_depend_on_the_method_and_the_patterns() {
+    let events =
+        |keys: &str| Vec::from_iter(target(keys).route.events.into_iter().map(Event::as_str)).join(" ");
+    assert_eq!(events(HOOK), "failed recovered missed late overlong node_lost node_returned vip_moved");
+    assert_eq!(events(&format!("{HOOK}jobs = ['db-*']")), "failed recovered missed late overlong");
+    assert_eq!(events(&format!("{HOOK}events = ['output', 'failed']")), "failed output");
+    assert_eq!(events("ping = { secret = 'url' }"), "failed succeeded");
+    assert_eq!(target("ping = { secret = 'url' }").events, [Event::Succeeded].into());
+}
+
+#[test]
+fn mail_is_encrypted_except_on_loopback_or_on_request() {
+    for (keys, expected) in [
+        ("smtp = 'smtp://mail.example.com:587'", (587, false, true)),
+        ("smtp = 'smtp://mail.example.com'\nstarttls = false", (25, false, false)),
+        ("smtp = 'smtps://mail.example.com'", (465, true, false)),
+        ("smtp = 'smtp://localhost:25'", (25, false, false)),
+        ("smtp = 'smtp://[::1]:2525'", (2525, false, false)),
+        ("smtp = 'smtp://127.0.0.1'\nstarttls = true", (25, false, true)),
+    ] {
+        let Method::Email(mail) = target(&format!("{MAIL}{keys}")).method else { panic!("{keys}") };
+        assert_eq!((mail.server.port, mail.server.tls, mail.starttls), expected, "{keys}");
+    }
+}
+
+#[test]
+fn errors_name_the_key_and_never_quote_a_credential() {
+    let smtp = format!("{MAIL}smtp = 'smtp://localhost'\n");
+    for (base, keys, expected) in [
+        ("", "output = true", "line 1: notify.ops: must have exactly one of"),
+        (HOOK, "slack = 'https://example.com'", "must have exactly one of"),
+        (
+            "",
+            "webhook = 'https://me:hunter2@example.com/'",
+            "line 2: notify.ops.webhook: the URL must not contain",
+        ),
+        ("", "webhook = 'ftp://example.com/hunter2'", "invalid URL"),
+        ("", "webhook = 'https://example.com/hunter2 x'", "invalid URL"),
+        ("", "webhook = 'https://example.com:99999/hunter2'", "invalid"),
+        ("", "slack = { secret = '../hunter2' }", "slack.secret: invalid secret name"),
+        ("", "slack = {}", "slack: expected { secret"),
+        (HOOK, "token = 'hunter2'", "token: found a string, expected { secret"),
+        (HOOK, "from = 'a@example.com'", "from: cannot be used with webhook"),
+        (HOOK, "events = ['faild']", "did you mean failed?"),
+        (HOOK, "events = []", "events: must not be empty"),
+        (HOOK, "schedules = ['*-db']", "schedules[0]: invalid pattern"),
+        (HOOK, "link = 'https://example.com/#x'", "link: must not contain"),
+        (HOOK, "ca = 'ca.pem'", "absolute path"),
+        (HOOK, "intervall = '1s'", "did you mean interval?"),
+        (HOOK, "[notify.Ops]", "invalid target name"),
+        (MAIL, "", "notify.ops.smtp: is required"),
+        (MAIL, "smtp = 'smtp://me:hunter2@example.com'", "must not contain a user or password"),
+        (MAIL, "smtp = 'smtps://example.com'\nstarttls = false", "always encrypted"),
+        (&smtp, "user = 'me'", "must be set together"),
+        (&smtp, "user = 'me'\npassword = 'hunter2'", "password: found a string"),
+        ("", r#"email = ["a@example.com\r\nBcc: b@example.com"]"#, "email[0]: invalid address"),
+    ] {
+        let error = parse(&format!("[notify.ops]\n{base}{keys}")).unwrap_err();
+        assert!(error.contains(expected) && !error.contains("hunter2"), "{keys}: {error}");
+    }
+    let many: String = (0..=TARGETS_MAX).map(|n| format!("[notify.t{n}]\n{HOOK}")).collect();
+    assert!(parse(&many).unwrap_err().contains("at most 200"));
+}
+
+#[test]
+fn each_delivery_setting_changes_the_checksum() {
+    let smtp = format!("{MAIL}smtp = 'smtp://localhost'\n");
+    let variants = [
+        HOOK.to_owned(),
+        HOOK.replace("/hook", "/other"),
+        HOOK.replace("webhook", "slack"),
+        format!("{HOOK}token = {{ secret = 'a' }}"),
+        format!("{HOOK}interval = '1s'"),
+        format!("{HOOK}link = 'http://localhost'"),
+        format!("{HOOK}ca = '/ca.pem'"),
+        smtp.replace("root@", "ops@"),
+        format!("{smtp}starttls = true"),
+        format!("{smtp}user = 'me'\npassword = {{ secret = 'a' }}"),
+        smtp,
+    ];
+    let checksums: BTreeSet<_> = variants.iter().map(|keys| target(keys).route.delivery_checksum).collect();
+    assert_eq!(checksums.len(), variants.len());
+}

@@ -1,0 +1,46 @@
+//! The mail format: one plain text part.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use lettre::message::SinglePart;
+use lettre::message::header::{ContentTransferEncoding, ContentType, HeaderName, HeaderValue};
+
+use super::{Message, one_line};
+use crate::target::Mail;
+
+/// The maximum length of the subject header, in bytes before encoding.
+const SUBJECT_BYTES_MAX: usize = 160;
+
+impl Message<'_> {
+    /// Returns the mail with its headers. It contains only ASCII.
+    pub(crate) fn mail(&self, mail: &Mail) -> Result<Vec<u8>, lettre::error::Error> {
+        let subject = match self.entries.as_slice() {
+            [entry] => format!("{}: {}", entry.label(), one_line(&entry.subject)),
+            _ => self.summary(),
+        };
+        // A mail reader would decode `=?…?=`, which can contain any character.
+        let subject = text::excerpt(&subject, SUBJECT_BYTES_MAX).replace("=?", "= ?");
+        let first = self.entries.first().map_or(0, |entry| entry.id);
+        let id = format!(
+            "<{}.{first}.{}.{}@{}>",
+            self.now_ms,
+            self.target,
+            self.cluster,
+            mail.from.email.domain()
+        );
+        // RFC 3834: suppresses out-of-office replies.
+        let automatic = HeaderName::new_from_ascii_str("Auto-Submitted");
+        let builder = lettre::Message::builder()
+            .from(mail.from.clone())
+            .date(UNIX_EPOCH + Duration::from_millis(self.now_ms))
+            .message_id(Some(id))
+            .subject(format!("[taskd] {subject}"))
+            .raw_header(HeaderValue::new(automatic, "auto-generated".to_owned()));
+        let body = SinglePart::builder()
+            .header(ContentType::TEXT_PLAIN)
+            .header(ContentTransferEncoding::QuotedPrintable)
+            .body(self.plain());
+        let builder = mail.to.iter().fold(builder, |builder, to| builder.to(to.clone()));
+        Ok(builder.singlepart(body)?.formatted())
+    }
+}

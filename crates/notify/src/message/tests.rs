@@ -1,0 +1,96 @@
+use proto::notify::Event;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::config::tests::{MAIL, target};
+use crate::target::Method;
+
+const HOSTILE: &str = "\"x\r\nBcc: eve@example.com\r\n.\r\n<!channel> <https://example.com|y> ``` =?utf-8?q?=0A?= é\x1b[31m\0\u{202e}";
+
+/// Returns a notice of the schedule `nightly` whose time is `id` seconds.
+pub(crate) fn notice(id: u64, event: Event) -> Notice {
+    Notice {
+        id,
+        event,
+        at_ms: id * 1000,
+        count: 1,
+        subject: "schedule nightly".to_owned(),
+        reason: "exit code 1".to_owned(),
+        task: Some(TaskId::from_u128(id.into())),
+        schedule: Some("nightly".to_owned()),
+        job: None,
+        service: None,
+        node: None,
+        output: None,
+    }
+}
+
+pub(crate) fn message(notices: &[Notice]) -> Message<'static> {
+    let entries = notices.iter().map(|notice| Entry::new(notice, Some("http://n1:10680"))).collect();
+    Message { cluster: ClusterId::from_u128(9), target: "ops", now_ms: 0, entries }
+}
+
+fn hostile() -> Message<'static> {
+    let (subject, reason, output) = (HOSTILE.to_owned(), HOSTILE.to_owned(), Some(HOSTILE.to_owned()));
+    message(&[Notice { subject, reason, output, ..notice(1, Event::Failed) }])
+}
+
+fn mail(message: &Message<'_>) -> String {
+    let Method::Email(mail) = target(&format!("{MAIL}smtp = 'smtp://localhost'")).method else { panic!() };
+    String::from_utf8(message.mail(&mail).unwrap()).unwrap()
+}
+
+fn slack(message: &Message<'_>) -> String {
+    serde_json::from_str::<Value>(&message.slack()).unwrap()["text"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn the_webhook_format_is_stable() {
+    let task = TaskId::from_u128(1);
+    let expected = json!({
+        "cluster": ClusterId::from_u128(9), "target": "ops",
+        "events": [{
+            "id": 1, "event": "failed", "at": "1970-01-01T00:00:01Z", "count": 1, "subject": HOSTILE, "reason": HOSTILE,
+            "task": task, "schedule": "nightly", "job": null, "node": null, "service": null,
+            "link": format!("http://n1:10680/#task?id={task}"), "output": HOSTILE,
+        }],
+    });
+    assert_eq!(serde_json::from_str::<Value>(&hostile().json()).unwrap(), expected);
+}
+
+#[test]
+fn user_text_adds_no_mention_link_or_markup_to_slack() {
+    let text = slack(&hostile());
+    assert_eq!(text.matches('<').count(), 1, "only the link to the task: {text}");
+    assert_eq!(text.matches('`').count(), 2 + 2 + 6, "{text}");
+    assert!(!text.contains("https://") && !text.contains("@example") && !text.contains("[31m"), "{text}");
+    assert!(!text.contains(['\r', '\0', '\x1b', '\u{202e}']), "{text:?}");
+}
+
+#[test]
+fn user_text_adds_no_mail_header() {
+    let mail = mail(&hostile());
+    let (head, body) = mail.split_once("\r\n\r\n").unwrap();
+    let names = head.lines().filter(|line| !line.starts_with(' ')).filter_map(|line| line.split(':').next());
+    let mut names: Vec<_> = names.collect();
+    names.sort_unstable();
+    let expected =
+        "Auto-Submitted Content-Transfer-Encoding Content-Type Date From MIME-Version Message-ID Subject To";
+    assert_eq!(names.join(" "), expected, "{mail}");
+    assert!(mail.is_ascii() && !head.contains("=?utf-8?q?") && !mail.contains(['\0', '\x1b']), "{mail}");
+    assert!(body.contains("\r\n    Bcc: eve@example.com\r\n    .\r\n"), "{mail}");
+}
+
+#[test]
+fn a_storm_is_one_message() {
+    let event = |id| if id < 298 { Event::Failed } else { Event::NodeLost };
+    let notices: Vec<_> = (0..300).map(|id| notice(id, event(id))).collect();
+    let message = message(&notices);
+    let (mail, json, slack) = (mail(&message), message.json(), slack(&message));
+    for task in notices.iter().map(|notice| notice.task.unwrap().to_string()) {
+        assert!(mail.contains(&task) && json.contains(&task), "{task}");
+    }
+    assert!(mail.contains("Subject: [taskd] 300 events: 298 failed, 2 node lost\r\n"), "{mail}");
+    let shown = slack.matches("|Details>").count();
+    assert!(slack.len() < 4000 && slack.ends_with(&format!("and {} more", 300 - shown)), "{slack}");
+}

@@ -1,0 +1,53 @@
+//! The inputs of a notifier.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clock::SharedClock;
+use futures::future::BoxFuture;
+use lifecycle::StallDetector;
+use proto::ClusterId;
+use proto::api::ApiError;
+use proto::notify::Notice;
+use tokio::sync::watch;
+
+use crate::metrics::Metrics;
+use crate::target::Target;
+
+/// The configured targets by name, or `None` while the cluster configuration has not been read.
+pub type Targets = Option<Arc<BTreeMap<String, Target>>>;
+
+/// The durable store of undelivered notices.
+pub trait Notices: Debug + Send + Sync {
+    /// Returns the number of undelivered notices of each target.
+    fn pending(&self) -> BoxFuture<'_, Result<BTreeMap<String, u64>, ApiError>>;
+
+    /// Returns the undelivered notices of a target, oldest first.
+    fn read(&self, target: String) -> BoxFuture<'_, Result<Vec<Notice>, ApiError>>;
+
+    /// Removes notices, each given by its ID and its count when it was read.
+    fn acknowledge(&self, target: String, notices: Vec<(u64, u64)>) -> BoxFuture<'_, Result<(), ApiError>>;
+}
+
+/// The settings and dependencies of a notifier for one term of leadership.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The cluster that messages name.
+    pub cluster: ClusterId,
+    /// The targets.
+    pub targets: watch::Receiver<Targets>,
+    /// The store of notices.
+    pub notices: Arc<dyn Notices>,
+    /// The node's `exec.secrets` directory. Credentials are files in its `notify` subdirectory.
+    pub secrets: Option<PathBuf>,
+    /// The base URL of the web UI for targets without a `link`, without a final slash.
+    pub link: Option<String>,
+    /// The node's clock.
+    pub clock: SharedClock,
+    /// Reports tasks that block their thread.
+    pub stalls: StallDetector,
+    /// The delivery counters.
+    pub metrics: Metrics,
+}

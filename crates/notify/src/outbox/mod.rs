@@ -1,0 +1,212 @@
+//! Decides which of a target's notices to send, and when.
+//!
+//! If the receiver rejects the content of a message, the next messages have no output and half as many notices. A notice that is
+//! rejected on its own is set aside, so that it does not block later ones, and is retried occasionally until it is dropped.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use clock::{Instant, WallMs};
+use proto::notify::{Event, Notice};
+
+use crate::config::is_success;
+use crate::target::{Method, Target};
+
+/// The delay after the first failure. It doubles with each further one.
+const BACKOFF_FIRST: Duration = Duration::from_secs(1);
+/// The maximum backoff, and thus the longest delay after a receiver has recovered.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// The longest `Retry-After` that is honored.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+/// The time between two attempts to send a rejected notice.
+const REJECTED_INTERVAL: Duration = Duration::from_secs(15 * 60);
+/// The time after which a rejected notice is dropped. It gives operators a day to fix the receiver.
+const REJECTED_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The approximate maximum size of a message, in bytes. It is below the default limit of common web servers, 1 MiB.
+const MESSAGE_BYTES_MAX: usize = 512 * 1024;
+/// The size of a notice in a message without its subject, reason and output, in bytes.
+const NOTICE_BYTES: usize = 400;
+
+/// The reason that a delivery failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// Any other message would have failed too. Contains the delay that the receiver requested.
+    Unavailable(Option<Duration>),
+    /// The receiver rejected the content of the message.
+    Rejected,
+}
+
+/// The next action of a sender.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Next {
+    Idle,
+    Send(Batch),
+    /// Acknowledge notices that a ping must not report.
+    Skip(Vec<Notice>),
+    /// Acknowledge notices that the receiver keeps rejecting.
+    Drop(Vec<Notice>),
+}
+
+/// The notices of one message.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Batch {
+    pub(crate) notices: Vec<Notice>,
+    /// Whether no other notice is ready to be sent.
+    is_last: bool,
+}
+
+/// The times of the first and the latest rejection of a notice.
+#[derive(Clone, Copy, Debug)]
+struct Rejection {
+    first: Instant,
+    latest: Instant,
+}
+
+/// The rules by which a ping skips notices.
+#[derive(Debug)]
+struct Ping {
+    events: BTreeSet<Event>,
+    success_age_max: Duration,
+}
+
+/// The delivery state of one target.
+#[derive(Debug)]
+pub(crate) struct Outbox {
+    interval: Duration,
+    ping: Option<Ping>,
+    not_before: Instant,
+    /// The number of consecutive failures.
+    failures: u32,
+    /// The maximum number of notices in a message, which then has no output. Set from a rejection until the backlog is delivered.
+    limit: Option<usize>,
+    /// The notices that are set aside, by ID.
+    rejected: BTreeMap<u64, Rejection>,
+}
+
+impl Outbox {
+    pub(crate) fn new(target: &Target) -> Self {
+        let ping = matches!(target.method, Method::Ping(_)).then(|| Ping {
+            events: target.events.clone(),
+            success_age_max: Duration::from_millis(target.route.late_after_ms) + target.interval,
+        });
+        let (not_before, rejected) = (Instant::default(), BTreeMap::new());
+        Self { interval: target.interval, ping, not_before, failures: 0, limit: None, rejected }
+    }
+
+    /// Returns the earliest time for calling [`next`](Self::next).
+    pub(crate) const fn not_before(&self) -> Instant {
+        self.not_before
+    }
+
+    /// Returns whether a notice is set aside.
+    pub(crate) fn has_rejected(&self) -> bool {
+        !self.rejected.is_empty()
+    }
+
+    /// Returns the next action for the undelivered `notices`, which are sorted from oldest to newest.
+    pub(crate) fn next(&mut self, notices: Vec<Notice>, now: Instant, wall: WallMs) -> Next {
+        self.rejected.retain(|id, _| notices.iter().any(|notice| notice.id == *id));
+        if let Some(ping) = &self.ping {
+            let skipped = ping.skipped(&notices, wall);
+            if !skipped.is_empty() {
+                return Next::Skip(skipped);
+            }
+        }
+        let (rejected, ready): (Vec<_>, Vec<_>) =
+            notices.into_iter().partition(|notice| self.rejected.contains_key(&notice.id));
+        if !ready.is_empty() {
+            return Next::Send(batch(ready, self.limit));
+        }
+        let select = |test: &dyn Fn(&Rejection) -> bool| -> Vec<Notice> {
+            rejected
+                .iter()
+                .filter(|notice| self.rejected.get(&notice.id).is_some_and(test))
+                .cloned()
+                .collect()
+        };
+        let expired = select(&|rejection| rejection.latest.since(rejection.first) >= REJECTED_AGE_MAX);
+        if !expired.is_empty() {
+            return Next::Drop(expired);
+        }
+        let mut due = select(&|rejection| now.since(rejection.latest) >= REJECTED_INTERVAL);
+        due.sort_by_key(|notice| self.rejected.get(&notice.id).map(|rejection| rejection.latest));
+        if due.is_empty() { Next::Idle } else { Next::Send(batch(due, Some(1))) }
+    }
+
+    /// Records that the receiver accepted a batch.
+    pub(crate) fn delivered(&mut self, batch: &Batch, now: Instant) {
+        self.failures = 0;
+        self.not_before = now + self.interval;
+        self.limit = self.limit.filter(|_| !batch.is_last).map(|limit| limit.saturating_mul(2));
+        for notice in &batch.notices {
+            self.rejected.remove(&notice.id);
+        }
+    }
+
+    /// Records that a batch was not delivered.
+    pub(crate) fn failed(&mut self, batch: &Batch, cause: Cause, now: Instant) {
+        self.back_off(cause, now);
+        if cause != Cause::Rejected {
+            return;
+        }
+        match batch.notices.as_slice() {
+            [notice] if notice.output.is_none() => {
+                self.rejected.entry(notice.id).or_insert(Rejection { first: now, latest: now }).latest = now;
+                self.limit = self.limit.filter(|_| !batch.is_last);
+            }
+            notices => self.limit = Some(notices.len().div_ceil(2)),
+        }
+    }
+
+    /// Postpones the next action after a failure.
+    pub(crate) fn back_off(&mut self, cause: Cause, now: Instant) {
+        let backoff = BACKOFF_FIRST.saturating_mul(2_u32.saturating_pow(self.failures)).min(BACKOFF_MAX);
+        let requested = match cause {
+            Cause::Unavailable(Some(delay)) => delay.min(RETRY_AFTER_MAX),
+            Cause::Unavailable(None) | Cause::Rejected => Duration::ZERO,
+        };
+        self.failures = self.failures.saturating_add(1);
+        self.not_before = now + backoff.max(requested);
+    }
+}
+
+/// Returns the oldest notices that fit into one message, at least one. With a `limit`, they have no output.
+fn batch(mut notices: Vec<Notice>, limit: Option<usize>) -> Batch {
+    let total = notices.len();
+    if let Some(limit) = limit {
+        notices.truncate(limit);
+        notices.iter_mut().for_each(|notice| notice.output = None);
+    }
+    let mut bytes = 0;
+    let fitting = notices.iter().take_while(|notice| {
+        bytes += NOTICE_BYTES + notice.subject.len() + notice.reason.len();
+        bytes += notice.output.as_ref().map_or(0, String::len);
+        bytes <= MESSAGE_BYTES_MAX
+    });
+    let count = fitting.count().max(1);
+    notices.truncate(count);
+    Batch { is_last: notices.len() == total, notices }
+}
+
+impl Ping {
+    /// Returns the successes that would tell a dead man's switch that all is well although it no longer is, and the failures that
+    /// were recorded only to detect this. They are acknowledged together, so that no success outlives its failure.
+    fn skipped(&self, notices: &[Notice], wall: WallMs) -> Vec<Notice> {
+        let is_obsolete = |success: &Notice| {
+            let is_later_failure = |other: &Notice| {
+                other.event == Event::Failed
+                    && (&other.schedule, &other.job) == (&success.schedule, &success.job)
+                    && (other.at_ms, other.id) > (success.at_ms, success.id)
+            };
+            Duration::from_millis(wall.0.saturating_sub(success.at_ms)) > self.success_age_max
+                || notices.iter().any(is_later_failure)
+        };
+        let is_skipped = |notice: &&Notice| {
+            !self.events.contains(&notice.event) || is_success(notice.event) && is_obsolete(notice)
+        };
+        notices.iter().filter(is_skipped).cloned().collect()
+    }
+}

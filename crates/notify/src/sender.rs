@@ -1,0 +1,132 @@
+//! The delivery loop of one target.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use clock::LogLimiter;
+use proto::notify::Notice;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::message::{Entry, Message};
+use crate::options::Options;
+use crate::outbox::{Batch, Cause, Next, Outbox};
+use crate::target::Target;
+use crate::transport;
+
+/// The timeout of a call to the store of notices.
+const STORE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time after which the notices are read again although their number has not changed.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum time between two warnings about one target.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The result of a target's latest deliveries.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Status {
+    pub(crate) delivered_ms: Option<u64>,
+    pub(crate) error: Option<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Sender {
+    options: Arc<Options>,
+    name: String,
+    target: Arc<Target>,
+    outbox: Outbox,
+    status: watch::Sender<Status>,
+    warnings: LogLimiter,
+}
+
+impl Sender {
+    pub(crate) fn new(
+        options: Arc<Options>,
+        name: String,
+        target: Arc<Target>,
+        status: watch::Sender<Status>,
+    ) -> Self {
+        options.metrics.add_target(&name);
+        let outbox = Outbox::new(&target);
+        Self { options, name, target, outbox, status, warnings: LogLimiter::new(LOG_INTERVAL) }
+    }
+
+    /// Delivers notices whenever `pending` is above zero, until its sender is dropped.
+    ///
+    /// # Cancel safety
+    /// Cancel safe. A message that was sent but not acknowledged is sent again.
+    pub(crate) async fn run(mut self, mut pending: watch::Receiver<u64>) {
+        while pending.wait_for(|count| *count > 0).await.is_ok() {
+            sleep(self.outbox.not_before().since(self.options.clock.now())).await;
+            let read = timeout(STORE_TIMEOUT, self.options.notices.read(self.name.clone())).await;
+            let Ok(Ok(notices)) = read else {
+                sleep(IDLE_INTERVAL).await;
+                continue;
+            };
+            match self.outbox.next(notices, self.options.clock.now(), self.options.clock.wall()) {
+                Next::Idle => drop(timeout(IDLE_INTERVAL, pending.changed()).await),
+                Next::Send(batch) => self.send(batch).await,
+                Next::Skip(notices) => drop(self.acknowledge(&notices).await),
+                Next::Drop(notices) => self.discard(&notices).await,
+            }
+        }
+    }
+
+    async fn send(&mut self, batch: Batch) {
+        let options = Arc::clone(&self.options);
+        let link = self.target.link.as_deref().or(options.link.as_deref());
+        let entries = batch.notices.iter().map(|notice| Entry::new(notice, link)).collect();
+        let now_ms = options.clock.wall().0;
+        let message = Message { cluster: options.cluster, target: &self.name, now_ms, entries };
+        let receipt = match transport::deliver(&self.target, options.secrets.as_deref(), &message).await {
+            Ok(receipt) => receipt,
+            Err(failure) => {
+                options.metrics.failures.of(&self.name).inc();
+                self.outbox.failed(&batch, failure.cause, options.clock.now());
+                return self.report(failure.error);
+            }
+        };
+        options.metrics.sent.of(&self.name).inc_by(message.events());
+        if !self.acknowledge(&batch.notices).await {
+            return;
+        }
+        self.outbox.delivered(&batch, options.clock.now());
+        self.status.send_modify(|status| status.delivered_ms = Some(options.clock.wall().0));
+        if let Some(warning) = receipt.warning {
+            self.report(warning);
+        } else if !self.outbox.has_rejected() && self.status.borrow().error.is_some() {
+            tracing::info!(name = self.name, "notifications are being delivered again");
+            self.status.send_modify(|status| status.error = None);
+        }
+    }
+
+    async fn discard(&mut self, notices: &[Notice]) {
+        if !self.acknowledge(notices).await {
+            return;
+        }
+        for Notice { event, subject, count, .. } in notices {
+            self.options.metrics.dropped.of(&self.name).inc_by(*count);
+            tracing::error!(name = self.name, %event, ?subject, "discarded a notification that its target kept rejecting");
+        }
+    }
+
+    /// Removes notices from the store, and returns whether that succeeded.
+    async fn acknowledge(&mut self, notices: &[Notice]) -> bool {
+        let ids = notices.iter().map(|notice| (notice.id, notice.count)).collect();
+        let error =
+            match timeout(STORE_TIMEOUT, self.options.notices.acknowledge(self.name.clone(), ids)).await {
+                Ok(Ok(())) => return true,
+                Ok(Err(error)) => error.message,
+                Err(_) => "timed out".to_owned(),
+            };
+        self.outbox.back_off(Cause::Unavailable(None), self.options.clock.now());
+        self.report(format!("cannot record a delivery in the task log: {error}"));
+        false
+    }
+
+    fn report(&mut self, error: String) {
+        if let Some(suppressed) = self.warnings.due(self.options.clock.now()) {
+            tracing::warn!(name = self.name, error, suppressed, "cannot deliver notifications");
+        }
+        self.status.send_modify(|status| status.error = Some(error));
+    }
+}

@@ -1,0 +1,104 @@
+//! A notification target: the events that it receives and how they are delivered.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use lettre::message::Mailbox;
+use proto::notify::{Event, Route};
+
+use crate::url::Url;
+
+/// A `[notify.NAME]` section of the cluster configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    /// The events that the leader records for this target.
+    pub route: Route,
+    /// The events that are delivered. The route of a ping also includes `failed`, which cancels an undelivered success.
+    pub(crate) events: BTreeSet<Event>,
+    pub(crate) method: Method,
+    /// The minimum time between two messages.
+    pub(crate) interval: Duration,
+    /// The base URL of the web UI, without a final slash.
+    pub(crate) link: Option<String>,
+    /// A PEM file whose certificates replace the system's root certificates.
+    pub(crate) ca: Option<PathBuf>,
+}
+
+/// The delivery method of a target.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Method {
+    Webhook(Endpoint),
+    Slack(Endpoint),
+    Ping(Endpoint),
+    Email(Mail),
+}
+
+impl Method {
+    /// Returns the configuration key that selects the method.
+    pub(crate) const fn name(&self) -> &'static str {
+        match self {
+            Self::Webhook(_) => "webhook",
+            Self::Slack(_) => "slack",
+            Self::Ping(_) => "ping",
+            Self::Email(_) => "email",
+        }
+    }
+}
+
+/// An HTTP receiver.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Endpoint {
+    pub(crate) url: Location,
+    /// The secret that contains a bearer token.
+    pub(crate) token: Option<String>,
+}
+
+/// The source of an HTTP receiver's URL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Location {
+    Inline(Url),
+    /// The name of the secret that contains the URL.
+    Secret(String),
+}
+
+/// The addresses of a mail and the server that accepts it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Mail {
+    pub(crate) to: Vec<Mailbox>,
+    pub(crate) from: Mailbox,
+    pub(crate) server: Url,
+    /// Whether the connection must be upgraded with STARTTLS.
+    pub(crate) starttls: bool,
+    /// The user, and the secret that contains the password.
+    pub(crate) login: Option<(String, String)>,
+}
+
+impl Target {
+    /// Returns a checksum of all settings that the route does not contain. It must not change between releases, or `config diff`
+    /// would report a change after an upgrade.
+    pub(crate) fn delivery_checksum(&self) -> u32 {
+        let url = |url: &Url| format!("{} {} {}", url.tls, url.authority, url.path);
+        let mut parts = vec![self.method.name().to_owned(), self.interval.as_millis().to_string()];
+        parts.push(self.link.clone().unwrap_or_default());
+        parts.push(self.ca.as_ref().map(|path| path.display().to_string()).unwrap_or_default());
+        parts.push(self.route.events.difference(&self.events).map(|event| event.as_str()).collect());
+        match &self.method {
+            Method::Webhook(endpoint) | Method::Slack(endpoint) | Method::Ping(endpoint) => {
+                parts.push(match &endpoint.url {
+                    Location::Inline(inline) => url(inline),
+                    Location::Secret(name) => name.clone(),
+                });
+                parts.extend(endpoint.token.clone());
+            }
+            Method::Email(mail) => {
+                parts.extend([url(&mail.server), mail.starttls.to_string()]);
+                parts.extend(<[String; 2]>::from(mail.login.clone().unwrap_or_default()));
+                for mailbox in std::iter::once(&mail.from).chain(&mail.to) {
+                    parts.extend([mailbox.name.clone().unwrap_or_default(), mailbox.email.to_string()]);
+                }
+            }
+        }
+        crc32fast::hash(parts.join("\n").as_bytes())
+    }
+}

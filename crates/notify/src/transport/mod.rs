@@ -1,0 +1,73 @@
+//! Sends one message over a new connection.
+
+mod connect;
+mod http;
+mod secrets;
+mod smtp;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+use std::time::Duration;
+
+use self::http::Body;
+use crate::message::Message;
+use crate::outbox::Cause;
+use crate::target::{Method, Target};
+
+/// The timeout of a whole delivery, including secrets and name resolution. It is shorter than that of `taskd notify test`.
+pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The result of a delivery that the receiver accepted.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Receipt {
+    /// A description of the response.
+    pub(crate) response: String,
+    /// A description of the recipients that the mail server rejected, if any.
+    pub(crate) warning: Option<String>,
+}
+
+/// The result of a failed delivery.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub(crate) cause: Cause,
+    /// A description that contains no credentials.
+    pub(crate) error: String,
+}
+
+impl From<String> for Failure {
+    fn from(error: String) -> Self {
+        Self { cause: Cause::Unavailable(None), error }
+    }
+}
+
+/// Sends a message to a target. `secrets` is the node's `exec.secrets` directory.
+///
+/// # Cancel safety
+/// Dropping the future closes the connection. The receiver may have accepted the message.
+pub(crate) async fn deliver(
+    target: &Target,
+    secrets: Option<&Path>,
+    message: &Message<'_>,
+) -> Result<Receipt, Failure> {
+    let ca = target.ca.as_deref();
+    let delivery = async {
+        let (endpoint, body) = match &target.method {
+            Method::Email(mail) => return smtp::send(mail, secrets, ca, message).await,
+            Method::Webhook(endpoint) => (endpoint, Body::Json(message.json())),
+            Method::Slack(endpoint) => (endpoint, Body::Json(message.slack())),
+            Method::Ping(endpoint) if target.route.output => (endpoint, Body::Text(message.plain())),
+            Method::Ping(endpoint) => (endpoint, Body::None),
+        };
+        http::send(endpoint, secrets, ca, body, message.now_ms).await
+    };
+    let timed_out = |_| Err(format!("timed out after {} s", DELIVERY_TIMEOUT.as_secs()).into());
+    tokio::time::timeout(DELIVERY_TIMEOUT, Box::pin(delivery)).await.unwrap_or_else(timed_out)
+}
+
+/// Runs file I/O on a thread for blocking work.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
+}
