@@ -1,10 +1,13 @@
-//! Grants: permission to run or submit worker tasks of certain kinds, independent of a role.
+//! Grants: permission to run or submit worker tasks of certain kinds, or to start certain jobs, independent of a role.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 /// The maximum length of a task kind, in bytes.
 const KIND_BYTES_MAX: usize = 64;
+
+/// The maximum length of a job name, in bytes.
+const JOB_BYTES_MAX: usize = 63;
 
 /// The grants of one caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,26 +16,44 @@ pub struct Grants {
     pub work: Patterns,
     /// The kinds of worker tasks that the caller can submit.
     pub submit: Patterns,
+    /// The jobs that the caller can start. See [`may_run`](Self::may_run).
+    pub run: Patterns,
 }
 
 impl Grants {
     /// Returns true if nothing is granted.
     pub fn is_empty(&self) -> bool {
-        self.work.is_empty() && self.submit.is_empty()
+        self.work.is_empty() && self.submit.is_empty() && self.run.is_empty()
+    }
+
+    /// Returns true if the `run` grant covers the job with this name.
+    pub fn may_run(&self, job: &str) -> bool {
+        self.run.covers(job)
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
         self.work.0.extend(other.work.0.iter().cloned());
         self.submit.0.extend(other.submit.0.iter().cloned());
+        self.run.0.extend(other.run.0.iter().cloned());
     }
 }
 
-/// A set of task kinds. Each pattern is either a kind or a prefix followed by `*`.
+/// Formats the grants that are not empty, such as `work = ["shop.*"] and run = ["backup"]`.
+impl fmt::Display for Grants {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all = [("work", &self.work), ("submit", &self.submit), ("run", &self.run)];
+        let given = all.into_iter().filter(|(_, patterns)| !patterns.is_empty());
+        let given: Vec<_> = given.map(|(key, patterns)| format!("{key} = {patterns}")).collect();
+        f.write_str(&text::and(&given))
+    }
+}
+
+/// A set of task kinds or of job names. Each pattern is either a name or a prefix followed by `*`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Patterns(BTreeSet<String>);
 
 impl Patterns {
-    /// Adds a pattern.
+    /// Adds a pattern for task kinds.
     ///
     /// # Errors
     /// The pattern is malformed or names the kind `exec`.
@@ -54,6 +75,23 @@ impl Patterns {
         Ok(())
     }
 
+    /// Adds a pattern for job names.
+    ///
+    /// # Errors
+    /// The pattern is malformed.
+    pub(crate) fn insert_job(&mut self, pattern: &str) -> Result<(), String> {
+        let fixed = pattern.strip_suffix('*').unwrap_or(pattern);
+        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        if pattern.is_empty() || fixed.len() > JOB_BYTES_MAX || !fixed.bytes().all(is_allowed) {
+            return Err(format!(
+                "invalid pattern {pattern:?}: expected a job name such as \"backup\", or a prefix followed \
+                 by *, such as \"db-*\""
+            ));
+        }
+        self.0.insert(pattern.to_owned());
+        Ok(())
+    }
+
     /// Returns true if there are no patterns.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -61,11 +99,14 @@ impl Patterns {
 
     /// Returns true if a pattern matches `kind`. No pattern matches `exec`.
     pub fn matches(&self, kind: &str) -> bool {
-        let matches = |pattern: &str| match pattern.strip_suffix('*') {
-            Some(prefix) => kind.starts_with(prefix),
-            None => kind == pattern,
-        };
-        kind != "exec" && self.iter().any(matches)
+        kind != "exec" && self.covers(kind)
+    }
+
+    fn covers(&self, name: &str) -> bool {
+        self.iter().any(|pattern| match pattern.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => name == pattern,
+        })
     }
 
     /// Returns the patterns in alphabetical order.
@@ -110,5 +151,19 @@ mod tests {
         assert!(rules.grants(&Caller::User(User::unnamed(7))).is_empty(), "it could be bob");
         let wider = Rules::parse(&text.replace("dev.*", "de*")).unwrap();
         assert_ne!(rules.fingerprint(), wider.fingerprint());
+    }
+
+    #[test]
+    fn a_run_grant_names_jobs() {
+        let parse = |run: &str| Rules::parse(&format!("operator = 'user:root'\n[cert.ada]\nrun = {run}"));
+        let rules = parse("['backup', 'db-*', 'exec']").unwrap();
+        let grants = rules.grants(&Caller::Certificate(vec!["ada".to_owned()]));
+        let jobs = ["backup", "db-dump", "exec", "backup-2", "db"];
+        assert_eq!(jobs.map(|job| grants.may_run(job)), [true, true, true, false, false]);
+        assert_eq!(grants.to_string(), r#"run = ["backup", "db-*", "exec"]"#);
+        assert_ne!(rules.fingerprint(), parse("'backup'").unwrap().fingerprint());
+        for invalid in ["''", "'Backup'", "'db.*'", "'*-dump'", "[1]"] {
+            assert!(matches!(parse(invalid), Err((Some(3), _))), "{invalid}");
+        }
     }
 }

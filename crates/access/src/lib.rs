@@ -10,7 +10,7 @@
 //! | `owner` | asks the kernel which user owns the other end of a connection on this machine |
 //! | `caller` | [`Caller`]: the user with its groups, or why nobody is known |
 //! | `principal` | [`Principal`]: an entry of the rules, such as `user:ada` or `group:ops` |
-//! | `grants` | [`Grants`]: the kinds of worker tasks that a caller can run or submit |
+//! | `grants` | [`Grants`]: the kinds of worker tasks that a caller can run or submit, and the jobs that it can start |
 //! | `rules` | [`Rules`]: reads `access.toml`, and answers with a role |
 //! | `values` | parses the values in that file |
 //! | `token` | bearer tokens, which prove a caller from wherever |

@@ -242,8 +242,8 @@ impl Rules {
         for (name, token) in &self.tokens {
             hash.update(format!("{name} {token}\n"));
         }
-        for (entry, Grants { work, submit }) in &self.grants {
-            hash.update(format!("{entry} {work} {submit}\n"));
+        for (entry, Grants { work, submit, run }) in &self.grants {
+            hash.update(format!("{entry} {work} {submit} {run}\n"));
         }
         hash.finalize().iter().take(6).fold(String::new(), |mut text, byte| {
             let _ = write!(text, "{byte:02x}");

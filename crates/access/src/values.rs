@@ -65,12 +65,13 @@ fn table(kind: &str, name: &str, at: usize, fields: &DeTable<'_>) -> Result<Tabl
         match key.get_ref().as_ref() {
             "work" => grants.work = patterns("work", value)?,
             "submit" => grants.submit = patterns("submit", value)?,
+            "run" => grants.run = patterns("run", value)?,
             "sha256" if is_token => sha256 = Some(text()?.to_ascii_lowercase()),
             "expires" if is_token => expires = Some(text()?),
             other if is_token => {
-                return Err((at, unknown_key(other, &["sha256", "expires", "work", "submit"])));
+                return Err((at, unknown_key(other, &["sha256", "expires", "work", "submit", "run"])));
             }
-            other => return Err((at, unknown_key(other, &["work", "submit"]))),
+            other => return Err((at, unknown_key(other, &["work", "submit", "run"]))),
         }
     }
     let mut table = Table { name: name.to_owned(), token: None, grants: None };
@@ -91,18 +92,20 @@ fn table(kind: &str, name: &str, at: usize, fields: &DeTable<'_>) -> Result<Tabl
 }
 
 fn shape(kind: &str, at: usize) -> Slip {
-    let keys = if kind == "token" { "a sha256 key" } else { "a work or submit key" };
+    let keys = if kind == "token" { "a sha256 key" } else { "a work, submit or run key" };
     (at, format!("a {kind} must be a [{kind}.NAME] table with {keys}"))
 }
 
 fn patterns(key: &str, value: &Spanned<DeValue<'_>>) -> Result<Patterns, Slip> {
     let mut patterns = Patterns::default();
+    let (is_for_jobs, example) = if key == "run" { (true, "backup") } else { (false, "shop.*") };
     for item in list(value) {
         let at = item.span().start;
         let DeValue::String(pattern) = item.get_ref() else {
-            return Err((at, format!("{key} must be a list of strings, such as {key} = [\"shop.*\"]")));
+            return Err((at, format!("{key} must be a list of strings, such as {key} = [\"{example}\"]")));
         };
-        patterns.insert(pattern).map_err(|message| (at, message))?;
+        let inserted = if is_for_jobs { patterns.insert_job(pattern) } else { patterns.insert(pattern) };
+        inserted.map_err(|message| (at, message))?;
     }
     Ok(patterns)
 }
