@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use proto::TaskId;
-use proto::api::{ApiRequest, ApiResponse, Via};
+use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Submitted, Via};
 use proto::audit::AuditAnswer;
+use proto::schedule::ScheduleOrder;
 use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
@@ -27,6 +28,8 @@ pub struct Caller {
 pub(crate) struct Call {
     audit: Audit,
     entry: Option<Entry>,
+    /// True if the request contains parameters of a job, whose values a validation error may quote.
+    has_params: bool,
 }
 
 impl Audit {
@@ -38,7 +41,7 @@ impl Audit {
         }
         let description = describe(request)?;
         let entry = Entry::new(caller, description, AuditAnswer::Unknown);
-        Some(Call { audit: self.clone(), entry: Some(entry) })
+        Some(Call { audit: self.clone(), entry: Some(entry), has_params: has_params(request) })
     }
 
     /// Records a request that was refused because of who sent it. `message` is the text that the caller gets.
@@ -62,7 +65,32 @@ impl Call {
             Ok(response) => entry.add(outcome(response)),
             Err(error) => entry.message = Some(error.to_string()),
         }
+        if self.has_params && answer.as_ref().is_ok_and(is_invalid) {
+            entry.message = Some("invalid job, parameters or options".to_owned());
+        }
         self.audit.record(entry);
+    }
+}
+
+fn has_params(request: &ApiRequest) -> bool {
+    match request {
+        ApiRequest::Submit { tasks, .. } => tasks.iter().any(|task| task.spec.rules().job.is_some()),
+        ApiRequest::ScheduleOrder { order: ScheduleOrder::Add { spec, .. }, .. } => {
+            spec.task.rules().job.is_some()
+        }
+        _ => false,
+    }
+}
+
+/// Returns true if the response rejects a task or schedule as invalid.
+fn is_invalid(response: &ApiResponse) -> bool {
+    let invalid = |error: &ApiError| error.kind == ApiErrorKind::Invalid;
+    match response {
+        ApiResponse::Submit(Ok(tasks)) => {
+            tasks.iter().any(|task| matches!(task, Submitted::Refused(error) if invalid(error)))
+        }
+        ApiResponse::Submit(Err(error)) | ApiResponse::ScheduleOrder(Err(error)) => invalid(error),
+        _ => false,
     }
 }
 

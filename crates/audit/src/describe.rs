@@ -8,7 +8,7 @@ use proto::audit::AuditAnswer;
 use proto::bulk::BulkOrder;
 use proto::operate::{OperateOrder, Quota, Said};
 use proto::schedule::ScheduleOrder;
-use proto::task::TaskView;
+use proto::task::{TaskSpec, TaskView};
 use proto::vip::VipOrder;
 use tarpc::RequestName as _;
 use text::and;
@@ -49,7 +49,7 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
         ApiRequest::Submit { tasks, .. } => {
             on = submitted(tasks);
             Some(match tasks.as_slice() {
-                [one] => one.spec.kind.clone(),
+                [one] => what(&one.spec),
                 many => format!("{} tasks", many.len()),
             })
         }
@@ -64,7 +64,9 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
             on.push(order.name().to_string());
             Some(match order {
                 ScheduleOrder::Add { spec, .. } => {
-                    format!("add: {} at {:?} {}", spec.task.kind, spec.cron, spec.zone)
+                    on.extend(spec.task.rules().job.iter().map(ToString::to_string));
+                    on.dedup();
+                    format!("add: {} at {:?} {}", what(&spec.task), spec.cron, spec.zone)
                 }
                 ScheduleOrder::Pause(_) => "pause".to_owned(),
                 ScheduleOrder::Resume(_) => "resume".to_owned(),
@@ -74,6 +76,14 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
                     "trigger".to_owned()
                 }
             })
+        }
+        ApiRequest::Acknowledge { id, said, .. } => {
+            on.push(id.clone());
+            said.reason.clone()
+        }
+        ApiRequest::NotifyTest { target, .. } => {
+            on.push(target.clone());
+            None
         }
         ApiRequest::Handover { to, .. } => {
             on.extend(to.iter().map(ToString::to_string));
@@ -120,6 +130,9 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
         | ApiRequest::WorkerSync { .. }
         | ApiRequest::Workers { .. }
         | ApiRequest::Wait { .. }
+        | ApiRequest::Jobs { .. }
+        | ApiRequest::Run { .. }
+        | ApiRequest::NotifyTargets { .. }
         | ApiRequest::Changes { .. } => return None,
     };
     Some(Description { call: name(request), on, detail })
@@ -139,7 +152,10 @@ pub(crate) fn describe_session(request: &ApiRequest) -> Option<Description> {
 pub(crate) fn describe_refused(request: &ApiRequest) -> Description {
     describe(request).or_else(|| describe_session(request)).unwrap_or_else(|| {
         let on = match request {
-            ApiRequest::Show { id, .. } | ApiRequest::Why { id, .. } | ApiRequest::Output { id, .. } => {
+            ApiRequest::Show { id, .. }
+            | ApiRequest::Why { id, .. }
+            | ApiRequest::Output { id, .. }
+            | ApiRequest::Run { id, .. } => {
                 vec![id.clone()]
             }
             ApiRequest::Watch { tasks, .. } => {
@@ -149,6 +165,7 @@ pub(crate) fn describe_refused(request: &ApiRequest) -> Description {
                 request.ids.iter().take(TASKS_MAX).map(ToString::to_string).collect()
             }
             ApiRequest::Schedule { name, .. } => vec![name.to_string()],
+            ApiRequest::Jobs { name: Some(name), .. } => vec![name.to_string()],
             ApiRequest::VipWhy { service, .. } => vec![service.to_string()],
             _ => Vec::new(),
         };
@@ -196,6 +213,11 @@ pub fn via(request: &ApiRequest) -> Via {
         | ApiRequest::WorkerSync { via, .. }
         | ApiRequest::Workers { via, .. }
         | ApiRequest::Wait { via, .. }
+        | ApiRequest::Jobs { via, .. }
+        | ApiRequest::Run { via, .. }
+        | ApiRequest::Acknowledge { via, .. }
+        | ApiRequest::NotifyTargets { via, .. }
+        | ApiRequest::NotifyTest { via, .. }
         | ApiRequest::Bulk { via, .. } => *via,
     }
 }
@@ -204,7 +226,7 @@ pub fn via(request: &ApiRequest) -> Via {
 pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
     match response {
         ApiResponse::Submit(answer) => answer.as_ref().map_or_else(failed, |tasks| submission(tasks)),
-        ApiResponse::Cancel(answer) | ApiResponse::Retry(answer) => {
+        ApiResponse::Cancel(answer) | ApiResponse::Retry(answer) | ApiResponse::Acknowledge(answer) => {
             of(answer, |task| (task_names(task), None))
         }
         ApiResponse::RetryWithDependents(answer) | ApiResponse::RetryIgnoringDependencies(answer) => {
@@ -235,7 +257,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::ReleaseNode(answer) => {
             of(answer, |released| (Vec::new(), Some(format!("attempts released: {}", released.attempts))))
         }
-        ApiResponse::VipOrder(answer) => of(answer, |_| (Vec::new(), None)),
+        ApiResponse::VipOrder(answer) | ApiResponse::NotifyTest(answer) => of(answer, |_| (Vec::new(), None)),
         ApiResponse::Operate(answer) => of(answer, |_| (Vec::new(), None)),
         ApiResponse::SetPriority(answer) | ApiResponse::ForgetNode(answer) => {
             of(answer, |()| (Vec::new(), None))
@@ -243,6 +265,9 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::WorkerSync(answer) => of(answer, |synced| (vec![synced.worker.clone()], None)),
         ApiResponse::Workers(answer) => read(answer),
         ApiResponse::Wait(answer) => read(answer),
+        ApiResponse::Jobs(answer) => read(answer),
+        ApiResponse::Run(answer) => read(answer),
+        ApiResponse::NotifyTargets(answer) => read(answer),
         ApiResponse::CompareTasks(answer) => read(answer),
         ApiResponse::Show(answer) => read(answer),
         ApiResponse::List(answer) => read(answer),
@@ -326,12 +351,19 @@ fn submission(tasks: &[Submitted]) -> Outcome {
     Outcome { answer, message, on, detail: (!parts.is_empty()).then(|| and(&parts)) }
 }
 
-/// Returns the ids of the first tasks, and their names.
+/// Returns the kind of a task, with the name of the job that it runs.
+fn what(spec: &TaskSpec) -> String {
+    spec.rules().job.as_ref().map_or_else(|| spec.kind.clone(), |job| format!("job {job}"))
+}
+
+/// Returns the ids of the first tasks, their names, and the names of their jobs.
 fn submitted(tasks: &[Submission]) -> Vec<String> {
     let mut on: Vec<_> = tasks.iter().take(TASKS_MAX).map(|task| task.id.to_string()).collect();
-    for name in tasks.iter().take(TASKS_MAX).filter_map(|task| task.spec.name.as_ref()) {
-        if !on.contains(name) {
-            on.push(name.clone());
+    for Submission { spec, .. } in tasks.iter().take(TASKS_MAX) {
+        for name in spec.name.iter().cloned().chain(spec.rules().job.as_ref().map(ToString::to_string)) {
+            if !on.contains(&name) {
+                on.push(name);
+            }
         }
     }
     on
@@ -368,6 +400,8 @@ fn bulk_order(order: &BulkOrder, on: &mut Vec<String>) -> String {
     let BulkOrder { action, filter, owner, .. } = order;
     on.extend(filter.node.iter().map(ToString::to_string));
     on.extend(filter.schedule.iter().map(ToString::to_string));
+    on.extend(filter.job.iter().map(ToString::to_string));
+    on.extend(filter.run.iter().map(ToString::to_string));
     let states: BTreeSet<_> = filter.state.iter().chain(&filter.states).collect();
     let states: Vec<_> = states.into_iter().map(ToString::to_string).collect();
     let named = |name: &str, value: Option<String>| value.map(|value| format!("{name} {value}"));
@@ -378,6 +412,10 @@ fn bulk_order(order: &BulkOrder, on: &mut Vec<String>) -> String {
         named("name prefix", filter.name_prefix.clone()),
         named("node", filter.node.as_ref().map(ToString::to_string)),
         named("schedule", filter.schedule.as_ref().map(ToString::to_string)),
+        named("job", filter.job.as_ref().map(ToString::to_string)),
+        named("run", filter.run.as_ref().map(ToString::to_string)),
+        filter.without_steps.then(|| "without steps".to_owned()),
+        filter.unacknowledged.then(|| "unacknowledged".to_owned()),
         named("since", filter.since_ms.map(|ms| ms.to_string())),
         named("until", filter.until_ms.map(|ms| ms.to_string())),
         named("ended since", filter.ended_since_ms.map(|ms| ms.to_string())),
@@ -438,7 +476,7 @@ mod tests {
     use proto::api::ListFilter;
     use proto::bulk::BulkAction;
     use proto::schedule::ScheduleSpec;
-    use proto::task::{TaskSpec, TaskState};
+    use proto::task::TaskState;
 
     use super::*;
 

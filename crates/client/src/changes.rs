@@ -6,6 +6,7 @@ use proto::api::Via;
 use proto::bulk::{BulkAction, BulkDone, BulkOrder};
 use proto::change::Changes;
 
+use super::jobs::release_for_filter;
 use super::{CallError, Client, Repeat, TimeLimits};
 
 /// Time that a bulk order may take. The leader cancels tens of thousands of tasks in a second.
@@ -35,7 +36,8 @@ impl Client {
     /// Returns an error without changing any task if more tasks match than expected, or if the leader or the contacted node runs
     /// a release before 0.2.0. See [`CallError`] for other errors.
     pub async fn bulk(&self, order: BulkOrder) -> Result<BulkDone, CallError> {
-        self.call_since("0.2.0", TimeLimits::poll(BULK_WITHIN), repeatable(&order), move |api, context| {
+        let since = release_for_filter(&order.filter, "0.2.0");
+        self.call_since(since, TimeLimits::poll(BULK_WITHIN), repeatable(&order), move |api, context| {
             let order = order.clone();
             async move { api.bulk(context, Via::Client, order).await }
         })

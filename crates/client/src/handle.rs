@@ -281,7 +281,8 @@ impl Handle<'_> {
     /// the attempt finishes.
     ///
     /// # Errors
-    /// Returns an error if the node that ran the attempt does not respond or has removed the output.
+    /// Returns an error if the node that ran the attempt does not respond or has removed the output. A run of a job, or
+    /// on all nodes, has no output of its own and returns [`ApiErrorKind::NotFound`].
     pub async fn output(&self) -> Result<Vec<u8>, ResultError> {
         let mut output: Vec<u8> = Vec::new();
         let mut offset = 0;
@@ -300,7 +301,7 @@ impl Handle<'_> {
     }
 
     /// Returns the result of the task, deserialized from its output. Empty output is treated as `null`, which deserializes to
-    /// `()`.
+    /// `()`. If a run, a step or a worker has returned a [`result`](TaskView::result), that is deserialized instead.
     ///
     /// # Errors
     /// See [`ResultError`].
@@ -311,7 +312,12 @@ impl Handle<'_> {
             state if state.is_final() => return Err(ResultError::Ended(Box::new(task))),
             state => return Err(ResultError::NotYet { id: self.id, state }),
         }
-        let output = self.output().await?;
+        let has_no_output = task.spec.rules().worker || proto::job::is_run(&task.spec);
+        let output = match task.result {
+            Some(result) => result.into_bytes(),
+            None if has_no_output => Vec::new(),
+            None => self.output().await?,
+        };
         let output = if output.is_empty() { b"null" } else { output.as_slice() };
         serde_json::from_slice(output).map_err(|source| ResultError::Output { id: self.id, source })
     }

@@ -10,6 +10,7 @@ mod audit;
 mod changes;
 mod command;
 mod handle;
+mod jobs;
 mod operate;
 mod schedules;
 mod submit;
@@ -34,6 +35,7 @@ use tokio::time::Instant;
 
 pub use command::Command;
 pub use handle::{Handle, ResultError, SubmitError};
+pub use jobs::JobCalls;
 pub use schedules::{Schedule, draw_schedule_id};
 pub use submit::draw_id;
 pub use task::{PayloadError, Task};
@@ -212,7 +214,8 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn list(&self, filter: ListFilter) -> Result<TaskPage, CallError> {
-        self.call(TimeLimits::short(), Repeat::Yes, move |api, context| {
+        let since = jobs::release_for_filter(&filter, "");
+        self.call_since(since, TimeLimits::short(), Repeat::Yes, move |api, context| {
             let filter = filter.clone();
             async move { api.list(context, Via::Client, filter).await }
         })

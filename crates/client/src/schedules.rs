@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use proto::ScheduleId;
 use proto::api::Via;
+use proto::level::third_level_schedule_feature;
 use proto::schedule::{
     Misfire, Overlap, ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView,
 };
 
-use super::workers::release_for;
 use super::{CallError, Client, Handle, Repeat, Task, TimeLimits, draw_id};
 
 /// A schedule to be added to a cluster.
@@ -93,7 +93,7 @@ impl Client {
             _ => Repeat::Yes,
         };
         let since = match &order {
-            ScheduleOrder::Add { spec, .. } => release_for([&spec.task]),
+            ScheduleOrder::Add { spec, .. } if third_level_schedule_feature(spec).is_some() => "0.3.0",
             _ => "",
         };
         self.call_since(since, TimeLimits::short(), repeat, |api, context| {

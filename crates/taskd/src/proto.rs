@@ -46,6 +46,11 @@ pub mod history {
     pub use ::proto::history::{Step, Steps};
 }
 
+/// The rules of tasks that run a job, run on all nodes, or are steps of such a run.
+pub mod job {
+    pub use ::proto::job::{FanOut, JobName, StepOf};
+}
+
 /// Administrative commands and their results: drains, pauses, quotas, upgrades and rollbacks.
 pub mod operate {
     pub use ::proto::level::UpgradeFinished;

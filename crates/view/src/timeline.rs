@@ -1,6 +1,8 @@
 //! The events of a task in chronological order, derived only from recorded data.
 
 use proto::audit::{AuditAnswer, AuditEntry, AuditFilter, ENTRIES_MAX};
+use proto::job::is_run;
+use proto::operate::Said;
 use proto::task::{Attempt, AttemptEnd, TaskSpec, TaskState, TaskView};
 use proto::{NodeId, TaskId};
 use serde::Serialize;
@@ -63,7 +65,7 @@ pub enum What {
     Queued,
     /// The leader assigned an attempt to a node.
     Assigned,
-    /// The attempt's process started.
+    /// The attempt's process started, or a run started or was resumed.
     Started,
     /// An attempt finished.
     AttemptEnded,
@@ -84,13 +86,17 @@ impl Timeline {
         let mut events = Vec::new();
         let mut add = |place: Place, event: Event| events.push((place, event));
         let origin = task.spec.origin.as_deref().map(|origin| format!("by schedule {}", origin.schedule));
+        let step =
+            task.spec.rules().step.as_deref().map(|of| format!("as step {} of run {}", of.step, of.run));
+        let origin = step.or(origin);
         // The owner of a schedule's task is who added the schedule.
         let by = task.spec.owner.as_deref().filter(|_| origin.is_none()).map(str::to_owned);
         let submitted = Event { detail: origin, by, ..event(task.submitted_ms, What::Submitted) };
         add((task.submitted_ms, 0), submitted);
         let rules = task.spec.rules();
-        let waits_for_nothing =
-            rules.start_at_ms.is_none() && rules.delay_ms.is_none() && rules.after.is_empty();
+        let waits_for_nothing = rules.start_at_ms.is_none()
+            && rules.delay_ms.or(rules.jitter_ms).is_none()
+            && rules.after.is_empty();
         if waits_for_nothing && task.state != TaskState::Scheduled && task.state != TaskState::Blocked {
             add((task.submitted_ms, 1), event(task.submitted_ms, What::Queued));
         }
@@ -104,6 +110,9 @@ impl Timeline {
                 TaskState::Queued => What::Queued,
                 TaskState::Retrying => What::BackingOff,
                 TaskState::Cancelling => What::CancelAsked,
+                TaskState::Running if is_run(&task.spec) && Some(step.at_ms) != task.run_started_ms => {
+                    What::Started
+                }
                 TaskState::Running => continue,
                 _ => What::Ended,
             };
@@ -113,6 +122,9 @@ impl Timeline {
             };
             let detail = (what == What::Ended).then(|| format!("{}; requeued later", step.state));
             add((step.at_ms, phase), Event { until_ms: step.until_ms, detail, ..event(step.at_ms, what) });
+        }
+        if let Some(at_ms) = task.run_started_ms {
+            add((at_ms, 8), event(at_ms, What::Started));
         }
         for attempt in &task.attempts {
             let of = u64::from(attempt.number) * 10;
@@ -141,6 +153,7 @@ impl Timeline {
                 Some(note) => format!("{}: {note}", task.state),
                 None => task.state.to_string(),
             };
+            let detail = detail + &task.acknowledged.as_deref().map(acknowledgment).unwrap_or_default();
             add((at_ms, ended(at_ms) * 10 + 9), Event { detail: Some(detail), ..event(at_ms, What::Ended) });
         }
         // The sort is stable, so events of one moment keep the order in which they were recorded.
@@ -204,6 +217,13 @@ impl Event {
 /// Describes the outcome of an attempt of a task. A worker's handler has no exit code.
 pub fn outcome(spec: &TaskSpec, end: &AttemptEnd) -> String {
     if spec.rules().worker && end.is_success() { "succeeded".to_owned() } else { end.to_string() }
+}
+
+/// Describes an acknowledgment, as a suffix for the detail of a task's last event.
+fn acknowledgment(said: &Said) -> String {
+    let by = said.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
+    let reason = said.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    format!("; acknowledged{by}{reason}")
 }
 
 const fn event(at_ms: u64, what: What) -> Event {
@@ -274,6 +294,20 @@ mod tests {
     fn told(task: &TaskView) -> Vec<(u64, What, Option<u32>)> {
         let told = Timeline::of(task).timeline;
         told.iter().map(|event| (event.at_ms, event.what, event.attempt)).collect()
+    }
+
+    #[test]
+    fn a_run_starts_without_an_attempt() {
+        let run: TaskView = serde_json::from_value(serde_json::json!({
+            "id": TaskId::from_u128(7), "revision": 9, "spec": { "kind": "job", "rules": { "job": "backup" } },
+            "state": "failed", "submitted_ms": 100, "run_started_ms": 100, "finished_ms": 300, "attempt_count": 0,
+            "attempts": [], "acknowledged": { "by": "user:ada", "reason": "disk replaced" },
+        }))
+        .expect("a run");
+        let events = [(100, What::Submitted), (100, What::Queued), (100, What::Started), (300, What::Ended)];
+        assert_eq!(told(&run), events.map(|(at_ms, what)| (at_ms, what, None)));
+        let detail = Timeline::of(&run).timeline.remove(3).detail;
+        assert_eq!(detail.as_deref(), Some("failed; acknowledged by user:ada: disk replaced"));
     }
 
     #[test]

@@ -124,7 +124,7 @@ fn api() -> Vec<ApiRequest> {
 fn runner() -> Vec<RunnerRpcRequest> {
     let token = FencingToken { cluster: ClusterId::from_u128(1), epoch: Epoch(4) };
     let (incarnation, grant) = (Incarnation::from_u128(2), Grant(9));
-    let starts = vec![Start { attempt: ATTEMPT, spec: spec(), checkpoint: None }];
+    let starts = vec![Start { attempt: ATTEMPT, spec: spec(), checkpoint: None, context: None }];
     vec![
         RunnerRpcRequest::Start { request: StartBatch { token, incarnation, grant, starts } },
         RunnerRpcRequest::Cancel { token, attempts: vec![ATTEMPT] },
@@ -158,6 +158,8 @@ fn leader() -> Vec<LeaderRpcRequest> {
         checkpoint: None,
         node_failed: false,
         leftovers: None,
+        result: None,
+        tail: None,
     };
     vec![
         LeaderRpcRequest::Heartbeat { beat },

@@ -10,8 +10,10 @@ use proto::audit::{AuditFilter, AuditPage};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::ConfigChange;
+use proto::job::{JobList, JobName, RunQuery, RunView};
 use proto::level::{FinishUpgrade, UpgradeFinished};
-use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
+use proto::notify::TargetStatus;
+use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
 use proto::rollback::RollbackAccepted;
 use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
@@ -173,6 +175,8 @@ impl Api for Fake {
                     steps: proto::history::Steps::default(),
                     result: None,
                     error: None,
+                    run_started_ms: None,
+                    acknowledged: None,
                 };
                 known.insert(id, view);
                 Submitted::Accepted { id }
@@ -424,6 +428,32 @@ impl Api for Fake {
         _: ResultAccess,
     ) -> Result<WaitResponse, ApiError> {
         Ok(WaitResponse::default())
+    }
+
+    async fn jobs(self, _: Context, _: Via, _: Option<JobName>) -> Result<JobList, ApiError> {
+        Ok(JobList::default())
+    }
+
+    async fn run(self, _: Context, _: Via, id: String, _: RunQuery) -> Result<RunView, ApiError> {
+        Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
+    }
+
+    async fn acknowledge(
+        self,
+        context: Context,
+        via: Via,
+        id: String,
+        _: Said,
+    ) -> Result<TaskView, ApiError> {
+        self.show(context, via, id).await
+    }
+
+    async fn notify_targets(self, _: Context, _: Via) -> Result<Vec<TargetStatus>, ApiError> {
+        Ok(Vec::new())
+    }
+
+    async fn notify_test(self, _: Context, _: Via, target: String) -> Result<String, ApiError> {
+        Err(ApiError::new(ApiErrorKind::NotFound, format!("target {target} not found")))
     }
 
     async fn release_node(self, _: Context, _: Via, node: NodeId) -> Result<NodeReleased, ApiError> {

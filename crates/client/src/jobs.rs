@@ -1,0 +1,84 @@
+//! Jobs, runs, acknowledgments and notification targets.
+
+use std::time::Duration;
+
+use proto::api::{ListFilter, Via};
+use proto::job::{JobList, JobName, RunQuery, RunView};
+use proto::notify::TargetStatus;
+use proto::operate::Said;
+use proto::task::TaskView;
+
+use super::{CallError, Client, Repeat, TimeLimits};
+
+/// The first release that supports these calls.
+const SINCE: &str = "0.3.0";
+
+/// The time that the leader may need to deliver a test message, in addition to the usual timeout of a call.
+const DELIVERY_WITHIN: Duration = Duration::from_secs(30);
+
+/// The calls for jobs and notifications. They are not methods of [`Client`], which would make their types public API.
+///
+/// Each call fails if the leader or the contacted node runs a release before 0.3.0. See [`CallError`] for other errors.
+pub trait JobCalls {
+    /// Lists the jobs, or only the one with this name.
+    fn jobs(&self, name: Option<JobName>) -> impl Future<Output = Result<JobList, CallError>>;
+
+    /// Returns the run with the given ID or unique ID prefix, with the states of its steps.
+    fn run(&self, id: &str, query: RunQuery) -> impl Future<Output = Result<RunView, CallError>>;
+
+    /// Records that a task's failure needs no further attention. The node sets [`Said::by`] to the caller.
+    fn acknowledge(&self, id: &str, said: Said) -> impl Future<Output = Result<TaskView, CallError>>;
+
+    /// Lists the notification targets with their delivery states.
+    fn notify_targets(&self) -> impl Future<Output = Result<Vec<TargetStatus>, CallError>>;
+
+    /// Has the leader send a test message to a notification target, and returns a description of the receiver's response.
+    fn notify_test(&self, target: &str) -> impl Future<Output = Result<String, CallError>>;
+}
+
+impl JobCalls for Client {
+    async fn jobs(&self, name: Option<JobName>) -> Result<JobList, CallError> {
+        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| {
+            let name = name.clone();
+            async move { api.jobs(context, Via::Client, name).await }
+        })
+        .await
+    }
+
+    async fn run(&self, id: &str, query: RunQuery) -> Result<RunView, CallError> {
+        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| {
+            let (id, query) = (id.to_owned(), query.clone());
+            async move { api.run(context, Via::Client, id, query).await }
+        })
+        .await
+    }
+
+    async fn acknowledge(&self, id: &str, said: Said) -> Result<TaskView, CallError> {
+        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| {
+            let (id, said) = (id.to_owned(), said.clone());
+            async move { api.acknowledge(context, Via::Client, id, said).await }
+        })
+        .await
+    }
+
+    async fn notify_targets(&self) -> Result<Vec<TargetStatus>, CallError> {
+        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| async move {
+            api.notify_targets(context, Via::Client).await
+        })
+        .await
+    }
+
+    async fn notify_test(&self, target: &str) -> Result<String, CallError> {
+        self.call_since(SINCE, TimeLimits::poll(DELIVERY_WITHIN), Repeat::No, |api, context| {
+            let target = target.to_owned();
+            async move { api.notify_test(context, Via::Client, target).await }
+        })
+        .await
+    }
+}
+
+/// Returns the oldest release that applies `filter` correctly, or `otherwise` if that is not restricted. An older node would ignore
+/// `job` and `run`, and match all tasks. It may ignore the other new conditions, because its cluster has no steps or acknowledgments.
+pub(crate) fn release_for_filter(filter: &ListFilter, otherwise: &'static str) -> &'static str {
+    if filter.job.is_some() || filter.run.is_some() { SINCE } else { otherwise }
+}
