@@ -25,8 +25,10 @@ use proto::audit::{AuditFilter, AuditPage};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::ConfigChange;
+use proto::job::{JobList, JobName, RunQuery, RunView};
 use proto::level::{self, FinishUpgrade, UpgradeFinished};
-use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
+use proto::notify::TargetStatus;
+use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
 use proto::rollback::RollbackAccepted;
 use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
@@ -43,6 +45,7 @@ use self::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing
 use self::leadership::priority_failed;
 use crate::config::Coordination;
 use crate::node_state::StateWatch;
+use crate::notifier::NotifierHandle;
 use crate::settler::SettlerHandle;
 use crate::{guard, status};
 
@@ -68,6 +71,7 @@ pub(crate) struct Options {
     pub(crate) audit: Audit,
     pub(crate) coordination: Coordination,
     pub(crate) settler: SettlerHandle,
+    pub(crate) notifier: NotifierHandle,
     /// True if the next leader reads the task log before this node hands the leadership over.
     pub(crate) warm_standby: bool,
     /// True if this node may hold virtual IPs.
@@ -157,6 +161,7 @@ impl Api for ApiServer {
     }
 
     async fn list(self, context: Context, via: Via, filter: ListFilter) -> Result<TaskPage, ApiError> {
+        self.check_filter(&context, via, CallKind::Read, &filter).await?;
         at_leader!(self, context, via, Read, list(filter))
     }
 
@@ -218,7 +223,7 @@ impl Api for ApiServer {
     ) -> Result<ScheduleDone, ApiError> {
         if let ScheduleOrder::Add { spec, .. } = &order {
             self.check_levels([&spec.task])?;
-            if let Some(what) = level::third_level_feature(&spec.task) {
+            if let Some(what) = level::third_level_schedule_feature(spec) {
                 self.require_third_level(&context, via, CallKind::Schedule, what).await?;
             }
         }
@@ -401,6 +406,7 @@ impl Api for ApiServer {
 
     async fn bulk(self, context: Context, via: Via, order: BulkOrder) -> Result<BulkDone, ApiError> {
         self.leader_knows("change tasks by filter")?;
+        self.check_filter(&context, via, CallKind::Write, &order.filter).await?;
         at_leader!(self, context, via, Write, bulk(order))
     }
 
@@ -411,6 +417,7 @@ impl Api for ApiServer {
         order: BulkOrder,
     ) -> Result<BulkDone, ApiError> {
         self.leader_supports(level::THIRD, IGNORE_DEPENDENCIES)?;
+        self.check_filter(&context, via, CallKind::Write, &order.filter).await?;
         at_leader!(self, context, via, Write, bulk_ignoring_dependencies(order))
     }
 
@@ -450,6 +457,46 @@ impl Api for ApiServer {
             Wait,
             |handle| handle.wait(remaining(), access.clone()),
             |client, context| client.wait(context, Via::Peer, remaining(), access.clone())
+        )
+    }
+
+    async fn jobs(self, context: Context, via: Via, name: Option<JobName>) -> Result<JobList, ApiError> {
+        self.leader_supports(level::THIRD, "list jobs")?;
+        at_leader!(self, context, via, Read, jobs(name))
+    }
+
+    async fn run(self, context: Context, via: Via, id: String, query: RunQuery) -> Result<RunView, ApiError> {
+        self.leader_supports(level::THIRD, "show runs")?;
+        at_leader!(self, context, via, Read, run(id, query))
+    }
+
+    async fn acknowledge(
+        self,
+        context: Context,
+        via: Via,
+        id: String,
+        said: Said,
+    ) -> Result<TaskView, ApiError> {
+        self.require_third_level(&context, via, CallKind::Write, level::NOTIFICATIONS_ARE).await?;
+        at_leader!(self, context, via, Write, acknowledge(id, said))
+    }
+
+    async fn notify_targets(self, context: Context, via: Via) -> Result<Vec<TargetStatus>, ApiError> {
+        self.leader_supports(level::THIRD, "list notification targets")?;
+        at_leader!(self, context, via, Read, |_handle| self.options.notifier.targets(), |client, context| {
+            client.notify_targets(context, Via::Peer)
+        })
+    }
+
+    async fn notify_test(self, context: Context, via: Via, target: String) -> Result<String, ApiError> {
+        self.leader_supports(level::THIRD, "send notifications")?;
+        at_leader!(
+            self,
+            context,
+            via,
+            Notify,
+            |_handle| self.options.notifier.test(target.clone()),
+            |client, context| client.notify_test(context, Via::Peer, target.clone())
         )
     }
 }

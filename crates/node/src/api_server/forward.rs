@@ -51,6 +51,8 @@ pub(super) enum CallKind {
     Operate,
     /// Changes the cluster's configuration.
     Config,
+    /// Sends a test notification.
+    Notify,
 }
 
 impl CallKind {
@@ -65,7 +67,8 @@ impl CallKind {
             | Self::Lead
             | Self::Vip
             | Self::Operate
-            | Self::Config => LEADERLESS_WAIT_MAX,
+            | Self::Config
+            | Self::Notify => LEADERLESS_WAIT_MAX,
         }
     }
 
@@ -95,6 +98,7 @@ impl CallKind {
             }
             // Where the result shows depends on the order, which only the caller knows.
             Self::Vip => "the request may have been executed",
+            Self::Notify => "the test message may have been sent",
         }
     }
 }
@@ -197,6 +201,7 @@ impl ApiServer {
 pub(super) fn nothing_done(kind: CallKind, trouble: &str) -> ApiError {
     let end = match kind {
         CallKind::Write => "nothing was queued or changed. Try again, or run taskd cluster status",
+        CallKind::Notify => "nothing was sent. Try again, or run taskd cluster status",
         CallKind::Sync
         | CallKind::Lead
         | CallKind::Vip

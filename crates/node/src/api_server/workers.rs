@@ -1,6 +1,6 @@
-//! The worker protocol on the receiving node: feature level checks, and the forwarding of syncs.
+//! The checks for feature level 3 on the receiving node, and the forwarding of workers' syncs.
 
-use proto::api::{ApiError, Via};
+use proto::api::{ApiError, ListFilter, Via};
 use proto::level;
 use proto::worker::{Session, SyncRequest, SyncResponse};
 use tarpc::context::Context;
@@ -25,6 +25,21 @@ impl ApiServer {
                 self.forward(&address, client.worker_sync(context, Via::Peer, session, request), kind).await
             }
         }
+    }
+
+    /// Rejects a filter that an older leader would ignore, and so apply a request to all tasks. `without_steps` and
+    /// `unacknowledged` need no check: below level 3, they match every task.
+    pub(super) async fn check_filter(
+        &self,
+        context: &Context,
+        via: Via,
+        kind: CallKind,
+        filter: &ListFilter,
+    ) -> Result<(), ApiError> {
+        if filter.job.is_none() && filter.run.is_none() {
+            return Ok(());
+        }
+        self.require_third_level(context, via, kind, level::JOBS_ARE).await
     }
 
     /// Checks that the cluster has reached feature level 3, which the feature `what` requires. An older leader would drop the

@@ -72,7 +72,7 @@ pub(super) fn too_low(
         }
         (Caller::Unknown, _) => "cannot identify the caller".to_owned(),
         (_, Role::Denied) if !grants.is_empty() => {
-            format!("{who} has only the grants work = {} and submit = {}", grants.work, grants.submit)
+            format!("{who} has no role, only {grants}")
         }
         (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Role::Denied) => {
             format!("{who} has no access to this node")

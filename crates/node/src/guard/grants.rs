@@ -1,9 +1,12 @@
-//! Checks the syncs and tasks of callers that act under a `work` or `submit` grant instead of a role.
+//! Checks the syncs and tasks of callers that act under a `work`, `submit` or `run` grant instead of a role.
 
-use access::Patterns;
-use proto::api::{ApiError, ApiErrorKind};
+use access::{Patterns, Role};
+use proto::api::{ApiError, ApiErrorKind, ListFilter};
 use proto::bulk::{BulkAction, BulkOrder};
+use proto::job::{self, JobName};
 use proto::task::{Rules, TaskSpec};
+
+use super::requests::Rights;
 
 /// The maximum length of a kind or key that an error message quotes, in bytes.
 const QUOTED_BYTES_MAX: usize = 80;
@@ -22,10 +25,110 @@ pub(super) fn check_work(granted: &Patterns, who: &str, kinds: &[String]) -> Res
     }
 }
 
+/// Checks that the caller `who` can submit a task. The user that a command runs as is checked separately.
+pub(super) fn check_submission(rights: &Rights, who: &str, spec: &TaskSpec) -> Result<(), ApiError> {
+    let granted = &rights.grants;
+    match &spec.rules().job {
+        Some(job) => {
+            check_job(rights, who, job)?;
+            if rights.role >= Role::Submitter || is_plain_run(spec, job) {
+                return Ok(());
+            }
+            Err(ApiError::forbidden(format!(
+                "permission denied: {who} can set only the parameters, name and idempotency key of a run; \
+                 omit the other options"
+            )))
+        }
+        None if rights.role >= Role::Submitter => Ok(()),
+        None if granted.submit.is_empty() => Err(ApiError::forbidden(format!(
+            "permission denied: {who} can only start jobs; its grant is run = {}",
+            granted.run
+        ))),
+        None if is_join(spec) => Ok(()),
+        None => check_task(&granted.submit, who, spec),
+    }
+}
+
+/// Checks that the caller `who` can add, resume or trigger a schedule with this task.
+pub(super) fn check_scheduled(rights: &Rights, who: &str, spec: &TaskSpec) -> Result<(), ApiError> {
+    if rights.role >= Role::Submitter {
+        check_submission(rights, who, spec)
+    } else {
+        check_task(&rights.grants.submit, who, spec)
+    }
+}
+
+/// Checks that the caller `who` can retry its own task, which may date from a time when the caller had more rights.
+pub(super) fn check_retry(rights: &Rights, who: &str, spec: &TaskSpec) -> Result<(), ApiError> {
+    match job_of(spec) {
+        Some(job) => {
+            check_job(rights, who, job)?;
+            let has_hook = spec.rules().on_failure.as_ref().is_some_and(|command| !command.is_empty());
+            if has_hook && rights.role == Role::Denied && spec.rules().step.is_none() {
+                return Err(ApiError::forbidden(format!(
+                    "permission denied: {who} cannot run shell commands, and the run has an on_failure \
+                     command; start a new run"
+                )));
+            }
+            Ok(())
+        }
+        None if rights.role == Role::Denied => check_submission(rights, who, spec),
+        None => Ok(()),
+    }
+}
+
+/// Checks that the caller `who` can start a job.
+pub(super) fn check_job(rights: &Rights, who: &str, job: &JobName) -> Result<(), ApiError> {
+    if rights.may_run(job) {
+        return Ok(());
+    }
+    Err(ApiError::forbidden(format!(
+        "permission denied: {who} cannot run job {job}; ask an operator to run it, or to grant \
+         run = [\"{job}\"] in the access rules"
+    )))
+}
+
+/// Returns the job of a run or of one of its steps.
+pub(super) fn job_of(spec: &TaskSpec) -> Option<&JobName> {
+    let rules = spec.rules();
+    rules.job.as_ref().or_else(|| rules.step.as_ref()?.job.as_ref())
+}
+
+/// Returns true if a run has only permitted options. The comparison also rejects options that later releases add.
+fn is_plain_run(spec: &TaskSpec, job: &JobName) -> bool {
+    let plain = TaskSpec {
+        name: spec.name.clone(),
+        idempotency_key: spec.idempotency_key.clone(),
+        owner: spec.owner.clone(),
+        rules: Some(Box::new(Rules { job: Some(job.clone()), ..Rules::default() })),
+        ..TaskSpec::new(job::KIND, spec.payload.clone())
+    };
+    *spec == plain
+}
+
+/// Checks that a caller without a role lists only the runs of a job or the steps of a run. Conditions such as `name` are rejected,
+/// because the cursor of a page would reveal whether the runs of other owners match them.
+pub(super) fn check_list(who: &str, filter: &ListFilter) -> Result<(), ApiError> {
+    let has_text = filter.name.is_some() || filter.name_prefix.is_some() || !filter.labels.is_empty();
+    let is_scoped = filter.job.is_some() || filter.run.is_some();
+    if is_scoped && !has_text && filter.node.is_none() && filter.schedule.is_none() {
+        return Ok(());
+    }
+    Err(ApiError::forbidden(format!(
+        "permission denied: {who} can list only its own runs and their steps; filter by job or by run, \
+         and not by name, node, label or schedule"
+    )))
+}
+
 /// Checks that the `submit` grant of the caller `who` covers a task.
-pub(super) fn check_task(granted: &Patterns, who: &str, spec: &TaskSpec) -> Result<(), ApiError> {
+fn check_task(granted: &Patterns, who: &str, spec: &TaskSpec) -> Result<(), ApiError> {
     let rules = spec.rules();
     let denied = |what: String| Err(ApiError::forbidden(format!("permission denied: {who} {what}")));
+    if rules.job.is_some() || rules.fan_out.is_some() || rules.step.is_some() {
+        return denied(
+            "cannot schedule jobs or run tasks on all nodes without the submitter role".to_owned(),
+        );
+    }
     if !granted.matches(&spec.kind) {
         let kind = text::excerpt(&spec.kind, QUOTED_BYTES_MAX);
         return denied(format!("cannot submit tasks of kind {kind:?}; its grant is submit = {granted}"));
@@ -69,7 +172,7 @@ fn shared_keys(rules: &Rules) -> impl Iterator<Item = &str> {
 }
 
 /// Returns true if the task only waits for other tasks, like the joins that `task_spec::graph` inserts.
-pub(super) fn is_join(spec: &TaskSpec) -> bool {
+fn is_join(spec: &TaskSpec) -> bool {
     let rules = spec.rules();
     spec.kind == "noop"
         && spec.payload.is_empty()

@@ -4,7 +4,7 @@ use instruments::{ByName, ByValue, Registry, Value};
 use proto::api::{ApiError, ApiErrorKind, ApiRequest};
 use tarpc::RequestName;
 
-/// Upper bound on the methods that are counted apart. The API has about thirty.
+/// Upper bound on the methods that are counted apart. The API has fewer than fifty.
 const METHODS_MAX: usize = 64;
 
 /// Results of calls.

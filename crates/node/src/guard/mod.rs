@@ -14,7 +14,7 @@
 //! | `directory` | names and groups of users |
 //! | `gate` | [`Gate`]: the rules in effect, and the user behind a connection |
 //! | `requests` | the right that each call needs |
-//! | `grants` | what `work` and `submit` grants permit |
+//! | `grants` | what `work`, `submit` and `run` grants permit |
 //! | `denial` | messages for callers whose role is too low |
 //! | `server` | [`Guard`]: checks, calls, records |
 //! | `redact` | what others than its owner see of a task |

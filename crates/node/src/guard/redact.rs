@@ -1,9 +1,14 @@
 //! Removes from answers what only a task's owner and operators may see: arguments, variables, input, output, and texts that the
 //! task itself has written.
 
+use access::Role;
 use proto::api::{ApiError, ApiErrorKind, ApiResponse, Why};
+use proto::job::{self, JobView, RunView};
 use proto::schedule::ScheduleView;
-use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskSpec, TaskView};
+use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskSpec, TaskState, TaskView};
+
+use super::grants::job_of;
+use super::requests::Rights;
 
 /// Text instead of an error message that may quote the task's content.
 const HIDDEN: &str = "(details visible only to the owner and operators)";
@@ -13,12 +18,42 @@ const NO_TASK: &str =
     "task not found: it does not exist, has been purged or belongs to another owner; use the full ID";
 const NO_SCHEDULE: &str = "schedule not found: it does not exist or belongs to another owner";
 
-/// Removes the content of all tasks and schedules that `caller` does not own; none owns nothing.
-pub(super) fn redact(response: &mut ApiResponse, caller: Option<&str>) {
+/// A caller that is not an operator.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Viewer<'a> {
+    /// The owner whose tasks are the caller's own, if any.
+    pub(super) owner: Option<&'a str>,
+    pub(super) rights: &'a Rights,
+}
+
+impl Viewer<'_> {
+    /// Returns true if the task or schedule with this description belongs to the caller.
+    pub(super) fn owns(self, spec: &TaskSpec) -> bool {
+        self.owner.is_some() && spec.owner.as_deref() == self.owner
+    }
+
+    /// Returns true if the caller may know that the task exists.
+    pub(super) fn sees(self, task: &TaskView) -> bool {
+        let is_granted = match job_of(&task.spec) {
+            Some(job) => self.rights.may_run(job),
+            None => !self.rights.grants.submit.is_empty(),
+        };
+        // A purged task has no owner, and shows only its state.
+        self.has_role() || task.is_purged() || self.owns(&task.spec) && is_granted
+    }
+
+    fn has_role(self) -> bool {
+        self.rights.role > Role::Denied
+    }
+}
+
+/// Removes the content of all tasks and schedules that the caller does not own, and the content of jobs.
+pub(super) fn redact(response: &mut ApiResponse, caller: Viewer<'_>) {
     match response {
-        ApiResponse::Show(Ok(task)) | ApiResponse::Cancel(Ok(task)) | ApiResponse::Retry(Ok(task)) => {
-            view(task, caller);
-        }
+        ApiResponse::Show(Ok(task))
+        | ApiResponse::Cancel(Ok(task))
+        | ApiResponse::Retry(Ok(task))
+        | ApiResponse::Acknowledge(Ok(task)) => view(task, caller),
         ApiResponse::List(Ok(page)) => page.tasks.iter_mut().for_each(|task| view(task, caller)),
         ApiResponse::Watch(Ok(tasks)) => tasks.iter_mut().for_each(|task| view(task, caller)),
         ApiResponse::Schedule(Ok(found)) => schedule(found, caller),
@@ -26,27 +61,38 @@ pub(super) fn redact(response: &mut ApiResponse, caller: Option<&str>) {
             page.schedules.iter_mut().for_each(|found| schedule(found, caller))
         }
         ApiResponse::ScheduleOrder(Ok(done)) => schedule(&mut done.schedule, caller),
+        ApiResponse::Jobs(Ok(list)) => list.jobs.iter_mut().for_each(|job| definition(job, caller)),
+        ApiResponse::Run(Ok(found)) => run(found, caller),
         _ => {}
     }
 }
 
-/// Reports the tasks and schedules of other owners as not found, for a caller that has grants but no role.
-pub(super) fn hide(response: &mut ApiResponse, caller: Option<&str>) {
+/// Omits the tasks, schedules and jobs that a caller without a role may not see, or reports them as not found.
+pub(super) fn hide(response: &mut ApiResponse, caller: Viewer<'_>) {
     match response {
         ApiResponse::Show(found) => hide_task(found, caller),
         ApiResponse::Watch(found) => {
-            // A purged task has no owner, and shows only its state.
-            let is_hidden = |task: &TaskView| !task.is_purged() && !owns(&task.spec, caller);
-            conceal(found, |tasks| tasks.iter().any(is_hidden), NO_TASK);
+            conceal(found, |tasks| !tasks.iter().all(|task| caller.sees(task)), NO_TASK)
         }
-        ApiResponse::Schedule(found) => conceal(found, |found| !owns(&found.spec.task, caller), NO_SCHEDULE),
+        ApiResponse::List(Ok(page)) => {
+            page.tasks.retain(|task| caller.sees(task));
+            page.total = None;
+        }
+        ApiResponse::Schedule(found) => conceal(found, |found| !caller.owns(&found.spec.task), NO_SCHEDULE),
+        ApiResponse::Jobs(Ok(list)) => {
+            list.jobs.retain(|job| caller.rights.may_run(&job.name));
+            for job in &mut list.jobs {
+                job.schedules.clear();
+                job.recent.retain(|run| run.owner.is_some() && run.owner.as_deref() == caller.owner);
+            }
+        }
         _ => {}
     }
 }
 
 /// Like [`hide`], for one task.
-pub(super) fn hide_task(found: &mut Result<TaskView, ApiError>, caller: Option<&str>) {
-    conceal(found, |task| !owns(&task.spec, caller), NO_TASK);
+pub(super) fn hide_task(found: &mut Result<TaskView, ApiError>, caller: Viewer<'_>) {
+    conceal(found, |task| !caller.sees(task), NO_TASK);
 }
 
 /// Makes a hidden object indistinguishable from a missing one. The leader's messages can name other tasks.
@@ -58,26 +104,78 @@ fn conceal<T>(found: &mut Result<T, ApiError>, is_hidden: impl FnOnce(&T) -> boo
     }
 }
 
-/// Returns true if the task or schedule with this description belongs to `caller`.
-pub(super) fn owns(spec: &TaskSpec, caller: Option<&str>) -> bool {
-    caller.is_some() && spec.owner.as_deref() == caller
-}
-
-fn view(task: &mut TaskView, caller: Option<&str>) {
-    if owns(&task.spec, caller) {
+fn view(task: &mut TaskView, caller: Viewer<'_>) {
+    if is_configured(&task.spec) {
+        configured(&mut task.spec, caller);
+    }
+    if caller.owns(&task.spec) {
         return;
     }
     spec(&mut task.spec);
     task.checkpoint = None;
     task.result = None;
     task.error = None;
-    if let Some(progress) = &mut task.progress {
+    let is_run = job::is_run(&task.spec);
+    // The leader writes a run's progress, which only counts steps.
+    if let Some(progress) = task.progress.as_mut().filter(|_| !is_run) {
         progress.message = None;
+    }
+    if task.note.is_some() && (is_run || task.spec.rules().step.is_some()) {
+        task.note = Some(HIDDEN.to_owned());
     }
     let is_on_worker = task.spec.rules().worker;
     for message in task.attempts.iter_mut().filter_map(|attempt| private_text(attempt, is_on_worker)) {
         HIDDEN.clone_into(message);
     }
+}
+
+/// Returns true if the task is a step of a job, so that its description comes from the cluster configuration.
+fn is_configured(spec: &TaskSpec) -> bool {
+    spec.rules().step.as_ref().is_some_and(|step| step.job.is_some())
+}
+
+/// Removes what a step has from the cluster configuration. Only operators can read that, even if the caller owns the run.
+fn configured(step: &mut TaskSpec, caller: Viewer<'_>) {
+    step.payload.clear();
+    spec(step);
+    if let Some(rules) = step.rules.as_mut().filter(|_| !caller.has_role()) {
+        step.labels.clear();
+        rules.limits.clear();
+        rules.placing = None;
+    }
+}
+
+/// Removes the values in the parameters of a job that the caller cannot start.
+fn definition(job: &mut JobView, caller: Viewer<'_>) {
+    if caller.rights.may_run(&job.name) {
+        return;
+    }
+    for param in &mut job.params {
+        // A parameter without a default would appear to be required.
+        param.default = param.default.as_ref().map(|_| "(hidden)".to_owned());
+        param.choices.clear();
+    }
+}
+
+fn run(run: &mut RunView, caller: Viewer<'_>) {
+    view(&mut run.task, caller);
+    if caller.owns(&run.task.spec) {
+        return;
+    }
+    run.params.clear();
+    for task in run.steps.iter_mut().flat_map(|step| &mut step.tasks) {
+        (task.item, task.result) = (None, None);
+        task.reason = task.reason.take().filter(|reason| is_exit_status(reason));
+        if let Some(progress) = &mut task.progress {
+            progress.message = None;
+        }
+    }
+}
+
+/// Returns true if a text is an exit code or a signal number and nothing else.
+fn is_exit_status(text: &str) -> bool {
+    let number = text.strip_prefix("exit ").or_else(|| text.strip_prefix("signal "));
+    number.is_some_and(|number| number.parse::<i32>().is_ok())
 }
 
 /// Returns the part of an attempt's outcome that the task or its worker has written.
@@ -90,9 +188,25 @@ fn private_text(attempt: &mut Attempt, is_on_worker: bool) -> Option<&mut String
 }
 
 /// Removes a task's content from an explanation of its state. `task` is the complete task.
-pub(super) fn why(why: &mut Why, mut task: TaskView, caller: Option<&str>) {
-    if owns(&task.spec, caller) {
+pub(super) fn why(why: &mut Why, mut task: TaskView, caller: Viewer<'_>) {
+    let is_waiting = matches!(why.state, TaskState::Queued | TaskState::Blocked);
+    if is_waiting && !caller.has_role() && job_of(&task.spec).is_some() {
+        // The leader's explanation names nodes, locks and the tasks of other owners.
+        "waiting to start (details visible only to callers with a role)".clone_into(&mut why.reason);
+        why.remedy = None;
+    }
+    let is_own = caller.owns(&task.spec);
+    if let Some(keys) = task.spec.rules().keys.as_ref().filter(|_| !is_own || is_configured(&task.spec)) {
+        for key in [&keys.rate_key, &keys.fair, &keys.unique].into_iter().flatten() {
+            why.reason = why.reason.replace(&format!("{key:?}"), HIDDEN);
+        }
+    }
+    if is_own {
         return;
+    }
+    // The note of a run or step can quote items, results and the messages of other tasks.
+    if task.note.is_some() && (job::is_run(&task.spec) || task.spec.rules().step.is_some()) {
+        why.reason = format!("{} {HIDDEN}", why.state);
     }
     let is_on_worker = task.spec.rules().worker;
     // The latest message comes first: replacing an earlier one that is a part of it would leave the rest.
@@ -101,15 +215,10 @@ pub(super) fn why(why: &mut Why, mut task: TaskView, caller: Option<&str>) {
             why.reason = why.reason.replace(message.as_str(), HIDDEN);
         }
     }
-    if let Some(keys) = &task.spec.rules().keys {
-        for key in [&keys.rate_key, &keys.fair, &keys.unique].into_iter().flatten() {
-            why.reason = why.reason.replace(&format!("{key:?}"), HIDDEN);
-        }
-    }
 }
 
-fn schedule(schedule: &mut ScheduleView, caller: Option<&str>) {
-    if owns(&schedule.spec.task, caller) {
+fn schedule(schedule: &mut ScheduleView, caller: Viewer<'_>) {
+    if caller.owns(&schedule.spec.task) {
         return;
     }
     spec(&mut schedule.spec.task);

@@ -2,20 +2,27 @@
 
 use access::{Grants, Role};
 use proto::api::{ApiError, ApiRequest, ApiResponse};
+use proto::job::JobName;
 
 /// Right that a call needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Need {
     /// The caller is a reader. Content of others' tasks is removed from the answer.
     Look,
-    /// The caller is a reader, or has a `submit` grant and sees only its own tasks and schedules.
+    /// The caller is a reader, or has a `submit` or `run` grant and sees only its own tasks.
     LookOwn,
+    /// The caller is a reader, or has a `submit` grant and sees only its own schedules.
+    LookOwnSchedule,
+    /// The caller is a reader, or has a `run` grant and sees only these jobs and its own runs of them.
+    LookJobs,
     /// The caller is an operator, or has a `work` grant for all kinds in the request.
     Work,
-    /// The caller is a submitter or has a `submit` grant. The call names no existing task or schedule.
+    /// The caller is a submitter or has a `submit` or `run` grant. The call names no existing task or schedule.
     Submit,
     /// The caller owns the task, or is an operator.
     OwnTask,
+    /// The call applies to those matching tasks that the caller owns, or to all if the caller is an operator.
+    OwnTasks,
     /// The caller owns the schedule or adds a new one, or is an operator.
     OwnSchedule,
     /// The caller is an operator.
@@ -26,8 +33,8 @@ impl Need {
     /// Returns the lowest role that meets the need without a grant.
     pub(super) const fn role(self) -> Role {
         match self {
-            Self::Look | Self::LookOwn => Role::Reader,
-            Self::Submit | Self::OwnTask | Self::OwnSchedule => Role::Submitter,
+            Self::Look | Self::LookOwn | Self::LookOwnSchedule | Self::LookJobs => Role::Reader,
+            Self::Submit | Self::OwnTask | Self::OwnTasks | Self::OwnSchedule => Role::Submitter,
             Self::Work | Self::Operate => Role::Operator,
         }
     }
@@ -47,10 +54,22 @@ impl Rights {
             || match need {
                 Need::Look | Need::Operate => false,
                 Need::Work => !self.grants.work.is_empty(),
-                Need::LookOwn | Need::Submit | Need::OwnTask | Need::OwnSchedule => {
-                    !self.grants.submit.is_empty()
+                Need::LookJobs => !self.grants.run.is_empty(),
+                Need::LookOwnSchedule | Need::OwnTasks | Need::OwnSchedule => !self.grants.submit.is_empty(),
+                Need::LookOwn | Need::Submit | Need::OwnTask => {
+                    !self.grants.submit.is_empty() || !self.grants.run.is_empty()
                 }
             }
+    }
+
+    /// Returns true if the caller can start the job. The submitter role does not suffice, because a job can run as any user.
+    pub(super) fn may_run(&self, job: &JobName) -> bool {
+        self.role == Role::Operator || self.grants.may_run(job.as_str())
+    }
+
+    /// Returns true if the caller's access to tasks is limited to runs.
+    pub(super) fn has_only_runs(&self) -> bool {
+        self.role == Role::Denied && self.grants.submit.is_empty()
     }
 }
 
@@ -87,7 +106,7 @@ table! {
     Submit: Submit,
     CompareTasks: Submit,
     Show: LookOwn,
-    List: Look,
+    List: LookJobs,
     Why: LookOwn,
     Cancel: OwnTask,
     Retry: OwnTask,
@@ -95,7 +114,7 @@ table! {
     RetryIgnoringDependencies: OwnTask,
     Watch: LookOwn,
     ScheduleOrder: OwnSchedule,
-    Schedule: LookOwn,
+    Schedule: LookOwnSchedule,
     Schedules: Look,
     Output: OwnTask,
     Status: Look,
@@ -118,9 +137,14 @@ table! {
     Incarnation: Look,
     Audit: Operate,
     Changes: Look,
-    Bulk: OwnTask,
-    BulkIgnoringDependencies: OwnTask,
+    Bulk: OwnTasks,
+    BulkIgnoringDependencies: OwnTasks,
     WorkerSync: Work,
     Workers: Look,
     Wait: LookOwn,
+    Jobs: LookJobs,
+    Run: LookOwn,
+    Acknowledge: OwnTask,
+    NotifyTargets: Operate,
+    NotifyTest: Operate,
 }

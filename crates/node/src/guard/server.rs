@@ -1,5 +1,8 @@
 //! The API as one connection sees it: checks each call, and removes from the answers what the caller may not see.
 
+mod admit;
+mod answer;
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -7,23 +10,18 @@ use access::{Caller, Grants, Role};
 use audit::Audit;
 use client::net::Origin;
 use clock::SharedClock;
-use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Submission, Via};
+use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Via};
 use proto::audit::AuditAnswer;
-use proto::schedule::ScheduleOrder;
-use proto::task::{ExecPayload, TaskSpec, TaskView};
-use proto::worker::ResultAccess;
+use proto::task::TaskView;
 use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
 use web::{Intent, Permits, Right};
 
+use super::denial;
 use super::gate::{Gate, Mode};
-use super::redact::{self, owns, redact};
-use super::requests::{Need, Rights, failure, need, refusal};
-use super::{denial, grants};
-
-/// Upper bound on the part of a request that an error message quotes, in bytes.
-const QUOTED_BYTES_MAX: usize = 256;
+use super::redact::Viewer;
+use super::requests::{Need, Rights, failure, refusal};
 
 /// Serves the API to one connection. Cheap to clone: tarpc clones it for each request.
 #[derive(Clone)]
@@ -143,192 +141,20 @@ where
         (!self.is_behind_root()).then(|| self.who())
     }
 
+    fn viewer<'a>(&'a self, rights: &'a Rights) -> Viewer<'a> {
+        Viewer { owner: self.owner(), rights }
+    }
+
     /// Checks that the caller's rights can meet a need.
     fn check_rights(&self, rights: &Rights, need: Need) -> Result<(), ApiError> {
         // The owner of a task stays its owner after it has lost the right to submit others.
-        let own_suffices = need == Need::OwnTask && rights.role >= Role::Reader && self.owner().is_some();
+        let own_suffices = matches!(need, Need::OwnTask | Need::OwnTasks)
+            && rights.role >= Role::Reader
+            && self.owner().is_some();
         if rights.can_meet(need) || own_suffices {
             return Ok(());
         }
         Err(denial::too_low(&self.gate, &self.connection.caller, self.is_behind_root(), rights, need))
-    }
-
-    /// Checks a client's call. Completes its ids, and marks what it creates as the caller's.
-    ///
-    /// # Errors
-    /// The caller may not make the call, or the task or schedule that it names cannot be found.
-    async fn admit(
-        &self,
-        rights: &Rights,
-        context: Context,
-        request: &mut ApiRequest,
-    ) -> Result<(), ApiError> {
-        if let Hop::Token(Bearer { secret, clock }) = &self.connection.hop {
-            let known = self.gate.bearer(secret, clock.wall().0);
-            known.map_err(|error| ApiError::forbidden(error.to_string()))?;
-        }
-        self.check_rights(rights, need(request))?;
-        let (role, granted) = (rights.role, &rights.grants.submit);
-        match request {
-            ApiRequest::Submit { tasks, .. } => {
-                for Submission { spec, .. } in tasks {
-                    if role < Role::Submitter {
-                        if !grants::is_join(spec) {
-                            grants::check_task(granted, self.who(), spec)?;
-                        }
-                        grants::scope_key(self.who(), spec)?;
-                    }
-                    self.take(role, spec)?;
-                }
-            }
-            ApiRequest::CompareTasks { tasks, .. } if role < Role::Operator => {
-                for Submission { spec, .. } in tasks {
-                    spec.owner = Some(self.who().into());
-                    if role < Role::Submitter {
-                        grants::scope_key(self.who(), spec)?;
-                    }
-                }
-            }
-            ApiRequest::ScheduleOrder { order, .. } => {
-                if role < Role::Operator {
-                    self.own_schedule(rights, context, order).await?;
-                }
-                if let ScheduleOrder::Add { spec, .. } = order {
-                    if role < Role::Submitter {
-                        grants::check_task(granted, self.who(), &spec.task)?;
-                    }
-                    self.take(role, &mut spec.task)?;
-                }
-            }
-            // The task may date from a time when its owner had a role.
-            ApiRequest::Retry { id, .. }
-            | ApiRequest::RetryWithDependents { id, .. }
-            | ApiRequest::RetryIgnoringDependencies { id, .. }
-                if role == Role::Denied =>
-            {
-                let task = self.own_task(role, context, id).await?;
-                if !grants::is_join(&task.spec) {
-                    grants::check_task(granted, self.who(), &task.spec)?;
-                }
-                *id = task.id.to_string();
-            }
-            ApiRequest::Cancel { id, .. }
-            | ApiRequest::Retry { id, .. }
-            | ApiRequest::RetryWithDependents { id, .. }
-            | ApiRequest::RetryIgnoringDependencies { id, .. }
-            | ApiRequest::Output { id, .. }
-                if role < Role::Operator =>
-            {
-                *id = self.own_task(role, context, id).await?.id.to_string();
-            }
-            ApiRequest::Why { id, .. } if role == Role::Denied => {
-                *id = self.own_task(role, context, id).await?.id.to_string();
-            }
-            ApiRequest::WorkerSync { session, request, .. } => {
-                if role < Role::Operator {
-                    grants::check_work(&rights.grants.work, self.who(), &request.kinds)?;
-                }
-                // An open node does not authenticate, so its idea of the caller depends on the route of each request.
-                let is_open = *self.gate.mode() == Mode::Open;
-                session.principal = if is_open { None } else { owner(&self.connection.caller) };
-            }
-            ApiRequest::Wait { access, .. } => {
-                *access = match self.owner() {
-                    _ if role == Role::Operator => ResultAccess::All,
-                    Some(owner) => ResultAccess::Owner(owner.into()),
-                    None => ResultAccess::None,
-                };
-            }
-            ApiRequest::Bulk { order, .. } | ApiRequest::BulkIgnoringDependencies { order, .. }
-                if role < Role::Operator =>
-            {
-                if role == Role::Denied {
-                    grants::check_bulk(granted, self.who(), order)?;
-                }
-                order.owner = Some(self.who().to_owned());
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// Marks the description of a task as the caller's.
-    ///
-    /// # Errors
-    /// The task is to run as another user, which only operators may order.
-    fn take(&self, role: Role, spec: &mut TaskSpec) -> Result<(), ApiError> {
-        spec.owner = owner(&self.connection.caller);
-        if role >= Role::Operator {
-            return Ok(());
-        }
-        let placed = spec.rules().placing.as_deref().and_then(|placing| placing.user.clone());
-        let mut named: Vec<_> = placed.into_iter().collect();
-        // The leader rejects a larger payload, and parsing it here would stall the runtime.
-        if spec.kind == "exec" && spec.payload.len() <= proto::PAYLOAD_BYTES_MAX {
-            let payload = serde_json::from_slice::<ExecPayload>(&spec.payload).map_err(|error| {
-                let error = text::excerpt(&error.to_string(), QUOTED_BYTES_MAX);
-                ApiError::new(ApiErrorKind::Invalid, format!("invalid exec payload: {error}"))
-            })?;
-            named.extend(payload.user);
-        }
-        match named.into_iter().find(|user| !self.gate.runs_as(user)) {
-            Some(user) => Err(ApiError::forbidden(format!(
-                "permission denied: {} cannot run commands as {}; only operators can, so omit --user",
-                self.who(),
-                text::excerpt(&user, QUOTED_BYTES_MAX)
-            ))),
-            None => Ok(()),
-        }
-    }
-
-    /// Returns the task with this ID or prefix if it belongs to the caller.
-    async fn own_task(&self, role: Role, context: Context, id: &str) -> Result<TaskView, ApiError> {
-        let mut task = self.task(context, id).await;
-        if role == Role::Denied {
-            redact::hide_task(&mut task, self.owner());
-        }
-        let task = task?;
-        if !owns(&task.spec, self.owner()) {
-            return Err(self.not_yours(role, &format!("task {}", task.id), &task.spec));
-        }
-        Ok(task)
-    }
-
-    async fn own_schedule(
-        &self,
-        rights: &Rights,
-        context: Context,
-        order: &ScheduleOrder,
-    ) -> Result<(), ApiError> {
-        let name = order.name().clone();
-        let asked = ApiRequest::Schedule { via: Via::Client, name: name.clone() };
-        let found = match self.ask(context, asked).await? {
-            ApiResponse::Schedule(found) => found,
-            _ => return Err(mixed_up()),
-        };
-        match found {
-            Ok(schedule) if owns(&schedule.spec.task, self.owner()) => {
-                // The schedule may date from a time when its owner had more rights.
-                let starts_tasks = matches!(order, ScheduleOrder::Resume(_) | ScheduleOrder::Trigger { .. });
-                if starts_tasks && rights.role < Role::Submitter {
-                    grants::check_task(&rights.grants.submit, self.who(), &schedule.spec.task)?;
-                }
-                Ok(())
-            }
-            Ok(_) if rights.role == Role::Denied => Err(ApiError::forbidden(format!(
-                "permission denied: schedule {name} does not belong to {}; use another name",
-                self.who()
-            ))),
-            Ok(schedule) => {
-                Err(self.not_yours(rights.role, &format!("schedule {name}"), &schedule.spec.task))
-            }
-            Err(error)
-                if error.kind == ApiErrorKind::NotFound && matches!(order, ScheduleOrder::Add { .. }) =>
-            {
-                Ok(())
-            }
-            Err(error) => Err(error),
-        }
     }
 
     /// Returns the task that a caller means by an id or its beginning.
@@ -343,46 +169,6 @@ where
     async fn ask(&self, context: Context, request: ApiRequest) -> Result<ApiResponse, ApiError> {
         let answer = Box::pin(self.inner.clone().serve(context, request)).await;
         answer.map_err(|error| ApiError::new(ApiErrorKind::Internal, error.to_string()))
-    }
-
-    fn not_yours(&self, role: Role, what: &str, spec: &TaskSpec) -> ApiError {
-        let of = spec.owner.as_deref().map(|owner| format!(" belongs to {owner}"));
-        let of = of.unwrap_or_else(|| " has no known owner".to_owned());
-        let may = if role == Role::Reader { "a reader" } else { "a submitter" };
-        ApiError::forbidden(format!(
-            "permission denied: {what}{of}, and {} is {may}; ask the owner or an operator",
-            self.who()
-        ))
-    }
-
-    /// Serves a client's call that is permitted, and removes from the answer what the caller may not see.
-    async fn answer(
-        &self,
-        role: Role,
-        context: Context,
-        request: ApiRequest,
-    ) -> Result<ApiResponse, ServerError> {
-        let explained = match &request {
-            ApiRequest::Why { id, .. } if role < Role::Operator => Some(id.clone()),
-            _ => None,
-        };
-        let mut answer = Box::pin(self.inner.clone().serve(context, request)).await?;
-        if role == Role::Denied {
-            redact::hide(&mut answer, self.owner());
-        }
-        if role < Role::Operator {
-            redact(&mut answer, self.owner());
-        }
-        if let (Some(id), ApiResponse::Why(Ok(why))) = (explained, &mut answer) {
-            let cause = why.cause.map(|cause| cause.to_string());
-            for id in [Some(id), cause].into_iter().flatten() {
-                match self.task(context, &id).await {
-                    Ok(task) => redact::why(why, task, self.owner()),
-                    Err(error) => return Ok(ApiResponse::Why(Err(error))),
-                }
-            }
-        }
-        Ok(answer)
     }
 }
 
@@ -459,7 +245,7 @@ where
             let rights = self.rights();
             match self.admit(&rights, context, &mut request).await {
                 Ok(()) => {
-                    let answer = self.answer(rights.role, context, request).await;
+                    let answer = self.answer(&rights, context, request).await;
                     if let Ok(answer) = &answer {
                         counted.end(failure(answer));
                     }

@@ -1,5 +1,7 @@
 //! The guard lets permitted calls through, and refuses the others, in front of a server that knows one task of root.
 
+mod jobs;
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -8,8 +8,9 @@ use proto::api::{ListFilter, Submission, Via};
 use proto::audit::AuditFilter;
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::config::ConfigChange;
+use proto::job::RunQuery;
 use proto::level::FinishUpgrade;
-use proto::operate::OperateOrder;
+use proto::operate::{OperateOrder, Said};
 use proto::schedule::ScheduleOrder;
 use proto::task::TaskSpec;
 use proto::vip::VipOrder;
@@ -62,6 +63,11 @@ fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         ),
         (ApiRequest::Schedule { via, name: "of-root".parse().unwrap() }, Reader),
         (ApiRequest::Schedules { via, after: None }, Reader),
+        (ApiRequest::Jobs { via, name: None }, Reader),
+        (ApiRequest::Run { via, id: id.clone(), query: RunQuery::default() }, Reader),
+        (ApiRequest::Acknowledge { via, id: id.clone(), said: Said::default() }, Operator),
+        (ApiRequest::NotifyTargets { via }, Operator),
+        (ApiRequest::NotifyTest { via, target: "none".to_owned() }, Operator),
         (ApiRequest::Output { via, id, attempt: 0, offset: 0, bytes_max: 100 }, Operator),
         (ApiRequest::Status { via }, Reader),
         (ApiRequest::Handover { via, to: Some(node.clone()) }, Operator),

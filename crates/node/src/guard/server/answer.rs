@@ -1,0 +1,134 @@
+//! Serves a permitted call, and removes from the response what the caller may not see.
+
+use std::time::Instant;
+
+use access::Role;
+use proto::TaskId;
+use proto::api::{
+    ApiError, ApiErrorKind, ApiRequest, ApiResponse, ListFilter, Submitted, TaskPage, Via, Why,
+};
+use proto::worker::{WAIT_TASKS_MAX, WaitResponse};
+use tarpc::ServerError;
+use tarpc::context::Context;
+use tarpc::server::Serve;
+
+use super::{Guard, mixed_up};
+use crate::guard::redact::{self, Viewer, redact};
+use crate::guard::requests::Rights;
+
+impl<S> Guard<S>
+where
+    S: Serve<Req = ApiRequest, Resp = ApiResponse> + Clone,
+{
+    pub(super) async fn answer(
+        &self,
+        rights: &Rights,
+        context: Context,
+        request: ApiRequest,
+    ) -> Result<ApiResponse, ServerError> {
+        let caller = self.viewer(rights);
+        if let ApiRequest::Wait { request, .. } = &request
+            && rights.has_only_runs()
+        {
+            match self.hidden(caller, context, &request.ids).await {
+                Ok(unknown) if unknown.is_empty() => {}
+                found => {
+                    return Ok(ApiResponse::Wait(
+                        found.map(|unknown| WaitResponse { tasks: Vec::new(), unknown }),
+                    ));
+                }
+            }
+        }
+        let mut answer = match request {
+            ApiRequest::List { filter, .. } if rights.role == Role::Denied => {
+                ApiResponse::List(self.next_visible_page(caller, context, filter).await)
+            }
+            request => Box::pin(self.inner.clone().serve(context, request)).await?,
+        };
+        if rights.role == Role::Operator {
+            return Ok(answer);
+        }
+        if rights.role == Role::Denied {
+            redact::hide(&mut answer, caller);
+        }
+        redact(&mut answer, caller);
+        match &mut answer {
+            ApiResponse::Why(Ok(why)) => {
+                if let Err(error) = self.redact_why(caller, context, why).await {
+                    return Ok(ApiResponse::Why(Err(error)));
+                }
+            }
+            ApiResponse::Submit(Ok(tasks)) if rights.has_only_runs() => {
+                for task in tasks {
+                    self.hide_existing(caller, context, task).await;
+                }
+            }
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    async fn redact_why(&self, caller: Viewer<'_>, context: Context, why: &mut Why) -> Result<(), ApiError> {
+        for id in [Some(why.id), why.cause].into_iter().flatten() {
+            redact::why(why, self.task(context, &id.to_string()).await?, caller);
+        }
+        Ok(())
+    }
+
+    /// Skips the pages that contain only the tasks of other owners.
+    async fn next_visible_page(
+        &self,
+        caller: Viewer<'_>,
+        context: Context,
+        mut filter: ListFilter,
+    ) -> Result<TaskPage, ApiError> {
+        loop {
+            let asked = ApiRequest::List { via: Via::Client, filter: filter.clone() };
+            let ApiResponse::List(page) = self.ask(context, asked).await? else { return Err(mixed_up()) };
+            let page = page?;
+            let is_last = page.next.is_none() || Instant::now() >= context.deadline;
+            if is_last || page.tasks.iter().any(|task| caller.sees(task)) {
+                return Ok(page);
+            }
+            filter.after = page.next;
+        }
+    }
+
+    /// Rejects a submission whose ID is that of a hidden task, instead of reporting the state of that task.
+    async fn hide_existing(&self, caller: Viewer<'_>, context: Context, task: &mut Submitted) {
+        let Submitted::Existing { id, .. } = *task else { return };
+        let error = match self.hidden(caller, context, &[id]).await {
+            Ok(hidden) if hidden.is_empty() => return,
+            Ok(_) => {
+                ApiError::new(ApiErrorKind::Conflict, "the ID or idempotency key is in use; choose a new one")
+            }
+            Err(error) => error,
+        };
+        *task = Submitted::Refused(error);
+    }
+
+    /// Returns the IDs of the tasks that do not exist or that the caller may not see.
+    async fn hidden(
+        &self,
+        caller: Viewer<'_>,
+        context: Context,
+        ids: &[TaskId],
+    ) -> Result<Vec<TaskId>, ApiError> {
+        if ids.len() > WAIT_TASKS_MAX {
+            let message = format!("too many tasks ({}, maximum {WAIT_TASKS_MAX})", ids.len());
+            return Err(ApiError::new(ApiErrorKind::Invalid, message));
+        }
+        let mut hidden = Vec::new();
+        for &id in ids {
+            // Unlike `show`, this call finds purged tasks and reads no results.
+            let asked = ApiRequest::Watch { via: Via::Client, tasks: vec![(id, 0)], patience_ms: 0 };
+            let ApiResponse::Watch(found) = self.ask(context, asked).await? else { return Err(mixed_up()) };
+            match found {
+                Ok(tasks) if tasks.first().is_some_and(|task| caller.sees(task)) => {}
+                Err(error) if error.kind != ApiErrorKind::NotFound => return Err(error),
+                _ => hidden.push(id),
+            }
+        }
+        Ok(hidden)
+    }
+}
