@@ -8,7 +8,9 @@ use axum::http::StatusCode;
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
-use super::{audit, cluster, config, events, login, nodes, output, schedules, submit, tasks, vips, workers};
+use super::{
+    audit, cluster, config, events, jobs, login, nodes, output, schedules, submit, tasks, vips, workers,
+};
 use crate::problem::Problem;
 
 /// Variable with which the test writes the document instead of comparing it.
@@ -29,6 +31,10 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
         config::apply,
         config::show,
         events::listen,
+        jobs::list,
+        jobs::run,
+        jobs::show,
+        jobs::start,
         login::login,
         login::logout,
         login::me,
@@ -46,6 +52,7 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
         schedules::trigger,
         submit::many,
         submit::one,
+        tasks::acknowledge,
         tasks::bulk,
         tasks::cancel,
         tasks::list,
@@ -174,13 +181,14 @@ fn inputs(schemas: &mut Map<String, Value>) {
         }
     }
     task["description"] =
-        "A task: a `command`, or a `kind` with its `payload`. The fields of a stored task (`argv`, \
+        "A task: a `command`, a `job`, or a `kind` with its `payload`. The fields of a stored task (`argv`, \
          `rules` and others) are also accepted, but each option can be specified only once."
             .into();
     task["additionalProperties"] = false.into();
     // At least one of these is required. Generators would turn the equivalent `anyOf` into an untyped union.
+    let absent = json!({ "not": {} });
     task["not"] =
-        json!({ "properties": { "command": { "not": {} }, "argv": { "not": {} }, "kind": { "not": {} } } });
+        json!({ "properties": { "command": absent, "argv": absent, "kind": absent, "job": absent } });
     task.as_object_mut().expect("a schema").remove("required");
     let mut schedule = schemas["ScheduleSpec"].clone();
     schedule["properties"]["task"] = json!({ "$ref": "#/components/schemas/NewTask" });

@@ -34,6 +34,10 @@ struct Me {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(test, schema(required = false))]
     submit: Vec<String>,
+    /// The jobs that the caller is granted to start. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schema(required = false))]
+    run: Vec<String>,
     /// ID of the responding node.
     node: String,
     /// Cluster ID. Null if it is not known yet or the caller has no read access.
@@ -65,6 +69,7 @@ async fn me(visitor: Visitor) -> Shown {
         role: session.role.to_string(),
         work: grants.work.iter().map(str::to_owned).collect(),
         submit: grants.submit.iter().map(str::to_owned).collect(),
+        run: grants.run.iter().map(str::to_owned).collect(),
         node: session.node,
         cluster,
         version: env!("CARGO_PKG_VERSION"),

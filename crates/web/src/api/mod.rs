@@ -7,6 +7,7 @@ mod config;
 #[cfg(test)]
 mod document;
 mod events;
+mod jobs;
 mod login;
 mod nodes;
 mod output;
@@ -43,6 +44,7 @@ pub(crate) fn routes() -> Router {
         .merge(cluster::routes())
         .merge(config::routes())
         .merge(events::routes())
+        .merge(jobs::routes())
         .merge(login::routes())
         .merge(nodes::routes())
         .merge(output::routes())

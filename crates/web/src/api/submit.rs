@@ -147,7 +147,8 @@ pub(super) async fn many(visitor: Visitor, headers: HeaderMap, body: Unread) -> 
     Ok(Json(Batch { tasks: results.into_values().collect(), refs }).into_response())
 }
 
-async fn alone(visitor: &Visitor, task: Checked) -> Answer<Response> {
+/// Submits one task, and responds with its ID or with the reason for its rejection.
+pub(super) async fn alone(visitor: &Visitor, task: Checked) -> Answer<Response> {
     let (answers, differs) = submit(visitor, vec![task?]).await?;
     let answer = answers.into_iter().next().ok_or_else(|| {
         Problem::from(ApiError::new(
@@ -183,7 +184,8 @@ async fn submit(visitor: &Visitor, tasks: Vec<Submission>) -> Answer<(Vec<Submit
     Ok((answers, differs))
 }
 
-fn key(headers: &HeaderMap) -> Answer<Option<String>> {
+/// Returns the request's idempotency key, if any.
+pub(super) fn key(headers: &HeaderMap) -> Answer<Option<String>> {
     let Some(key) = headers.get(KEY) else { return Ok(None) };
     let key = key.to_str().map(|key| key.trim().trim_matches('"')).unwrap_or_default();
     if key.is_empty() {

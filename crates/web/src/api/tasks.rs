@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::routing::{get, post};
-use proto::NodeId;
 use proto::api::{ListFilter, Via};
 use proto::bulk::{BulkAction, BulkOrder};
+use proto::job::JobName;
+use proto::operate::Said;
 use proto::schedule::ScheduleName;
 use proto::task::TaskView;
+use proto::{NodeId, TaskId};
 use serde::Deserialize;
 use view::Timeline;
 
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, submit};
 use crate::problem::{Answer, Problem};
-use crate::read::{Asked, Body, Labels, Named, States};
+use crate::read::{Asked, Body, Flag, Labels, Named, States};
 use crate::visitor::Visitor;
 
 /// Time for finding out who gave a task's orders, without which a timeline is of use too.
@@ -27,6 +29,7 @@ pub(super) fn routes() -> Router {
         .route("/v1/tasks", get(list).post(submit::many))
         .route("/v1/tasks/bulk", post(bulk))
         .route("/v1/tasks/{id}", get(show).put(submit::one))
+        .route("/v1/tasks/{id}/acknowledge", post(acknowledge))
         .route("/v1/tasks/{id}/cancel", post(cancel))
         .route("/v1/tasks/{id}/retry", post(retry))
         .route("/v1/tasks/{id}/why", get(why))
@@ -54,6 +57,18 @@ struct Conditions {
     labels: Labels,
     /// Only tasks created by this schedule.
     schedule: Option<ScheduleName>,
+    /// Only runs of this job.
+    job: Option<JobName>,
+    /// Only the tasks that this run has created for its steps.
+    run: Option<TaskId>,
+    /// Only tasks that are not steps of a run.
+    #[cfg_attr(test, param(value_type = Option<bool>), schema(value_type = bool))]
+    #[serde(default)]
+    without_steps: Flag,
+    /// Only tasks that have not been acknowledged.
+    #[cfg_attr(test, param(value_type = Option<bool>), schema(value_type = bool))]
+    #[serde(default)]
+    unacknowledged: Flag,
     /// Only tasks accepted at or after this Unix time, in milliseconds.
     since_ms: Option<u64>,
     /// Only tasks accepted before this Unix time, in milliseconds.
@@ -79,6 +94,10 @@ impl From<Conditions> for ListFilter {
             node: conditions.node,
             labels: conditions.labels.0,
             schedule: conditions.schedule,
+            job: conditions.job,
+            run: conditions.run,
+            without_steps: conditions.without_steps.0,
+            unacknowledged: conditions.unacknowledged.0,
             since_ms: conditions.since_ms,
             until_ms: conditions.until_ms,
             ended_since_ms: conditions.ended_since_ms,
@@ -174,6 +193,38 @@ async fn cancel(
     Ok(Shown::new(&task))
 }
 
+/// Options for acknowledging a failure.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct Acknowledgment {
+    /// Reason why the failure needs no further attention, visible to all users.
+    reason: Option<String>,
+}
+
+/// Records that the failure of a task or run needs no further attention. The request is safe to retry.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/tasks/{id}/acknowledge",
+    params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
+    request_body(content = Acknowledgment, example = json!({"reason": "disk replaced"})),
+    responses((status = 200, description = "The updated task", body = TaskView)),
+))]
+async fn acknowledge(
+    visitor: Visitor,
+    Named(id): Named<String>,
+    Body(Acknowledgment { reason }): Body<Acknowledgment>,
+) -> Answer<Shown> {
+    let said = Said { reason, ..Said::default() };
+    let task = visitor
+        .ask(
+            WRITE_WITHIN,
+            |api, context| async move { api.acknowledge(context, Via::Client, id, said).await },
+        )
+        .await?;
+    Ok(Shown::new(&task))
+}
+
 /// Options for retrying a task.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -187,7 +238,7 @@ struct Retry {
     ignore_dependencies: bool,
 }
 
-/// Requeues a task that finished unsuccessfully.
+/// Requeues a task that finished unsuccessfully, or resumes a run at its failed steps.
 ///
 /// Fails with status 409 and the code `unmet_dependency` if a dependency has finished with a result that does not allow the task
 /// to run.

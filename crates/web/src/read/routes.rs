@@ -20,7 +20,7 @@ const SYNC_BYTES_MAX: usize = 6 << 20;
 pub(super) struct Route<'a> {
     /// The RPC that the request becomes, and the right that it needs; none if anyone may send the request.
     pub(super) call: Option<(&'static str, Right)>,
-    /// The task, schedule, node or service in the path.
+    /// The task, job, schedule, node or service in the path.
     pub(super) object: Option<&'a str>,
     /// Upper bound on the body, in bytes, in addition to the server's.
     pub(super) bytes_max: usize,
@@ -39,6 +39,8 @@ impl<'a> Route<'a> {
             ["tasks", id] => ("submit", Right::Submit, Some(id), usize::MAX),
             ["tasks", id, "cancel"] => ("cancel", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
             ["tasks", id, "retry"] => ("retry", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
+            ["tasks", id, "acknowledge"] => ("acknowledge", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
+            ["jobs", name, "runs"] => ("submit", Right::Submit, Some(name), OPTIONS_BYTES_MAX),
             ["schedules", name] => ("schedule_order", Right::Submit, Some(name), DOCUMENT_BYTES_MAX),
             ["schedules", name, _] => ("schedule_order", Right::Submit, Some(name), OPTIONS_BYTES_MAX),
             ["config"] => ("config_change", Right::Operate, None, DOCUMENT_BYTES_MAX),

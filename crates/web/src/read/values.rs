@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proto::task::TaskState;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error as _};
+use serde_json::Value;
 
 /// States of tasks: `failed,dead`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,13 +42,17 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|word| !word.is_empty())
 }
 
-/// A condition that holds or not: `follow=1`, `follow=true`, or `follow` alone.
+/// A condition that holds or not: `follow=1`, `follow=true`, or `follow` alone. In a JSON body, it can also be a boolean.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Flag(pub(crate) bool);
 
 impl<'de> Deserialize<'de> for Flag {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        match String::deserialize(from)?.as_str() {
+        let text = match Value::deserialize(from)? {
+            Value::String(text) => text,
+            other => other.to_string(),
+        };
+        match text.as_str() {
             "" | "1" | "true" => Ok(Self(true)),
             "0" | "false" => Ok(Self(false)),
             other => {

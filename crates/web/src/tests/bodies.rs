@@ -36,7 +36,7 @@ async fn every_route_checks_the_role_and_the_size_before_it_reads_a_body() {
                 ["tasks"] | ["tasks", "{id}"] => (2, 8 * MIB),
                 ["tasks", ..] => (1, 64 << 10),
                 ["schedules", _] => (2, 512 << 10),
-                ["schedules", ..] => (2, 64 << 10),
+                ["schedules" | "jobs", ..] => (2, 64 << 10),
                 ["workers", _, "sync"] => (3, 6 * MIB),
                 ["config"] => (3, 512 << 10),
                 _ => (3, 64 << 10),

@@ -223,7 +223,9 @@ impl Reader {
     fn is_over(&self, task: &TaskView) -> bool {
         match task.attempts.iter().find(|attempt| attempt.number == self.attempt) {
             Some(attempt) => attempt.end.is_some(),
-            None => task.state.is_final() || task.attempt_count >= self.attempt,
+            None => {
+                proto::job::is_run(&task.spec) || task.state.is_final() || task.attempt_count >= self.attempt
+            }
         }
     }
 

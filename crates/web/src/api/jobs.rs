@@ -1,0 +1,210 @@
+//! `/v1/jobs` and `/v1/runs`: stored jobs and their runs.
+
+use std::collections::BTreeMap;
+
+use axum::Router;
+use axum::http::HeaderMap;
+use axum::response::Response;
+use axum::routing::{get, post};
+use client::draw_id;
+use proto::TaskId;
+use proto::api::{Submission, Via};
+use proto::job::{self, JobList, JobName, RunQuery};
+use proto::task::{Rules, TaskSpec};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{READ_WITHIN, Shown, submit};
+use crate::problem::{Answer, Problem};
+use crate::read::{Asked, Body, Named};
+use crate::visitor::Visitor;
+
+pub(super) fn routes() -> Router {
+    Router::new()
+        .route("/v1/jobs", get(list))
+        .route("/v1/jobs/{name}", get(show))
+        .route("/v1/jobs/{name}/runs", post(start))
+        .route("/v1/runs/{id}", get(run))
+}
+
+/// Lists the jobs, sorted by name.
+#[cfg_attr(test, utoipa::path(
+    get,
+    path = "/v1/jobs",
+    responses((status = 200, description = "The jobs", body = JobList)),
+))]
+async fn list(visitor: Visitor) -> Answer<Shown> {
+    Ok(Shown::new(&jobs(&visitor, None).await?))
+}
+
+/// Returns a job with its parameters, steps and most recent runs.
+#[cfg_attr(test, utoipa::path(
+    get,
+    path = "/v1/jobs/{name}",
+    params(("name" = JobName, Path, description = "Name of the job", example = "backup")),
+    responses((status = 200, description = "The job", body = job::JobView)),
+))]
+async fn show(visitor: Visitor, Named(name): Named<JobName>) -> Answer<Shown> {
+    let found = jobs(&visitor, Some(name.clone())).await?;
+    found.jobs.first().map(Shown::new).ok_or_else(|| Problem::not_found(format!("job {name} not found")))
+}
+
+async fn jobs(visitor: &Visitor, name: Option<JobName>) -> Answer<JobList> {
+    visitor.ask(READ_WITHIN, |api, context| async move { api.jobs(context, Via::Client, name).await }).await
+}
+
+/// The parameters and the identity of a new run.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct NewRun {
+    /// Values of the parameters, by name. A value is a string, a number, a boolean, or an array of strings for a list.
+    #[serde(default)]
+    params: BTreeMap<String, Value>,
+    /// Client-generated ID for the run: 32 hexadecimal digits. Makes the request safe to retry.
+    id: Option<TaskId>,
+    /// Key that prevents a repeated request from creating a second run.
+    idempotency_key: Option<String>,
+    /// Name for display and filtering.
+    name: Option<String>,
+}
+
+impl NewRun {
+    /// Converts the request into a task. `key` is the value of the `Idempotency-Key` header.
+    fn into_submission(self, job: JobName, key: Option<String>) -> Answer<Submission> {
+        if key.is_some() && self.idempotency_key.is_some() && key != self.idempotency_key {
+            return Err(Problem::invalid(
+                "idempotency_key does not match the Idempotency-Key header: specify only one of them",
+            ));
+        }
+        let mut params = serde_json::Map::new();
+        for (name, value) in self.params {
+            let text = param(value).map_err(|error| Problem::invalid(format!("params.{name}: {error}")))?;
+            params.insert(name, text.into());
+        }
+        let spec = TaskSpec {
+            name: self.name,
+            idempotency_key: self.idempotency_key.or(key),
+            rules: Some(Box::new(Rules { job: Some(job), ..Rules::default() })),
+            ..TaskSpec::new(job::KIND, Value::Object(params).to_string().into_bytes())
+        };
+        Ok(Submission { id: self.id.unwrap_or_else(draw_id), spec })
+    }
+}
+
+/// Converts the value of a parameter into the string that the leader validates.
+fn param(value: Value) -> Result<String, &'static str> {
+    let item = |item: Value| match item {
+        Value::String(text) if !text.is_empty() && !text.contains(',') => Ok(text),
+        _ => Err("the items of a list must be non-empty strings without commas"),
+    };
+    match value {
+        Value::String(text) => Ok(text),
+        Value::Bool(flag) => Ok(flag.to_string()),
+        // Parsing has rounded such a number.
+        Value::Number(number) if number.is_f64() && number.as_f64().is_some_and(|it| it.abs() >= 9e15) => {
+            Err("the number is too large: send it as a string")
+        }
+        Value::Number(number) => Ok(number.to_string()),
+        Value::Array(items) => Ok(items.into_iter().map(item).collect::<Result<Vec<_>, _>>()?.join(",")),
+        Value::Null | Value::Object(_) => {
+            Err("expected a string, a number, a boolean or an array of strings")
+        }
+    }
+}
+
+/// Starts a run of a job.
+///
+/// The run is a task: use the task endpoints to wait for it, to cancel it, and to resume it with `retry`.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/jobs/{name}/runs",
+    params(
+        ("name" = JobName, Path, description = "Name of the job", example = "backup"),
+        (
+            "idempotency-key" = Option<String>,
+            Header,
+            description = "Key that prevents a repeated request from creating a second run",
+        ),
+    ),
+    request_body(content = NewRun, example = json!({"params": {"volume": "v2"}})),
+    responses(
+        (status = 201, description = "The run was accepted", body = submit::Accepted),
+        (status = 200, description = "The run was already submitted", body = submit::Accepted),
+    ),
+))]
+async fn start(
+    visitor: Visitor,
+    Named(name): Named<JobName>,
+    headers: HeaderMap,
+    Body(run): Body<NewRun>,
+) -> Answer<Response> {
+    let run = run.into_submission(name, submit::key(&headers)?)?;
+    submit::alone(&visitor, Ok(run)).await
+}
+
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+struct Query {
+    /// List up to 1,000 tasks of this step, and none of other steps. By default, each step lists up to 20 tasks, starting with the
+    /// unsuccessful ones.
+    step: Option<String>,
+    /// Index of the first item to list, if `step` is set.
+    #[serde(default)]
+    offset: u32,
+}
+
+/// Returns a run with the states of its steps.
+#[cfg_attr(test, utoipa::path(
+    get,
+    path = "/v1/runs/{id}",
+    operation_id = "show",
+    params(("id" = String, Path, description = "Run ID, or a prefix of at least 4 digits"), Query),
+    responses((status = 200, description = "The run", body = job::RunView)),
+))]
+async fn run(visitor: Visitor, Named(id): Named<String>, Asked(query): Asked<Query>) -> Answer<Shown> {
+    let query = RunQuery { step: query.step, offset: query.offset };
+    let run = visitor
+        .ask(READ_WITHIN, |api, context| async move { api.run(context, Via::Client, id, query).await })
+        .await?;
+    Ok(Shown::new(&run))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_become_strings() {
+        for (value, expected) in [
+            (r#""-a b""#, Ok("-a b")),
+            ("-7", Ok("-7")),
+            ("1.5", Ok("1.5")),
+            ("true", Ok("true")),
+            (r#"["a", "b c"]"#, Ok("a,b c")),
+            ("[]", Ok("")),
+            (r#"["a,b"]"#, Err("without commas")),
+            ("[1]", Err("strings")),
+            ("123456789012345678901234567890", Err("too large")),
+            ("null", Err("expected a string")),
+            ("{}", Err("expected a string")),
+        ] {
+            let body = format!(r#"{{"params": {{"p": {value}}}}}"#);
+            let run: NewRun = crate::read::read(serde_json::from_str(&body).unwrap()).unwrap();
+            match (run.into_submission("backup".parse().unwrap(), None), expected) {
+                (Ok(run), expected) => {
+                    assert_eq!(
+                        Ok(job::params(&run.spec.payload).unwrap()["p"].as_str()),
+                        expected,
+                        "{value}"
+                    );
+                }
+                (Err(Problem { detail, .. }), expected) => {
+                    let is_expected = expected.is_err_and(|text| detail.contains(text));
+                    assert!(is_expected && detail.starts_with("params.p: "), "{value}: {detail}");
+                }
+            }
+        }
+    }
+}
