@@ -2,7 +2,7 @@
 
 mod idempotency;
 mod load;
-mod workers;
+pub(crate) mod workers;
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::support::{Cluster, SOON, free_addresses};
 /// What the node has answered.
 #[derive(Debug)]
 pub(crate) struct Answer {
-    status: u16,
+    pub(crate) status: u16,
     head: String,
     pub(crate) body: String,
 }

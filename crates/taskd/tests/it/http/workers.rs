@@ -133,7 +133,7 @@ async fn an_attempt_survives_a_leader_change_and_its_result_reaches_a_waiter() {
 }
 
 /// Creates a token, and returns it with its lines for the access rules.
-async fn token(args: &[&str]) -> (String, String) {
+pub(crate) async fn token(args: &[&str]) -> (String, String) {
     let printed = run(&[&["token", "new"], args].concat()).await.stdout;
     (
         printed.lines().next().unwrap().to_owned(),
