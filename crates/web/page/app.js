@@ -1,14 +1,17 @@
 // Begins: what the address asks for, what the stream tells, and how both are drawn.
 import { get, now } from "./api.js";
-import { OVERVIEW, changed, reads, seek, want } from "./cluster.js";
+import { OVERVIEW, changed, readOne, reads, seek, want } from "./cluster.js";
 import { notice, status, top } from "./frame.js";
+import { job, jobs } from "./jobs.js";
 import "./keys.js";
 import { listen } from "./live.js";
 import "./orders.js";
 import { overview } from "./overview.js";
 import { patch, search } from "./rows.js";
+import { revealStep } from "./run.js";
 import { schedule } from "./schedules.js";
-import { draw, drawNow, led, painter, s } from "./store.js";
+import { isFinal } from "./states.js";
+import { delegated, draw, drawNow, led, painter, s } from "./store.js";
 import { showOutput, task } from "./task.js";
 import { tasks } from "./tasks.js";
 import { vip } from "./vip.js";
@@ -18,15 +21,17 @@ import { render } from "./vendor/lit-html.js";
 const REFRESH = 10_000; // what no change names, such as when a node was heard
 
 const $ = (id) => document.getElementById(id);
-const views = { tasks, task, schedule, vip, workers };
+const views = { tasks, task, schedule, vip, workers, jobs, job };
+const DELEGATED_VIEWS = ["jobs", "job", "task"];
 
 painter(() => {
   render(top(), $("top"));
   render(status(), $("status"));
-  if (s.status) render((views[s.view] ?? overview)(), $("main"));
+  if (s.status || delegated()) render((views[s.view] ?? overview)(), $("main"));
   render(notice(), $("notice"));
   $("main").className = s.lost ? "stale" : led() ? "" : "leaderless";
   showOutput();
+  revealStep();
   say($("sentence")?.textContent.trim() ?? "");
 });
 
@@ -41,13 +46,16 @@ function say(sentence) {
 // ── Addresses: `#tasks?state=queued&node=n3`, `#task?id=…`, `#schedule?name=…` hold everything that can be seen ──────
 
 function route() {
+  if (delegated() && !DELEGATED_VIEWS.includes(location.hash.slice(1).split("?")[0])) history.replaceState(null, "", "#jobs");
   const [view, query] = location.hash.slice(1).split("?");
   const filter = Object.fromEntries(new URLSearchParams(query));
   const other = view !== s.view || filter.id !== s.filter.id || filter.name !== s.filter.name;
-  if (other) Object.assign(s, { task: null, schedule: null, vip: null, try: 0 });
+  if (other) Object.assign(s, { task: null, schedule: null, vip: null, job: null, form: null, run: null, step: null });
+  if (other || filter.step !== s.filter.step || filter.item !== s.filter.item) s.try = 0;
   Object.assign(s, { view: view in views ? view : "", filter });
   if (s.view === "tasks") search();
   if (other) seek(...(s.view === "" ? OVERVIEW : ["nodes", "schedules", ...(s.view === "tasks" ? [] : [s.view])]));
+  else if (s.run) seek("step");
   return other;
 }
 
@@ -64,8 +72,15 @@ addEventListener("hashchange", () => {
   (row ?? $("main")).focus({ preventScroll: true });
 });
 
-document.addEventListener("click", ({ target }) => {
-  if (!target.closest?.('a[href^="#"]')) return;
+document.addEventListener("click", (event) => {
+  const { target } = event;
+  const link = target.closest?.('a[href^="#"]');
+  if (!link) return;
+  // A selection within a run replaces the history entry, so that Back leaves the run.
+  if (link.matches(".select") && !event.ctrlKey && !event.metaKey && !event.shiftKey) {
+    event.preventDefault();
+    return location.replace(link.href);
+  }
   history.replaceState({ y: scrollY, id: target.closest("[data-id]")?.dataset.id }, "");
 }, true);
 
@@ -89,12 +104,16 @@ const heard = {
     patch(change);
     if (change.what === "task" && ["tasks", "workers"].includes(s.view)) want(s.view);
     if (s.view === "task" && s.task?.view.id === change.task) want("task");
+    if (s.run && !isFinal(s.run.task.state) && change.what === "task") want("run");
+    if (["jobs", "job"].includes(s.view) && showsRun(change.task)) want(s.view);
     if (s.view === "vip" && change.what === "vip") want("vip");
     if (s.view === "schedule" && (change.what === "schedule" || change.state === "succeeded")) want("schedule");
     draw();
   },
   reset: () => want(...all()),
 };
+
+const showsRun = (id) => (s.view === "job" ? [s.job] : s.jobs?.jobs)?.some((one) => one?.recent?.some((run) => run.id === id));
 
 /** A proxy may hold the stream back, and a node may refuse it: only whoever does not answer this either is lost. */
 reads("status", async () => {
@@ -106,8 +125,30 @@ reads("status", async () => {
     throw error;
   }
 });
-const reopen = listen((event, data) => heard[event](data), () => seek("status"));
+
+let scope = null; // what the page was started for: the name of a delegated caller, or "" for the whole cluster
+const scopeNow = () => (delegated() ? s.me.who : "");
+
+// A reload discards the data and the streams that the new caller must not see.
+reads("me", async () => {
+  s.me = await get("me");
+  if (scope !== null && scope !== scopeNow()) location.reload();
+});
+
+/** Returns the time between two refreshes of the current view. A delegated caller has no event stream and relies on these. */
+function refreshInterval() {
+  const state = s.view === "task" ? s.task?.view.state : undefined;
+  if (delegated()) return !led() || (state && !isFinal(state)) ? 1_000 : 3_000;
+  return ["workers", "job"].includes(s.view) || state === "running" ? 3_000 : REFRESH;
+}
+
+draw();
+await readOne("me"); // determines which other requests are permitted
+scope = scopeNow();
+
+const reopen = delegated() ? () => {} : listen((event, data) => heard[event](data), () => seek("status"));
 document.addEventListener("entered", () => {
+  if (delegated()) return location.reload();
   everything();
   reopen();
 });
@@ -116,12 +157,11 @@ let refreshed = 0;
 setInterval(() => {
   if (document.hidden) return;
   draw();
-  const runs = s.view === "workers" || (s.view === "task" && s.task?.view.state === "running");
-  if (s.lost || Date.now() - refreshed < (runs ? 3_000 : REFRESH)) return;
+  if ((s.lost && !delegated()) || Date.now() - refreshed < refreshInterval() - 100) return;
   refreshed = Date.now();
   want(...(s.view === "" ? OVERVIEW : [s.view]));
 }, 1_000);
 
 route();
-everything();
+seek(...all().filter((name) => name !== "me" || !s.me));
 draw();

@@ -1,23 +1,44 @@
 // Keeps what is known of the cluster up to date: the stream says what has changed, and only that is asked for, once a second at most.
-import { get, now, part } from "./api.js";
+import { plain } from "./ansi.js";
+import { get, now } from "./api.js";
 import { title } from "./format.js";
-import { draw, s } from "./store.js";
+import { delegated, draw, s } from "./store.js";
 import { BAD } from "./states.js";
 
 const PACE = 1_000;
 const CHANGES_MAX = 200;
 const CACHE_MAX = 500;
+const PROBE_PAUSE = 60_000; // time after which filters that the cluster rejected are tried again
+
+let rejectedAt = 0;
+
+/** True unless the cluster has rejected the filters that require feature level 3. */
+export const hasNewFilters = () => rejectedAt === 0;
+
+/** Lists tasks. The filters in `optional` require feature level 3, and are left out if the cluster rejects them. */
+export async function listTasks(query, optional, signal) {
+  if (Object.keys(optional).length === 0 || Date.now() - rejectedAt < PROBE_PAUSE) return get("tasks", query, signal);
+  try {
+    const page = await get("tasks", { ...query, ...optional }, signal);
+    rejectedAt = 0;
+    return page;
+  } catch (error) {
+    if (![400, 409].includes(error.status)) throw error;
+    const page = await get("tasks", query, signal);
+    rejectedAt = Date.now();
+    return page;
+  }
+}
 
 const LISTS = {
-  me: async () => (s.me = await get("me")),
   nodes: async () => (s.nodes = (await get("nodes")).nodes),
   vips: async () => (s.vips = (await get("vips")).services),
   schedules: async () => (s.schedules = (await get("schedules")).schedules),
   async failed() {
     if (s.failed && pointed(".problems")) return later("failed");
-    s.failed = (await get("tasks", { state: BAD.join(), limit: 100 })).tasks;
+    s.failed = (await listTasks({ state: BAD.join(), limit: 100 }, { without_steps: true, unacknowledged: true })).tasks;
   },
-  past: async () => past((await get("tasks", { ended_since_ms: now() - 6 * 3_600_000, limit: 40 })).tasks),
+  past: async () => past((await listTasks({ ended_since_ms: now() - 6 * 3_600_000, limit: 40 }, { without_steps: true })).tasks),
 };
 
 /** True while the reader points at it, so that nothing there may move: the next click would hit something else. */
@@ -62,7 +83,11 @@ function read() {
 
 const WITHOUT_LEADER = ["me", "status", "vips", "vip"];
 
-async function readOne(name) {
+const DELEGATED = ["me", "jobs", "job", "task", "run", "step"];
+
+/** Reads one list now. Never fails. */
+export async function readOne(name) {
+  if (delegated() && !DELEGATED.includes(name)) return;
   // The others would keep a connection busy until they are refused.
   if (s.status?.health === "no_leader" && !WITHOUT_LEADER.includes(name)) return;
   asked.add(name);
@@ -70,8 +95,11 @@ async function readOne(name) {
     await LISTS[name]();
     s.known[name] = now();
     s.refused = null;
+    if (delegated()) Object.assign(s, { lost: null, unavailable: null });
   } catch (error) {
     if (error.status === 401 || error.status === 403) s.refused = error.message;
+    else if (delegated() && error.status === 0) s.lost ??= Date.now();
+    else if (delegated()) s.unavailable = error.message;
     // Otherwise the stream tells why, and what was known stays.
   }
   asked.delete(name);
@@ -136,6 +164,3 @@ export const lastLine = ({ id, attempts, spec }) =>
     const response = await fetch(`v1/tasks/${id}/output?tail=3`, { signal: AbortSignal.timeout(5_000) });
     return response.ok ? plain(await response.text()).trim().split("\n").pop().slice(0, 300) : "";
   });
-
-/** Text without what colours a terminal. */
-export const plain = (text) => text.replace(/\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[@-Z\\^_])/g, "");

@@ -25,6 +25,7 @@ export function again(spec) {
   const { retries, rules } = spec;
   const placing = rules?.placing ?? {};
   const keys = rules?.keys ?? {};
+  if (rules?.job || rules?.step) return null;
   if (run?.stdin || placing.require?.length || placing.prefer?.length || rules?.after?.length) return null;
   const flags = {
     kind: spec.kind !== "exec" && spec.kind,
@@ -48,6 +49,10 @@ export function again(spec) {
     unique: keys.unique,
     debounce: ms(keys.debounce_ms),
     "debounce-max": ms(keys.debounce_max_ms),
+    parallel: rules?.fan_out?.parallel,
+    jitter: ms(rules?.jitter_ms),
+    "stop-grace": rules?.stop_grace_ms === 0 ? "0ms" : ms(rules?.stop_grace_ms),
+    "warn-after": ms(rules?.warn_after_ms),
     spread: placing.spread,
     slots: placing.slots > 1 && placing.slots,
     env: pairs(run?.env),
@@ -66,5 +71,6 @@ export function again(spec) {
     "pid-namespace": run?.pid_namespace,
   };
   const given = Object.entries(flags).flatMap(([name, value]) => [value].flat().filter((one) => one || one === "").map((one) => flag(name, String(one))));
-  return ["taskd task submit", ...(rules?.worker ? ["--worker"] : []), ...given, ...(run ? ["--", quote(run.argv)] : [])].join(" ");
+  const switches = [rules?.worker && "--worker", rules?.fan_out?.all_nodes && "--all-nodes", rules?.fan_out?.stop_on_failure && "--stop-on-failure"];
+  return ["taskd task submit", ...switches.filter(Boolean), ...given, ...(run ? ["--", quote(run.argv)] : [])].join(" ");
 }

@@ -3,26 +3,32 @@ import { now } from "./api.js";
 import { clock, plural, span, zone } from "./format.js";
 import { copy, named, toTask } from "./parts.js";
 import { state, tone } from "./states.js";
-import { s, staleSince } from "./store.js";
+import { delegated, s, staleSince } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
+
+const tab = (href, name, current) => html`<a href=${href} aria-current=${current ? "page" : "false"}>${name}</a>`;
+
+const inJobs = () => s.view.startsWith("job") || Boolean(s.task?.view.spec?.rules?.job);
 
 export const top = () => html`
   <a class="name" href="#">taskd</a>
   ${s.me?.cluster ? html`<span class="cluster wide" title=${s.me.cluster}>cluster ${s.me.cluster.slice(0, 8)}</span>` : nothing}
   <nav aria-label="Main">
-    <a href="#" aria-current=${s.view ? "false" : "page"}>Overview</a>
-    <a href="#tasks" aria-current=${s.view.startsWith("task") ? "page" : "false"}>Tasks</a>
-    <a href="#workers" aria-current=${s.view === "workers" ? "page" : "false"}>Workers</a>
+    ${delegated() ? tab("#jobs", "Jobs", true) : s.me || s.status || s.lost || s.refused ? html`${tab("#", "Overview", !s.view)}
+    ${tab("#jobs", "Jobs", inJobs())}
+    ${tab("#tasks", "Tasks", s.view.startsWith("task") && !inJobs())}
+    ${tab("#workers", "Workers", s.view === "workers")}` : nothing}
   </nav>
   ${s.status ? html`<span class="wide">served by ${s.status.answered_by}</span>` : nothing}
   <time class="wide">${clock(now())} ${zone}</time>
-  ${s.me ? html`<button class="quiet" data-do="login">${s.me.who.replace(/^\w+:/, "")}<span class="wide"> (${s.me.role})</span></button>` : nothing}
-  <button class="quiet" data-do="keys" aria-label="Keyboard shortcuts">?</button>`;
+  ${s.me ? html`<button class="quiet who" data-do="login">${s.me.who.replace(/^\w+:/, "")}${delegated() ? nothing : html`<span class="wide"> (${s.me.role})</span>`}</button>` : nothing}
+  ${delegated() ? nothing : html`<button class="quiet wide" data-do="keys" aria-label="Keyboard shortcuts">?</button>`}`;
 
 /** The sentence, its remedy and the command in it are the cluster's own words; only "no answer" is the page's. */
 export function status() {
   if (s.refused && (!s.status || s.lost)) return html`<div class="sentence warn">
     <p id="sentence">${state("no_answer", "ACCESS DENIED")}: ${named(s.refused)}</p><p class="remedy"><button data-do="login">Log in</button></p></div>`;
+  if (delegated() && !s.lost) return s.unavailable ? html`<div class="sentence warn brief"><p id="sentence">${state("no_answer", "UNAVAILABLE")}: ${named(s.unavailable)}</p></div>` : nothing;
   if (!s.status && !s.lost) return html`<div class="sentence"><p>Loading…</p></div>`;
   const { health, summary, remedy, command, findings = [] } = s.lost ? noAnswer() : s.status;
   const known = s.status && staleSince();

@@ -2,7 +2,7 @@
 import { orders } from "./orders.js";
 import { toTasks } from "./parts.js";
 import { found } from "./rows.js";
-import { drawNow, s } from "./store.js";
+import { delegated, drawNow, s } from "./store.js";
 
 const TYPING = 200; // a search waits until the typist pauses
 
@@ -37,7 +37,7 @@ const covered = () => document.querySelector(".bar-top")?.getBoundingClientRect(
 
 function step(by) {
   const links = [...document.querySelectorAll("main a.open")];
-  const at = links.indexOf(document.activeElement.closest("tr, li")?.querySelector("a.open"));
+  const at = links.indexOf(document.activeElement.closest("tr, li, foreignObject")?.querySelector("a.open"));
   const seen = links.findIndex((link) => link.getBoundingClientRect().top >= covered());
   const to = links[at < 0 ? seen : Math.min(links.length - 1, Math.max(0, at + by))];
   to?.focus();
@@ -47,6 +47,7 @@ const here = () => (document.activeElement.closest("[data-id]") ?? document.quer
 const aimed = () => (found.marked.size > 0 || found.every ? "" : here());
 
 function search() {
+  if (delegated()) return;
   if (s.view !== "tasks") location.hash = "#tasks";
   // The view is drawn once the address has changed.
   setTimeout(() => {
@@ -58,9 +59,9 @@ function search() {
 function leave() {
   if (s.notice) return orders.close();
   if (found.marked.size > 0 || found.every) return orders.none();
-  if (["", "tasks", "workers"].includes(s.view)) return;
+  if (["", "jobs", "tasks", "workers"].includes(s.view)) return;
   if (s.walked) history.back();
-  else location.hash = s.view === "task" ? "#tasks" : "#";
+  else location.hash = { task: "#tasks", job: "#jobs" }[s.view] ?? "#";
 }
 
 const onRow = (what) => () => {
@@ -86,7 +87,7 @@ document.addEventListener("keydown", (event) => {
     event.preventDefault();
     return arrive(target);
   }
-  if (target.matches("input:not([type=checkbox]), select, textarea") || !keys[key]) return;
+  if (target.matches("input:not([type=checkbox]), select, textarea, .run-form *") || !keys[key]) return;
   event.preventDefault();
   keys[key]();
   drawNow();

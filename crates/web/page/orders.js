@@ -1,11 +1,11 @@
 // What buttons do. An order for many says its number first, and afterwards what became of each.
 import { get, part, post } from "./api.js";
 import { OVERVIEW, seek } from "./cluster.js";
-import { count, plural, title } from "./format.js";
-import { toTask } from "./parts.js";
+import { count, isRun, plural, title } from "./format.js";
+import { named, toJob, toTask } from "./parts.js";
 import { able, filter, found, mark, renew, unmark } from "./rows.js";
 import { CAN } from "./states.js";
-import { draw, drawNow, may, s } from "./store.js";
+import { delegated, draw, drawNow, may, s } from "./store.js";
 import { html, nothing, render } from "./vendor/lit-html.js";
 
 const NEWS_MS = 8_000;
@@ -21,10 +21,13 @@ export function tell(words, more = {}) {
   draw();
 }
 
+/** Explains why an action is not available. */
+export const deny = (why) => (s.me?.role === "reader" ? login(why) : tell(why, { bad: true }));
+
 /** Runs an order; what fails is told in the node's own words. */
-async function attempt(work) {
-  const why = may();
-  if (why) return s.me?.role === "reader" ? login(why) : tell(why, { bad: true });
+async function attempt(work, job) {
+  const why = may(undefined, job);
+  if (why) return deny(why);
   const { every } = found;
   try {
     await work();
@@ -41,6 +44,11 @@ function agreed(question, words, yes, bad) {
   render(html`<h2 id="ask-title">${question}</h2>
     <p>${words}</p>
     <form method="dialog"><button>Go back</button> <button value="yes" class=${bad ? "bad" : ""}>${yes}</button></form>`, dialog);
+  return confirmed(dialog);
+}
+
+/** Opens a dialog, and resolves to true if it is closed with the button whose value is `yes`. */
+function confirmed(dialog) {
   dialog.returnValue = "";
   dialog.showModal();
   return new Promise((resolve) => dialog.addEventListener("close", () => resolve(dialog.returnValue === "yes"), { once: true }));
@@ -50,6 +58,13 @@ const WORDS = {
   cancel: "Running tasks receive SIGTERM, followed by SIGKILL after a grace period. Waiting tasks will not start.",
   retry: "Each task is requeued with its full number of retries.",
 };
+
+/** Returns the copies of a task that the views hold. */
+const copies = (id) => [s.task?.view, ...(s.failed ?? []), found.ids.get(id)].filter((task) => task?.id === id);
+
+const jobOf = (id) => copies(id).map((task) => task.job ?? task.spec?.rules?.job).find(Boolean);
+
+const sureOfRun = () => agreed("Cancel this run?", "Running steps are terminated, and no further steps start. You can resume the run later.", "Cancel this run", true);
 
 const sure = (what, tasks) => {
   const verb = what === "cancel" ? "Cancel" : "Retry";
@@ -64,7 +79,7 @@ async function change(what, id) {
   if (chosen.length === 0 || (what === "cancel" && !(await sure(what, plural(chosen.length, "task"))))) return;
   const refused = [];
   // Dependencies are retried before their dependents, which would be rejected otherwise.
-  const ordered = what === "retry" && chosen.some(({ spec }) => spec.rules?.after?.length);
+  const ordered = what === "retry" && chosen.some(({ after }) => after.length > 0);
   const left = ordered ? dependenciesLast(chosen) : [...chosen];
   const worker = async () => {
     for (let task = left.pop(); task; task = left.pop()) {
@@ -84,7 +99,7 @@ function dependenciesLast(tasks) {
   const visit = (id) => {
     const task = unvisited.get(id);
     if (!unvisited.delete(id)) return;
-    for (const dependency of task.spec.rules?.after ?? []) visit(dependency.task);
+    for (const dependency of task.after) visit(dependency.task);
     sorted.push(task);
   };
   for (const { id } of tasks.toReversed()) visit(id);
@@ -92,9 +107,9 @@ function dependenciesLast(tasks) {
 }
 
 async function one(what, id, options = {}) {
-  const known = [s.task?.view, found.ids.get(id), ...(s.failed ?? [])].filter((task) => task?.id === id);
+  const known = copies(id);
   if (known[0] && !CAN[what].includes(known[0].state)) return tell(`Cannot ${what} this task: its state is ${known[0].state.replace("_", " ")}`);
-  if (what === "cancel" && !(await sure(what, "this task"))) return;
+  if (what === "cancel" && !(await (known[0]?.spec && isRun(known[0].spec) ? sureOfRun() : sure(what, "this task")))) return;
   let changed;
   try {
     changed = await post(`tasks/${id}/${what}`, options);
@@ -103,9 +118,10 @@ async function one(what, id, options = {}) {
     return tell(error.message, { bad: true, offer: { action: "retryAnyway", id, label: "Retry anyway" } });
   }
   for (const task of known) task.state = changed.state;
-  const words = `${title(changed.spec, id)} ${changed.state === "cancelling" ? "is being cancelled" : `was ${DONE[what]}`}`;
+  const done = what === "retry" && isRun(changed.spec) ? "resumed" : DONE[what];
+  const words = `${title(changed.spec, id)} ${changed.state === "cancelling" ? "is being cancelled" : `was ${done}`}`;
   tell(words);
-  const { cancelled_dependents: dependents } = what === "retry" ? await get(`tasks/${id}/why`).catch(() => ({})) : {};
+  const { cancelled_dependents: dependents } = what === "retry" && !delegated() ? await get(`tasks/${id}/why`).catch(() => ({})) : {};
   if (!dependents) return;
   const offer = { action: "retryDependents", id, label: "Retry dependents" };
   tell(`${words}. ${plural(dependents, "dependent task remains", "dependent tasks remain")} cancelled`, { offer });
@@ -127,6 +143,24 @@ function became(what, done, refused, others = 0, dependents = false) {
   tell(`${plural(done, "task")} ${DONE[what]}${hint}`, { refused, others, bad: done === 0 });
 }
 
+/** Asks for an optional note, and acknowledges a failure. */
+async function acknowledge(id) {
+  const [task] = copies(id);
+  const dialog = $("ask");
+  render(html`<h2 id="ask-title">Acknowledge this failure?</h2>
+    <p>${named(title(task.spec, id))} will no longer be listed as needing attention. Its state does not change.</p>
+    <form method="dialog" class="stacked">
+      <label>Note (optional) <input name="reason" maxlength="200" autocomplete="off" autofocus /></label>
+      <div class="buttons"><button type="button" @click=${() => dialog.close()}>Go back</button> <button value="yes">Acknowledge</button></div>
+    </form>`, dialog);
+  const field = dialog.querySelector("input");
+  field.value = "";
+  if (!(await confirmed(dialog))) return;
+  const { acknowledged } = await post(`tasks/${id}/acknowledge`, { reason: field.value.trim() || undefined });
+  for (const one of copies(id)) one.acknowledged = acknowledged;
+  tell(`${title(task.spec, id)} was acknowledged`);
+}
+
 /** Asks for a token, and says why. */
 export function login(why = "") {
   const dialog = $("login");
@@ -145,7 +179,7 @@ export function login(why = "") {
     enter(dialog);
   };
   const show = (problem) => render(html`<h2 id="login-title">Log in</h2>
-    ${s.me ? html`<p>Authenticated as <b>${s.me.who}</b> (${s.me.role}).${s.me.who === "user:root" ? " Root has read-only access over HTTP because proxies often run as root." : ""}</p>` : nothing}
+    ${s.me ? html`<p>Authenticated as <b>${s.me.who}</b> (${delegated() ? `can run ${s.me.run.join(", ")}` : s.me.role}).${s.me.who === "user:root" ? " Root has read-only access over HTTP because proxies often run as root." : ""}</p>` : nothing}
     ${why ? html`<p>${why[0].toUpperCase()}${why.slice(1)}.</p>` : nothing}
     <form @submit=${submit}>
       <input name="username" autocomplete="username" value="taskd" hidden />
@@ -189,7 +223,7 @@ const onSchedule = (verb, words) => (name) => attempt(async () => {
 export const orders = {
   copy,
   login: () => login(),
-  retry: (id) => attempt(() => change("retry", id)),
+  retry: (id) => attempt(() => change("retry", id), jobOf(id)),
   retryAnyway: (id) => attempt(async () => {
     const words = "The task will run even though one of its dependency conditions is not met.";
     if (await agreed("Ignore dependencies?", words, "Retry anyway", true)) await one("retry", id, { ignore_dependencies: true });
@@ -198,7 +232,12 @@ export const orders = {
     await post(`tasks/${id}/retry`, { with_dependents: true });
     tell("Dependent tasks requeued");
   }),
-  cancel: (id) => attempt(() => change("cancel", id)),
+  cancel: (id) => attempt(() => change("cancel", id), jobOf(id)),
+  acknowledge: (id) => attempt(() => acknowledge(id), jobOf(id)),
+  runAgain(job) {
+    s.draft = { job, params: s.run?.params ?? {} };
+    location.hash = toJob(job);
+  },
   resume: () => attempt(async () => {
     await post("cluster/resume");
     tell("Cluster resumed");

@@ -1,9 +1,11 @@
 // The output of one try, as it is written. Memory is bounded, and the end is followed unless the reader has scrolled up.
+import { Decoder } from "./ansi.js";
 import { stream } from "./api.js";
-import { plain } from "./cluster.js";
 
 const TAIL = 1_000; // lines to begin with
 const KEPT_MAX = 400_000; // characters
+const SPAN_SIZE = 40; // characters that a styled span counts as, which bounds the number of elements
+const LINE_MAX = 100_000; // characters after which a line is broken
 const BLOCK = 8_000; // characters that are laid out together
 const PACE = 60; // ms between two writes
 
@@ -33,23 +35,37 @@ async function read(element, id, attempt, signal) {
   }
 }
 
+const emptyLine = () => ({ pieces: [], size: 0 });
+
+/** Returns a piece of decoded output as a text node or a span. The content security policy permits styles that a script sets. */
+function toNode({ text, style }) {
+  if (!style) return document.createTextNode(text);
+  const span = Object.assign(document.createElement("span"), { className: style.classes, textContent: text });
+  span.style.cssText = style.css;
+  return span;
+}
+
 /** Writes into blocks, so that only the last one is laid out again. */
 class Writer {
   any = false;
-  #new = ""; // not written yet
-  #lines = ""; // of the last block
-  #rest = ""; // the last line, for as long as it grows, since progress bars write it anew
-  #kept = 0; // characters in all blocks
+  #decoder = new Decoder();
+  #complete = []; // lines that are not written yet
+  #line = emptyLine(); // the last line, which a progress bar can overwrite
+  #returned = false; // true after a carriage return
+  #blocks = [];
   #timer = 0;
 
   constructor(element) {
     this.element = element;
-    this.#open();
+    this.last = element.appendChild(document.createElement("div"));
   }
 
-  add(text) {
-    this.any ||= text.length > 0;
-    this.#new = (this.#new + text).slice(-KEPT_MAX);
+  add(chunk) {
+    this.any ||= chunk.length > 0;
+    for (const { text, style } of this.#decoder.decode(chunk)) {
+      for (const [token] of text.matchAll(/[^\r\n]{1,8000}|[\r\n]/g)) this.#put(token, style);
+    }
+    dropOldest(this.#complete);
     this.#timer ||= setTimeout(() => this.#write(), PACE);
   }
 
@@ -57,45 +73,47 @@ class Writer {
   end(remark) {
     clearTimeout(this.#timer);
     this.#write();
-    if (!remark) return;
-    this.#open();
-    this.block.className = "dim";
-    this.block.textContent = remark;
+    if (remark) this.element.append(Object.assign(document.createElement("div"), { className: "dim", textContent: remark }));
   }
 
-  #open() {
-    this.block = this.element.appendChild(document.createElement("div"));
-    this.#lines = "";
-  }
-
-  /** Puts text into the last block, whose end also ends its last line. */
-  #fill(text) {
-    this.#kept -= this.block.textContent.length;
-    this.block.textContent = text.replace(/\n$/, "");
-    this.#kept += this.block.textContent.length;
+  #put(text, style) {
+    if (this.#returned && text !== "\n" && text !== "\r") this.#line = emptyLine();
+    this.#returned = text === "\r";
+    if (this.#returned) return;
+    const line = this.#line;
+    const previous = line.pieces.at(-1);
+    if (previous && (previous.style === style || text === "\n")) previous.text += text;
+    else {
+      line.pieces.push({ text, style });
+      if (style) line.size += SPAN_SIZE;
+    }
+    line.size += text.length;
+    if (text !== "\n" && line.size < LINE_MAX) return;
+    this.#complete.push(line);
+    this.#line = emptyLine();
   }
 
   #write() {
     const { element } = this;
     const follows = element.scrollHeight - element.scrollTop - element.clientHeight < 30;
     this.#timer = 0;
-    const text = this.#rest + this.#new;
-    const cut = text.length > KEPT_MAX ? text.length : text.lastIndexOf("\n") + 1;
-    this.#lines += clean(text.slice(0, cut));
-    this.#rest = text.slice(cut);
-    this.#new = "";
-    if (this.#lines.length > BLOCK) {
-      this.#fill(this.#lines);
-      this.#open();
+    for (const { pieces, size } of this.#complete.splice(0)) {
+      if (!(this.#blocks.at(-1)?.size < BLOCK)) this.#blocks.push({ node: element.insertBefore(document.createElement("div"), this.last), size: 0 });
+      const block = this.#blocks.at(-1);
+      for (const piece of pieces) {
+        if (!piece.style && block.node.lastChild instanceof Text) block.node.lastChild.appendData(piece.text);
+        else block.node.append(toNode(piece));
+      }
+      block.size += size;
     }
-    this.#fill(this.#lines + clean(this.#rest));
-    while (this.#kept > KEPT_MAX && element.children.length > 1) {
-      this.#kept -= element.firstChild.textContent.length;
-      element.firstChild.remove();
-    }
+    this.last.replaceChildren(...this.#line.pieces.map(toNode));
+    for (const { node } of dropOldest(this.#blocks)) node.remove();
     if (follows) element.scrollTop = element.scrollHeight;
   }
 }
 
-/** Text without colours, and without what a carriage return wrote over. */
-const clean = (text) => plain(text).replaceAll("\r\n", "\n").replace(/[^\n]*\r(?=[^\n])/g, "");
+/** Removes and returns the first lines or blocks of a list, so that the total size of the others is within the limit. */
+function dropOldest(list) {
+  let size = 0;
+  return list.splice(0, list.findLastIndex((one) => (size += one.size) > KEPT_MAX) + 1);
+}

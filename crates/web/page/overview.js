@@ -1,9 +1,9 @@
 // The overview: what waits for a person, what goes on by itself, and the figures.
 import { now } from "./api.js";
-import { lastLine } from "./cluster.js";
+import { hasNewFilters, lastLine } from "./cluster.js";
 import { events } from "./events.js";
 import { count, plural, span, title, when } from "./format.js";
-import { advice, ended, named, noTask, order, toSchedule, toTask, toTasks, toVip } from "./parts.js";
+import { advice, ended, named, noTask, order, retry, toSchedule, toTask, toTasks, toVip } from "./parts.js";
 import { nodes, vips } from "./places.js";
 import { became, schedules } from "./schedules.js";
 import { BAD, ofVip, sign } from "./states.js";
@@ -62,7 +62,7 @@ const failures = () => {
     const schedule = s.schedules?.find(({ name }) => name === spec.origin?.schedule);
     return schedule && !BAD.includes(became(schedule));
   };
-  const open = (s.failed ?? []).filter((task) => task.finished_ms > since && !mended(task));
+  const open = (s.failed ?? []).filter((task) => task.finished_ms > since && !task.acknowledged && !mended(task));
   return open.map((task, at) => ({
     id: task.id,
     task: task.id,
@@ -70,7 +70,7 @@ const failures = () => {
     subject: html`<a class="open" href=${toTask(task.id)}>${named(title(task.spec, task.id))}</a>`,
     what: BAD.includes(task.state) ? html`<span class="bad">${task.state.replace("_", " ")}</span>${ended(task, at < SHOWN && lastLine(task))}` : `was retried (${task.state})`,
     at: when(task.finished_ms, now()),
-    act: BAD.includes(task.state) && order("retry", task.id, "Retry", task.spec.owner),
+    act: BAD.includes(task.state) && html`${retry(task)} ${hasNewFilters() ? order("acknowledge", task.id, "Acknowledge", task.spec.owner, task.spec.rules?.job) : nothing}`,
   }));
 };
 
@@ -103,7 +103,7 @@ function list(name, items, all) {
   return html`<h2>${name}</h2>
     <ul class="problems">
       ${repeat(items.slice(0, SHOWN), ({ id }) => id, (item) => html`<li data-id=${item.task ?? nothing}>
-        <b>${sign(item.sign)}<span class="clamp">${item.subject}</span></b> <span class="what">${item.what}</span> <time>${item.at || nothing}</time> ${item.act || nothing}
+        <b>${sign(item.sign)}<span class="clamp">${item.subject}</span></b> <span class="what">${item.what}</span> <time>${item.at || nothing}</time> ${item.act ? html`<div class="acts">${item.act}</div>` : nothing}
       </li>`)}
       ${items.length > SHOWN ? html`<li class="more">${all}</li>` : nothing}
     </ul>`;

@@ -1,12 +1,14 @@
 // Small pieces that several views share.
-import { count, end } from "./format.js";
-import { may, s } from "./store.js";
+import { count, end, isRun } from "./format.js";
+import { led, may, s } from "./store.js";
 import { html, nothing as none, svg } from "./vendor/lit-html.js";
 
 export const last = (list) => list[list.length - 1];
 
 export const toTask = (id) => `#task?id=${id.slice(0, 12)}`;
 export const toTasks = (filter) => `#tasks?${new URLSearchParams(Object.entries(filter).filter(([, value]) => value))}`;
+export const toJob = (name) => `#job?${new URLSearchParams({ name })}`;
+export const toStep = ({ run, step, index }) => `${toTask(run)}&${new URLSearchParams({ step, item: index ?? 0 })}`;
 export const toVip = (name) => `#vip?${new URLSearchParams({ name })}`;
 export const toSchedule = (name) => `#schedule?${new URLSearchParams({ name })}`;
 
@@ -18,10 +20,19 @@ export const head = (...columns) =>
   html`<thead><tr>${columns.map(([name, kind = ""]) => html`<th scope="col" class=${kind}>${name}</th>`)}</tr></thead>`;
 
 /** An order. Who may not give it, or finds no leader, can still focus the button and learns why. */
-export function order(what, value, name, owner) {
-  const why = may(owner);
+export function order(what, value, name, owner, job) {
+  const why = may(owner, job);
   return html`<button data-do=${what} .value=${value} aria-disabled=${why ? "true" : none} title=${why || none}>${name}</button>`;
 }
+
+/** A button that retries a task, or resumes a run. */
+export const retry = ({ id, spec }) => order("retry", id, isRun(spec) ? "Resume" : "Retry", spec.owner, spec.rules?.job);
+
+/** A list of `[name, value]` pairs, without those that have no value. */
+export const factList = (all) => html`<dl class="facts">${all.map(([name, fact]) => (fact ? html`<dt>${name}</dt><dd>${fact}</dd>` : none))}</dl>`;
+
+/** The placeholder for a view whose data has not arrived yet. */
+export const loading = (what) => html`<p class="empty dim">${led() ? "Loading…" : `Waiting for a leader. ${what} will load when one is available.`}</p>`;
 
 /** A text with a button that copies it; a button with a name of its own does not show the text. */
 export const copy = (text, name = "") => html`<span class="copy">
@@ -50,7 +61,7 @@ export function ended({ attempts, attempt_count, note }, tail) {
 }
 
 /** Begins a sentence, unless it begins with a name. */
-const begun = (text) => text.replace(/^(its?|the|an?|all|no|every|attempt|task|node|lock|limit|quota|per-node|dependency|waiting|scheduled|checking|cancellation|held|acquired|placement|removed|disabled|state|cannot) /, ([first, ...rest]) => first.toUpperCase() + rest.join(""));
+const begun = (text) => text.replace(/^(step|its?|the|an?|all|no|every|attempt|task|node|lock|limit|quota|per-node|dependency|waiting|scheduled|checking|cancellation|held|acquired|placement|removed|disabled|state|cannot) /, ([first, ...rest]) => first.toUpperCase() + rest.join(""));
 
 /** A reason and its remedy, which is a command or words. */
 export const advice = (reason, remedy) => html`${named(begun(reason))}${!remedy ? none : html`. <b>Hint:</b> ${/^taskd /.test(remedy) ? copy(remedy) : named(remedy)}`}`;

@@ -1,6 +1,6 @@
 // The tasks that match a filter: pages that are fetched as one scrolls, and what is selected among them.
 import { get } from "./api.js";
-import { later, pointed, reads, want } from "./cluster.js";
+import { hasNewFilters, later, listTasks, pointed, reads, want } from "./cluster.js";
 import { end, title } from "./format.js";
 import { CAN } from "./states.js";
 import { draw, s } from "./store.js";
@@ -24,27 +24,35 @@ export const found = {
 };
 
 /** What a row shows; the whole task would fill the memory at a hundred thousand rows. */
-const brief = ({ id, spec, state, attempts, attempt_count, submitted_ms, finished_ms, progress, note }) => ({
+const brief = ({ id, spec, state, attempts, attempt_count, submitted_ms, finished_ms, progress, note, run_started_ms, acknowledged }) => ({
   id, state, submitted_ms, finished_ms, progress,
   title: title(spec, id),
   owner: spec.owner,
+  job: spec.rules?.job,
+  after: spec.rules?.after ?? [],
+  acknowledged: Boolean(acknowledged),
   node: attempts.at(-1)?.node,
   tries: attempt_count,
-  began: attempts[0]?.started_ms ?? attempts[0]?.assigned_ms,
+  began: run_started_ms ?? attempts[0]?.started_ms ?? attempts[0]?.assigned_ms,
   end: end(attempts.findLast((attempt) => attempt.end)?.end).replace(/^failed: /, "") || note || "",
 });
 
-const conditions = ({ q, state, node, kind, schedule }) => ({ name: q, state, node, kind, schedule });
+const conditions = ({ q, state, node, kind, schedule, job, run }) => ({ name: q, state, node, kind, schedule, job, run });
+
+/** True if the filter selects by something that steps have and runs lack. Such a list always includes steps. */
+export const selectsSteps = () => Boolean(s.filter.node || s.filter.kind || s.filter.run);
+
+const stepFilter = () => (s.filter.steps || selectsSteps() ? {} : { without_steps: true });
 
 /** The filter in the words of the API, for orders to all that match. */
-export const filter = () => Object.fromEntries(Object.entries(conditions(s.filter)).filter(([, value]) => value));
+export const filter = () => Object.fromEntries(Object.entries({ ...conditions(s.filter), ...(hasNewFilters() && stepFilter()) }).filter(([, value]) => value));
 
 async function page(cursor) {
   found.busy?.abort();
   const abort = (found.busy = new AbortController());
   const { key } = found;
   try {
-    const asked = get("tasks", { ...conditions(s.filter), cursor, limit: PAGE }, abort.signal);
+    const asked = listTasks({ ...conditions(s.filter), cursor, limit: PAGE }, stepFilter(), abort.signal);
     const named = cursor || !ID.test(s.filter.q ?? "") ? null : await byId(s.filter.q, abort.signal);
     const { tasks, total, next } = await asked;
     if (found.key !== key || abort.signal.aborted) return;
@@ -74,7 +82,7 @@ export function need(count) {
 
 /** Begins with another filter. What was found before stays until there is something new to show. */
 export function search() {
-  const key = JSON.stringify(conditions(s.filter));
+  const key = JSON.stringify([conditions(s.filter), stepFilter()]);
   if (found.key === key) return want("tasks");
   Object.assign(found, { key, fresh: false, problem: "", next: null, every: null });
   found.marked.clear();

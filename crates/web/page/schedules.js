@@ -3,9 +3,9 @@ import { get, now, part } from "./api.js";
 import { reads } from "./cluster.js";
 import { command, quote } from "./command.js";
 import { count, plural, span, when } from "./format.js";
-import { bar, head, named, nothing as empty, order, some, toSchedule, toTask, toTasks } from "./parts.js";
+import { bar, head, loading, named, nothing as empty, order, some, toJob, toSchedule, toTask, toTasks } from "./parts.js";
 import { BAD, state, tone } from "./states.js";
-import { led, s } from "./store.js";
+import { s } from "./store.js";
 import { html, nothing, svg } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
@@ -41,8 +41,9 @@ export function schedules() {
 
 function row(schedule) {
   const at = after(schedule)?.at_ms ?? schedule.last?.at_ms;
+  const job = schedule.spec.task.rules?.job;
   return html`<tr>
-    <th scope="row"><a class="open" href=${toSchedule(schedule.name)}>${schedule.name}</a></th>
+    <th scope="row"><a class="open" href=${toSchedule(schedule.name)}>${schedule.name}</a>${job ? html` <a class="dim job" href=${toJob(job)}>job ${job}</a>` : nothing}</th>
     <td>${stands(schedule)}</td>
     <td class="wide dim">${at ? when(at, now()) : nothing}</td>
     <td class="wide">${history(schedule.recent)}</td>
@@ -54,7 +55,7 @@ function row(schedule) {
 const took = (run) => Math.max(0, run.ended_ms - run.tick_ms);
 
 /** A bar for each run, as high as it took long, the newest at the right. What failed is as high as can be, and red if it was the last. */
-function history(runs = []) {
+export function history(runs = []) {
   if (runs.length === 0) return nothing;
   const longest = Math.max(1, ...runs.map(({ took_ms = 0 }) => took_ms));
   const failed = runs.filter((run) => BAD.includes(run.state)).length;
@@ -72,17 +73,18 @@ reads("schedule", async () => {
 });
 
 export function schedule() {
-  if (!s.schedule) return html`<p class="empty dim">${led() ? "Loading…" : "Waiting for a leader. This schedule will load when one is available."}</p>`;
+  if (!s.schedule) return loading("This schedule");
   if (s.schedule.missing) return empty(`Schedule ${s.filter.name} not found.`, html`<a href="#">All schedules</a>`);
   const { name, spec, paused, trouble, next_ms, runs = [], counts, created_ms } = s.schedule;
   const longest = Math.max(1, ...runs.map(took));
   const run = command(spec.task);
+  const job = spec.task.rules?.job;
   return html`<article>
     <header>
       <h1 tabindex="-1"><small>Schedule</small> ${name}</h1> ${stands(s.schedule)}
       <span class="acts">${order("trigger", name, "Run now", spec.task.owner)} ${order(paused ? "start" : "pause", name, paused ? "Resume" : "Pause", spec.task.owner)}</span>
     </header>
-    <p class="why">${trouble ? named(trouble) : next_ms[0] ? `Next run: ${when(next_ms[0], now())} (in ${span(next_ms[0] - now())})` : "This schedule will not run until it is resumed"}</p>
+    <p class="why">${trouble ? named(trouble) : next_ms[0] ? `Next run: ${when(next_ms[0], now())} (in ${span(next_ms[0] - now())})` : paused ? "This schedule will not run until it is resumed" : /^\s*@reboot/i.test(spec.cron) ? "Runs on each matching node after its machine boots" : "No further runs are scheduled"}</p>
     <div class="columns">
       <section>
         ${runs.length === 0 ? html`<p class="dim">No runs have finished yet.</p>` : html`<table class="bars">
@@ -99,6 +101,8 @@ export function schedule() {
       </section>
       <dl class="facts">
         ${run ? html`<dt>Command</dt><dd><code>${quote(run.argv)}</code></dd>` : nothing}
+        ${job ? html`<dt>Job</dt><dd><a href=${toJob(job)}>${job}</a></dd>` : nothing}
+        ${job && typeof spec.task.payload === "string" && spec.task.payload.length > 2 ? html`<dt>Parameters</dt><dd><code>${spec.task.payload}</code></dd>` : nothing}
         <dt>Cron</dt><dd><code>${spec.cron}</code> in ${spec.zone}</dd>
         <dt>Later runs</dt><dd>${next_ms.slice(1, 4).map((ms) => when(ms, now())).join(", ") || "–"}</dd>
         <dt>Overlap policy</dt><dd>${spec.overlap}</dd>

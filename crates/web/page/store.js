@@ -18,14 +18,27 @@ export const s = {
   schedule: null,
   vip: null,
   workers: null,
+  jobs: null,
+  job: null,
+  form: null, // the state of the job's run form
+  draft: null, // the job and the parameters with which the next run form is filled
+  run: null, // the steps of the task, if it is a run
+  step: null, // the page of items and the task that are shown for the selected step
+  unavailable: null, // why the last poll failed, for a caller without the event stream
   whole: new Set(), // lists that are shown to their end
   notice: null, // what became of an order
 };
 
 /** True while the cluster has a leader that answers, without which nothing can be ordered. */
-export const led = () => !s.lost && s.status?.health !== "no_leader";
+export const led = () => !s.lost && !s.unavailable && s.status?.health !== "no_leader";
 
-const BY_LEADER = ["nodes", "schedules", "failed", "tasks", "task", "schedule", "workers"];
+/** True if the caller has a `run` grant and no role. Such a caller can access only its jobs and its own runs. */
+export const delegated = () => s.me?.role === "denied" && s.me.run?.length > 0;
+
+/** True if the caller's `run` grant covers the job. */
+const granted = (job) => (s.me?.run ?? []).some((pattern) => (pattern.endsWith("*") ? job.startsWith(pattern.slice(0, -1)) : job === pattern));
+
+const BY_LEADER = ["nodes", "schedules", "failed", "tasks", "task", "schedule", "workers", "jobs", "job"];
 
 /** Since when what is shown may be old: when its oldest part was answered; 0 while all of it is fresh. */
 export function staleSince() {
@@ -35,12 +48,19 @@ export function staleSince() {
 }
 
 /** Why the reader cannot give this order now; empty if it can be given. The node has the last word. */
-export function may(owner) {
+export function may(owner, job) {
   if (!led()) return "cannot make changes while no leader is reachable";
   const { who, role } = s.me ?? {};
+  if (job && granted(job) && (!owner || owner === who)) return "";
   if (role === "reader" || role === "denied") return "you do not have permission to make changes; log in with a token";
   if (role === "submitter" && owner && owner !== who) return `only the owner (${owner}) or an operator can make this change`;
   return "";
+}
+
+/** Returns the reason why the caller cannot start the job, or an empty string. */
+export function mayStart(job) {
+  if (!led() || !s.me || s.me.role === "operator" || granted(job)) return may(undefined, job);
+  return "starting this job requires the operator role or a run grant; log in with a token";
 }
 
 let paint = () => {};

@@ -1,8 +1,9 @@
 // The list of tasks: search, filters, orders for many, and only those rows that can be seen.
 import { now } from "./api.js";
+import { hasNewFilters } from "./cluster.js";
 import { count, plural, span, when } from "./format.js";
 import { named, nothing as empty, noTask, order, progress, toTask, toTasks } from "./parts.js";
-import { able, found, need } from "./rows.js";
+import { able, found, need, selectsSteps } from "./rows.js";
 import { BAD, state } from "./states.js";
 import { draw, s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
@@ -46,7 +47,8 @@ function filters() {
     <nav aria-label="State">${FILTERS.map(choice)}</nav>
     <span class="selects">${select("node", "All nodes", (s.nodes ?? []).map(({ node }) => node))}
     ${select("kind", "All kinds", kinds)}
-    ${select("schedule", "All schedules", (s.schedules ?? []).map(({ name }) => name))}</span>
+    ${select("schedule", "All schedules", (s.schedules ?? []).map(({ name }) => name))}
+    ${select("job", "All jobs", [])} ${select("run", "All runs", [])}</span>
   </form>`;
 }
 
@@ -56,7 +58,7 @@ function selection() {
   if (!every && marked.size === 0) {
     const known = total ?? (next ? `${count(rows.length)} or more` : rows.length);
     const words = typeof known === "string" ? `${known} tasks` : plural(known, "task");
-    return html`<p class="selection dim" role="status">${found.problem ? named(found.problem) : (busy && !found.fresh) || (rows.length === 0 && next) ? "Searching…" : rows.length > 0 ? `${words}, newest first${found.waits ? "; updates paused" : ""}` : nothing}</p>`;
+    return html`<p class="selection dim"><span role="status">${found.problem ? named(found.problem) : (busy && !found.fresh) || (rows.length === 0 && next) ? "Searching…" : rows.length > 0 ? `${words}, newest first${found.waits ? "; updates paused" : ""}` : nothing}</span> ${stepsLink()}</p>`;
   }
   const act = (what, name) => {
     const number = every ? every[what] : able(what).length;
@@ -68,6 +70,12 @@ function selection() {
     ${more ? nothing : html`<button class="quiet" data-do="every">Select all${total === null ? "" : ` ${count(total)}`}<span class="wide"> matching</span></button>`}
     <button class="quiet" data-do="none">Clear<span class="wide"> selection</span></button>
   </p>`;
+}
+
+/** A link that includes or excludes the tasks that runs have created for their steps. */
+function stepsLink() {
+  if (!hasNewFilters() || selectsSteps()) return nothing;
+  return html`<a class="all" href=${toTasks({ ...s.filter, steps: s.filter.steps ? "" : "1" })}>${s.filter.steps ? "Hide steps" : "Show steps"}</a>`;
 }
 
 let high = 32; // of one row, as it was measured last
@@ -116,12 +124,12 @@ const row = (first) => (task, at) => {
     <td class="wide number">${task.tries || nothing}</td>
     <td class="number">${when(task.submitted_ms, now())}</td>
     <td class="wide number">${began ? span((finished_ms ?? now()) - began) : nothing}</td>
-    <td class="wide">${BAD.includes(task.state) ? named(task.end) : task.progress && !finished_ms ? progress(task.progress) : nothing}</td>
+    <td class="wide">${BAD.includes(task.state) ? html`${task.acknowledged ? html`<span class="dim">acknowledged</span> ` : nothing}${named(task.end)}` : task.progress && !finished_ms ? progress(task.progress) : nothing}</td>
   </tr>`;
 };
 
 function none() {
   if (found.busy || !found.fresh || found.next) return nothing;
-  if (Object.values(s.filter).some(Boolean)) return empty("No matching tasks.", html`<a href="#tasks">Show all</a>`);
+  if (Object.entries(s.filter).some(([name, value]) => value && name !== "steps")) return empty("No matching tasks.", html`<a href="#tasks">Show all</a>`);
   return noTask();
 }

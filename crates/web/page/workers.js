@@ -2,17 +2,17 @@
 import { get, now } from "./api.js";
 import { reads } from "./cluster.js";
 import { count, span } from "./format.js";
-import { head, named, nothing as empty, some, toTasks } from "./parts.js";
+import { head, loading, named, nothing as empty, some, toTasks } from "./parts.js";
 import { slots } from "./places.js";
 import { state } from "./states.js";
-import { led, s } from "./store.js";
+import { s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
 reads("workers", async () => (s.workers = await get("workers")));
 
 export function workers() {
-  if (!s.workers) return html`<p class="empty dim">${led() ? "Loading…" : "Waiting for a leader. The workers will load when one is available."}</p>`;
+  if (!s.workers) return loading("The workers");
   const { kinds, total, oldest_result_ms } = s.workers;
   return html`<h1 class="unseen">Workers</h1>
     ${kinds.length > 0 ? backlog(kinds) : nothing}

@@ -1,0 +1,69 @@
+// The attempts of a task on a time scale, with their output and the task's result.
+import { Decoder } from "./ansi.js";
+import { now } from "./api.js";
+import { clock, end, span, succeeded } from "./format.js";
+import { bar, head, last, named } from "./parts.js";
+import { s } from "./store.js";
+import { html, nothing } from "./vendor/lit-html.js";
+
+/** Returns the number of the attempt whose output is shown. */
+export const chosen = (attempts) => attempts.find(({ number }) => number === s.try)?.number ?? last(attempts)?.number;
+
+/** Describes the leftover processes of an attempt that were killed, as `taskd task show` does. */
+function killed(leftovers) {
+  if (!leftovers) return "";
+  const { count, names } = leftovers;
+  return `; killed ${count} leftover process${count === 1 ? "" : "es"}${names.length ? ` (${names.join(", ")})` : ""}`;
+}
+
+/** Attempts on one scale of time: a line while it waited, a bar while it ran. */
+export function tries({ submitted_ms, finished_ms, attempts, spec }) {
+  const onWorker = spec.rules?.worker;
+  const till = finished_ms ?? now();
+  const from = Math.min(submitted_ms, attempts[0].assigned_ms);
+  const at = (ms) => Math.min(100, Math.max(0, (100 * (ms - from)) / Math.max(1, till - from)));
+  return html`<table class="bars">
+    ${head(["Attempt"], [onWorker ? "Worker" : "Node"], ["Result"], ["Duration", "number"], [html`<span>${clock(from)}</span><span>${clock(till)}</span>`, "bar"])}
+    <tbody>${attempts.map(({ number, node, assigned_ms, started_ms, ended_ms, end: how, leftovers }, index) => {
+      const began = started_ms ?? assigned_ms;
+      const ended = ended_ms ?? till;
+      const bad = how && !succeeded(how);
+      return html`<tr>
+        <td>${number}</td>
+        <td>${node}</td>
+        <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${!how ? "running" : onWorker && !bad ? "succeeded" : named(end(how))}${killed(leftovers)}</td>
+        <td class="number">${span(ended - began)}</td>
+        <td class="bar">${bar(at(began), at(ended), bad, at(attempts[index - 1]?.ended_ms ?? from))}</td>
+      </tr>`;
+    })}</tbody>
+  </table>`;
+}
+
+const output = ({ id, attempts }) => html`<section>
+  <h2>Output ${attempts.slice(-9).map(({ number }) => html`<button class="quiet" data-do="try" value=${number}
+    aria-pressed=${number === chosen(attempts) ? "true" : "false"}>attempt ${number}</button>`)}
+    <a class="raw" href="v1/tasks/${id}/output?attempt=${chosen(attempts)}" target="_blank">View raw output</a></h2>
+  <pre id="output" tabindex="0" role="region" aria-label="Output of attempt ${chosen(attempts)}"></pre>
+</section>`;
+
+const RESULT_MAX = 20_000; // characters that are shown
+
+const box = (id, name, content) => html`<pre id=${id} class="outcome" tabindex="0" role="region" aria-label=${name}>${content}</pre>`;
+
+const colored = (text) => new Decoder().decode(text).map(({ text, style }) => (style ? html`<span class=${style.classes} .style=${style.css}>${text}</span>` : text));
+
+/** The result of a task or a run, if it has one. */
+export const result = ({ id, result: json }, name = "Result") => (typeof json !== "string" ? nothing : html`<section>
+  <h2>${name} <a class="raw" href="v1/tasks/${id}" target="_blank">View as JSON</a></h2>
+  ${box(name.toLowerCase().replaceAll(" ", "-"), name, json.length > RESULT_MAX ? `${json.slice(0, RESULT_MAX)}…` : json)}
+</section>`);
+
+/** The error of a worker task. */
+const workerError = ({ error }) => html`<section>
+  ${error ? html`<h2>Error</h2> <p class="outcome">${named([error.type, error.message].filter(Boolean).join(": "))}</p>
+    ${error.traceback ? box("traceback", "Traceback", colored(error.traceback)) : nothing}` : nothing}
+  <p class="dim">Workers keep their own logs.</p>
+</section>`;
+
+/** The output, result and error of a task that has at least one attempt. */
+export const outcome = (view) => (view.spec.rules?.worker ? html`${result(view)} ${workerError(view)}` : html`${output(view)} ${result(view)}`);

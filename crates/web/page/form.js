@@ -1,0 +1,113 @@
+// The form that starts a run. Its fields are generated from the job's parameters.
+import { part, post } from "./api.js";
+import { deny } from "./orders.js";
+import { named, toTask } from "./parts.js";
+import { sign } from "./states.js";
+import { drawNow, mayStart, s } from "./store.js";
+import { html, nothing } from "./vendor/lit-html.js";
+import { repeat } from "./vendor/directives/repeat.js";
+
+/** Returns a random task ID. Unlike `crypto.randomUUID`, this also works without HTTPS. */
+const newId = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+
+const fieldId = ({ name }) => `param-${name}`;
+const isRequired = (param) => typeof param.default !== "string";
+const listOf = (value) => (value ? value.split(",") : []);
+
+/** Returns the kind of control for a parameter. A required boolean is a menu, because a checkbox cannot be left unanswered. */
+function controlOf(param) {
+  if (param.type === "boolean") return isRequired(param) ? "select" : "checkbox";
+  if (param.choices?.length > 0) return param.type === "list" ? "checkboxes" : "select";
+  return param.type === "integer" ? "number" : "text";
+}
+
+/** Returns the value of a parameter as a string, or undefined if the job's default applies. */
+function valueOf(param, data) {
+  const values = data.getAll(fieldId(param));
+  const control = controlOf(param);
+  if (control === "checkboxes" && values.toSorted().join() === listOf(param.default).sort().join()) return undefined;
+  const value = control === "checkbox" ? String(values.length > 0) : values.join();
+  return value === param.default ? undefined : value;
+}
+
+async function submit(event, job) {
+  event.preventDefault();
+  const { form } = s;
+  const why = mayStart(job.name);
+  if (why) return deny(why);
+  if (form.busy) return;
+  const data = new FormData(event.target);
+  const params = Object.fromEntries(job.params.map((param) => [param.name, valueOf(param, data)]));
+  // Submitting the same values again reuses the ID, so a request whose response was lost cannot start a second run.
+  const values = JSON.stringify(params);
+  if (values !== form.values) Object.assign(form, { values, id: newId() });
+  Object.assign(form, { busy: true, problem: "", invalid: "" });
+  drawNow();
+  try {
+    const { id } = await post(`jobs/${part(job.name)}/runs`, { id: form.id, params });
+    if (s.form === form) location.hash = toTask(id);
+  } catch ({ status, message }) {
+    const name = status === 400 && /\bparameter "?([a-z]\w*)/.exec(message)?.[1];
+    const param = job.params.find((one) => one.name === name);
+    const problem = status === 0 || status === 504 ? "No response was received. Submit the form again; this cannot start a second run." : message;
+    Object.assign(form, { busy: false, problem, invalid: param?.name ?? "" });
+    drawNow();
+    if (param) event.target.querySelector(`[name="${fieldId(param)}"]`)?.focus();
+  }
+}
+
+/** Describes the constraints of a parameter. Only the server checks patterns, because its syntax differs from JavaScript's. */
+function constraints({ type, choices, pattern, min, max }) {
+  const range = min !== undefined && max !== undefined ? `From ${min} to ${max}.` : min !== undefined ? `At least ${min}.` : max !== undefined && `At most ${max}.`;
+  const list = type === "list" && !choices?.length && "Separate items with commas.";
+  return [range, list, pattern && html`${type === "list" ? "Each item must" : "Must"} match <code>${pattern}</code>`].filter(Boolean);
+}
+
+const problem = () => html`<p id="form-problem" class="bad" role="alert">${sign("failed")}${named(s.form.problem)}</p>`;
+
+/** The values are set as attributes, so rendering again does not overwrite what the user has entered. */
+function field(param) {
+  const id = fieldId(param);
+  const value = (Object.hasOwn(s.form.initial, param.name) ? s.form.initial[param.name] : param.default) ?? "";
+  const required = isRequired(param);
+  const invalid = s.form.invalid === param.name;
+  const hints = constraints(param);
+  const about = `${id}-hint${invalid ? " form-problem" : ""}`;
+  const flag = invalid ? "true" : nothing;
+  const name = html`${param.name}${required ? html` <small>required</small>` : nothing}`;
+  const label = html`<label for=${id}>${name}</label>`;
+  const choices = param.type === "boolean" ? ["true", "false"] : param.choices;
+  const controls = {
+    checkbox: () => html`<label><input type="checkbox" name=${id} ?checked=${value === "true"} aria-describedby=${about} /> ${name}</label>`,
+    checkboxes: () => html`<fieldset aria-describedby=${about}><legend>${name}</legend>
+      ${choices.map((choice) => html`<label><input type="checkbox" name=${id} value=${choice} ?checked=${listOf(value).includes(choice)} /> ${named(choice)}</label>`)}
+    </fieldset>`,
+    select: () => html`${label}<select id=${id} name=${id} ?required=${required} aria-invalid=${flag} aria-describedby=${about}>
+      ${required ? html`<option value="">Select…</option>` : nothing}
+      ${choices.map((choice) => html`<option value=${choice} ?selected=${choice === value}>${choice}</option>`)}
+    </select>`,
+    number: () => html`${label}<input id=${id} name=${id} type="number" value=${value} min=${param.min ?? nothing} max=${param.max ?? nothing} required
+      aria-invalid=${flag} aria-describedby=${about} />`,
+    // A single-line field would remove the line breaks of a value.
+    text: () => (value.includes("\n")
+      ? html`${label}<textarea id=${id} name=${id} rows="4" .defaultValue=${value} ?required=${required} aria-invalid=${flag} aria-describedby=${about}></textarea>`
+      : html`${label}<input id=${id} name=${id} value=${value} ?required=${required} spellcheck="false" autocapitalize="off" aria-invalid=${flag} aria-describedby=${about} />`),
+  };
+  return html`<div class="field">
+    ${controls[controlOf(param)]()}
+    <p id="${id}-hint" class="dim">${param.description ? named(param.description) : nothing}${hints.length > 0 ? html`<span>${hints.map((hint) => html`${hint} `)}</span>` : nothing}</p>
+    ${invalid ? problem() : nothing}
+  </div>`;
+}
+
+export function runForm(job) {
+  s.form ??= { initial: s.draft?.job === job.name ? s.draft.params : {}, busy: false, problem: "", invalid: "" };
+  s.draft = null;
+  const why = mayStart(job.name);
+  return html`<form class="run-form" autocomplete="off" aria-labelledby="form-title" @submit=${(event) => submit(event, job)}>
+    <h2 id="form-title">New run</h2>
+    ${job.params.length > 0 ? repeat(job.params, ({ name }) => name, field) : html`<p class="dim">This job has no parameters.</p>`}
+    ${s.form.problem && !s.form.invalid ? problem() : nothing}
+    <button class="primary" ?formnovalidate=${Boolean(why)} aria-disabled=${why || s.form.busy ? "true" : nothing} title=${why || nothing}>${s.form.busy ? "Starting…" : "Start run"}</button>
+  </form>`;
+}

@@ -1,0 +1,84 @@
+// Draws the steps of a job or a run as a dependency graph: from left to right, or from top to bottom on a narrow screen.
+import { layout } from "./layout.js";
+import { html, nothing, svg } from "./vendor/lit-html.js";
+
+const HEIGHT = 50; // of a step
+const ARROW = 5;
+const CONDITIONS = { failure: "on failure", always: "always" };
+const DIRECTIONS = { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, -1], ArrowDown: [0, 1] };
+
+const narrow = matchMedia("(max-width: 700px)");
+
+let cached = { key: "" };
+
+/** Returns the geometry of the graph. It is computed again only if the steps or the direction have changed. */
+function geometry(steps) {
+  const down = narrow.matches;
+  const key = JSON.stringify([down, steps]);
+  if (key === cached.key) return cached;
+  const width = down ? 160 : 196;
+  const sizes = down ? { length: HEIGHT, breadth: width, gap: 30, spacing: 8 } : { length: width, breadth: HEIGHT, gap: 44, spacing: 10 };
+  const { centers, edges, main, cross } = layout(steps, sizes);
+  const xy = (along, across) => (down ? [across, along] : [along, across]);
+  const path = (points) => {
+    const [tip, across] = points.at(-1);
+    const curves = [...points.slice(1, -1), [tip - ARROW, across]].map(([to, toAcross], at) => {
+      const [from, fromAcross] = points[at];
+      return `C${xy((from + to) / 2, fromAcross)} ${xy((from + to) / 2, toAcross)} ${xy(to, toAcross)}`;
+    });
+    return `M${xy(...points[0])}${curves.join("")}`;
+  };
+  const arrow = ([tip, across]) => `M${xy(tip - ARROW - 1, across - 3.5)}L${xy(tip, across)}L${xy(tip - ARROW - 1, across + 3.5)}Z`;
+  // The order of the document is the reading order: by layer, then by position.
+  const boxes = [...centers].sort(([, one], [, two]) => one.main - two.main || one.cross - two.cross).map(([name, center]) => {
+    const [x, y] = xy(center.main, center.cross);
+    return { name, x: x - width / 2, y: y - HEIGHT / 2 };
+  });
+  const arrows = [...new Set(edges.map(({ points }) => arrow(points.at(-1))))].join("");
+  return (cached = { key, width, boxes, arrows, size: xy(main, cross), edges: edges.map((edge) => ({ ...edge, d: path(edge.points) })) });
+}
+
+/** Moves the focus to the nearest step in the direction of an arrow key. */
+function move(event) {
+  const direction = DIRECTIONS[event.key];
+  const from = event.target.closest("foreignObject");
+  if (!direction || !from || event.altKey || event.metaKey) return;
+  event.preventDefault();
+  const distance = (box) => {
+    const [dx, dy] = ["x", "y"].map((axis) => box.getAttribute(axis) - from.getAttribute(axis));
+    const ahead = dx * direction[0] + dy * direction[1];
+    return ahead > 0 ? ahead + 4 * Math.abs(dx * direction[1] + dy * direction[0]) : Infinity;
+  };
+  const boxes = [...event.currentTarget.querySelectorAll("foreignObject")];
+  const nearest = boxes.reduce((best, box) => (distance(box) < distance(best) ? box : best), from);
+  nearest.querySelector(".step").focus();
+}
+
+const dependencies = ({ after }) => (after.length > 0 ? `after ${after.map(({ step, on }) => (CONDITIONS[on] ? `${step} (${CONDITIONS[on]})` : step)).join(", ")}` : "");
+
+/** Describes how a step fans out, or returns an empty string. */
+export const fanOut = ({ for_each, all_nodes }) => (for_each ? "for each item" : all_nodes ? "on all nodes" : "");
+
+/** Draws the graph. `describe(step)` returns the step's `detail` line and optionally its `icon`, `state` and `href`. The graph is a
+ * single tab stop, which is the `selected` step or else the first one. */
+export function graph(steps, describe, selected) {
+  const { width, boxes, edges, arrows, size } = geometry(steps);
+  const byName = new Map(steps.map((step) => [step.name, step]));
+  const tabStop = byName.has(selected) ? selected : boxes[0]?.name;
+  const box = ({ name, x, y }) => {
+    const step = byName.get(name);
+    const { icon, detail, state = "", href } = describe(step);
+    const label = [name, detail, dependencies(step)].filter(Boolean).join("; ");
+    return svg`<foreignObject x=${x} y=${y} width=${width} height=${HEIGHT}>${html`
+      <a class="step ${href ? "open select" : ""} ${state} ${fanOut(step) ? "many" : ""}" href=${href ?? nothing} role=${href ? nothing : "img"} tabindex=${name === tabStop ? 0 : -1}
+        aria-label=${href ? nothing : label} title=${label} aria-current=${name === selected ? "step" : nothing}><b>${icon ?? nothing}${name}</b> <small>${detail}</small></a>`}
+    </foreignObject>`;
+  };
+  const edge = ({ from, to, on, d }) => svg`<path class="edge ${on} ${from === selected || to === selected ? "near" : ""}" d=${d} />`;
+  const conditions = Object.keys(CONDITIONS).filter((name) => edges.some(({ on }) => on === name));
+  return html`<div class="graph" role="group" aria-label="Dependency graph. Use the arrow keys to move between steps." @keydown=${move}>
+      <svg width=${size[0]} height=${size[1]}><g aria-hidden="true">${edges.map(edge)}<path class="arrows" d=${arrows} /></g>${boxes.map(box)}</svg>
+    </div>
+    ${conditions.length > 0 ? html`<p class="legend dim">${["success", ...conditions].map((on) => html`<span>
+      <svg width="24" height="8" aria-hidden="true"><path class="edge ${on}" d="M0 4H24" /></svg>${CONDITIONS[on] ?? "on success"}</span>`)}</p>` : nothing}`;
+}

@@ -1,0 +1,112 @@
+// Jobs: the list of all jobs, and one job with its run form, its steps and its recent runs.
+import { get, now, part } from "./api.js";
+import { reads, want } from "./cluster.js";
+import { runForm } from "./form.js";
+import { count, duration, plural, span, when } from "./format.js";
+import { fanOut, graph } from "./graph.js";
+import { bar, factList, head, loading, named, nothing as empty, some, toJob, toSchedule, toTask, toTasks } from "./parts.js";
+import { history, schedules } from "./schedules.js";
+import { BAD, state } from "./states.js";
+import { delegated, s } from "./store.js";
+import { html, nothing } from "./vendor/lit-html.js";
+import { repeat } from "./vendor/directives/repeat.js";
+
+const SCHEDULES_SHOWN = 3; // in a row of the list
+
+/** Reads a resource. An error that repeating the request cannot fix, such as a feature level that is too low, is returned. */
+const read = (path) => get(path).catch((failure) => ([400, 403, 404, 409].includes(failure.status) ? { failure } : Promise.reject(failure)));
+
+reads("jobs", async () => {
+  s.jobs = await read("jobs");
+  if (s.view === "jobs") want("schedules");
+});
+
+reads("job", async () => {
+  const name = s.filter.name ?? "";
+  const found = await read(`jobs/${part(name)}`);
+  if (s.view === "job" && (s.filter.name ?? "") === name) s.job = found;
+});
+
+const took = ({ started_ms, finished_ms }) => (started_ms ? Math.max(0, (finished_ms ?? now()) - started_ms) : 0);
+
+/** Lists schedules by name. A delegated caller cannot open them. */
+const scheduleLinks = (names) => names.map((name, at) => html`${at > 0 ? ", " : ""}${delegated() ? name : html`<a href=${toSchedule(name)}>${name}</a>`}`);
+
+/** Returns the time of the next run that a schedule starts for the job, if it is known. */
+function nextRun(name) {
+  const times = (s.schedules ?? []).filter(({ spec }) => spec.task.rules?.job === name).flatMap(({ next_ms }) => next_ms);
+  return times.length > 0 ? when(Math.min(...times), now()) : "";
+}
+
+export function jobs() {
+  if (!s.jobs) return loading("The jobs");
+  const { failure, jobs: all } = s.jobs;
+  return html`<h1 class="unseen">Jobs</h1>
+    ${failure ? empty(named(failure.message)) : all.length > 0 ? table(all) : none()}
+    ${schedules()}`;
+}
+
+const none = () => (delegated()
+  ? empty("No jobs are available to you.", `You can run jobs that match ${s.me.run.join(", ")}, but none is defined.`)
+  : empty("No jobs are defined.", html`To define one, add a <code>[job.NAME]</code> table to the cluster configuration and run <code>taskd config apply</code>.`));
+
+function table(all) {
+  const [shown, more] = some("jobs", all, ({ recent }) => BAD.includes(recent[0]?.state));
+  return html`<section>
+    <h2>Jobs</h2>
+    <table class="jobs">
+      ${head(["Job"], ["Last run"], ["Started", "wide"], ["Duration", "number"], ["History", "wide"], ["Schedules", "wide"])}
+      <tbody>${repeat(shown, ({ name }) => name, row)}</tbody>
+    </table>
+    ${more}
+  </section>`;
+}
+
+function row({ name, description, schedules: names, recent }) {
+  const [last] = recent;
+  return html`<tr>
+    <th scope="row"><a class="open" href=${toJob(name)}>${name}</a>${description ? html`<span class="clamp dim">${named(description)}</span>` : nothing}</th>
+    <td>${last ? html`<a href=${toTask(last.id)}>${state(last.state)}</a>` : state("never", delegated() ? "no runs" : "never run")}</td>
+    <td class="wide dim">${last ? when(last.started_ms ?? last.submitted_ms, now()) : nothing}</td>
+    <td class="number">${last ? duration(last, now()) : nothing}</td>
+    <td class="wide">${history(recent.map((run) => ({ state: run.state, took_ms: took(run) })).reverse())}</td>
+    <td class="wide">${scheduleLinks(names.slice(0, SCHEDULES_SHOWN))}${names.length > SCHEDULES_SHOWN ? ` and ${count(names.length - SCHEDULES_SHOWN)} more` : ""}</td>
+  </tr>`;
+}
+
+const describe = (step) => ({ detail: [step.kind !== "exec" && step.kind, fanOut(step)].filter(Boolean).join(" ") || "command" });
+
+export function job() {
+  if (!s.job) return loading("This job");
+  if (s.job.failure) return empty(named(s.job.failure.message), html`<a href="#jobs">All jobs</a>`);
+  const { name, description, steps, timeout_ms, schedules: names, recent } = s.job;
+  return html`<article>
+    <header><h1 tabindex="-1"><small>Job</small> ${name}</h1></header>
+    ${description ? html`<p class="why outcome">${named(description)}</p>` : nothing}
+    <div class="columns job">
+      <section>${runForm(s.job)}</section>
+      <div>
+        <section class="steps"><h2>${plural(steps.length, "step")}</h2> ${graph(steps, describe)}</section>
+        <section>
+          <h2>${delegated() ? "Your recent runs" : "Recent runs"} ${delegated() || recent.length === 0 ? nothing : html`<a class="raw" href=${toTasks({ job: name })}>View all</a>`}</h2>
+          ${recent.length > 0 ? runs(recent) : html`<p class="dim">No runs yet.</p>`}
+        </section>
+        ${factList([["Schedules", names.length > 0 && scheduleLinks(names)], ["Next run", nextRun(name)], ["Timeout", timeout_ms && span(timeout_ms)]])}
+      </div>
+    </div>
+  </article>`;
+}
+
+function runs(recent) {
+  const longest = Math.max(1, ...recent.map(took));
+  return html`<table class="bars recent">
+    ${head(["Run"], ["State"], ["Started by", "wide"], ["Duration", "number"], [html`<span>0</span><span>${span(longest)}</span>`, "bar"])}
+    <tbody>${repeat(recent, ({ id }) => id, (run) => html`<tr>
+      <td><a class="open" href=${toTask(run.id)}>${when(run.submitted_ms, now())}</a></td>
+      <td>${state(run.state)}</td>
+      <td class="wide dim">${run.owner ? named(run.owner) : nothing}</td>
+      <td class="number">${duration(run, now())}</td>
+      <td class="bar">${run.started_ms ? bar(0, (100 * took(run)) / longest, BAD.includes(run.state)) : nothing}</td>
+    </tr>`)}</tbody>
+  </table>`;
+}
