@@ -8,6 +8,7 @@ mod doctor;
 mod documents;
 mod events;
 mod history;
+mod job;
 mod operate;
 mod schedule;
 mod task;
@@ -39,12 +40,13 @@ pub(super) use self::history::{
     DbArgs, DbCommand, DumpArgs, ListArgs, ManyArgs, ProtectArgs, ShowArgs, SnapshotArgs, SnapshotCommand,
     StoreArgs,
 };
+pub(super) use self::job::{JobArgs, JobCommand, RunArgs, RunsArgs, StatusArgs, StepLogsArgs};
 pub(super) use self::operate::{
     DrainArgs, NodeArgs, NodeCommand, PauseArgs, QuotaArgs, QuotaCommand, SetQuotaArgs, Tasks,
 };
 pub(super) use self::schedule::{AddArgs, ScheduleArgs, ScheduleCommand};
 pub(super) use self::task::{
-    CancelArgs, LogsArgs, RetryArgs, SubmitArgs, TaskArgs, TaskCommand, TaskId, WaitArgs,
+    AckArgs, CancelArgs, LogsArgs, RetryArgs, SubmitArgs, TaskArgs, TaskCommand, TaskId, WaitArgs,
 };
 pub(super) use self::token::{NewTokenArgs, TokenArgs, TokenCommand};
 use self::values::{duration, path};
@@ -62,6 +64,7 @@ Examples:
   taskd task submit --wait -- sha256sum /etc/os-release
   taskd task list --state failed
   taskd schedule add nightly --cron '30 3 * * *' -- backup
+  taskd job run backup --param volume=v2 --wait
   taskd task logs -f 3f2a
   taskd cluster status
   taskd doctor
@@ -139,6 +142,8 @@ acknowledged writes.")]
     Events(EventsArgs),
     /// Run tasks on cron schedules
     Schedule(ScheduleArgs),
+    /// Run jobs and inspect their runs
+    Job(JobArgs),
     /// Show cluster status, transfer leadership, and pause or resume the cluster
     Cluster(ClusterArgs),
     /// Check this machine and its cluster for configuration problems
@@ -151,8 +156,22 @@ acknowledged writes.")]
     Quota(QuotaArgs),
     /// List virtual IPs and move them between nodes
     Vip(VipArgs),
-    /// Manage the cluster configuration: virtual IPs, schedules and quotas
+    /// Manage the cluster configuration: virtual IPs, schedules, jobs, quotas and notifications
     Config(ConfigArgs),
+    /// List and test notification targets
+    #[command(subcommand_required = true, arg_required_else_help = true)]
+    Notify {
+        #[command(flatten)]
+        common: Common,
+        #[command(subcommand)]
+        command: crate::notify::Command,
+    },
+    /// Convert the configuration of other schedulers
+    #[command(subcommand_required = true, arg_required_else_help = true)]
+    Import {
+        #[command(subcommand)]
+        command: crate::import::Command,
+    },
     /// Show the audit log of changes and denied requests
     Audit(AuditArgs),
     /// Set up ZooKeeper on the cluster's machines

@@ -7,6 +7,7 @@ mod lines;
 mod pieces;
 #[cfg(test)]
 mod tests;
+mod wait;
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -18,6 +19,7 @@ use proto::api::{ApiError, ApiErrorKind, Submitted};
 use serde_json::Value;
 use task_spec::graph::{self, Item, Source};
 
+use self::wait::Batch;
 use super::failure::Failure;
 use super::output::{self, Output};
 use crate::exit::Exit;
@@ -30,6 +32,7 @@ pub(super) async fn run(
     output: Output,
     path: &Path,
     within: Duration,
+    wait: bool,
 ) -> Result<Exit, Failure> {
     let usage = |message: String| Failure::new(Exit::Usage, message);
     let shown = path.display();
@@ -69,23 +72,35 @@ pub(super) async fn run(
         _ = tokio::signal::ctrl_c() => None,
         done = client.submit_each(submissions, within, answered) => Some(done?),
     };
-    match done {
-        Some(answers) => report(output, &items, &answers, &compare(client, &items, &answers).await),
-        None => interrupted(output, &items, &answers),
+    let Some(answers) = done else { return interrupted(output, &items, &answers) };
+    let differs = compare(client, &items, &answers).await;
+    let is_interrupted = differs.is_none();
+    let differs = differs.unwrap_or_default();
+    if !wait || is_interrupted || answers.iter().any(|answer| matches!(answer, Submitted::Refused(_))) {
+        let exit = report(output, &items, &answers, &differs)?;
+        return Ok(if wait && is_interrupted { Exit::Interrupted } else { exit });
     }
+    // IDs are printed at once, but the JSON document includes the final states.
+    let (rows, mut batch) = (ordered(&items, &answers), Batch::new(&items, &answers));
+    if !output.is_json() {
+        print(output, &rows, &differs, None)?;
+    }
+    let exit = batch.wait(client).await;
+    if output.is_json() {
+        print(output, &rows, &differs, Some(&batch))?;
+    }
+    exit
 }
 
 /// Returns by line whether a task differs from the existing one with its idempotency key, and warns about those that do.
-/// Ctrl-C skips the comparison.
-async fn compare(client: &Client, items: &[Item], answers: &[Submitted]) -> BTreeMap<usize, bool> {
+/// Returns `None` if the user skips the comparison with Ctrl-C.
+async fn compare(client: &Client, items: &[Item], answers: &[Submitted]) -> Option<BTreeMap<usize, bool>> {
     if !answers.iter().any(|answer| matches!(answer, Submitted::Existing { .. })) {
-        return BTreeMap::new();
+        return Some(BTreeMap::new());
     }
     let tasks = items.iter().map(|item| item.submission.clone()).collect();
     let comparison = client::compare::differences(client, tasks, answers);
-    let Some(results) = super::submit::unless_interrupted(tokio::signal::ctrl_c(), comparison).await else {
-        return BTreeMap::new();
-    };
+    let results = super::submit::unless_interrupted(tokio::signal::ctrl_c(), comparison).await?;
     let differs = graph::differences(items.iter().map(|item| item.position), results);
     let mut lines = differs.iter().filter_map(|(line, differs)| differs.then_some(line));
     for line in lines.by_ref().take(10) {
@@ -97,7 +112,7 @@ async fn compare(client: &Client, items: &[Item], answers: &[Submitted]) -> BTre
         0 => {}
         more => output::say(&format!("taskd: warning: this also applies to {more} more of the tasks")),
     }
-    differs
+    Some(differs)
 }
 
 /// Reads a batch file, and returns its tasks in an order in which they can be submitted.
@@ -128,7 +143,7 @@ fn interrupted(output: Output, items: &[Item], answers: &[Option<Submitted>]) ->
         Submitted::Refused(ApiError::new(ApiErrorKind::Unknown, message))
     };
     let all: Vec<_> = answers.iter().map(|answer| answer.clone().unwrap_or_else(unknown)).collect();
-    print(output, &ordered(items, &all), &BTreeMap::new())?;
+    print(output, &ordered(items, &all), &BTreeMap::new(), None)?;
     output::say(&format!(
         "\ntaskd: interrupted after receiving responses for {known} of {} tasks; others may have been \
          accepted\nhint: check with taskd task list --since 1m",
@@ -145,7 +160,7 @@ fn report(
     differs: &BTreeMap<usize, bool>,
 ) -> Result<Exit, Failure> {
     let rows = ordered(items, answers);
-    print(output, &rows, differs)?;
+    print(output, &rows, differs, None)?;
     let mut worst = None;
     let mut refused = 0;
     for (item, answer) in &rows {
@@ -183,6 +198,7 @@ fn print(
     output: Output,
     rows: &[(&Item, &Submitted)],
     differs: &BTreeMap<usize, bool>,
+    waited: Option<&Batch<'_>>,
 ) -> Result<(), Failure> {
     let json = || {
         let tasks: Vec<Value> = rows
@@ -193,10 +209,14 @@ fn print(
                     Submitted::Existing { id, .. } => (Some(id), *id != item.submission.id, None),
                     Submitted::Refused(error) => (None, false, Some(error)),
                 };
+                let state = waited.map(|batch| id.and_then(|id| batch.state(*id)));
                 let id = id.map(ToString::to_string);
-                let result = serde_json::json!({
+                let mut result = serde_json::json!({
                     "line": item.position, "ref": item.name, "id": id, "existing": existing, "error": error,
                 });
+                if let Some(state) = state {
+                    result["state"] = serde_json::json!(state);
+                }
                 super::submit::with_differs(result, differs.get(&item.position).copied())
             })
             .collect();

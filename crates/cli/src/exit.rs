@@ -74,15 +74,15 @@ impl From<Exit> for ExitCode {
 pub(crate) const HELP: &str = "\
 Exit codes:
     0  success
-    1  failure; `task wait`: a task did not succeed; `config diff`: the file
-       differs from the current configuration
+    1  failure; `task wait`, `task submit --batch --wait`: a task did not
+       succeed; `config diff`: the file differs from the current configuration
     2  invalid command line or request; `config diff`: the current
        configuration cannot be read
     3  `cluster status`: the cluster is not healthy; `doctor`: problems were
        found; `coordination setup`: the changes require --restart, or --check
        found a missing member
-    4  task, schedule, node, service or revision not found, or the ID prefix
-       matches several tasks
+    4  task, job, step, schedule, node, service or revision not found, or the ID
+       prefix matches several tasks
     5  no node is reachable, there is no leader, or the node has no ZooKeeper
        session; no changes were made
     6  no response was received; the request may have been executed
@@ -91,8 +91,9 @@ Exit codes:
    71  `serve`, `keeper`: shutdown timed out or was interrupted
    77  permission denied by the node's access rules; no changes were made
    78  `serve`: the configuration is invalid or incompatible with the cluster
-  125  `task submit --wait`: taskd failed; any other code comes from the task
-128+N  `task submit --wait`: the task was terminated by signal N
+  125  `task submit --wait`, `job run --wait`, `job status --wait`: taskd failed,
+       or no command's exit code applies; any other code comes from the task
+128+N  with --wait: the task was terminated by signal N
   130  interrupted by Ctrl-C while waiting; tasks keep running
   141  the output pipe was closed";
 

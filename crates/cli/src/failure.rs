@@ -44,6 +44,17 @@ impl Failure {
         self
     }
 
+    /// Returns true if the reader of stdout has closed the pipe.
+    pub(super) fn is_broken_pipe(&self) -> bool {
+        self.exit == Exit::BrokenPipe
+    }
+
+    /// Inserts `prefix` before the message.
+    pub(super) fn prefixed(mut self, prefix: &str) -> Self {
+        self.message.insert_str(0, prefix);
+        self
+    }
+
     /// Prints the message, and returns the exit code.
     pub(super) fn report(self) -> Exit {
         if !self.message.is_empty() {

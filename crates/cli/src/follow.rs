@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use client::{CallError, Client};
 use proto::api::ApiErrorKind;
+use proto::job::is_run;
 use proto::runner::OutputChunk;
 use proto::task::{AttemptEnd, TaskState, TaskView};
 use proto::{NodeId, TaskId};
@@ -11,7 +12,10 @@ use tokio::time::Instant;
 
 use super::args::LogsArgs;
 use super::failure::{Failure, reworded};
+use super::outage::Outage;
 use super::output::{self, Output, raw};
+use super::prefix::Prefix;
+use super::run::logs::Selection;
 use super::task::warn_of_leftovers;
 use super::worker;
 use crate::exit::Exit;
@@ -22,14 +26,18 @@ const CHUNK_BYTES: u32 = 256 * 1024;
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
 /// Longest pause between two requests, used while the task is silent.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Time without an answer after which the command gives up. Long enough for several failovers.
-const PATIENCE: Duration = Duration::from_secs(120);
 /// Time that a task may wait for its start before the command shows the reason. The reason is checked again at this interval.
 const QUIET_FOR: Duration = Duration::from_secs(3);
 /// Longest wait for the rest of a task's output after the task has ended.
 const TAIL_WITHIN: Duration = Duration::from_secs(5);
 /// Interval at which a command that is blocked by its reader tells the cluster to retain the task and its output.
 const RENEW_EVERY: Duration = Duration::from_secs(5);
+/// The number of bytes at the end of a task's output that [`tail`] returns.
+const TAIL_BYTES: usize = 8 * 1024;
+
+/// The explanation for a request for the logs of a worker task.
+pub(super) const WORKER_LOGS: &str =
+    "taskd: workers keep their own logs; taskd stores only the result or error of this task";
 
 /// Selects the attempts at a task whose output is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,24 +50,47 @@ pub(super) enum From {
     Only(u32),
 }
 
-pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Result<Exit, Failure> {
+impl From {
+    /// Returns the number of the attempt if a single one is selected.
+    pub(super) fn only(self) -> Option<u32> {
+        match self {
+            Self::Only(attempt) => Some(attempt),
+            Self::FirstAttempt | Self::NewestAttempt => None,
+        }
+    }
+}
+
+/// Rejects `-o json` for a command that prints task output.
+pub(super) fn reject_json(output: Output) -> Result<(), Failure> {
     if output.is_json() {
         return Err(Failure::new(Exit::Usage, "task output cannot be printed as JSON; omit -o json"));
     }
+    Ok(())
+}
+
+pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Result<Exit, Failure> {
+    reject_json(output)?;
     let id = &args.task.id;
+    let from = args.attempt.map_or(From::NewestAttempt, From::Only);
     let shown = client.show(id).await;
+    if let Some(run) = shown.as_ref().ok().filter(|task| is_run(&task.spec)) {
+        let exit = super::run::logs::print(client, run.id, &Selection::default(), from, args.follow).await?;
+        return exit.ok_or_else(|| {
+            let message = format!("run {0} has not started any task\nhint: see taskd task why {0}", run.id);
+            Failure::new(Exit::NotFound, message)
+        });
+    }
     if let Some(task) = shown.as_ref().ok().filter(|task| task.spec.rules().worker) {
-        output::say("taskd: workers keep their own logs; taskd stores only the result or error of this task");
+        output::say(WORKER_LOGS);
         if !args.follow {
-            worker::print_outcome(client, task).await?;
+            worker::print_outcome(client, task, "").await?;
             return Ok(Exit::Ok);
         }
     }
     if args.follow {
-        let from = args.attempt.map_or(From::NewestAttempt, From::Only);
-        let ended = follow(client, shown?.id, from).await?;
+        let ended = follow(client, shown?.id, from, &mut Prefix::default()).await?;
         if ended.spec.rules().worker {
-            worker::print_outcome(client, &ended).await?;
+            worker::print_outcome(client, &ended, "").await?;
         }
         warn_of_leftovers(&ended, args.attempt);
         return Ok(if ended.is_purged() { Exit::NotFound } else { Exit::Ok });
@@ -68,18 +99,43 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
     if let Some(error) = shown.err().filter(|error| error.kind() != Some(ApiErrorKind::NotFound)) {
         return Err(error.into());
     }
-    let (attempt, mut offset) = (args.attempt.unwrap_or(0), 0);
+    print_stored(client, id, args.attempt.unwrap_or(0), &mut Prefix::default()).await?;
+    if let Ok(task) = client.show(id).await {
+        warn_of_leftovers(&task, args.attempt);
+    }
+    Ok(Exit::Ok)
+}
+
+/// Prints the output that an attempt has written so far. Attempt 0 is the latest one.
+pub(super) async fn print_stored(
+    client: &Client,
+    id: &str,
+    attempt: u32,
+    prefix: &mut Prefix,
+) -> Result<(), Failure> {
+    let mut offset = 0;
     loop {
         let chunk = client.output(id, attempt, offset, CHUNK_BYTES).await?;
-        note_gap(offset, &chunk);
+        note_gap(offset, &chunk, prefix);
         offset = chunk.offset + chunk.bytes.len() as u64;
         let last = chunk.complete || chunk.bytes.is_empty();
-        print(client, id, attempt, chunk.bytes).await?;
+        print(client, id, attempt, prefix.apply(chunk.bytes)).await?;
         if last {
-            if let Ok(task) = client.show(id).await {
-                warn_of_leftovers(&task, args.attempt);
-            }
-            return Ok(Exit::Ok);
+            return print(client, id, attempt, prefix.flush()).await;
+        }
+    }
+}
+
+/// Returns the end of the output of a task's latest attempt.
+pub(super) async fn tail(client: &Client, task: TaskId) -> Result<String, CallError> {
+    let (id, mut offset, mut tail) = (task.to_string(), 0, Vec::new());
+    loop {
+        let chunk = client.output(&id, 0, offset, CHUNK_BYTES).await?;
+        offset = chunk.offset + chunk.bytes.len() as u64;
+        tail.extend_from_slice(&chunk.bytes);
+        tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+        if chunk.complete || chunk.bytes.is_empty() {
+            return Ok(String::from_utf8_lossy(&tail).into_owned());
         }
     }
 }
@@ -112,32 +168,34 @@ struct Printed {
 
 /// Prints a task's output until the task has ended and everything is printed. Keeps waiting if no node answers, because the
 /// cluster may be electing a leader. If the task was purged before any output was printed, returns only its final state.
-pub(super) async fn follow(client: &Client, task: TaskId, from: From) -> Result<TaskView, Failure> {
+/// Returns a run immediately, because only its steps have output.
+pub(super) async fn follow(
+    client: &Client,
+    task: TaskId,
+    from: From,
+    prefix: &mut Prefix,
+) -> Result<TaskView, Failure> {
+    // A labeled task is one of many, which would all report the same outage.
+    let is_labeled = !prefix.text().is_empty();
+    let mut outage = Outage::new(is_labeled);
     let mut printed = Printed { attempt: 0, offset: 0, complete: false };
     let (mut revision, mut pause) = (0, PAUSE_FIRST);
-    let mut silent_since = None;
     let mut final_since = None;
     let mut said = None;
     let mut waits = Waits::default();
     loop {
         let view = match client.watch(vec![(task, revision)], pause).await {
             Ok(views) => views.into_iter().next().ok_or_else(|| gone(task))?,
-            Err(error) if is_transient(&error) => {
-                let since = *silent_since.get_or_insert_with(|| {
-                    output::say("taskd: the cluster is not responding; retrying");
-                    Instant::now()
-                });
-                if since.elapsed() > PATIENCE {
-                    return Err(error.into());
-                }
-                tokio::time::sleep(PAUSE_MAX).await;
+            Err(error) => {
+                outage.back_off(error).await?;
                 continue;
             }
-            Err(error) => return Err(error.into()),
         };
-        if silent_since.take().is_some() {
-            output::say("taskd: reconnected to the cluster");
+        if outage.end() {
             final_since = None;
+        }
+        if is_run(&view.spec) {
+            return Ok(view);
         }
         if view.is_purged() {
             let state = view.state;
@@ -153,7 +211,7 @@ pub(super) async fn follow(client: &Client, task: TaskId, from: From) -> Result<
         revision = view.revision;
         if output::progress_is_seen() && said != view.progress {
             if let Some(progress) = &view.progress {
-                output::say(&format!("taskd: {}", output::clean(&progress.to_string())));
+                output::say(&format!("taskd: {}{}", prefix.text(), output::clean(&progress.to_string())));
             }
             said.clone_from(&view.progress);
         }
@@ -173,7 +231,7 @@ pub(super) async fn follow(client: &Client, task: TaskId, from: From) -> Result<
                 From::Only(attempt) => attempt,
             };
         }
-        let wrote = printed.attempt > 0 && print_more(client, &view, &mut printed).await?;
+        let wrote = printed.attempt > 0 && print_more(client, &view, &mut printed, prefix).await?;
         if wrote {
             // The time that a slow reader takes does not count.
             final_since = None;
@@ -189,6 +247,7 @@ pub(super) async fn follow(client: &Client, task: TaskId, from: From) -> Result<
                 return Ok(view);
             }
             if since.elapsed() > TAIL_WITHIN {
+                print(client, &task.to_string(), printed.attempt, prefix.flush()).await?;
                 let node = node_of(&view, printed.attempt).map(|node| format!(" from {node}"));
                 output::say(&format!(
                     "taskd: cannot read the remaining output of attempt {}{}",
@@ -206,7 +265,7 @@ pub(super) async fn follow(client: &Client, task: TaskId, from: From) -> Result<
 
 /// Tells the user why a task does not run yet. Repeats this only when the reason changes.
 #[derive(Default)]
-struct Waits {
+pub(super) struct Waits {
     since: Option<Instant>,
     asked: Option<Instant>,
     /// The reason that was shown last, without its numbers, because these change all the time.
@@ -214,7 +273,7 @@ struct Waits {
 }
 
 impl Waits {
-    async fn look(&mut self, client: &Client, view: &TaskView) {
+    pub(super) async fn look(&mut self, client: &Client, view: &TaskView) {
         let waits = matches!(
             view.state,
             TaskState::Scheduled | TaskState::Blocked | TaskState::Queued | TaskState::Retrying
@@ -232,9 +291,10 @@ impl Waits {
         let Ok(why) = client.why(&view.id.to_string()).await else { return };
         let said: String = why.reason.chars().filter(|c| !c.is_ascii_digit() && *c != '.').collect();
         if said != self.said {
+            let step = view.spec.name.as_ref().filter(|_| view.spec.rules().step.is_some());
             output::say(&format!(
                 "taskd: task {} is waiting: {}",
-                output::short(view.id),
+                step.map_or_else(|| output::short(view.id), |name| output::clean(name)),
                 output::clean(&why.reason)
             ));
             self.said = said;
@@ -243,19 +303,24 @@ impl Waits {
 }
 
 /// Prints new output, and returns true if there was any.
-async fn print_more(client: &Client, view: &TaskView, printed: &mut Printed) -> Result<bool, Failure> {
+async fn print_more(
+    client: &Client,
+    view: &TaskView,
+    printed: &mut Printed,
+    prefix: &mut Prefix,
+) -> Result<bool, Failure> {
     let mut wrote = false;
     let id = view.id.to_string();
     while !printed.complete {
         match client.output(&id, printed.attempt, printed.offset, CHUNK_BYTES).await {
             Ok(chunk) => {
-                note_gap(printed.offset, &chunk);
+                note_gap(printed.offset, &chunk, prefix);
                 printed.offset = chunk.offset + chunk.bytes.len() as u64;
                 printed.complete = chunk.complete;
                 if chunk.bytes.is_empty() {
                     break;
                 }
-                print(client, &id, printed.attempt, chunk.bytes).await?;
+                print(client, &id, printed.attempt, prefix.apply(chunk.bytes)).await?;
                 wrote = true;
             }
             Err(error) => {
@@ -279,21 +344,24 @@ async fn print_more(client: &Client, view: &TaskView, printed: &mut Printed) -> 
             }
         }
     }
+    if printed.complete {
+        print(client, &id, printed.attempt, prefix.flush()).await?;
+    }
     Ok(wrote)
 }
 
 /// Tells the user how much output is missing between the offset `asked` and the beginning of `chunk`.
-fn note_gap(asked: u64, chunk: &OutputChunk) {
+fn note_gap(asked: u64, chunk: &OutputChunk, prefix: &Prefix) {
     if chunk.offset <= asked {
         return;
     }
-    let missing = output::bytes(chunk.offset - asked);
+    let (missing, prefix) = (output::bytes(chunk.offset - asked), prefix.text());
     if chunk.bytes.is_empty() {
         output::say(&format!(
-            "\ntaskd: output truncated: the node could not write the last {missing} to disk"
+            "\ntaskd: {prefix}output truncated: the node could not write the last {missing} to disk"
         ));
     } else {
-        output::say(&format!("taskd: {missing} of older output was discarded"));
+        output::say(&format!("taskd: {prefix}{missing} of older output was discarded"));
     }
 }
 
@@ -303,12 +371,4 @@ fn node_of(view: &TaskView, attempt: u32) -> Option<&NodeId> {
 
 fn gone(task: TaskId) -> Failure {
     Failure::new(Exit::NotFound, format!("task {task} is no longer stored"))
-}
-
-/// True if the call may succeed when it is repeated, on another node or later.
-pub(super) fn is_transient(error: &CallError) -> bool {
-    match error.kind() {
-        Some(kind) => matches!(kind, ApiErrorKind::NoLeader | ApiErrorKind::Unknown | ApiErrorKind::Internal),
-        None => true,
-    }
 }

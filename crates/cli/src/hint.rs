@@ -7,13 +7,15 @@ use super::args::Cli;
 
 /// Commands of other tools that users type by mistake: the group of taskd's commands where the word is typed (empty if it is the
 /// first word), the word, and the equivalent command of taskd.
-const ELSEWHERE: [(&str, &str, &str); 31] = [
+const ELSEWHERE: [(&str, &str, &str); 37] = [
     ("", "run", "task submit"),
     ("", "exec", "task submit"),
     ("", "ps", "task list"),
     ("", "ls", "task list"),
     ("", "tasks", "task list"),
-    ("", "jobs", "task list"),
+    ("", "jobs", "job list"),
+    ("", "status", "cluster status"),
+    ("", "logs", "task logs"),
     ("", "kill", "task cancel"),
     ("", "nodes", "node list"),
     ("", "members", "node list"),
@@ -36,6 +38,10 @@ const ELSEWHERE: [(&str, &str, &str); 31] = [
     ("node", "status", "node list"),
     ("vip", "status", "vip list"),
     ("config", "show", "config history"),
+    ("job", "start", "job run"),
+    ("job", "cancel", "task cancel"),
+    ("job", "retry", "task retry"),
+    ("job", "resume", "task retry"),
     ("schedule", "create", "schedule add"),
     ("schedule", "delete", "schedule remove"),
     ("schedule", "run", "schedule trigger"),
@@ -160,7 +166,7 @@ mod tests {
             (
                 &["list"],
                 Some(
-                    "use `taskd task list`, or `taskd schedule list`, `taskd node list`, `taskd worker list`, `taskd quota list`, `taskd vip list`",
+                    "use `taskd task list`, or `taskd schedule list`, `taskd job list`, `taskd node list`, `taskd worker list`, `taskd quota list`, `taskd vip list`, `taskd notify list`",
                 ),
             ),
             (&["drain", "n1"], Some("use `taskd node drain n1`, or `taskd vip drain`")),

@@ -22,16 +22,22 @@ mod follow;
 #[cfg(test)]
 mod format_tests;
 mod hint;
+mod import;
+mod job;
 mod keeper;
 mod list;
 mod node;
 mod node_file;
+mod notify;
+mod outage;
 mod output;
 mod own_certificate;
 mod own_unit;
+mod prefix;
 #[cfg(test)]
 mod reference;
 mod rollback;
+mod run;
 mod schedule;
 mod serve;
 mod service_manager;
@@ -90,7 +96,11 @@ pub fn main() -> Exit {
             TaskCommand::Cancel(args) => task::cancel(client, output, args).await,
             TaskCommand::Wait(args) => wait::run(client, output, args).await,
             TaskCommand::Retry(args) => task::retry(client, output, args).await,
+            TaskCommand::Ack(args) => task::acknowledge(client, output, args).await,
         }),
+        Command::Job(args) => {
+            on_client(&args.common, async |client, output| job::main(client, output, &args.command).await)
+        }
         Command::Events(args) => {
             on_client(&args.common, async |client, output| events::run(client, output, &args).await)
         }
@@ -124,6 +134,10 @@ pub fn main() -> Exit {
         Command::Worker(args) => on_client(&args.common, async |client, output| match &args.command {
             WorkerCommand::List => worker::list(client, output).await,
         }),
+        Command::Notify { common, command } => {
+            on_client(&common, async |client, output| notify::run(client, output, &command).await)
+        }
+        Command::Import { command } => import::run(&command),
         Command::Quota(args) => on_client(&args.common, async |client, output| match &args.command {
             QuotaCommand::List => node::quotas(client, output).await,
             QuotaCommand::Set(args) => node::set_quota(client, output, args).await,

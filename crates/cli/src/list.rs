@@ -1,6 +1,9 @@
 //! `taskd task list`: requests pages until there are enough tasks.
 
-use client::Client;
+use std::io::IsTerminal as _;
+
+use client::{CallError, Client};
+use proto::api::{ListFilter, TaskPage};
 use proto::task::TaskView;
 
 use super::args::ListArgs;
@@ -8,23 +11,32 @@ use super::failure::Failure;
 use super::output::{self, Output, Tone, ago, json, table, title};
 use crate::exit::Exit;
 
-const HEADER: [&str; 5] = ["ID", "STATE", "NODE", "AGE", "TASK"];
+/// New columns go at the end, because scripts select columns by position.
+const HEADER: [&str; 6] = ["ID", "STATE", "NODE", "AGE", "TASK", "DURATION"];
+/// Position of the column that is shortened to fit.
+const TITLE_COLUMN: usize = 4;
+/// Number of tasks that one request asks for.
+const PAGE: u32 = 1_000;
 
 pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Result<Exit, Failure> {
-    let limit = args.limit as usize;
-    let mut tasks: Vec<TaskView> = Vec::new();
-    let mut next = args.after.clone();
-    let total = loop {
-        let page = client.list(args.filter(tasks.len(), next.take())).await?;
-        tasks.extend(page.tasks);
-        next = page.next;
-        if next.is_none() || tasks.len() >= limit {
-            break page.total;
-        }
+    let run = match &args.run {
+        Some(id) => Some(client.show(id).await?.id),
+        None => None,
     };
+    let filter = ListFilter {
+        job: args.job.clone(),
+        run,
+        // Older nodes ignore this, and their clusters have no steps.
+        without_steps: !args.steps && run.is_none() && args.job.is_none(),
+        after: args.after.clone(),
+        ..args.filter.filter()
+    };
+    let TaskPage { tasks, total, next } = pages(client, filter, args.limit).await?;
     let text = || {
-        let mut rows: Vec<_> = tasks.iter().map(row).collect();
-        fit(&mut rows);
+        // On a terminal, short IDs make room for the duration. Scripts get whole IDs and titles of unchanged length.
+        let is_terminal = std::io::stdout().is_terminal();
+        let mut rows: Vec<_> = tasks.iter().map(|task| row(task, is_terminal)).collect();
+        fit(&mut rows, if is_terminal { HEADER.len() } else { TITLE_COLUMN });
         table(&HEADER, &rows)
     };
     let structured = || serde_json::json!({ "tasks": tasks.iter().map(json).collect::<Vec<_>>(), "total": total, "next": next });
@@ -39,17 +51,36 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
     Ok(Exit::Ok)
 }
 
-/// Cuts the last column so that the table fits into 80 columns.
-fn fit(rows: &mut [(Tone, Vec<String>)]) {
-    const COLUMNS: usize = 80;
+/// Lists up to `limit` tasks.
+pub(super) async fn pages(
+    client: &Client,
+    mut filter: ListFilter,
+    limit: u32,
+) -> Result<TaskPage, CallError> {
+    let mut tasks: Vec<TaskView> = Vec::new();
+    loop {
+        let left = limit.saturating_sub(u32::try_from(tasks.len()).unwrap_or(u32::MAX));
+        filter.limit = Some(left.min(PAGE));
+        let page = client.list(filter.clone()).await?;
+        tasks.extend(page.tasks);
+        if page.next.is_none() || tasks.len() >= limit as usize {
+            return Ok(TaskPage { tasks, total: page.total, next: page.next });
+        }
+        filter.after = page.next;
+    }
+}
+
+/// Shortens the titles so that they fit into 80 characters together with the first `columns` columns.
+fn fit(rows: &mut [(Tone, Vec<String>)], columns: usize) {
+    const WIDTH: usize = 80;
     const NAME_MIN: usize = 12;
     let widest = |column: usize| {
         let cells = rows.iter().filter_map(|(_, cells)| cells.get(column)).map(|cell| cell.chars().count());
         cells.chain([HEADER[column].len()]).max().unwrap_or(0) + 2
     };
-    let before: usize = (0..HEADER.len() - 1).map(widest).sum();
-    let left = COLUMNS.saturating_sub(before).max(NAME_MIN);
-    for name in rows.iter_mut().filter_map(|(_, cells)| cells.last_mut()) {
+    let others: usize = (0..columns).filter(|column| *column != TITLE_COLUMN).map(widest).sum();
+    let left = WIDTH.saturating_sub(others).max(NAME_MIN);
+    for name in rows.iter_mut().filter_map(|(_, cells)| cells.get_mut(TITLE_COLUMN)) {
         *name = output::shorten(name, left);
     }
 }
@@ -62,8 +93,13 @@ fn standing(task: &TaskView) -> String {
     }
 }
 
-fn row(task: &TaskView) -> (Tone, Vec<String>) {
-    let node = task.attempts.last().map_or_else(|| "-".to_owned(), |attempt| attempt.node.to_string());
-    let cells = vec![task.id.to_string(), standing(task), node, ago(task.submitted_ms), title(task)];
+fn row(task: &TaskView, short_id: bool) -> (Tone, Vec<String>) {
+    let id = if short_id { output::short(task.id) } else { task.id.to_string() };
+    let node = match task.attempts.last() {
+        Some(attempt) => attempt.node.to_string(),
+        None if super::run::is_all_nodes(task) => "*".to_owned(),
+        None => "-".to_owned(),
+    };
+    let cells = vec![id, standing(task), node, ago(task.submitted_ms), title(task), output::duration(task)];
     (Tone::of(task.state), cells)
 }

@@ -83,7 +83,7 @@ fn drained(drain: &Drain) -> String {
     text
 }
 
-fn words(said: &Said) -> String {
+pub(super) fn words(said: &Said) -> String {
     let by = said.by.as_deref().unwrap_or("an unknown user");
     let reason = said.reason.as_deref().map_or_else(String::new, |reason| format!(": {reason}"));
     format!("by {by} {} ago{reason}", ago(said.at_ms))
@@ -288,7 +288,7 @@ fn report(output: Output, done: &OperateDone, text: impl FnOnce() -> String) -> 
 }
 
 /// Returns an operator's reason together with the operator's user name, which is read from the environment.
-fn said(reason: Option<&String>) -> Said {
+pub(super) fn said(reason: Option<&String>) -> Said {
     let user = ["SUDO_USER", "USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
     Said { by: user.filter(|user| !user.is_empty()), reason: reason.cloned(), at_ms: 0 }
 }

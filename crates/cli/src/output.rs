@@ -175,11 +175,14 @@ pub(super) fn short(id: proto::TaskId) -> String {
     id.to_string().chars().take(SHORT_DIGITS).collect()
 }
 
-/// Returns a task's title for tables: its name, or its command.
+/// Returns a task's title for tables: its name, its job, or its command.
 pub(super) fn title(task: &TaskView) -> String {
     const CHARS_MAX: usize = 40;
     if let Some(name) = &task.spec.name {
         return shorten(name, CHARS_MAX);
+    }
+    if let Some(job) = &task.spec.rules().job {
+        return shorten(job.as_str(), CHARS_MAX);
     }
     match serde_json::from_slice::<proto::task::ExecPayload>(&task.spec.payload) {
         Ok(payload) if task.spec.kind == "exec" => shorten(&payload.argv.join(" "), CHARS_MAX),
@@ -204,6 +207,20 @@ pub(super) fn span(ms: u64) -> String {
         60..3_600 => format!("{}m{:02}s", seconds / 60, seconds % 60),
         3_600..86_400 => format!("{}h{:02}m", seconds / 3_600, seconds % 3_600 / 60),
         _ => format!("{}d{:02}h", seconds / 86_400, seconds % 86_400 / 3_600),
+    }
+}
+
+/// Formats the time from `started_ms` to `finished_ms`, or to the present if that is not set. Returns "-" if nothing has started.
+pub(super) fn elapsed(started_ms: Option<u64>, finished_ms: Option<u64>) -> String {
+    let ms = started_ms.map(|started| finished_ms.unwrap_or_else(now_ms).saturating_sub(started));
+    ms.map_or_else(|| "-".to_owned(), span)
+}
+
+/// Formats the duration of a run, or of a task's latest attempt.
+pub(super) fn duration(task: &TaskView) -> String {
+    match task.attempts.last() {
+        Some(attempt) => elapsed(Some(attempt.assigned_ms), attempt.ended_ms.or(task.finished_ms)),
+        None => elapsed(task.run_started_ms, task.finished_ms),
     }
 }
 

@@ -5,15 +5,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use client::{Client, draw_id};
-use proto::PAYLOAD_BYTES_MAX;
 use proto::api::{Submission, Submitted};
+use proto::job::is_run;
 use proto::task::{AttemptEnd, Condition, Dependency, TaskSpec, TaskState, TaskView};
+use proto::{PAYLOAD_BYTES_MAX, TaskId};
 use task_spec::{Document, Invalid, Shape, TaskOption};
 
 use super::args::{SubmitArgs, Value, WorkArgs};
 use super::failure::Failure;
 use super::follow::{From, follow};
 use super::output::{self, Output};
+use super::prefix::Prefix;
 use crate::exit::Exit;
 
 /// Time that an interrupted submission spends on finding out whether the task was accepted.
@@ -21,11 +23,12 @@ const LOOK_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(client: &Client, output: Output, args: &SubmitArgs) -> Result<Exit, Failure> {
     let usage = |message: String| Failure::new(Exit::Usage, message);
+    if let Some(path) = &args.batch {
+        let outcome = super::batch::run(client, output, path, args.submit_timeout, args.wait).await;
+        return if args.wait { outcome.map_err(|failure| failure.ending(Exit::Own)) } else { outcome };
+    }
     if args.wait && output.is_json() {
         return Err(usage("--wait prints the task's output and cannot be combined with -o json".into()));
-    }
-    if let Some(path) = &args.batch {
-        return super::batch::run(client, output, path, args.submit_timeout).await;
     }
     let (mut spec, after) = work(&args.work).map_err(usage)?;
     wait_for(client, &mut spec, &after).await?;
@@ -41,18 +44,103 @@ pub(super) async fn run(client: &Client, output: Output, args: &SubmitArgs) -> R
 }
 
 async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSpec) -> Result<Exit, Failure> {
+    let Some(accepted) = send(client, spec, args.submit_timeout).await? else {
+        return Ok(Exit::Interrupted);
+    };
+    let id = accepted.id;
+    if args.wait {
+        return accepted.wait(wait(client, id)).await;
+    }
+    accepted.print(output)?;
+    if output::progress_is_seen() {
+        output::say(&format!("to follow the output: taskd task logs -f {}", &id.to_string()[..8]));
+    }
+    Ok(Exit::Ok)
+}
+
+/// Prints a task's output until it has finished, and returns its exit code.
+async fn wait(client: &Client, id: TaskId) -> Result<Exit, Failure> {
+    let task = follow(client, id, From::FirstAttempt, &mut Prefix::default()).await?;
+    if is_run(&task.spec) {
+        return super::run::wait::as_task(client, &task).await;
+    }
+    if task.spec.rules().worker {
+        super::worker::print_outcome(client, &task, "").await?;
+    }
+    super::task::warn_of_leftovers(&task, None);
+    if task.state != TaskState::Succeeded {
+        let end = task.note.clone().or_else(|| task.last_end().map(ToString::to_string));
+        let end = end.map(|end| format!(" ({})", output::clean(&end)));
+        output::say(&format!("taskd: task {id} {}{}", task.state, end.unwrap_or_default()));
+    }
+    Ok(status(&task))
+}
+
+/// A task that the cluster has accepted, now or earlier.
+pub(super) struct Accepted {
+    pub(super) id: TaskId,
+    is_existing: bool,
+    differs: Option<bool>,
+    /// Whether the user pressed Ctrl-C after the task was accepted.
+    is_interrupted: bool,
+}
+
+impl Accepted {
+    /// Prints the ID, or the result of the submission as JSON.
+    pub(super) fn print(&self, output: Output) -> std::io::Result<()> {
+        let json = || serde_json::json!({ "id": self.id.to_string(), "existing": self.is_existing });
+        output.either(|| with_differs(json(), self.differs), || self.id.to_string())
+    }
+
+    /// Runs `wait` until the user presses Ctrl-C.
+    pub(super) async fn wait(
+        &self,
+        wait: impl Future<Output = Result<Exit, Failure>>,
+    ) -> Result<Exit, Failure> {
+        let interrupt = async {
+            if !self.is_interrupted {
+                drop(tokio::signal::ctrl_c().await);
+            }
+        };
+        wait_until(interrupt, self.id, wait).await
+    }
+}
+
+/// Runs `wait`, which waits for the task `id`. If `interrupt` completes first, tells the user that the task continues.
+pub(super) async fn wait_until(
+    interrupt: impl Future,
+    id: TaskId,
+    wait: impl Future<Output = Result<Exit, Failure>>,
+) -> Result<Exit, Failure> {
+    unless_interrupted(interrupt, wait).await.unwrap_or_else(|| {
+        output::say(&format!(
+            "\ntaskd: stopped waiting; task {id} is still active\nhint: to cancel it, run taskd task cancel {id}"
+        ));
+        Ok(Exit::Interrupted)
+    })
+}
+
+/// Submits one task, and warns if its key was already used. Returns `None` if the user interrupts the submission.
+pub(super) async fn send(
+    client: &Client,
+    spec: TaskSpec,
+    within: Duration,
+) -> Result<Option<Accepted>, Failure> {
     let drawn = draw_id();
     let is_unique = spec.rules().keys.as_ref().is_some_and(|keys| keys.unique.is_some());
     let submission = Submission { id: drawn, spec };
     let answer = tokio::select! {
         biased;
-        _ = tokio::signal::ctrl_c() => return Ok(interrupted(client, drawn).await),
-        answers = client.submit_all(vec![submission.clone()], args.submit_timeout) => answers?.into_iter().next(),
+        _ = tokio::signal::ctrl_c() => {
+            interrupted(client, drawn).await;
+            return Ok(None);
+        }
+        answers = client.submit_all(vec![submission.clone()], within) => answers?.into_iter().next(),
     };
     let results = answer.as_slice();
     let comparison = client::compare::differences(client, vec![submission], results);
     let compared = unless_interrupted(tokio::signal::ctrl_c(), comparison).await;
-    let skipped = compared.is_none();
+    let is_interrupted = compared.is_none();
     let differs = compared.and_then(|mut differs| differs.pop()).flatten();
     let (id, existing) = match answer {
         Some(Submitted::Accepted { id }) => (id, None),
@@ -71,49 +159,7 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
             "taskd: warning: this task differs from task {id}, which has the same idempotency key, and was not queued; use a new key to run it"
         ));
     }
-    if !args.wait {
-        output.either(
-            || {
-                with_differs(
-                    serde_json::json!({ "id": id.to_string(), "existing": existing.is_some() }),
-                    differs,
-                )
-            },
-            || id.to_string(),
-        )?;
-        if output::progress_is_seen() {
-            output::say(&format!("to follow the output: taskd task logs -f {}", &id.to_string()[..8]));
-        }
-        return Ok(Exit::Ok);
-    }
-    // Ctrl-C during the comparison also ends the wait.
-    let interrupt = async {
-        if !skipped {
-            drop(tokio::signal::ctrl_c().await);
-        }
-    };
-    tokio::select! {
-        biased;
-        () = interrupt => {
-            output::say(&format!("\ntaskd: stopped waiting; task {id} is still active\nhint: to cancel it, run taskd task \
-                 cancel {id}"));
-            Ok(Exit::Interrupted)
-        }
-        ended = follow(client, id, From::FirstAttempt) => {
-            let task = ended?;
-            if task.spec.rules().worker {
-                super::worker::print_outcome(client, &task).await?;
-            }
-            super::task::warn_of_leftovers(&task, None);
-            let exit = status(&task);
-            if task.state != TaskState::Succeeded {
-                let end = task.note.clone().or_else(|| task.last_end().map(ToString::to_string));
-                let end = end.map(|end| format!(" ({})", output::clean(&end)));
-                output::say(&format!("taskd: task {id} {}{}", task.state, end.unwrap_or_default()));
-            }
-            Ok(exit)
-        }
-    }
+    Ok(Some(Accepted { id, is_existing: existing.is_some(), differs, is_interrupted }))
 }
 
 /// Returns the result of `work`, or `None` if `interrupt` completes first.
@@ -137,7 +183,7 @@ pub(super) fn with_differs(mut result: serde_json::Value, differs: Option<bool>)
 }
 
 /// Reports whether a submission was accepted after the user interrupted it.
-async fn interrupted(client: &Client, id: proto::TaskId) -> Exit {
+async fn interrupted(client: &Client, id: TaskId) {
     let seen = tokio::time::timeout(LOOK_WITHIN, client.show(&id.to_string())).await;
     output::say(&match seen {
         Ok(Ok(task)) => {
@@ -150,12 +196,11 @@ async fn interrupted(client: &Client, id: proto::TaskId) -> Exit {
             "\ntaskd: interrupted; the task may have been submitted\nhint: check with taskd task show {id}"
         ),
     });
-    Exit::Interrupted
 }
 
 /// Returns the exit code for a task that has ended: 0 if it succeeded, the exit code of its command if that failed, and otherwise
 /// the code for errors of taskd itself.
-fn status(task: &TaskView) -> Exit {
+pub(super) fn status(task: &TaskView) -> Exit {
     match task.state {
         TaskState::Succeeded => Exit::Ok,
         TaskState::Failed | TaskState::Dead => {

@@ -1,18 +1,19 @@
-//! `taskd task show`, `why`, `cancel` and `retry`.
+//! `taskd task show`, `why`, `cancel`, `retry` and `ack`.
 
 use std::time::Duration;
 
-use client::Client;
+use client::{Client, JobCalls as _};
 use proto::audit::AuditEntry;
 use proto::bulk::BulkAction;
+use proto::job::is_run;
 use proto::placing::Placing;
 use proto::task::{Attempt, Retries, TaskSpec, TaskState, TaskView};
 use view::Timeline;
 
-use super::args::{CancelArgs, RetryArgs, ShowArgs, TaskId};
+use super::args::{AckArgs, CancelArgs, RetryArgs, ShowArgs, TaskId};
 use super::failure::Failure;
 use super::output::{self, Output, Tone, ago, date, fields, json, span, table};
-use super::{bulk, worker};
+use super::{bulk, node, run, worker};
 use crate::exit::Exit;
 
 /// Upper bound on searching the audit log for a timeline, which is of use without it too.
@@ -26,8 +27,20 @@ pub(super) async fn show(client: &Client, output: Output, args: &ShowArgs) -> Re
         output.either(|| json(&timeline), || super::timeline::text(&timeline, runner_column(&task.spec)))?;
         return Ok(Exit::Ok);
     }
-    output.either(|| json(&task), || describe(&task))?;
+    let steps = if output.is_json() { String::new() } else { steps(client, &task).await };
+    output.either(|| json(&task), || describe(&task) + &steps)?;
     Ok(Exit::Ok)
+}
+
+/// Returns the table of a run's steps after an empty line. Returns an empty string for any other task.
+async fn steps(client: &Client, task: &TaskView) -> String {
+    if !is_run(&task.spec) {
+        return String::new();
+    }
+    match run::read(client, &task.id.to_string(), None).await {
+        Ok(run) => format!("\n\n{}", run::describe::steps(&run, false)),
+        Err(error) => format!("\n\ncannot read the steps: {}", output::clean(&error.to_string())),
+    }
 }
 
 /// Returns the audit log's entries about a task. Returns none if the caller may not read them, or if the nodes do not answer soon.
@@ -65,6 +78,9 @@ fn describe(task: &TaskView) -> String {
             (if origin.triggered { "triggered at" } else { "scheduled for" }, date(origin.tick_ms));
         rows.push(("schedule", format!("{}, {how} {at}", origin.schedule)));
     }
+    if let Some(step) = &spec.rules().step {
+        rows.push(("step", format!("{} of run {}", step.step, step.run)));
+    }
     if let Some(key) = &spec.idempotency_key {
         rows.push(("idempotency key", key.clone()));
     }
@@ -79,6 +95,7 @@ fn describe(task: &TaskView) -> String {
     if let Some(note) = &task.note {
         rows.push(("reason", output::clean(note).to_string()));
     }
+    rows.extend(task.acknowledged.as_ref().map(|said| ("acknowledged", node::words(said))));
     let waits = matches!(task.state, TaskState::Scheduled | TaskState::Retrying);
     if let Some(ms) = task.not_before_ms.filter(|_| waits) {
         rows.push(("next attempt", format!("in {}", span(ms.saturating_sub(output::now_ms())))));
@@ -119,12 +136,18 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
             format!("{max}, with a backoff of {} (doubling up to {})", span(backoff_ms), span(backoff_ms_max))
         }
     };
-    let mut rows = vec![
-        ("priority", spec.priority.to_string()),
-        ("retries", retries),
-        ("on lost", spec.on_lost.to_string()),
-    ];
     let rules = spec.rules();
+    let mut rows = vec![("priority", spec.priority.to_string())];
+    match &rules.job {
+        // The steps of a job have their own policies.
+        Some(job) => rows.insert(0, ("job", job.to_string())),
+        None => rows.extend([("retries", retries), ("on lost", spec.on_lost.to_string())]),
+    }
+    if let Some(fan_out) = rules.fan_out {
+        rows.extend(fan_out.all_nodes.then(|| ("all nodes", "yes".to_owned())));
+        rows.extend(fan_out.parallel.map(|count| ("parallel", count.to_string())));
+        rows.extend(fan_out.stop_on_failure.then(|| ("stop on failure", "yes".to_owned())));
+    }
     for limit in &rules.limits {
         match limit.max {
             1 => rows.push(("lock", limit.key.clone())),
@@ -154,6 +177,9 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
         ("run timeout", spec.run_timeout_ms),
         ("progress timeout", rules.progress_timeout_ms),
         ("queue timeout", rules.queue_timeout_ms),
+        ("jitter", rules.jitter_ms),
+        ("stop grace", rules.stop_grace_ms),
+        ("warn after", rules.warn_after_ms),
     ];
     rows.extend(spans.into_iter().filter_map(|(name, ms)| Some((name, span(ms?)))));
     if !rules.permanent_exit_codes.is_empty() {
@@ -236,13 +262,18 @@ fn payload(payload: &[u8]) -> String {
 
 pub(super) async fn why(client: &Client, output: Output, args: &TaskId) -> Result<Exit, Failure> {
     let why = client.why(&args.id).await?;
+    let task = if output.is_json() { None } else { client.show(&why.id.to_string()).await.ok() };
+    let steps = match task {
+        Some(task) => steps(client, &task).await,
+        None => String::new(),
+    };
     let text = || {
         let mut text =
             format!("{}: {}", Tone::of(why.state).paint(why.state.as_str()), output::clean(&why.reason));
         if let Some(remedy) = &why.remedy {
             text.push_str(&format!("\nhint: {}", output::clean(remedy)));
         }
-        text
+        text + &steps
     };
     output.either(|| json(&why), text)?;
     Ok(Exit::Ok)
@@ -296,6 +327,9 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
         client.retry(id).await?
     };
     changed(output, &task)?;
+    if is_run(&task.spec) && output::progress_is_seen() {
+        output::say(&format!("to follow the run: taskd job status --wait {}", output::short(task.id)));
+    }
     // The retry has succeeded, so an error here only costs the hint.
     if let Some(count) = client.why(&task.id.to_string()).await.ok().and_then(|why| why.cancelled_dependents)
     {
@@ -305,6 +339,12 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
             task.id
         ));
     }
+    Ok(Exit::Ok)
+}
+
+pub(super) async fn acknowledge(client: &Client, output: Output, args: &AckArgs) -> Result<Exit, Failure> {
+    let task = client.acknowledge(&args.task.id, node::said(args.reason.as_ref())).await?;
+    output.either(|| json(&task), || format!("{}  {}; acknowledged", task.id, task.state))?;
     Ok(Exit::Ok)
 }
 

@@ -7,12 +7,13 @@ use client::{CALL_DEADLINE, CallError, Client};
 use indicatif::{ProgressBar, ProgressStyle};
 use proto::TaskId;
 use proto::api::ApiErrorKind;
+use proto::job::is_run;
 use proto::task::{TaskState, TaskView};
 use tokio::time::Instant;
 
 use super::args::WaitArgs;
 use super::failure::Failure;
-use super::follow::is_transient;
+use super::outage::is_transient;
 use super::output::{self, Output, Tone, json, line, pretty};
 use crate::exit::Exit;
 
@@ -86,9 +87,9 @@ pub(super) async fn run(client: &Client, output: Output, args: &WaitArgs) -> Res
     Ok(if well { Exit::Ok } else { Exit::Failure })
 }
 
-/// Adds the result or error to a finished worker task, because a watched task has neither. They are omitted if that fails.
+/// Adds the result or error to a finished worker task or run, because a watched task has neither. They are omitted if that fails.
 async fn with_result(client: &Client, task: TaskView) -> TaskView {
-    if !(task.spec.rules().worker && task.state.is_final()) {
+    if !((task.spec.rules().worker || is_run(&task.spec)) && task.state.is_final()) {
         return task;
     }
     let shown = client.show(&task.id.to_string()).await;
@@ -124,7 +125,8 @@ fn tell(
         if !output.is_json() {
             let end = task.last_end().filter(|_| task.state != TaskState::Succeeded);
             let result = || task.result.as_ref().map(|result| output::shorten(result, RESULT_CHARS_MAX));
-            let end = end.map(ToString::to_string).or_else(result);
+            let cause = || task.note.clone().filter(|_| is_run(&task.spec));
+            let end = end.map(ToString::to_string).or_else(cause).or_else(result);
             let end = end.map(|end| format!("  {}", output::clean(&end))).unwrap_or_default();
             let text = format!("{}  {}{end}", task.id, task.state);
             bar.suspend(|| line(&Tone::of(task.state).paint(&text)))?;

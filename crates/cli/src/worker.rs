@@ -77,17 +77,17 @@ pub(super) fn traceback(task: &TaskView) -> Option<String> {
     Some(traceback.trim_end().lines().map(output::clean).collect::<Vec<_>>().join("\n"))
 }
 
-/// Prints the result of a worker task to stdout, or the traceback of its error to stderr.
+/// Prints the result of a worker task or a run to stdout, or the traceback of its error to stderr. `prefix` precedes both.
 ///
 /// # Errors
 /// The task cannot be read, or stdout cannot be written.
-pub(super) async fn print_outcome(client: &Client, task: &TaskView) -> Result<(), Failure> {
+pub(super) async fn print_outcome(client: &Client, task: &TaskView, prefix: &str) -> Result<(), Failure> {
     // A watched task has neither its result nor its error.
     let task = client.show(&task.id.to_string()).await?;
     if let Some(result) = task.result.as_ref().filter(|_| task.state == TaskState::Succeeded) {
-        output::raw(format!("{result}\n").as_bytes())?;
+        output::raw(format!("{prefix}{result}\n").as_bytes())?;
     } else if let Some(error) = &task.error {
-        output::say(&traceback(&task).unwrap_or_else(|| summary(error)));
+        output::say(&format!("{prefix}{}", traceback(&task).unwrap_or_else(|| summary(error))));
     }
     Ok(())
 }

@@ -8,33 +8,32 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::{Args, Subcommand};
 use proto::NodeId;
 use proto::api::ListFilter;
+use proto::job::JobName;
 use proto::schedule::ScheduleName;
 use proto::task::TaskState;
 
 use super::values::path;
-use super::{Format, TaskId, parse_pair};
-
-/// Number of tasks that one request asks for.
-const PAGE: u32 = 1_000;
+use super::{Format, TaskId, parse_pair, parse_prefix};
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
     pub(crate) filter: FilterArgs,
+    /// Select the runs of this job
+    #[arg(long, value_name = "NAME")]
+    pub(crate) job: Option<JobName>,
+    /// Select the steps of this run, given as an ID or a unique prefix
+    #[arg(long, value_name = "ID", value_parser = parse_prefix, conflicts_with = "job")]
+    pub(crate) run: Option<String>,
+    /// Include the tasks that runs have created for their steps and nodes
+    #[arg(long, conflicts_with = "job")]
+    pub(crate) steps: bool,
     /// Continue a previous listing from its `next` cursor; use the same filters
     #[arg(long, value_name = "CURSOR")]
     pub(crate) after: Option<String>,
     /// Maximum number of tasks to list
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) limit: u32,
-}
-
-impl ListArgs {
-    /// Builds the filter for the next page of the list. `found` tasks were listed so far, and `after` is the last page's cursor.
-    pub(crate) fn filter(&self, found: usize, after: Option<String>) -> ListFilter {
-        let left = self.limit.saturating_sub(u32::try_from(found).unwrap_or(u32::MAX));
-        ListFilter { after, limit: Some(left.min(PAGE)), ..self.filter.filter() }
-    }
 }
 
 /// Conditions for tasks, which all have to match.
@@ -102,8 +101,7 @@ impl FilterArgs {
             until_ms: self.until,
             ended_since_ms: self.ended_since,
             ended_until_ms: self.ended_until,
-            after: None,
-            limit: None,
+            ..ListFilter::default()
         }
     }
 }

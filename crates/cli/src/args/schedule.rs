@@ -47,11 +47,14 @@ Examples:
   taskd schedule add nightly --cron '30 3 * * *' --tz Europe/Vilnius -- backup
   taskd schedule add scrub --cron '0 2 * * SUN' --overlap forbid --label raid=yes -- scrub
   taskd schedule add poll --cron '*/10 * * * * *' --misfire skip -- poll-sensors
+  taskd schedule add backup --cron '@every 6h' --job backup --param volume=v2
 
 EXPR has the fields MINUTE HOUR DAY MONTH WEEKDAY, optionally preceded by
 seconds. Fields accept lists (1,15), ranges (MON-FRI), steps (*/7 is minutes 0,
 7, … 56 of each hour), L for the last day of the month, and FRI#2 for the second
 Friday. EXPR can also be @hourly, @daily, @weekly, @monthly or @yearly.
+`@every DURATION` runs at an interval of whole seconds, counted from the Unix
+epoch. @reboot runs once on each matching node after its machine boots.
 
 As in cron, if both DAY and WEEKDAY are set, a date matches if either
 field does. If one of them starts with *, both must match: '0 3 1-7 * */7' is

@@ -26,11 +26,13 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   submit               {\"id\", \"existing\": bool}, and \"differs\": bool if the
                        task was compared with an existing one with the same key
   submit --batch       {\"tasks\": [{\"line\", \"ref\", \"id\", \"existing\",
-                       \"error\"}…]}
+                       \"error\", and with --wait \"state\": the final state,
+                       or null if it is unknown}…]}
   list                 {\"tasks\": [TASK…], \"total\": number of matches, or null
                        if counting them would require a full scan,
                        \"next\": cursor or null}
-  show, cancel, retry  TASK
+  show, cancel, retry, ack
+                       TASK
   show --timeline      {\"id\", \"state\", \"timeline\": [EVENT…],
                        \"gaps\": [SENTENCE…]}
   retry --with-dependents
@@ -42,7 +44,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
             \"attempts\": [ATTEMPT…], \"waits_for\": [{\"task\", \"on\"}…],
             \"note\": why the task finished, if no attempt explains it,
             \"progress\": {\"percent\", \"message\"} while running, or null,
-            \"checkpoint\" (text; show only)}
+            \"checkpoint\" (text; show only), \"run_started_ms\" (runs only),
+            \"acknowledged\": {\"by\", \"reason\", \"at_ms\"} if set}
   SPEC     {\"kind\", \"payload\" (text), \"name\", \"priority\", \"labels\",
             \"retries\": {\"max\", \"backoff_ms\", \"backoff_ms_max\"},
             \"run_timeout_ms\", \"on_lost\", \"idempotency_key\",
@@ -55,7 +58,10 @@ With -o json (stable: fields may be added, but are never renamed or removed):
             \"placing\": {\"require\": [TERM…], \"prefer\": [TERM…],
             \"spread\", \"slots\"}, \"worker\": bool,
             \"keys\": {\"rate\": {\"count\", \"period_ms\"}, \"rate_key\", \"fair\",
-            \"unique\", \"debounce_ms\", \"debounce_max_ms\"}};
+            \"unique\", \"debounce_ms\", \"debounce_max_ms\"}, \"job\",
+            \"fan_out\": {\"all_nodes\", \"parallel\", \"stop_on_failure\"},
+            \"step\": {\"run\", \"job\", \"step\", \"index\", \"node\", \"round\"},
+            \"jitter_ms\", \"stop_grace_ms\", \"warn_after_ms\"};
             unset fields are omitted
   ATTEMPT  {\"number\", \"node\", \"incarnation\", \"token\": {\"cluster\", \"epoch\"},
             \"grant\", \"assigned_ms\", \"started_ms\" (by the node's clock),
@@ -87,7 +93,9 @@ Examples:
   taskd task submit --progress-timeout 5m --retries 3 -- sh -c '
     i=${TASKD_CHECKPOINT:-0}; while [ $i -lt 100 ]; do copy-part $i; i=$((i+1))
     echo \"{\\\"percent\\\": $i, \\\"checkpoint\\\": $i}\" >&$TASKD_PROGRESS_FD; done'
-  taskd task submit --batch tasks.jsonl
+  taskd task submit --all-nodes --parallel 2 --stop-on-failure --wait -- upgrade
+  taskd task submit --job backup --param volume=v2 --delay 1h
+  taskd task submit --batch tasks.jsonl --wait
 
 A --batch file contains one JSON object per task, either one per line or in an
 array. \"ref\" gives a task a name that other tasks in the file can use in \"after\",
@@ -108,7 +116,12 @@ docs/reference/task-protocol.md.
 
 With --wait, the command prints the task's output to stdout and exits with the
 task's exit code, with 128+N if the task was terminated by signal N, or with 125
-if taskd itself failed. Ctrl-C stops waiting but does not cancel the task.")]
+if taskd itself failed. Ctrl-C stops waiting but does not cancel the task.
+
+With --all-nodes and --wait, each line of output starts with the name of its
+node, and the exit code is that of the first node that failed. With --batch and
+--wait, the command lists the unsuccessful tasks and exits with 1 if there are
+any. Tasks that are skipped because of a condition in \"after\" do not count.")]
     Submit(Box<SubmitArgs>),
     /// List tasks, newest first
     #[command(after_help = "\
@@ -116,18 +129,23 @@ Examples:
   taskd task list --state failed,dead,lost --since 1d
   taskd task list --ended-since 2026-12-01T03:00:00Z --node n2
   taskd task list --schedule nightly --limit 10
+  taskd task list --job backup
+  taskd task list --run 3f2a --state failed
   taskd task list --name-prefix copy- --label zone=a -o json
 
 A task is listed if it matches every filter. If more than --limit tasks match,
 the command prints a cursor. To get the next page, pass --after CURSOR with the
 same filters. The cursor remains valid when tasks are added or purged, and
-across leader changes.")]
+across leader changes.
+
+A run of a job, or a task on all nodes, is listed as one task. Use --run or
+--steps to list the tasks that it has created.")]
     List(Box<ListArgs>),
-    /// Show a task and its attempts, or its events with --timeline
+    /// Show a task and its attempts or steps, or its events with --timeline
     Show(ShowArgs),
     /// Explain why a task is in its current state and how to change it
     Why(TaskId),
-    /// Print a task's combined stdout and stderr
+    /// Print a task's combined stdout and stderr; for a run, those of all its steps or nodes
     Logs(LogsArgs),
     /// Cancel a task, or all tasks that match a filter; a task is cancelled once its processes have exited
     #[command(after_help = "\
@@ -154,8 +172,13 @@ Examples:
   taskd task retry --node n3 --dry-run
 
 A retry is rejected if the condition of a dependency (--after) is not met.
-Filters work as they do for `taskd task cancel`.")]
+Filters work as they do for `taskd task cancel`.
+
+A run of a job resumes at its failed steps. A task on all nodes runs again only
+on the nodes where it has not succeeded.")]
     Retry(RetryArgs),
+    /// Acknowledge a failed task or run, to record that it needs no further attention
+    Ack(AckArgs),
 }
 
 #[derive(Debug, Args)]
@@ -163,6 +186,15 @@ pub(crate) struct TaskId {
     /// Task ID, or a unique prefix of at least 4 digits
     #[arg(value_name = "ID", value_parser = parse_prefix)]
     pub(crate) id: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AckArgs {
+    #[command(flatten)]
+    pub(crate) task: TaskId,
+    /// Reason for the acknowledgment, shown with the task
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) reason: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -201,7 +233,7 @@ pub(crate) struct SubmitArgs {
     /// Maximum time to keep retrying while no node or leader responds
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(crate) submit_timeout: Duration,
-    /// Wait for the task, print its output, and exit with its exit code
+    /// Wait for the task, print its output, and exit with its exit code; with --batch, wait for all tasks
     #[arg(long)]
     pub(crate) wait: bool,
     /// Submit multiple tasks from a file with one JSON object per task, or - for stdin

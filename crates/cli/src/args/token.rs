@@ -20,12 +20,13 @@ pub(crate) enum TokenCommand {
 Examples:
   taskd token new ci --expires 2027-03-01
   taskd token new shop --work 'shop.*' --submit 'shop.*'
+  taskd token new helpdesk --run backup --run 'db-*'
   curl -H 'Authorization: Bearer taskd_…' http://127.0.0.1:10680/v1/status
 
 The token is shown only once and is not stored. On every node, add the printed
 entry to access.toml, assign the token a role (submitter = [\"token:ci\"]), and
 reload the file with `systemctl reload taskd-node` or SIGHUP. A token with
---work or --submit needs no role, and cannot run commands without one.")]
+--work, --submit or --run needs no role, and cannot submit commands without one.")]
     New(NewTokenArgs),
 }
 
@@ -43,6 +44,9 @@ pub(crate) struct NewTokenArgs {
     /// Allow the token to submit worker tasks of these kinds, such as 'shop.*'; can be repeated
     #[arg(long, value_name = "KIND")]
     pub(crate) submit: Vec<String>,
+    /// Allow the token to run these jobs, such as 'db-*'; can be repeated
+    #[arg(long, value_name = "JOB")]
+    pub(crate) run: Vec<String>,
 }
 
 /// Checks the name of a token, which is a bare key of a TOML file.

@@ -143,7 +143,7 @@ impl UndrainArgs {
     }
 }
 
-/// Manage the cluster configuration: virtual IPs, schedules and quotas.
+/// Manage the cluster configuration: virtual IPs, schedules, jobs, quotas and notifications.
 ///
 /// The cluster configuration is versioned and stored in the coordination service, and every node applies the latest revision. It
 /// is separate from the node configuration file (`taskd serve --config`), which only `check` accepts.
@@ -199,6 +199,11 @@ Example file, showing the default for every service key:
   locks = [\"volume/v1\"]    # secrets, limits; locks, require, prefer, avoid
   #paused = true            # if omitted, set by `taskd schedule pause`
 
+  [job.backup]              # see docs/concepts/jobs.md
+  params.volume = \"v1\"
+  step.copy = { command = [\"copy\", \"{volume}\"] }
+  step.check = { command = [\"check\", \"{volume}\"], after = [\"copy\"] }
+
   [quota.exec]              # keys are the flags of `taskd quota set`
   running = 20              # omitted limits are unlimited
   bytes = \"64MiB\"
@@ -206,13 +211,16 @@ Example file, showing the default for every service key:
 `interface` is an interface name, or a role that each node maps to a local
 interface in the [vip.interfaces] section of its configuration file.
 
-Before you define schedules or quotas in a file, run `taskd cluster
-finish-upgrade` once. Manually added schedules and quotas are left unchanged
-unless a file defines them.
+[notify.NAME] sections define notification targets; see
+docs/guides/notifications.md.
+
+After an upgrade, run `taskd cluster finish-upgrade` before you define
+schedules, jobs, quotas or notification targets in a file. Manually added
+schedules and quotas are left unchanged unless a file defines them.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
-  check    {\"services\", \"addresses\", \"schedules\", \"quotas\",
-            \"warnings\": [LINE…]}
+  check    {\"services\", \"addresses\", \"schedules\", \"quotas\", \"jobs\",
+            \"notification_targets\", \"warnings\": [LINE…]}
   diff     {\"revision\", \"changes\": [LINE…], \"warnings\": [LINE…]}
   apply    {\"revision\", \"changes\": [LINE…], \"warnings\": [LINE…]}
            diff and apply: \"pending\": TEXT if not yet fully applied

@@ -62,7 +62,7 @@ impl<const SCHEDULE: bool> FromArgMatches for WorkArgs<SCHEDULE> {
 
 /// Returns the ids of the flags that `--batch` excludes. Releases have accepted and ignored `--secret` there.
 pub(super) fn excluded_by_batch() -> impl Iterator<Item = &'static str> {
-    options().map(|option| option.name).filter(|name| *name != "secret").chain(["wait"])
+    options().map(|option| option.name).filter(|name| *name != "secret")
 }
 
 fn flag(option: &'static TaskOption) -> Arg {

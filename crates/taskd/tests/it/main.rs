@@ -28,6 +28,7 @@ mod full_disk;
 mod history;
 mod http;
 mod incident;
+mod jobs;
 mod library;
 mod metrics;
 mod node_faults;

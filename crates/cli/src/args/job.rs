@@ -1,0 +1,163 @@
+//! Grammar of `taskd job`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use proto::NodeId;
+use proto::job::JobName;
+
+use super::values::duration;
+use super::{Common, parse_pair, parse_prefix};
+
+/// Run jobs and inspect their runs.
+///
+/// Jobs are defined in the cluster configuration. A run is a task: cancel it with `taskd task cancel`, and resume it at its
+/// failed steps with `taskd task retry`.
+#[derive(Debug, Args)]
+#[command(subcommand_required = true, arg_required_else_help = true, after_long_help = JSON_HELP)]
+pub(crate) struct JobArgs {
+    #[command(flatten)]
+    pub(crate) common: Common,
+    #[command(subcommand)]
+    pub(crate) command: JobCommand,
+}
+
+const JSON_HELP: &str = "\
+With -o json (stable: fields may be added, but are never renamed or removed):
+  list                {\"jobs\": [JOB…]}
+  show                JOB
+  run                 {\"id\", \"existing\": bool}
+  runs                {\"runs\": [SUMMARY with \"job\"…]}
+  status, run --wait  RUN
+  JOB      {\"name\", \"description\", \"params\": [PARAM…], \"steps\": [OUTLINE…],
+            \"timeout_ms\", \"schedules\": [NAME…], \"recent\": [SUMMARY…]}
+  PARAM    {\"name\", \"description\", \"type\", \"default\", \"choices\", \"pattern\",
+            \"min\", \"max\", \"allow_dash\"}
+  OUTLINE  {\"name\", \"kind\", \"after\": [{\"step\", \"on\"}…], \"for_each\": bool,
+            \"all_nodes\": bool}
+  SUMMARY  {\"id\", \"state\", \"owner\", \"submitted_ms\", \"started_ms\",
+            \"finished_ms\"}
+  RUN      {\"task\": see taskd task --help, \"params\", \"round\": number of
+            retries, \"steps\": [STEP…]}
+  STEP     {\"step\": OUTLINE, \"state\", \"total\", \"running\", \"succeeded\",
+            \"failed\", \"started_ms\", \"finished_ms\", \"tasks\": [ITEM…],
+            \"remaining_nodes\"}
+  ITEM     {\"id\", \"index\", \"item\", \"node\", \"state\", \"attempt_count\",
+            \"submitted_ms\", \"started_ms\", \"finished_ms\", \"progress\",
+            \"reason\", \"result\": the first 512 bytes}
+Unset fields are omitted. Times are in milliseconds since the Unix epoch.";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum JobCommand {
+    /// List jobs, sorted by name
+    List,
+    /// Show a job's parameters, steps, schedules and recent runs
+    Show(ShowJobArgs),
+    /// Start a run of a job and print its ID
+    #[command(after_help = "\
+Examples:
+  taskd job run backup --param volume=v2
+  taskd job run backup --param volume=v2 --wait
+  taskd job run deploy --param version=1.4 --idempotency-key deploy-1.4
+
+With --wait, the command reports progress and a summary on stderr. It exits with
+0 if the run succeeds, with the exit code of the first command that failed, or
+otherwise with 125. Ctrl-C stops waiting but does not cancel the run.
+
+To set other options, such as a start time or a lock, use
+`taskd task submit --job NAME`.")]
+    Run(RunArgs),
+    /// List the runs of one job or of all jobs, newest first
+    Runs(RunsArgs),
+    /// Show a run and the states of its steps
+    #[command(after_help = "\
+Examples:
+  taskd job status 3f2a
+  taskd job status 3f2a --step copy
+  taskd job status 3f2a --wait
+
+RUN can also be a task that was submitted with --all-nodes. A step with for_each
+lists only unsuccessful items, up to 20; use --step to list all of its items.")]
+    Status(StatusArgs),
+    /// Print the output of one step of a run
+    #[command(after_help = "\
+Examples:
+  taskd job logs 3f2a copy
+  taskd job logs 3f2a copy --item 7
+  taskd job logs 3f2a upgrade --node n2 --follow
+
+If a step runs for several items or nodes and none is selected, each line starts
+with the name of its task.")]
+    Logs(StepLogsArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ShowJobArgs {
+    /// Name of the job
+    #[arg(value_name = "NAME")]
+    pub(crate) job: JobName,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RunArgs {
+    /// Name of the job
+    #[arg(value_name = "NAME")]
+    pub(crate) job: JobName,
+    /// Value of a parameter (repeatable)
+    #[arg(long = "param", value_name = "KEY=VALUE", value_parser = parse_pair)]
+    pub(crate) params: Vec<(String, String)>,
+    /// Wait for the run to finish, and report the progress of its steps
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Return the existing run instead of starting another if this key was already used
+    #[arg(long, value_name = "KEY")]
+    pub(crate) idempotency_key: Option<String>,
+    /// Name of the run in lists
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) name: Option<String>,
+    /// Maximum duration of the whole run; it can only shorten the job's timeout, and requires the submitter role
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) timeout: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RunsArgs {
+    /// Name of the job [default: all jobs]
+    #[arg(value_name = "NAME")]
+    pub(crate) job: Option<JobName>,
+    /// Maximum number of runs to list
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub(crate) limit: u32,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct StatusArgs {
+    /// ID of the run, or a unique prefix of at least 4 digits
+    #[arg(value_name = "RUN", value_parser = parse_prefix)]
+    pub(crate) run: String,
+    /// Show only this step, with all of its items
+    #[arg(long, value_name = "STEP")]
+    pub(crate) step: Option<String>,
+    /// Wait for the run to finish, and exit like `taskd job run --wait`
+    #[arg(long)]
+    pub(crate) wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct StepLogsArgs {
+    /// ID of the run, or a unique prefix of at least 4 digits
+    #[arg(value_name = "RUN", value_parser = parse_prefix)]
+    pub(crate) run: String,
+    /// Name of the step
+    #[arg(value_name = "STEP")]
+    pub(crate) step: String,
+    /// Print only the output for the item at this position, starting at 0
+    #[arg(long, value_name = "N", conflicts_with = "node")]
+    pub(crate) item: Option<u32>,
+    /// Print only the output from this node
+    #[arg(long, value_name = "NODE")]
+    pub(crate) node: Option<NodeId>,
+    /// Wait for the step to start, and stream new output until it finishes
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+}

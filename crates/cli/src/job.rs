@@ -1,0 +1,214 @@
+//! `taskd job`.
+
+mod describe;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use client::{CallError, Client, JobCalls as _};
+use proto::api::ListFilter;
+use proto::job::{self, JobName, RunQuery, RunSummary};
+use proto::task::{TaskSpec, TaskView, check_run_options};
+use serde_json::json;
+
+use super::args::{JobCommand, RunArgs, RunsArgs, StatusArgs, StepLogsArgs};
+use super::failure::Failure;
+use super::follow::{self, From};
+use super::outage::retrying;
+use super::output::{self, Output, json};
+use super::run::logs::Selection;
+use super::{list, run, submit};
+use crate::exit::Exit;
+
+/// Time for which a new run is submitted again while no leader responds. The same as the default of `task submit`.
+const SUBMIT_WITHIN: Duration = Duration::from_secs(30);
+
+pub(super) async fn main(client: &Client, output: Output, command: &JobCommand) -> Result<Exit, Failure> {
+    let with_wait =
+        |wait: bool| move |failure: Failure| if wait { failure.ending(Exit::Own) } else { failure };
+    match command {
+        JobCommand::List => {
+            let jobs = client.jobs(None).await?;
+            output.either(|| json(&jobs), || describe::jobs(&jobs.jobs))?;
+            Ok(Exit::Ok)
+        }
+        JobCommand::Show(args) => {
+            let job = client.jobs(Some(args.job.clone())).await?.jobs.pop();
+            let job =
+                job.ok_or_else(|| Failure::new(Exit::NotFound, format!("job {} not found", args.job)))?;
+            output.either(|| json(&job), || describe::job(&job))?;
+            Ok(Exit::Ok)
+        }
+        JobCommand::Run(args) => start(client, output, args).await.map_err(with_wait(args.wait)),
+        JobCommand::Runs(args) => runs(client, output, args).await,
+        JobCommand::Status(args) => status(client, output, args).await.map_err(with_wait(args.wait)),
+        JobCommand::Logs(args) => logs(client, output, args).await,
+    }
+}
+
+async fn start(client: &Client, output: Output, args: &RunArgs) -> Result<Exit, Failure> {
+    let spec = spec(args).map_err(|message| Failure::new(Exit::Usage, message))?;
+    let Some(accepted) = submit::send(client, spec, SUBMIT_WITHIN).await? else {
+        return Ok(Exit::Interrupted);
+    };
+    if !(args.wait && output.is_json()) {
+        accepted.print(output)?;
+    }
+    if !args.wait {
+        if output::progress_is_seen() {
+            output::say(&format!(
+                "to follow the run: taskd job status --wait {}",
+                output::short(accepted.id)
+            ));
+        }
+        return Ok(Exit::Ok);
+    }
+    let wait = async {
+        // An idempotency key can refer to a run that has been purged.
+        let task = retrying(|| client.watch(vec![(accepted.id, 0)], Duration::ZERO)).await?.pop();
+        if let Some(task) = task.filter(TaskView::is_purged) {
+            output::say(&format!(
+                "taskd: run {} is no longer stored; its final state was {}",
+                task.id, task.state
+            ));
+            output.is_json().then(|| accepted.print(output)).transpose()?;
+            return Ok(submit::status(&task));
+        }
+        let run = run::wait::until_finished(client, accepted.id, false).await?;
+        if output.is_json() {
+            output::line(&output::pretty(&json(&run)))?;
+        } else {
+            output::say(&format!("\n{}", run::describe::steps(&run, false)));
+        }
+        Ok(run::wait::conclude(client, &run, true).await)
+    };
+    accepted.wait(wait).await
+}
+
+/// Builds and checks the task that runs the job.
+fn spec(args: &RunArgs) -> Result<TaskSpec, String> {
+    let mut params = BTreeMap::new();
+    if let Some((name, _)) = args.params.iter().find(|(name, value)| params.insert(name, value).is_some()) {
+        return Err(format!(
+            "parameter {name:?} is given more than once; separate the items of a list with commas"
+        ));
+    }
+    if args.idempotency_key.as_deref() == Some("") {
+        return Err(TaskSpec::EMPTY_KEY.to_owned());
+    }
+    // Equal to the payload of `task submit --job`, so that both can repeat a submission with the same idempotency key.
+    let payload = if params.is_empty() { String::new() } else { json!(params).to_string() };
+    let mut spec = TaskSpec::new(job::KIND, payload.into_bytes());
+    spec.rules.get_or_insert_default().job = Some(args.job.clone());
+    spec.name.clone_from(&args.name);
+    spec.idempotency_key.clone_from(&args.idempotency_key);
+    spec.run_timeout_ms = args.timeout.map(task_spec::millis);
+    check_run_options(&spec, false)?;
+    spec.check().map_err(|error| error.to_string())?;
+    Ok(spec)
+}
+
+async fn runs(client: &Client, output: Output, args: &RunsArgs) -> Result<Exit, Failure> {
+    let kind = args.job.is_none().then(|| job::KIND.to_owned());
+    let filter = ListFilter { job: args.job.clone(), kind, ..ListFilter::default() };
+    let (runs, has_more) = match list::pages(client, filter, args.limit).await {
+        Ok(page) => (page.tasks.iter().filter_map(summary).collect(), page.next.is_some()),
+        // A caller with only the `run` grant cannot list the tasks of all jobs.
+        Err(CallError::Api(error)) if error.is_forbidden() => granted_runs(client, args).await?,
+        Err(error) => return Err(error.into()),
+    };
+    if runs.is_empty() && args.job.is_some() {
+        // Reports a misspelled name. The runs of a removed job can still be listed.
+        client.jobs(args.job.clone()).await?;
+    }
+    let structured = || {
+        let runs = runs.iter().map(|(job, run)| {
+            let mut run = json(run);
+            run["job"] = json!(job);
+            run
+        });
+        json!({ "runs": runs.collect::<Vec<_>>() })
+    };
+    output.either(structured, || describe::runs(runs.iter().map(|(job, run)| (job, run))))?;
+    if has_more && !output.is_json() {
+        output::say(&format!("showing the latest {} runs; increase --limit for more", runs.len()));
+    }
+    Ok(Exit::Ok)
+}
+
+/// Lists the runs of each job that the caller can see. Also returns whether there are more than the limit.
+async fn granted_runs(
+    client: &Client,
+    args: &RunsArgs,
+) -> Result<(Vec<(JobName, RunSummary)>, bool), CallError> {
+    let (mut runs, mut has_more) = (Vec::new(), false);
+    for job in client.jobs(args.job.clone()).await?.jobs {
+        let filter = ListFilter { job: Some(job.name), ..ListFilter::default() };
+        let page = list::pages(client, filter, args.limit).await?;
+        has_more |= page.next.is_some();
+        runs.extend(page.tasks.iter().filter_map(summary));
+        runs.sort_by_key(|(_, run)| Reverse(run.submitted_ms));
+        has_more |= runs.len() > args.limit as usize;
+        runs.truncate(args.limit as usize);
+    }
+    Ok((runs, has_more))
+}
+
+fn summary(task: &TaskView) -> Option<(JobName, RunSummary)> {
+    let summary = RunSummary {
+        id: task.id,
+        state: task.state,
+        owner: task.spec.owner.as_deref().map(str::to_owned),
+        submitted_ms: task.submitted_ms,
+        started_ms: task.run_started_ms,
+        finished_ms: task.finished_ms,
+    };
+    Some((task.spec.rules().job.clone()?, summary))
+}
+
+async fn status(client: &Client, output: Output, args: &StatusArgs) -> Result<Exit, Failure> {
+    let only = args.step.as_deref();
+    let print = |run: &_| output.either(|| json(run), || run::describe::run(run, only.is_some()));
+    let first = run::read(client, &args.run, None).await?;
+    only.map(|step| run::check_step(&first, step)).transpose()?;
+    let id = first.task.id.to_string();
+    if !args.wait {
+        print(&if only.is_some() { run::read(client, &id, only).await? } else { first })?;
+        return Ok(Exit::Ok);
+    }
+    let wait = async {
+        let run = if first.task.state.is_final() {
+            first.clone()
+        } else {
+            run::wait::until_finished(client, first.task.id, false).await?
+        };
+        match only {
+            Some(_) => print(&retrying(|| run::read(client, &id, only)).await?)?,
+            None => print(&run)?,
+        }
+        Ok(run::wait::conclude(client, &run, true).await)
+    };
+    submit::wait_until(tokio::signal::ctrl_c(), first.task.id, wait).await
+}
+
+async fn logs(client: &Client, output: Output, args: &StepLogsArgs) -> Result<Exit, Failure> {
+    follow::reject_json(output)?;
+    let first = client.run(&args.run, RunQuery::default()).await?;
+    run::check_step(&first, &args.step)?;
+    let (id, name) = (first.task.id, &args.step);
+    let selection = Selection { step: Some(name), item: args.item, node: args.node.as_ref() };
+    if let Some(exit) = run::logs::print(client, id, &selection, From::NewestAttempt, args.follow).await? {
+        return Ok(exit);
+    }
+    let what = match (args.item, &args.node) {
+        (Some(item), _) => format!(" for item {item}"),
+        (None, Some(node)) => format!(" on {node}"),
+        (None, None) => String::new(),
+    };
+    let message = format!(
+        "step {name} has not run{what}\nhint: check its state with taskd job status {} --step {name}",
+        output::short(id)
+    );
+    Err(Failure::new(Exit::NotFound, message))
+}

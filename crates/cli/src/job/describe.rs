@@ -1,0 +1,108 @@
+//! Formats jobs and lists of runs as text.
+
+use proto::job::{JobName, JobView, Param, ParamType, RunSummary, StepOutline};
+use proto::task::Condition;
+
+use crate::output::{self, Tone, ago, elapsed, fields, span, table};
+
+/// Length to which a description is shortened in the list of jobs.
+const DESCRIPTION_CHARS_MAX: usize = 60;
+
+type Row = (Tone, Vec<String>);
+
+pub(super) fn jobs(jobs: &[JobView]) -> String {
+    if jobs.is_empty() {
+        return "no jobs found; define them as [job.NAME] in the cluster configuration".to_owned();
+    }
+    let row = |job: &JobView| {
+        let last = job.recent.first();
+        let cells = vec![
+            job.name.to_string(),
+            job.steps.len().to_string(),
+            last.map_or_else(none, |run| format!("{} ago", ago(run.submitted_ms))),
+            last.map_or_else(none, |run| run.state.to_string()),
+            last.map_or_else(none, |run| elapsed(run.started_ms, run.finished_ms)),
+            output::shorten(&job.description, DESCRIPTION_CHARS_MAX),
+        ];
+        (last.map_or(Tone::Plain, |run| Tone::of(run.state)), cells)
+    };
+    let rows: Vec<_> = jobs.iter().map(row).collect();
+    table(&["NAME", "STEPS", "LAST RUN", "RESULT", "DURATION", "DESCRIPTION"], &rows)
+}
+
+pub(super) fn job(job: &JobView) -> String {
+    let mut rows = vec![("name", job.name.to_string())];
+    rows.extend((!job.description.is_empty()).then(|| ("description", job.description.clone())));
+    rows.extend(job.timeout_ms.map(|ms| ("timeout", span(ms))));
+    rows.extend(job.schedules.iter().map(|schedule| ("schedule", schedule.to_string())));
+    let mut parts = vec![fields(&rows)];
+    if !job.params.is_empty() {
+        let rows: Vec<_> = job.params.iter().map(param).collect();
+        parts.push(table(&["PARAMETER", "TYPE", "DEFAULT", "VALUES", "DESCRIPTION"], &rows));
+    }
+    let steps: Vec<_> = job.steps.iter().map(step).collect();
+    parts.push(table(&["STEP", "KIND", "RUNS", "AFTER"], &steps));
+    parts.push(runs(job.recent.iter().map(|run| (&job.name, run))));
+    parts.join("\n\n")
+}
+
+pub(super) fn runs<'a>(runs: impl Iterator<Item = (&'a JobName, &'a RunSummary)>) -> String {
+    let row = |(job, run): (&JobName, &RunSummary)| {
+        let cells = vec![
+            run.id.to_string(),
+            job.to_string(),
+            run.state.to_string(),
+            ago(run.submitted_ms),
+            elapsed(run.started_ms, run.finished_ms),
+            run.owner.clone().unwrap_or_else(none),
+        ];
+        (Tone::of(run.state), cells)
+    };
+    let rows: Vec<_> = runs.map(row).collect();
+    if rows.is_empty() {
+        return "no runs found".to_owned();
+    }
+    table(&["RUN", "JOB", "STATE", "AGE", "DURATION", "OWNER"], &rows)
+}
+
+fn param(param: &Param) -> Row {
+    let value_type = match param.value_type {
+        ParamType::String => "string",
+        ParamType::Integer => "integer",
+        ParamType::Boolean => "boolean",
+        ParamType::List => "list",
+    };
+    let default = match param.default.as_deref() {
+        None => "(required)",
+        Some("") => "(empty)",
+        Some(value) => value,
+    };
+    let constraints = [
+        (!param.choices.is_empty()).then(|| param.choices.join(", ")),
+        param.pattern.as_ref().map(|pattern| format!("pattern {pattern}")),
+        param.min.map(|min| format!("min {min}")),
+        param.max.map(|max| format!("max {max}")),
+    ];
+    let values = constraints.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"));
+    let cells = [&param.name, value_type, default, &values.unwrap_or_else(none), &param.description];
+    (Tone::Plain, cells.map(str::to_owned).to_vec())
+}
+
+fn step(step: &StepOutline) -> Row {
+    let runs = match (step.for_each, step.all_nodes) {
+        (true, _) => "for each item",
+        (_, true) => "on all nodes",
+        _ => "once",
+    };
+    let after = step.after.iter().map(|dependency| match dependency.on {
+        Condition::Success => dependency.step.clone(),
+        Condition::Failure => format!("{} (failure)", dependency.step),
+        Condition::Always => format!("{} (always)", dependency.step),
+    });
+    let after = after.reduce(|all, next| format!("{all}, {next}")).unwrap_or_else(none);
+    (Tone::Plain, vec![step.name.clone(), step.kind.clone(), runs.to_owned(), after])
+}
+
+fn none() -> String {
+    "-".to_owned()
+}

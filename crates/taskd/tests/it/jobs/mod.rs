@@ -1,0 +1,13 @@
+//! Jobs, tasks on all nodes, and notifications.
+
+mod access;
+mod all_nodes;
+mod details;
+mod notifications;
+mod runs;
+
+/// Returns the words of the table row whose first cell is `name`.
+fn row<'a>(table: &'a str, name: &str) -> Vec<&'a str> {
+    let mut rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    rows.find(|words| words.first() == Some(&name)).unwrap_or_else(|| panic!("no row for {name}:\n{table}"))
+}
