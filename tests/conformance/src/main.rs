@@ -1,9 +1,10 @@
 //! `cargo xtask conformance`: checks the keeper with kazoo's tests, Curator's recipes and Debian's ZooKeeper, and the HTTP API
-//! with schemathesis, proxies, Prometheus and generated clients.
+//! with schemathesis, proxies, Prometheus and generated clients. It also compares imported crontabs with Debian's cron.
 
 mod bench;
 mod client;
 mod crash;
+mod cron;
 mod curator;
 mod differential;
 mod http;
@@ -41,6 +42,8 @@ enum Command {
     Http(http::Options),
     /// Run nginx, HAProxy, Prometheus and generated Python and TypeScript clients against a node
     Interop(interop::Options),
+    /// Import the crontabs of Debian packages, and compare imported jobs with Debian's cron (requires root)
+    Cron(cron::Options),
     /// Curator's recipes, from Debian's packages: leader election, locks, queues, caches and more
     Curator(curator::Curator),
     /// Random operations on the keeper and on Debian's ZooKeeper; every answer is compared
@@ -68,6 +71,7 @@ fn run(command: Command) -> Result<()> {
         Command::Kazoo(options) => kazoo::run(&Workspace::load()?, &options),
         Command::Http(options) => http::run(&Workspace::load()?, &options),
         Command::Interop(options) => interop::run(&Workspace::load()?, &options),
+        Command::Cron(options) => cron::run(&Workspace::load()?, &options),
         Command::Curator(options) => curator::run(&options),
         Command::Differential(options) => differential::run(&options),
         Command::Crash(args) => crash::run(&args),

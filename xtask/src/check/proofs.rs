@@ -26,6 +26,7 @@ const PROOFS: &[Proof] = &[
     proof("Web UI in Chromium", "cargo xtask acceptance page"),
     proof("HTTP API against its OpenAPI document", "cargo xtask conformance http"),
     proof("nginx, HAProxy, Prometheus and generated clients", "cargo xtask conformance interop"),
+    proof("Imported crontabs against Debian's cron", "cargo xtask conformance cron"),
     proof("kazoo's test suite against the keeper", "cargo xtask conformance kazoo"),
     proof("Failover demo from the README", "cargo xtask run --demo"),
     Proof {
