@@ -51,7 +51,7 @@ impl Expression {
             Some((_, fields)) => (*fields).to_owned(),
             None if text.contains('@') => {
                 return Err(format!(
-                    "the supported shortcuts are {}",
+                    "the supported shortcuts are {}, @reboot and @every DURATION",
                     NICKNAMES.map(|(name, _)| name).join(", ")
                 ));
             }

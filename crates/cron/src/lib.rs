@@ -12,6 +12,8 @@
 //! - **Corrections.** A change of clocks by more than three hours counts as a correction: skipped times do not run, and repeated
 //!   ones run again.
 //!
+//! `@every DURATION` ticks at the multiples of the duration since the Unix epoch, in any time zone. `@reboot` has no ticks.
+//!
 //! If one change skips several times, each of them is a tick of its own: they follow each other by a millisecond, in their order.
 //! So an instant identifies a tick.
 //!
@@ -19,6 +21,7 @@
 //! the machine. [`Ticks::take_over`] handles releases with different data.
 
 mod expression;
+mod rule;
 mod zone;
 
 use std::fmt;
@@ -26,6 +29,7 @@ use std::fmt;
 use jiff::Timestamp;
 
 use self::expression::Expression;
+use self::rule::Rule;
 use self::zone::{OffsetPeriod, Zone};
 
 /// Longest cron expression, in bytes. Ample for every field spelled out in ranges.
@@ -78,7 +82,7 @@ pub fn zone_data() -> &'static str {
 /// The ticks of a schedule, which are the instants that match its cron expression in its time zone.
 #[derive(Clone)]
 pub struct Ticks {
-    expression: Expression,
+    rule: Rule,
     zone: Zone,
     /// Set if another release, with other time zone data, has processed ticks before: the time from which on this release's data
     /// apply, and the offset from UTC until then by the other release's data. Both in seconds.
@@ -87,12 +91,13 @@ pub struct Ticks {
 
 impl fmt::Debug for Ticks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Ticks({:?} in {})", self.expression.as_str(), self.zone.name())
+        write!(f, "Ticks({:?} in {})", self.rule.to_string(), self.zone.name())
     }
 }
 
 impl Ticks {
-    /// Parses a cron expression, with five fields or six with the seconds in front, in the IANA time zone `zone`.
+    /// Parses a cron expression, with five fields or six with the seconds in front, or a shortcut such as `@daily`, `@every 90s`
+    /// or `@reboot`, in the IANA time zone `zone`.
     ///
     /// # Errors
     /// Fails if the expression or the zone is not valid, or if there is no tick after `now_ms`. Expressions such as `31 6 */2`
@@ -106,12 +111,20 @@ impl Ticks {
             return Err(wrong(format!("longer than {EXPRESSION_BYTES_MAX} bytes")));
         }
         let trimmed = expression.trim();
-        let parsed = Expression::parse(trimmed).map_err(wrong)?;
-        let ticks = Self { expression: parsed, zone: Zone::parse(zone)?, taken_over: None };
-        if ticks.next_after(now_ms).is_none() && !ticks.expression.may_never_come() {
+        let rule = Rule::parse(trimmed).map_err(wrong)?;
+        let ticks = Self { rule, zone: Zone::parse(zone)?, taken_over: None };
+        if let Rule::Calendar(expression) = &ticks.rule
+            && ticks.next_after(now_ms).is_none()
+            && !expression.may_never_come()
+        {
             return Err(Invalid::Never(trimmed.to_owned()));
         }
         Ok(ticks)
+    }
+
+    /// Returns true for `@reboot`, which has no ticks.
+    pub const fn is_reboot(&self) -> bool {
+        matches!(self.rule, Rule::Reboot)
     }
 
     /// Returns the zone's offset from UTC at an instant, in seconds.
@@ -127,9 +140,10 @@ impl Ticks {
     /// daily tick that has run by the old data does not run again an hour later by the new data, and ticks that the difference
     /// would skip run at once.
     pub fn take_over(&mut self, tick_ms: u64, offset_s: Option<i32>) {
+        let Rule::Calendar(expression) = &self.rule else { return };
         let Some(tick) = i64::try_from(tick_ms / 1_000).ok() else { return };
         let Some(ours) = self.zone.offset(tick) else { return };
-        let is_tick = |offset: &i64| self.expression.first(tick + offset..tick + offset + 1).is_some();
+        let is_tick = |offset: &i64| expression.first(tick + offset..tick + offset + 1).is_some();
         let guess = || [ours, ours + 3_600, ours - 3_600].into_iter().find(is_tick).unwrap_or(ours);
         let theirs = offset_s.map_or_else(guess, i64::from);
         self.taken_over = (theirs != ours).then_some((tick + 1, theirs));
@@ -138,10 +152,15 @@ impl Ticks {
     /// Returns the first tick after `ms`, if there is one.
     pub fn next_after(&self, ms: u64) -> Option<u64> {
         let ms = i64::try_from(ms).ok()?;
+        let expression = match &self.rule {
+            Rule::Calendar(expression) => expression,
+            Rule::Every(interval) => return (ms - ms % interval).checked_add(*interval)?.try_into().ok(),
+            Rule::Reboot => return None,
+        };
         let second = ms / 1_000 + 1;
         let mut period = self.period(second)?;
         loop {
-            if let Some(tick) = self.first_in(period, ms) {
+            if let Some(tick) = Self::first_in(expression, period, ms) {
                 return tick.try_into().ok();
             }
             if period.end > second + AHEAD_S_MAX {
@@ -162,11 +181,11 @@ impl Ticks {
     }
 
     /// Returns the first tick after `ms` that lies in `period`, during which the zone's offset from UTC does not change.
-    fn first_in(&self, period: OffsetPeriod, ms: i64) -> Option<i64> {
+    fn first_in(expression: &Expression, period: OffsetPeriod, ms: i64) -> Option<i64> {
         let OffsetPeriod { start, end, offset, offset_before } = period;
         let shown = start + offset;
         let mut from = shown;
-        if self.expression.is_fixed() && PUT_BACK_S.contains(&(offset_before - offset)) {
+        if expression.is_fixed() && PUT_BACK_S.contains(&(offset_before - offset)) {
             // Fixed times continue from the local time that clocks showed before the change.
             from = start + offset_before;
             // Skipped times run at once, one per millisecond, followed by the time that clocks show now. Only expressions with
@@ -174,7 +193,7 @@ impl Ticks {
             let at_once = start * 1_000..(start + 1) * 1_000;
             if from < shown && ms < at_once.end {
                 for tick in at_once {
-                    let Some(local) = self.expression.first(from..shown + 1) else { break };
+                    let Some(local) = expression.first(from..shown + 1) else { break };
                     if tick > ms {
                         return Some(tick);
                     }
@@ -185,7 +204,7 @@ impl Ticks {
         }
         let from = from.max(ms / 1_000 + 1 + offset);
         let end = end.min(ms / 1_000 + AHEAD_S_MAX);
-        self.expression.first(from..end + offset).map(|local| (local - offset) * 1_000)
+        expression.first(from..end + offset).map(|local| (local - offset) * 1_000)
     }
 
     /// Returns the newest tick after `after_ms` and before `before_ms`. Fast, however many ticks there are between them.

@@ -60,6 +60,32 @@ fn ticks() {
     check("0 9 * * *", "Asia/Kolkata", "2026-11-23T00:00:00Z", &["2026-11-23T03:30:00Z"]);
 }
 
+#[test]
+fn intervals_count_from_the_epoch_in_any_zone() {
+    check("@every 90s", "UTC", "1970-01-01T00:01:30Z", &["1970-01-01T00:03:00Z", "1970-01-01T00:04:30Z"]);
+    // Clocks change at 01:00 UTC.
+    let ticks = ["2027-03-28T00:00:00Z", "2027-03-28T01:30:00Z", "2027-03-28T03:00:00Z"];
+    check(" @EVERY  1h 30m ", "Europe/Vilnius", "2027-03-27T23:59:59.999Z", &ticks);
+    assert_eq!(Ticks::parse("@every 7s", "UTC", 0).expect("valid").newest_between(0, 70_000), Some(63_000));
+    for interval in ["", "5", "0s", "999ms", "1500ms", "10M", "367d", "-1s", "soon"] {
+        let error = Ticks::parse(&format!("@every {interval}"), "UTC", 0).expect_err("invalid");
+        assert!(
+            matches!(error, Invalid::Expression { reason, .. } if reason.contains("@every")),
+            "{interval}"
+        );
+    }
+}
+
+#[test]
+fn reboot_has_no_ticks() {
+    let ticks = Ticks::parse("@Reboot", "UTC", 0).expect("valid");
+    assert_eq!(
+        (ticks.is_reboot(), ticks.next_after(0), ticks.newest_between(0, u64::MAX)),
+        (true, None, None)
+    );
+    assert!(!Ticks::parse("@daily", "UTC", 0).expect("valid").is_reboot());
+}
+
 /// The days in January 2027, which begins with a Friday.
 #[test]
 fn days() {
@@ -276,9 +302,16 @@ fn what_makes_no_sense_says_what_to_do() {
     let said = |expression: &str, zone: &str| {
         Ticks::parse(expression, zone, ms("2026-12-18T00:00:00Z")).expect_err("refused").to_string()
     };
-    for expression in
-        ["", "* * * *", "61 * * * *", "* * * * * * *", "@reboot", "x @daily", "a b c d e", &"1,".repeat(200)]
-    {
+    for expression in [
+        "",
+        "* * * *",
+        "61 * * * *",
+        "* * * * * * *",
+        "@reboot 1",
+        "x @daily",
+        "a b c d e",
+        &"1,".repeat(200),
+    ] {
         let said = said(expression, "UTC");
         assert!(said.contains("invalid cron expression") && said.contains("for example"), "{said}");
     }
@@ -339,6 +372,7 @@ proptest! {
         expression in prop_oneof![
             any::<String>(),
             "[-0-9*/,LW#?+A-Zſ@ ]{0,40}",
+            "@every [0-9]{1,20}[smhd]",
             r"([0-9*]{1,2}(/[0-9]{1,5})? )?([*0-9]{1,2}([-/,][0-9]{1,2})? ){4}[+]?[0-7*A-Z]{1,3}([-/#L][0-9A-Z]{0,3})?",
         ],
         zone in prop_oneof![any::<String>(), Just("UTC".to_owned()), Just("Africa/Casablanca".to_owned())],
