@@ -36,6 +36,7 @@ fn rows() -> Vec<Row> {
     let task = || Task::from(command());
     let (seconds, term) = (Duration::from_secs, |text: &str| text.parse().unwrap());
     let payload: &RawValue = serde_json::from_str(PAYLOAD).unwrap();
+    let run = || Task::new("job", &()).unwrap().job("backup".parse().unwrap());
     vec![
         ("kind", "noop", r#""noop""#, TaskSpec::new("noop", Vec::new()).into(), &[]),
         ("payload", PAYLOAD, PAYLOAD, Task::new("custom", payload).unwrap(), &[]),
@@ -69,6 +70,14 @@ fn rows() -> Vec<Row> {
         ("lock", "disk", r#"["disk"]"#, task().lock("disk"), &[r#""locks": ["disk"]"#, r#""rules": {"limits": [{"key": "disk"}]}"#]),
         ("limit", "pool=4", r#"{"pool": 4}"#, task().limit("pool", 4), &[r#""limits": {"pool": 4}"#, r#""rules": {"limits": [{"key": "pool", "max": 4}]}"#]),
         ("worker", "", "true", Task::from(TaskSpec::new("custom", Vec::new())).worker(true), &[]),
+        ("job", "backup", r#""backup""#, run(), &[]),
+        ("param", "level=5", r#"{"level": 5, "dir": "a=b"}"#, run().param("level", "5").param("dir", "a=b"), &[]),
+        ("all_nodes", "", "true", task().all_nodes(true), &[]),
+        ("parallel", "2", "2", task().all_nodes(true).parallel(2), &[]),
+        ("stop_on_failure", "", "true", task().all_nodes(true).stop_on_failure(true), &[]),
+        ("jitter", "9s", r#""9s""#, task().jitter(seconds(9)), &[]),
+        ("stop_grace", "9s", r#""9s""#, task().stop_grace(seconds(9)), &[]),
+        ("warn_after", "9s", r#""9s""#, task().warn_after(seconds(9)), &[]),
         ("rate", "10/30s", r#""10/30s""#, task().rate(Rate::new(10, seconds(30))), &[]),
         ("rate_key", "api", r#""api""#, task().rate(Rate::new(5, seconds(1))).rate_key("api"), &[]),
         ("fair", "acme", r#""acme""#, task().fair("acme"), &[]),
@@ -117,6 +126,16 @@ async fn every_option_gives_the_same_task_in_every_format() {
             "payload" => (vec![&*flag, argument, "--kind", "custom"], r#", "kind": "custom""#),
             "command" => (vec!["--", argument], ""),
             "worker" => (vec![&*flag, "--kind", "custom"], r#", "kind": "custom""#),
+            "job" => (vec![&*flag, argument], ""),
+            "param" => (vec![&*flag, argument, "--param=dir=a=b", "--job=backup"], r#", "job": "backup""#),
+            "all_nodes" => (vec![&*flag, "--", "true"], r#", "command": ["true"]"#),
+            "parallel" => (
+                vec![&*flag, argument, "--all-nodes", "--", "true"],
+                r#", "all_nodes": true, "command": ["true"]"#,
+            ),
+            "stop_on_failure" => {
+                (vec![&*flag, "--all-nodes", "--", "true"], r#", "all_nodes": true, "command": ["true"]"#)
+            }
             "rate_key" => (
                 vec![&*flag, argument, "--rate=5/s", "--", "true"],
                 r#", "rate": "5/s", "command": ["true"]"#,

@@ -70,6 +70,11 @@ impl TaskOption {
         Self { needs_third_level: true, ..self }
     }
 
+    /// Collects the values in the document, because the builder's setter encodes the whole payload again for each one.
+    pub(crate) const fn parameters(self) -> Self {
+        Self { set: Document::set_param, ..self }
+    }
+
     pub(crate) const fn not_in_schedules(self) -> Self {
         Self { scope: Scope::Submission, ..self }
     }
@@ -121,7 +126,7 @@ macro_rules! declare {
                     let $read = &document.$part;
                     let values = $get.into_iter().map(|value| {
                         $(let ($key, value) = value;)?
-                        (String::new() $(+ $key)?, $syntax.print(value))
+                        (String::new() $(+ AsRef::<str>::as_ref(&$key))?, $syntax.print(value))
                     });
                     values.collect()
                 },

@@ -1,8 +1,11 @@
 //! The options of one task: their validation, and their conversion to and from [`TaskSpec`].
 
-use proto::task::{Condition, ExecPayload, InvalidSpec, TaskSpec, check_keys, secret};
+use std::collections::BTreeMap;
 
-use crate::options::{COMMAND, PAYLOAD};
+use proto::job::PARAMS_MAX;
+use proto::task::{Condition, ExecPayload, InvalidSpec, TaskSpec, check_keys, check_run_options, secret};
+
+use crate::options::{COMMAND, KIND, PAYLOAD, params, params_payload};
 use crate::{EXEC, Scope, TaskOption};
 
 /// The options of one task, as a format has read them.
@@ -11,6 +14,8 @@ pub struct Document {
     pub(crate) spec: TaskSpec,
     pub(crate) command: ExecPayload,
     pub(crate) after: Vec<(String, Condition)>,
+    /// The values of `param`, which become the payload.
+    params: BTreeMap<String, String>,
     /// Options that occur in the input, each with its spelling there.
     given: Vec<(&'static TaskOption, String)>,
 }
@@ -56,6 +61,15 @@ pub enum Invalid {
     /// A rate, fairness key, unique key or debounce delay is invalid.
     #[error("{0}")]
     Keys(String),
+    /// A task that runs a job has a kind, a payload or an option of commands. Contains that option as it is written in the input.
+    #[error("cannot use `{0}` when running a job: set this in the job's steps")]
+    NotForJob(String),
+    /// A task has parameters but no job.
+    #[error("parameters require a job: specify the job to run")]
+    NoJob,
+    /// An option for jobs, fan-out or timing is out of range, or conflicts with another option.
+    #[error("{0}")]
+    Run(String),
     /// The task exceeds a limit of the cluster.
     #[error(transparent)]
     Limit(#[from] InvalidSpec),
@@ -70,7 +84,7 @@ impl Default for Document {
 impl Document {
     /// Creates a document with the values of `spec` and `command`. No option counts as given yet.
     pub const fn with_values(spec: TaskSpec, command: ExecPayload) -> Self {
-        Self { spec, command, after: Vec::new(), given: Vec::new() }
+        Self { spec, command, after: Vec::new(), params: BTreeMap::new(), given: Vec::new() }
     }
 
     /// Returns the values of every option of `spec` that differs from its default, as text with keys.
@@ -80,7 +94,10 @@ impl Document {
             (document.command, document.spec.payload) = (command, Vec::new());
         }
         let defaults = Self::default();
-        let values = crate::options().map(|option| (option, (option.get)(&document)));
+        // `job` and `param` represent the kind and the payload of a run.
+        let implied: &[&str] = if params(spec).is_some() { &[KIND.name, PAYLOAD.name] } else { &[] };
+        let options = crate::options().filter(|option| !implied.contains(&option.name));
+        let values = options.map(|option| (option, (option.get)(&document)));
         values.filter(|(option, values)| *values != (option.get)(&defaults)).collect()
     }
 
@@ -119,6 +136,14 @@ impl Document {
         self.spec.payload = payload;
     }
 
+    pub(crate) fn set_param(&mut self, name: &str, value: &str) -> Result<(), String> {
+        if self.params.len() >= PARAMS_MAX && !self.params.contains_key(name) {
+            return Err(format!("too many parameters (maximum {PARAMS_MAX})"));
+        }
+        self.params.insert(name.to_owned(), value.to_owned());
+        Ok(())
+    }
+
     /// Removes and returns the dependencies. They are not part of the converted task, because the caller has to resolve their names.
     pub fn take_after(&mut self) -> Vec<(String, Condition)> {
         std::mem::take(&mut self.after)
@@ -127,7 +152,15 @@ impl Document {
     /// Returns everything that is wrong with the combination of options. The cluster's limits are checked after the conversion.
     pub fn problems(&self) -> Vec<Invalid> {
         let mut problems = Vec::new();
-        if self.spec.kind == EXEC && self.spec.rules().worker {
+        let is_given = |name| self.given.iter().any(|(option, _)| option.name == name);
+        if is_given("job") {
+            let others = [self.spelling(&KIND), self.spelling(&PAYLOAD)].into_iter().flatten();
+            problems.extend(
+                others.chain(self.command_options()).map(|other| Invalid::NotForJob(other.to_owned())),
+            );
+        } else if is_given("param") {
+            problems.push(Invalid::NoJob);
+        } else if self.spec.kind == EXEC && self.spec.rules().worker {
             problems.push(Invalid::WorkerCommand);
         } else if self.spec.kind == EXEC {
             problems.extend(self.spelling(&PAYLOAD).map(|_| Invalid::PayloadForExec));
@@ -163,6 +196,7 @@ impl Document {
         }
         let spec = self.into_spec();
         spec.check()?;
+        check_run_options(&spec, false).map_err(Invalid::Run)?;
         Ok(spec)
     }
 
@@ -170,6 +204,8 @@ impl Document {
     pub fn into_spec(mut self) -> TaskSpec {
         if self.spelling(&COMMAND).is_some() {
             self.spec.payload = Self::command_payload(&self.command);
+        } else if !self.params.is_empty() {
+            self.spec.payload = params_payload(&self.params);
         }
         self.spec
     }

@@ -23,6 +23,9 @@ const DEPENDENCIES_MAX: usize = 2_000_000;
 /// that waits for a part of the dependencies.) A longer key leaves no space for the number that is appended.
 const KEY_BYTES_MAX: usize = 240;
 
+/// The maximum length of a task's name in bytes, which [`TaskSpec::check`] enforces. A `ref` can be longer.
+const NAME_BYTES_MAX: usize = 256;
+
 /// Odd constant from which the ids of joins are derived: 2^128 divided by the golden ratio, whose multiples are evenly spread.
 const JOIN_ID_STEP: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
@@ -200,6 +203,11 @@ fn item(node: Node, ids: &[TaskId]) -> Item {
             Dependency { task, on: condition }
         });
         submission.spec.rules.get_or_insert_default().after = after.collect();
+    }
+    // A name with the prefix of joins would make the leader treat the task as one.
+    let default_name = name.as_deref().filter(|name| !name.is_empty() && !name.starts_with(JOIN_PREFIX));
+    if let (None, Some(name)) = (&submission.spec.name, default_name) {
+        submission.spec.name = Some(name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned());
     }
     Item { position, join, name, submission }
 }
@@ -420,6 +428,16 @@ mod tests {
         assert!(second.iter().all(|(id, key)| key.is_none() && first.iter().all(|(other, _)| other != id)));
         let keys: Vec<_> = joins(200, true).into_iter().filter_map(|(_, key)| key).collect();
         assert_eq!(keys, ["x/join-1", "x/join-2"]);
+    }
+
+    #[test]
+    fn a_task_without_a_name_is_named_by_its_ref() {
+        let mut named = entry(2, "b", &[], None);
+        named.submission.spec.name = Some("own".to_owned());
+        let entries = vec![entry(1, "a", &[], None), named, entry(3, &"€".repeat(100), &[], None)];
+        let items = build(entries, Source::File).unwrap();
+        let names: Vec<_> = items.into_iter().filter_map(|item| item.submission.spec.name).collect();
+        assert_eq!(names, ["a", "own", &"€".repeat(85)]);
     }
 
     #[test]

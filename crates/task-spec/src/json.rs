@@ -157,6 +157,8 @@ impl Dialect {
     pub(crate) fn text(self, form: Form, json: &RawValue) -> Result<String, String> {
         raw::check_scalar(json)?;
         let text = match json.get().as_bytes().first() {
+            Some(b'-' | b'0'..=b'9' | b't' | b'f') if form == Form::Parameter => json.get().to_owned(),
+            Some(b'[') if form == Form::Parameter => self.list_parameter(json)?,
             Some(b'"') if self.is_batch() || !(form.is_number() || form == Form::Boolean) => {
                 raw::string(json)?
             }
@@ -172,6 +174,16 @@ impl Dialect {
         }
         let number = form.accepts_number().then(|| whole(text.trim())).flatten();
         Ok(number.map_or(text, |number| number.to_string()))
+    }
+
+    /// Joins the items of a list parameter with commas.
+    fn list_parameter(self, json: &RawValue) -> Result<String, String> {
+        let invalid = || format!("invalid list: expected {}", Form::Parameter.expected());
+        let items = raw::items(json)?.into_iter().map(|item| {
+            let text = (!item.get().starts_with('[')).then(|| self.text(Form::Parameter, item).ok());
+            text.flatten().filter(|text| !text.contains(',')).ok_or_else(invalid)
+        });
+        Ok(items.collect::<Result<Vec<_>, _>>()?.join(","))
     }
 
     /// Converts a payload. A string becomes its text. Other JSON is never parsed into values, so numbers and the order of keys are
@@ -266,6 +278,41 @@ mod tests {
             ("payload", "[1.10, 1e400]", "[1.10, 1e400]"),
         ] {
             assert_eq!(values(BATCH, field, value).trim_end(), expected, "{field}: {value}");
+        }
+    }
+
+    #[test]
+    fn a_job_and_its_parameters_become_the_kind_and_the_payload() {
+        let task = |json: &str| {
+            let (fields, mut document) = (raw::parse(json.as_bytes()).unwrap(), Document::default());
+            read(&mut document, &fields.into_iter().collect(), Dialect::Http, &[])
+                .map_err(|e| e.to_string())?;
+            document.validate().map_err(|error| error.to_string())
+        };
+        let run = task(r#"{"job": "j", "param": {"s": "007", "n": -5, "b": true, "l": ["a", 1]}}"#).unwrap();
+        assert_eq!(
+            (&*run.kind, &*run.payload),
+            ("job", &br#"{"b":"true","l":"a,1","n":"-5","s":"007"}"#[..])
+        );
+        let exported: Vec<_> = Document::export(&run).iter().map(|(option, _)| option.name).collect();
+        assert_eq!(exported, ["job", "param"]);
+        let defaults = task(r#"{"kind": "noop", "all_nodes": false, "stop_on_failure": false}"#);
+        assert_eq!(defaults.unwrap().rules, None);
+        let many: Vec<_> = (0..65).map(|n| format!("\"p{n}\": 1")).collect();
+        for (json, expected) in [
+            (r#"{"param": {"a": "b"}}"#, "parameters require a job"),
+            (r#"{"job": "j", "command": ["true"]}"#, "cannot use `command`"),
+            (r#"{"job": "j", "kind": "noop"}"#, "cannot use `kind`"),
+            (r#"{"job": "j", "payload": "{}"}"#, "cannot use `payload`"),
+            (r#"{"job": "j", "retries": 1}"#, "cannot use retry options"),
+            (r#"{"job": "J"}"#, "invalid job name"),
+            (r#"{"job": "j", "param": {"l": ["a,b"]}}"#, "param.l: invalid list"),
+            (r#"{"job": "j", "param": {"l": [["a"]]}}"#, "param.l: invalid list"),
+            (&format!(r#"{{"job": "j", "param": {{{}}}}}"#, many.join(",")), "too many parameters"),
+            (r#"{"kind": "noop", "parallel": 2}"#, "require all_nodes"),
+        ] {
+            let error = task(json).unwrap_err();
+            assert!(error.contains(expected), "{json}: {error}");
         }
     }
 

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! **Invariant:** an option is declared once, in `options.rs`. A format knows the [`Shape`]s and [`Form`]s of values, and no
-//! individual option except `kind`, `payload`, `command` and `after`.
+//! individual option except `kind`, `payload`, `command`, `job`, `param` and `after`.
 //!
 //! **Invariant:** input that a release accepted keeps its result. [`released`] has the earlier spellings, and never grows.
 //!

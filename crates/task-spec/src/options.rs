@@ -10,15 +10,17 @@
 //!
 //! Only a `Table` has a `[key]`. Options are applied and exported in the order of their declaration.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use proto::job::{self, FanOut};
 use proto::placing::{Placing, Term};
 use proto::task::{ExecPayload, Limit, LostPolicy, PidNamespace, QueueKeys, Rate, Rules, TaskSpec};
 
 use crate::declare::declare;
 use crate::syntax::{
-    BOOLEAN, CONDITION, CONTENT, DURATION, LOST_POLICY, MODE, PERCENT, PID_NAMESPACE, RATE, SCRIPT, SIZE,
-    TERM, TEXT, TIME, at_least, millis, range,
+    BOOLEAN, CONDITION, CONTENT, DURATION, JOB_NAME, LOST_POLICY, MODE, PARAMETER, PERCENT, PID_NAMESPACE,
+    RATE, SCRIPT, SIZE, TERM, TEXT, TIME, at_least, millis, range,
 };
 use crate::{Form, Scope, Shape, TaskOption, released};
 
@@ -42,6 +44,16 @@ declare! {
         // The default alone creates no rules.
         set: |task| if worker || task.rules.is_some() { rules(task).worker = worker },
         get: |task| [task.rules().worker],
+    }
+    /// Job from the cluster configuration to run instead of a command
+    job(name: proto::job::JobName): One(JOB_NAME, "NAME").third_level() {
+        set: |task| set_job(task, name),
+        get: |task| task.rules().job.as_ref(),
+    }
+    /// Values for the parameters of the job
+    param[name](value: impl Into<String>): Table(PARAMETER, "NAME=VALUE").third_level().confidential().parameters() {
+        set: |task| set_param(task, name.into(), value.into()),
+        get: |task| params(task).unwrap_or_default(),
     }
     /// Task name, shown in lists and messages
     name(name: impl Into<String>): One(TEXT, "NAME") {
@@ -79,6 +91,17 @@ declare! {
         set: |task| task.run_timeout_ms = Some(millis(timeout)),
         get: |task| task.run_timeout_ms.map(Duration::from_millis),
     }
+    /// Time between SIGTERM and SIGKILL when an attempt is cancelled, times out or is drained, up to 1h; the node's
+    /// `tasks.kill_grace` by default
+    stop_grace(grace: Duration): One(DURATION, "DURATION").third_level() {
+        set: |task| rules(task).stop_grace_ms = Some(millis(grace)),
+        get: |task| task.rules().stop_grace_ms.map(Duration::from_millis),
+    }
+    /// Duration after which an attempt or a run is reported to notification targets as overlong; it keeps running
+    warn_after(duration: Duration): One(DURATION, "DURATION").third_level() {
+        set: |task| rules(task).warn_after_ms = Some(millis(duration)),
+        get: |task| task.rules().warn_after_ms.map(Duration::from_millis),
+    }
     /// What to do when the task's node is lost: `requeue` runs the task on another node once the old processes are guaranteed
     /// to have exited, `requeue-now` does so immediately (for work that is safe to run twice), and `fail` does not run it again
     on_lost(policy: LostPolicy): One(LOST_POLICY, "POLICY") {
@@ -89,6 +112,11 @@ declare! {
     delay(delay: Duration): One(DURATION, "DURATION") {
         set: |task| rules(task).delay_ms = Some(millis(delay)),
         get: |task| task.rules().delay_ms.map(Duration::from_millis),
+    }
+    /// Maximum random delay before the start, in addition to any other delay
+    jitter(delay: Duration): One(DURATION, "DURATION").third_level() {
+        set: |task| rules(task).jitter_ms = Some(millis(delay)),
+        get: |task| task.rules().jitter_ms.map(Duration::from_millis),
     }
     /// Maximum time to wait for a free slot before the task becomes `timed_out`; unlimited by default
     queue_timeout(timeout: Duration): One(DURATION, "DURATION") {
@@ -173,6 +201,21 @@ declare! {
         // The default alone creates no placement rules.
         set: |task| if slots != 1 || placement(task).is_some() { placement_mut(task).slots = slots },
         get: |task| [placement(task).map_or(1, |placement| placement.slots)],
+    }
+    /// Run once on each node that has the required labels. Retries, timeouts, locks and jitter apply to each node separately
+    all_nodes(all_nodes: bool): One(BOOLEAN, "BOOL").third_level() {
+        set: |task| change_fan_out(task, |fan_out| fan_out.all_nodes = all_nodes),
+        get: |task| [fan_out(task).all_nodes],
+    }
+    /// Maximum number of nodes, or of a step's items, that are processed concurrently; unlimited by default
+    parallel(count: u32): One(range::<u32>(1, job::ITEMS_MAX as i64), "N").third_level() {
+        set: |task| change_fan_out(task, |fan_out| fan_out.parallel = Some(count)),
+        get: |task| fan_out(task).parallel,
+    }
+    /// Start no further nodes, or items of a step, after one has failed
+    stop_on_failure(stop: bool): One(BOOLEAN, "BOOL").third_level() {
+        set: |task| change_fan_out(task, |fan_out| fan_out.stop_on_failure = stop),
+        get: |task| [fan_out(task).stop_on_failure],
     }
     /// Shell command that runs as a separate task if this one fails permanently; empty for none. Its environment includes
     /// `FAILED_TASK_ID`, `_NAME`, `_STATE`, `_REASON`, `_NODE` and others. Overrides `tasks.on_failure` in the leader's
@@ -278,7 +321,7 @@ declare! {
 
 // The builder takes the next three options in its constructors, and dependencies by id.
 
-static KIND: TaskOption = TaskOption {
+pub(crate) static KIND: TaskOption = TaskOption {
     name: "kind",
     description: "Task kind: `exec`, `sleep`, `noop`, or a custom kind that nodes or workers run",
     shape: Shape::One,
@@ -344,6 +387,45 @@ static AFTER: TaskOption = TaskOption {
 
 fn rules(task: &mut TaskSpec) -> &mut Rules {
     task.rules.get_or_insert_default()
+}
+
+fn set_job(task: &mut TaskSpec, name: job::JobName) {
+    job::KIND.clone_into(&mut task.kind);
+    // The builder encodes `()` as `null`.
+    if task.payload == b"null" {
+        task.payload.clear();
+    }
+    rules(task).job = Some(name);
+}
+
+fn set_param(task: &mut TaskSpec, name: String, value: String) {
+    let mut params = job::params(&task.payload).unwrap_or_default();
+    params.insert(name, value);
+    task.payload = params_payload(&params);
+}
+
+/// Returns the parameters of a task that runs a job, or `None` for any other task.
+pub(crate) fn params(task: &TaskSpec) -> Option<BTreeMap<String, String>> {
+    let runs_job = task.rules().job.is_some() && task.kind == job::KIND;
+    runs_job.then(|| job::params(&task.payload).ok()).flatten()
+}
+
+pub(crate) fn params_payload(params: &BTreeMap<String, String>) -> Vec<u8> {
+    // Fails only for maps whose keys are not strings.
+    serde_json::to_vec(params).unwrap_or_default()
+}
+
+fn fan_out(task: &TaskSpec) -> FanOut {
+    task.rules().fan_out.unwrap_or_default()
+}
+
+fn change_fan_out(task: &mut TaskSpec, change: impl FnOnce(&mut FanOut)) {
+    let mut changed = fan_out(task);
+    change(&mut changed);
+    // The defaults alone create no rules.
+    if changed != fan_out(task) {
+        rules(task).fan_out = Some(changed).filter(|changed| *changed != FanOut::default());
+    }
 }
 
 fn keys(task: &TaskSpec) -> Option<&QueueKeys> {

@@ -17,16 +17,17 @@ pub fn schema() -> Value {
             properties.insert(plural.to_owned(), alias);
         }
     }
-    let reference = "Name that other tasks in the same file or request use to refer to this task in `after`.";
+    let reference = "Name that other tasks in the same file or request use to refer to this task in `after`. \
+                     Also the default for `name`.";
     properties.insert(REF.to_owned(), json!({ "type": "string", "description": reference }));
     json!({
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "taskd task",
-        "description": "A task: a `command`, or a `kind` with its `payload`.",
+        "description": "A task: a `command`, a `kind` with its `payload`, or a `job` with its `param`.",
         "type": "object",
         "properties": properties,
         "additionalProperties": false,
-        "anyOf": [{ "required": ["command"] }, { "required": ["kind"] }],
+        "anyOf": [{ "required": ["command"] }, { "required": ["kind"] }, { "required": ["job"] }],
     })
 }
 
@@ -62,6 +63,10 @@ fn description(option: &TaskOption) -> String {
 fn value(form: Form) -> Value {
     match form {
         Form::Text | Form::Script | Form::Content | Form::Term | Form::Time => json!({ "type": "string" }),
+        Form::Parameter => {
+            let scalar = json!({ "type": ["string", "number", "boolean"] });
+            json!({ "type": ["string", "number", "boolean", "array"], "items": scalar })
+        }
         Form::Range(min, max) => json!({ "type": "integer", "minimum": min, "maximum": max }),
         Form::AtLeast(min) => json!({ "type": "integer", "minimum": min }),
         Form::Duration => json!({ "type": "string", "pattern": "^ *([0-9.]+ *[A-Za-zµ]+ *)+$|^0$" }),
@@ -103,7 +108,7 @@ mod tests {
 
     fn row(option: &TaskOption) -> String {
         let value = match option.form {
-            Form::Text | Form::Script | Form::Content => "string",
+            Form::Text | Form::Script | Form::Content | Form::Parameter => "string",
             Form::Range(..) | Form::AtLeast(_) => "integer",
             Form::Duration => "duration",
             Form::Time => "time",

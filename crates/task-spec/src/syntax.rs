@@ -4,6 +4,7 @@ use std::borrow::Borrow;
 use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
+use proto::job::JobName;
 use proto::placing::Term;
 use proto::task::{Condition, LostPolicy, PidNamespace, Rate};
 
@@ -16,6 +17,8 @@ pub enum Form {
     Script,
     /// Any text. The command line reads it from a file.
     Content,
+    /// The value of a job's parameter: any text. JSON and TOML may write a number, a boolean or, for a list, an array.
+    Parameter,
     /// A whole number within these inclusive bounds, which its type or `TaskSpec::check` enforces.
     Range(i64, i64),
     /// A whole number with this minimum.
@@ -55,6 +58,7 @@ impl Form {
     pub fn expected(self) -> String {
         match self {
             Self::Text | Self::Content => "a string",
+            Self::Parameter => "a string, a number, a boolean, or an array of these without commas",
             Self::Script => "a shell command, or \"\" for none",
             Self::Range(min, max) => return format!("a number from {min} to {max}"),
             Self::AtLeast(min) => return format!("a number of at least {min}"),
@@ -93,6 +97,13 @@ pub(crate) const TEXT: Syntax<String> =
     Syntax { form: Form::Text, parse: |_, text| Ok(text.to_owned()), print: String::clone };
 pub(crate) const SCRIPT: Syntax<String> = Syntax { form: Form::Script, ..TEXT };
 pub(crate) const CONTENT: Syntax<String> = Syntax { form: Form::Content, ..TEXT };
+pub(crate) const PARAMETER: Syntax<String> = Syntax { form: Form::Parameter, ..TEXT };
+
+pub(crate) const JOB_NAME: Syntax<JobName> = Syntax {
+    form: Form::Text,
+    parse: |_, text| text.parse::<JobName>().map_err(|error| text::excerpt(&error.to_string(), 512)),
+    print: JobName::to_string,
+};
 
 pub(crate) const DURATION: Syntax<Duration> = Syntax {
     form: Form::Duration,
