@@ -44,16 +44,19 @@ pub(super) fn check(output: Output, args: &CheckArgs) -> Result<Exit, Failure> {
     }
     let (services, addresses) = counts(&config);
     let (schedules, quotas) = (config.workload.schedules.len(), config.workload.quotas.len());
+    let (jobs, targets) = (config.workload.jobs.len(), config.targets.len());
     output.either(
         || {
             serde_json::json!({
                 "services": services, "addresses": addresses, "schedules": schedules, "quotas": quotas,
-                "warnings": verdict.warnings,
+                "jobs": jobs, "notification_targets": targets, "warnings": verdict.warnings,
             })
         },
         || {
             let mut all = format!("{services} service{}, {addresses} address{}", s(services), es(addresses));
-            for (count, what) in [(schedules, "schedule"), (quotas, "quota")] {
+            for (count, what) in
+                [(jobs, "job"), (schedules, "schedule"), (quotas, "quota"), (targets, "notification target")]
+            {
                 if count > 0 {
                     all.push_str(&format!(", {count} {what}{}", s(count)));
                 }
@@ -122,7 +125,7 @@ fn compare_texts(now: &ConfigText, new: &ClusterConfig) -> Applied {
     Applied { revision: now.revision, changes, warnings, pending: None }
 }
 
-/// Returns true if the present or the new configuration has schedules or quotas. One that this release cannot read may have some.
+/// Returns true if the present or the new configuration has jobs, schedules, quotas or notification targets.
 fn has_workload(now: &ConfigText, new: &ClusterConfig) -> bool {
     !new.workload.is_empty() || parse(&now.text).is_ok_and(|now| !now.workload.is_empty())
 }
@@ -178,8 +181,10 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
     if !output.is_json() && !applied.changes.is_empty() && output::progress_is_seen() {
         let lists = [
             ("service ", "taskd vip list"),
+            ("job ", "taskd job list"),
             ("schedule ", "taskd schedule list"),
             ("quota ", "taskd quota list"),
+            ("notify ", "taskd notify list"),
         ];
         let lists = lists.iter().filter(|(what, _)| concerns(what)).map(|(_, list)| (*list).to_owned());
         output::say(&format!("check the result with {}", and(&lists.collect::<Vec<_>>())));
@@ -210,7 +215,7 @@ fn timing(session_timeout: Duration, tick: Duration) -> LeaseTiming {
     LeaseTiming::new(session_timeout, coordination.margin(), tick)
 }
 
-/// Names the services, schedules and quotas that `new` would remove, as the beginning of a sentence. `None` if it removes none.
+/// Names the sections that `new` would remove, as the beginning of a sentence. `None` if it removes none.
 fn gone(now: &ConfigText, new: &ClusterConfig) -> Option<String> {
     fn missing<K: Ord + ToString, V>(old: &BTreeMap<K, V>, new: &BTreeMap<K, V>) -> Vec<String> {
         old.keys().filter(|name| !new.contains_key(*name)).map(ToString::to_string).collect()
@@ -223,8 +228,10 @@ fn gone(now: &ConfigText, new: &ClusterConfig) -> Option<String> {
     };
     let gone = [
         ("services", missing(&old.services.services, &new.services.services)),
+        ("jobs", missing(&old.workload.jobs, &new.workload.jobs)),
         ("schedules", missing(&old.workload.schedules, &new.workload.schedules)),
         ("quotas", missing(&old.workload.quotas, &new.workload.quotas)),
+        ("notification targets", missing(&old.targets, &new.targets)),
     ];
     let gone: Vec<_> = gone.into_iter().filter(|(_, names)| !names.is_empty()).collect();
     let kinds: Vec<_> = gone.iter().map(|(kind, _)| (*kind).to_owned()).collect();
@@ -321,7 +328,7 @@ fn read(path: &Path) -> Result<(String, ClusterConfig), Failure> {
         let file = path.display();
         let message = format!(
             "{file} is a node configuration file; expected a cluster configuration with \
-             [service.NAME], [schedule.NAME] or [quota.KIND] sections\nhint: use it with taskd serve \
+             [service.NAME], [job.NAME], [schedule.NAME], [quota.KIND] or [notify.NAME] sections\nhint: use it with taskd serve \
              --config {file}, or validate it with taskd config check {file}"
         );
         return Err(Failure::new(Exit::Usage, message));

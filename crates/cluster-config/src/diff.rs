@@ -1,10 +1,13 @@
 //! Differences between what the cluster has and what a configuration describes, for operators.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use proto::config::{PlannedSchedule, PresentWorkload, Workload};
+use proto::job::Job;
+use proto::notify::Route;
 
-use crate::write::{Entry, entries, limits};
+use crate::write::{Entry, entries, job_entries, limits, param_entries, route_entries, step_entries};
 
 /// Returns what changes if `new` is applied, a line each; empty if everything is as `new` describes it. Schedules and quotas that
 /// neither `new` nor an earlier configuration names are left out, because they stay.
@@ -12,7 +15,7 @@ use crate::write::{Entry, entries, limits};
 /// The lines name settings as the file does. They do not contain texts that may be confidential, such as the values of environment
 /// variables: CI logs are read by many.
 pub fn diff(present: &PresentWorkload, new: &Workload) -> Vec<String> {
-    let mut lines = Vec::new();
+    let mut lines = sections("job ", &present.jobs, &new.jobs, job_changes);
     let configured = present.schedules.iter().filter(|(_, schedule)| schedule.configured);
     let names: BTreeSet<_> = configured.map(|(name, _)| name).chain(new.schedules.keys()).collect();
     for name in names {
@@ -55,7 +58,71 @@ pub fn diff(present: &PresentWorkload, new: &Workload) -> Vec<String> {
         }
         lines.extend(changes.into_iter().map(|what| format!("quota {kind}: {what}")));
     }
+    lines.extend(sections("notify ", &present.routes, &new.routes, route_changes));
     lines
+}
+
+/// Describes the sections that are removed, new or changed. `changes` describes the settings of the last two.
+fn sections<K: Ord + Display, V: PartialEq>(
+    prefix: &str,
+    old: &BTreeMap<K, V>,
+    new: &BTreeMap<K, V>,
+    changes: impl Fn(Option<&V>, &V) -> Vec<String>,
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+        let mut found = match (old.get(name), new.get(name)) {
+            (old, new) if old == new => continue,
+            (_, None) => vec!["removed".to_owned()],
+            (None, Some(new)) => ["new".to_owned()].into_iter().chain(changes(None, new)).collect(),
+            (old, Some(new)) => changes(old, new),
+        };
+        // The difference can be in a part that is not shown, such as the middle of a long list.
+        found.extend(found.is_empty().then(|| "changed".to_owned()));
+        lines.extend(found.into_iter().map(|what| format!("{prefix}{name}: {what}")));
+    }
+    lines
+}
+
+fn job_changes(old: Option<&Job>, new: &Job) -> Vec<String> {
+    let empty = Job::default();
+    let before = old.unwrap_or(&empty);
+    let mut lines = settings(old, new, job_entries);
+    lines.extend(parts("parameter", &before.params, &new.params, |param| &param.name, param_entries));
+    lines.extend(parts("step", &before.steps, &new.steps, |step| &step.name, step_entries));
+    lines
+}
+
+/// Describes the changes to the parameters or the steps of a job, whose order is significant.
+fn parts<T: PartialEq>(
+    noun: &str,
+    old: &[T],
+    new: &[T],
+    name: fn(&T) -> &String,
+    entries: fn(&T) -> Vec<Entry>,
+) -> Vec<String> {
+    let [before, after] =
+        [old, new].map(|all| all.iter().map(|part| (name(part), part)).collect::<BTreeMap<_, _>>());
+    let mut lines =
+        sections(&format!("{noun} "), &before, &after, |old, new| settings(old.copied(), *new, entries));
+    let retained = |name: &&String| before.contains_key(name) && after.contains_key(name);
+    if old.iter().map(name).filter(retained).ne(new.iter().map(name).filter(retained)) {
+        lines.push(format!("the order of the {noun}s changed"));
+    }
+    lines
+}
+
+/// Describes a notification target without its delivery settings, because a URL can be a credential.
+fn route_changes(old: Option<&Route>, new: &Route) -> Vec<String> {
+    let mut lines = settings(old, new, route_entries);
+    if old.is_some_and(|old| old.delivery_checksum != new.delivery_checksum) {
+        lines.push("delivery settings changed".to_owned());
+    }
+    lines
+}
+
+fn settings<T>(old: Option<&T>, new: &T, entries: fn(&T) -> Vec<Entry>) -> Vec<String> {
+    compare(&old.map(entries).unwrap_or_default(), &entries(new), old.is_none())
 }
 
 /// Said of what was added by hand, and is in the file too.

@@ -35,12 +35,7 @@ impl<'a, 'i> Keys<'_, 'a, 'i, '_> {
 
     /// Returns the value of a key that is one of a few words.
     pub(crate) fn word<T: Copy>(&mut self, name: &'static str, words: &[(&str, T)]) -> Option<T> {
-        let all: Vec<_> = words.iter().map(|(word, _)| format!("{word:?}")).collect();
-        let wanted = format!("one of {}", all.join(", "));
-        self.parsed(name, &wanted, |text| {
-            let found = words.iter().find(|(word, _)| *word == text).map(|(_, value)| *value);
-            found.ok_or_else(|| format!("invalid value {text:?}: expected {wanted}"))
-        })
+        word(&self.take(name)?, words, self.problems)
     }
 
     /// Returns the duration of a key in milliseconds.
@@ -74,6 +69,20 @@ impl<'a, 'i> Keys<'_, 'a, 'i, '_> {
         }
         field.parsed(self.problems, "a size, such as \"64MiB\"", text::parse_bytes)
     }
+}
+
+/// Returns the value of a field that is one of a few words.
+pub(crate) fn word<T: Copy>(
+    field: &Field<'_, '_>,
+    words: &[(&str, T)],
+    problems: &mut Problems<'_>,
+) -> Option<T> {
+    let all: Vec<_> = words.iter().map(|(word, _)| format!("{word:?}")).collect();
+    let wanted = format!("one of {}", all.join(", "));
+    field.parsed(problems, &wanted, |text| {
+        let found = words.iter().find(|(word, _)| *word == text).map(|(_, value)| *value);
+        found.ok_or_else(|| format!("invalid value {text:?}: expected {wanted}"))
+    })
 }
 
 /// Parses a duration as the flags do, into milliseconds.

@@ -1,29 +1,36 @@
-//! The cluster's configuration: one text of virtual IPs, schedules and quotas, which operators keep under version control.
+//! The cluster's configuration: one text of virtual IPs, jobs, schedules, quotas and notification targets, which operators keep
+//! under version control.
 //!
 //! ```text
-//! text ──parse──► ClusterConfig { services, workload }      every mistake at once, with its line
+//! text ──parse──► ClusterConfig { services, workload, … }   every mistake at once, with its line
 //!                                      │
 //!                  PresentWorkload ──diff──┴──► lines         what an apply would change, in the keys of the file
 //!                     └─────write──► text                   sections for what was added by hand
 //! ```
 //!
-//! `[service.NAME]` belongs to `vip`, which stores the text with its revisions too. `[schedule.NAME]` and `[quota.KIND]` are read
-//! here. Their keys are the flags of `taskd schedule add` and `taskd quota set`.
+//! `[service.NAME]` belongs to `vip`, which stores the text with its revisions too. `[notify.NAME]` belongs to `notify`.
+//! `[job.NAME]`, `[schedule.NAME]` and `[quota.KIND]` are read here. The keys of the last two are the flags of `taskd schedule add` and
+//! `taskd quota set`.
 //!
 //! **Invariant:** [`write_schedule`] writes every key that [`parse`] reads, so that a schedule comes back as the same one.
 
 mod diff;
+mod job;
 mod keys;
 mod quota;
+mod routes;
 mod schedule;
 mod task;
 #[cfg(test)]
 mod tests;
 mod write;
 
+use std::collections::BTreeMap;
+
 pub use diff::diff;
 use proto::config::Workload;
 use proto::level;
+pub use schedule::REBOOT_WITH_JOB;
 pub use sections::{ConfigErrors, Problem};
 pub use vip::config::TEXT_BYTES_MAX;
 pub use write::{write_quota, write_schedule};
@@ -33,17 +40,26 @@ pub use write::{write_quota, write_schedule};
 pub struct ClusterConfig {
     /// Virtual IPs: the `[service.NAME]` sections.
     pub services: vip::config::Config,
-    /// The `[schedule.NAME]` and `[quota.KIND]` sections.
+    /// The `[job.NAME]`, `[schedule.NAME]` and `[quota.KIND]` sections, and the routes of the notification targets.
     pub workload: Workload,
+    /// Notification targets: the `[notify.NAME]` sections.
+    pub targets: BTreeMap<String, notify::config::Target>,
     /// True if a schedule has a key or a spelling that release 0.2.0 rejects.
     has_new_spellings: bool,
 }
 
 impl ClusterConfig {
     /// Returns the feature level at which every node can read the workload's text, and a description of the feature that needs it.
-    pub const fn workload_level(&self) -> (u32, &'static str) {
-        if self.has_new_spellings {
-            let feature = "the keys worker, rate, fair and unique, the singular keys label, lock, limit and secret, \
+    pub fn workload_level(&self) -> (u32, &'static str) {
+        let mut schedules = self.workload.schedules.values();
+        if !self.workload.jobs.is_empty() {
+            (level::THIRD, level::JOBS_ARE)
+        } else if !self.targets.is_empty() {
+            (level::THIRD, level::NOTIFICATIONS_ARE)
+        } else if let Some(feature) = schedules.find_map(|it| level::third_level_schedule_feature(&it.spec)) {
+            (level::THIRD, feature)
+        } else if self.has_new_spellings {
+            let feature = "the keys worker, all_nodes and stop_on_failure, the singular keys label, lock, limit and secret, \
                            and a numeric task_cpu_quota";
             (level::THIRD, feature)
         } else {
@@ -60,8 +76,24 @@ pub fn parse(text: &str, now_ms: u64) -> Result<ClusterConfig, ConfigErrors> {
     sections::read(text, TEXT_BYTES_MAX, |root, problems| {
         let services = vip::config::take(root, problems);
         let mut has_new_spellings = false;
-        let schedules = schedule::take(root, now_ms, &mut has_new_spellings, problems);
+        let jobs = job::take(root, problems);
+        let schedules = schedule::take(root, now_ms, &jobs, &mut has_new_spellings, problems);
         let quotas = quota::take(root, problems);
-        ClusterConfig { services, workload: Workload { schedules, quotas }, has_new_spellings }
+        let targets = notify::config::take(root, problems);
+        routes::check_jobs(root, &jobs, problems);
+        // An empty section would not raise the feature level, although earlier releases reject it.
+        for field in ["job", "notify"].into_iter().filter_map(|name| root.take(name)) {
+            if field.value.get_ref().as_table().is_some_and(|table| table.is_empty()) {
+                field.refuse(problems, format!("missing name: expected [{}.NAME]", field.key));
+            }
+        }
+        let jobs = jobs.into_iter().filter_map(|(name, job)| Some((name, job?))).collect();
+        let routes = targets.iter().map(|(name, target)| (name.clone(), target.route.clone())).collect();
+        ClusterConfig {
+            services,
+            workload: Workload { schedules, quotas, jobs, routes },
+            targets,
+            has_new_spellings,
+        }
     })
 }

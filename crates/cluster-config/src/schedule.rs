@@ -4,16 +4,21 @@ use std::collections::BTreeMap;
 
 use cron::{Invalid, Ticks};
 use proto::config::PlannedSchedule;
+use proto::job::{self, Job, JobName};
 use proto::schedule::{InvalidSchedule, Misfire, Overlap, ScheduleName, ScheduleSpec};
-use proto::task::TaskSpec;
+use proto::task::{TaskSpec, check_run_options};
 use sections::{Problems, Section};
 
 use crate::keys::Keys;
-use crate::task;
+use crate::task::{self, Setting};
 
 const WANTED: &str = "a table such as [schedule.nightly]";
 const CRON: &str = "a cron expression, such as \"30 3 * * *\"";
 const ZONE: &str = "a time zone, such as \"Europe/Vilnius\"";
+
+/// The error message for a schedule that combines `@reboot` with a job.
+pub const REBOOT_WITH_JOB: &str =
+    "@reboot runs a task on the node that has booted, so it cannot run a job: use a command";
 
 pub(crate) const MISFIRES: [(&str, Misfire); 3] =
     [("skip", Misfire::Skip), ("once", Misfire::Once), ("all", Misfire::All)];
@@ -23,6 +28,7 @@ pub(crate) const OVERLAPS: [(&str, Overlap); 3] =
 pub(crate) fn take(
     root: &mut Section<'_, '_>,
     now_ms: u64,
+    jobs: &BTreeMap<JobName, Option<Job>>,
     has_new_spellings: &mut bool,
     problems: &mut Problems<'_>,
 ) -> BTreeMap<ScheduleName, PlannedSchedule> {
@@ -36,7 +42,8 @@ pub(crate) fn take(
         let Some(mut section) = field.table(problems, WANTED) else { continue };
         // A table's own span is that of its header only in one of TOML's notations.
         section.span = span;
-        let planned = schedule(&mut Keys { section: &mut section, problems }, now_ms, has_new_spellings);
+        let planned =
+            schedule(&mut Keys { section: &mut section, problems }, now_ms, jobs, has_new_spellings);
         section.end(problems);
         if let Ok(name) = name {
             schedules.insert(name, planned);
@@ -45,7 +52,12 @@ pub(crate) fn take(
     schedules
 }
 
-fn schedule(keys: &mut Keys<'_, '_, '_, '_>, now_ms: u64, has_new_spellings: &mut bool) -> PlannedSchedule {
+fn schedule(
+    keys: &mut Keys<'_, '_, '_, '_>,
+    now_ms: u64,
+    jobs: &BTreeMap<JobName, Option<Job>>,
+    has_new_spellings: &mut bool,
+) -> PlannedSchedule {
     let before = keys.problems.count();
     let defaults = ScheduleSpec::new("", TaskSpec::new("noop", Vec::new()));
     let (cron, zone) = (keys.take("cron"), keys.take("tz"));
@@ -55,23 +67,29 @@ fn schedule(keys: &mut Keys<'_, '_, '_, '_>, now_ms: u64, has_new_spellings: &mu
         keys.refuse(format!("missing key cron: expected {CRON}"));
     }
     let tz = if zone.is_some() { named } else { Some(&*defaults.zone) };
-    if let (Some(expression), Some(tz), Some(cron)) = (expression, tz, &cron)
-        && let Err(error) = Ticks::parse(expression, tz, now_ms)
-    {
-        let at = match &error {
-            Invalid::Zone(_) | Invalid::ZoneCase { .. } => zone.as_ref().unwrap_or(cron),
-            _ => cron,
-        };
-        at.refuse(keys.problems, error.to_string());
+    if let (Some(expression), Some(tz), Some(cron)) = (expression, tz, &cron) {
+        match Ticks::parse(expression, tz, now_ms) {
+            Ok(ticks) if ticks.is_reboot() && keys.has("job") => cron.refuse(keys.problems, REBOOT_WITH_JOB),
+            Ok(_) => {}
+            Err(error @ (Invalid::Zone(_) | Invalid::ZoneCase { .. })) => {
+                zone.as_ref().unwrap_or(cron).refuse(keys.problems, error.to_string());
+            }
+            Err(error) => cron.refuse(keys.problems, error.to_string()),
+        }
     }
+    let misfire = keys.word("misfire", &MISFIRES).unwrap_or_default();
+    let misfire_grace_ms = keys.ms("misfire_grace").unwrap_or(defaults.misfire_grace_ms);
+    let overlap = keys.word("overlap", &OVERLAPS).unwrap_or_default();
+    let settings = task::settings(keys, |_| true);
     let spec = ScheduleSpec {
         cron: expression.unwrap_or_default().to_owned(),
         zone: tz.unwrap_or_default().to_owned(),
-        misfire: keys.word("misfire", &MISFIRES).unwrap_or_default(),
-        misfire_grace_ms: keys.ms("misfire_grace").unwrap_or(defaults.misfire_grace_ms),
-        overlap: keys.word("overlap", &OVERLAPS).unwrap_or_default(),
-        task: task::take(keys, has_new_spellings),
+        misfire,
+        misfire_grace_ms,
+        overlap,
+        task: task::build(keys, &settings),
     };
+    *has_new_spellings |= settings.iter().any(Setting::is_new);
     let paused = keys.has("paused").then(|| keys.section.flag(keys.problems, "paused", false));
     // What concerns several keys, or their limits. It would repeat what was found already.
     if keys.problems.count() == before
@@ -79,11 +97,39 @@ fn schedule(keys: &mut Keys<'_, '_, '_, '_>, now_ms: u64, has_new_spellings: &mu
     {
         keys.refuse(error);
     }
+    check_job(&spec.task, &settings, jobs, keys.problems);
     PlannedSchedule { spec, paused }
+}
+
+/// Checks a task that runs a job against the job's definition.
+fn check_job(
+    task: &TaskSpec,
+    settings: &[Setting<'_, '_>],
+    jobs: &BTreeMap<JobName, Option<Job>>,
+    problems: &mut Problems<'_>,
+) {
+    let field =
+        |name| settings.iter().find(|setting| setting.option.name == name).map(|setting| &setting.field);
+    let (Some(name), Some(named)) = (&task.rules().job, field("job")) else { return };
+    let job = match jobs.get(name) {
+        None => return named.refuse(problems, crate::job::unknown(name.as_str(), jobs)),
+        Some(None) => return,
+        Some(Some(job)) => job,
+    };
+    // A payload that is not a set of parameters has been reported already.
+    if let Ok(given) = job::params(&task.payload)
+        && let Err(error) = jobs::params::resolve(job, &given)
+    {
+        field("param").unwrap_or(named).refuse(problems, error);
+    }
+    if let Err(error) = jobs::check_locks(job, &task.rules().limits) {
+        field("lock").or(field("limit")).unwrap_or(named).refuse(problems, error);
+    }
 }
 
 fn check(spec: &ScheduleSpec) -> Result<(), String> {
     spec.check().map_err(|error: InvalidSchedule| error.to_string())?;
+    check_run_options(&spec.task, false)?;
     let (bytes, max) = (spec.task.payload.len(), ScheduleSpec::PAYLOAD_BYTES_MAX);
     if bytes > max {
         return Err(format!(

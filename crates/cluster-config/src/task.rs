@@ -1,9 +1,10 @@
-//! Keys of a schedule that describe its tasks: the options of the task document.
+//! Keys of a schedule or a step that describe its tasks: the options of the task document.
 
 use std::collections::BTreeMap;
 
 use proto::task::TaskSpec;
 use sections::{Field, Problems};
+use serde_json::Value;
 use task_spec::{Document, Form, Invalid, Scope, Shape, TaskOption, months_warning, options, released};
 use toml::de::DeValue;
 
@@ -14,21 +15,59 @@ const ENTRIES_MAX: usize = 4_096;
 
 const ARGV: &str = "a program and its arguments, such as [\"backup\", \"--all\"]";
 
-/// Reads a schedule's task. Sets `has_new_spellings` if release 0.2.0 would reject a key or a spelling.
-pub(crate) fn take(keys: &mut Keys<'_, '_, '_, '_>, has_new_spellings: &mut bool) -> TaskSpec {
-    let (mut document, mut fields) = (Document::default(), BTreeMap::new());
-    for option in options().filter(|option| option.scope != Scope::Submission) {
+/// One option as it is written in a section, with its valid values.
+#[derive(Clone)]
+pub(crate) struct Setting<'a, 'i> {
+    pub(crate) option: &'static TaskOption,
+    /// The key under which the option is written.
+    spelling: &'static str,
+    pub(crate) field: Field<'a, 'i>,
+    /// The values as text, each with its key if the option has keys.
+    pub(crate) values: Vec<(&'a str, String)>,
+}
+
+impl Setting<'_, '_> {
+    /// Returns true if release 0.2.0 would reject the key or the spelling of its value.
+    pub(crate) fn is_new(&self) -> bool {
+        self.option.needs_third_level
+            || self.spelling != released::plural(self.option.name)
+            || self.option.form == Form::Percent && self.field.value.get_ref().is_integer()
+    }
+}
+
+/// Reads the task options in a section, except those that only a direct submission can have.
+pub(crate) fn settings<'a, 'i>(
+    keys: &mut Keys<'_, 'a, 'i, '_>,
+    is_wanted: impl Fn(&TaskOption) -> bool,
+) -> Vec<Setting<'a, 'i>> {
+    let (mut document, mut settings) = (Document::default(), Vec::new());
+    for option in options().filter(|option| option.scope != Scope::Submission && is_wanted(option)) {
         let plural = Some(released::plural(option.name)).filter(|plural| *plural != option.name);
-        for name in [option.name].into_iter().chain(plural) {
-            let Some(field) = keys.take(name) else { continue };
-            *has_new_spellings |= option.needs_third_level
-                || plural.is_some_and(|plural| plural != name)
-                || option.form == Form::Percent && field.value.get_ref().is_integer();
-            match document.give(option, name) {
-                Ok(()) => read(&mut document, option, &field, keys.problems),
+        for spelling in [option.name].into_iter().chain(plural) {
+            let Some(field) = keys.take(spelling) else { continue };
+            match document.give(option, spelling) {
+                Ok(()) => {
+                    let values = read(&mut document, option, &field, keys.problems);
+                    settings.push(Setting { option, spelling, field, values });
+                }
                 Err(twice) => field.refuse(keys.problems, twice.to_string()),
             }
-            fields.insert(name, field);
+        }
+    }
+    settings
+}
+
+/// Builds the task from its settings, and reports invalid combinations.
+pub(crate) fn build(keys: &mut Keys<'_, '_, '_, '_>, settings: &[Setting<'_, '_>]) -> TaskSpec {
+    let mut document = Document::default();
+    for option in options() {
+        let Some(setting) = settings.iter().find(|setting| setting.option.name == option.name) else {
+            continue;
+        };
+        // Neither call can fail: each option is given once, and `read` has validated its values.
+        let _ = document.give(option, setting.spelling);
+        for (key, text) in &setting.values {
+            let _ = document.set(option, key, text);
         }
     }
     for problem in document.problems() {
@@ -41,23 +80,30 @@ pub(crate) fn take(keys: &mut Keys<'_, '_, '_, '_>, has_new_spellings: &mut bool
             Invalid::NeedsExec { spelling, kind } => {
                 (spelling.as_str(), format!("applies only to kind exec: use a payload for kind {kind:?}"))
             }
+            Invalid::NotForJob(spelling) => (spelling.as_str(), problem.to_string()),
+            Invalid::NoJob => ("param", problem.to_string()),
             // Reported with the value.
             Invalid::EmptyCommand => continue,
             _ => ("", problem.to_string()),
         };
-        match fields.get(name) {
-            Some(field) => field.refuse(keys.problems, message),
+        match settings.iter().find(|setting| setting.spelling == name) {
+            Some(setting) => setting.field.refuse(keys.problems, message),
             None => keys.refuse(message),
         }
     }
     document.into_spec()
 }
 
-/// Reads the values of one option.
-fn read(document: &mut Document, option: &TaskOption, field: &Field<'_, '_>, problems: &mut Problems<'_>) {
+/// Returns the valid values of one option. `document` validates them.
+fn read<'a>(
+    document: &mut Document,
+    option: &TaskOption,
+    field: &Field<'a, '_>,
+    problems: &mut Problems<'_>,
+) -> Vec<(&'a str, String)> {
     let unkeyed = |fields: Vec<_>| fields.into_iter().map(|field| ("", field)).collect();
-    let values: Vec<_> = match option.shape {
-        Shape::Payload => return document.set_payload(payload(field, problems)),
+    let fields: Vec<_> = match option.shape {
+        Shape::Payload => return vec![("", payload(field, problems))],
         Shape::One => vec![("", field.clone())],
         Shape::Arguments => unkeyed(arguments(field, problems)),
         Shape::List => {
@@ -73,13 +119,37 @@ fn read(document: &mut Document, option: &TaskOption, field: &Field<'_, '_>, pro
             entries.collect::<BTreeMap<_, _>>().into_iter().collect()
         }
     };
-    for (key, field) in values {
-        if let Some(text) = text(option, &field, problems)
-            && let Err(error) = document.set(option, key, &text)
-        {
-            field.refuse(problems, error);
+    let mut values = Vec::new();
+    for (key, field) in fields {
+        let Some(text) = text(option, &field, problems) else { continue };
+        match document.set(option, key, &text) {
+            Ok(()) => values.push((key, text)),
+            Err(error) => field.refuse(problems, error),
         }
     }
+    values
+}
+
+/// Returns the value of a job's parameter as text. The items of an array are joined with commas.
+pub(crate) fn parameter(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<String> {
+    let scalar = |value: &Value| match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
+        _ => None,
+    };
+    let text = match (json(field, problems)?, field.value.get_ref()) {
+        // Retains the digits of a version such as 1.10.
+        (_, DeValue::Float(number)) => Some(number.as_str().to_owned()),
+        (Value::Array(items), _) => {
+            let items = items.iter().map(|item| scalar(item).filter(|text| !text.contains(',')));
+            items.collect::<Option<Vec<_>>>().map(|items| items.join(","))
+        }
+        (value, _) => scalar(&value),
+    };
+    if text.is_none() {
+        field.refuse(problems, format!("invalid value: expected {}", Form::Parameter.expected()));
+    }
+    text
 }
 
 /// Returns a single value as the text that the option's syntax parses.
@@ -87,6 +157,7 @@ fn text(option: &TaskOption, field: &Field<'_, '_>, problems: &mut Problems<'_>)
     let wanted = option.form.expected();
     let range = match (option.form, option.shape) {
         (Form::Range(min, max), _) => min..=max,
+        (Form::Parameter, _) => return parameter(field, problems),
         (Form::Boolean, _) => {
             let value = field.value.get_ref().as_bool();
             if value.is_none() {
@@ -133,15 +204,15 @@ fn arguments<'a, 'i>(field: &Field<'a, 'i>, problems: &mut Problems<'_>) -> Vec<
 }
 
 /// Reads a payload: a text as it is, and any other value as JSON.
-fn payload(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Vec<u8> {
+fn payload(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> String {
     if let DeValue::String(text) = field.value.get_ref() {
-        return text.as_bytes().to_vec();
+        return text.as_ref().to_owned();
     }
-    json(field, problems).map(|json| json.to_string().into_bytes()).unwrap_or_default()
+    json(field, problems).map(|json| json.to_string()).unwrap_or_default()
 }
 
 /// Converts a value to JSON.
-fn json(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<serde_json::Value> {
+pub(crate) fn json(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<Value> {
     const WANTED: &str = "a string or a value that JSON can represent";
     Some(match field.value.get_ref() {
         DeValue::String(text) => text.as_ref().into(),
@@ -173,7 +244,7 @@ fn json(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<serde_json
                 .into_iter()
                 .map(|(name, _, field)| Some((name.to_owned(), json(&field, problems)?)))
                 .collect::<Option<_>>()?;
-            serde_json::Value::Object(entries.into_iter().collect())
+            Value::Object(entries.into_iter().collect())
         }
     })
 }

@@ -1,3 +1,5 @@
+mod jobs;
+
 use proptest::prelude::*;
 use proto::config::PresentWorkload;
 use proto::operate::Quota;
@@ -33,7 +35,7 @@ fn the_examples_are_what_their_comments_say() {
     assert_eq!(config.services.services.len(), 1);
     let schedules: Vec<_> = config.workload.schedules.iter().collect();
     let paused: Vec<_> = schedules.iter().map(|(name, planned)| (name.as_str(), planned.paused)).collect();
-    assert_eq!(paused, [("nap", None), ("nightly", None), ("scrub", Some(true))]);
+    assert_eq!(paused, [("nap", None), ("nightly", None), ("scrub", Some(true)), ("scrub-archive", None)]);
     assert_eq!(schedules[0].1.spec.task.payload, b"{\"ms\":5000}");
     assert_eq!(config.workload.quotas["exec"].running, Some(20));
     // A file with virtual IPs alone is one too.

@@ -1,16 +1,22 @@
-//! Schedules and quotas in the keys of the file.
+//! The cluster's settings in the keys of the file.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use humantime::format_duration;
+use proto::job::{Job, JobStep, Param};
+use proto::notify::Route;
 use proto::operate::Quota;
 use proto::schedule::{ScheduleName, ScheduleSpec};
 use proto::task::TaskSpec;
 use task_spec::{Document, EXEC, Form, Scope, Shape, released};
 use toml::Value;
 
+use crate::job::{CONDITIONS, TYPES};
 use crate::schedule::{MISFIRES, OVERLAPS};
+
+/// The maximum length of a step's list of items in a comparison, in bytes.
+const LIST_BYTES_SHOWN: usize = 1_000;
 
 /// A key of the file with its value, in TOML.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +47,14 @@ impl Entries {
         if let Some(value) = value {
             self.add(key, value);
         }
+    }
+
+    fn text(&mut self, key: &'static str, text: &str) {
+        self.some(key, Some(text).filter(|text| !text.is_empty()));
+    }
+
+    fn list(&mut self, key: &'static str, items: &[String]) {
+        self.some(key, (!items.is_empty()).then(|| items.to_vec()));
     }
 
     fn number(&mut self, key: &'static str, value: Option<u64>) {
@@ -78,6 +92,58 @@ pub(crate) fn entries(spec: &ScheduleSpec) -> Vec<Entry> {
     all.ms("misfire_grace", Some(spec.misfire_grace_ms).filter(|ms| *ms != defaults.misfire_grace_ms));
     all.word("overlap", &OVERLAPS, &spec.overlap);
     task(&mut all, &spec.task);
+    all.0
+}
+
+/// Returns the keys of a job, without its parameters and steps.
+pub(crate) fn job_entries(job: &Job) -> Vec<Entry> {
+    let mut all = Entries::default();
+    all.text("description", &job.description);
+    all.ms("timeout", job.timeout_ms);
+    all.ms("warn_after", job.warn_after_ms);
+    all.number("concurrency", job.concurrency.map(u64::from));
+    all.0
+}
+
+/// Returns the keys of a job's parameter.
+pub(crate) fn param_entries(param: &Param) -> Vec<Entry> {
+    let mut all = Entries::default();
+    all.word("type", &TYPES, &param.value_type);
+    all.text("description", &param.description);
+    all.some("default", param.default.as_deref());
+    all.list("choices", &param.choices);
+    all.some("pattern", param.pattern.as_deref());
+    all.some("min", param.min);
+    all.some("max", param.max);
+    all.some("allow_dash", param.allow_dash.then_some(true));
+    all.0
+}
+
+/// Returns the keys of a step, including those that it inherits from the job's defaults.
+pub(crate) fn step_entries(step: &JobStep) -> Vec<Entry> {
+    let mut all = Entries::default();
+    task(&mut all, &step.task);
+    let after = step.after.iter().map(|dependency| {
+        let on = CONDITIONS.iter().find(|(_, on)| *on == dependency.on).map_or("", |(word, _)| word);
+        format!("{} = {}", key(&dependency.step), quoted(on))
+    });
+    let after = (!step.after.is_empty()).then(|| format!("{{ {} }}", after.collect::<Vec<_>>().join(", ")));
+    let for_each = step.for_each.as_deref().map(|json| text::excerpt(json, LIST_BYTES_SHOWN));
+    for (key, value) in [("after", after), ("for_each", for_each)] {
+        all.0.extend(value.map(|value| Entry { key, name: String::new(), value }));
+    }
+    all.0
+}
+
+/// Returns the keys of a notification target that select its events.
+pub(crate) fn route_entries(route: &Route) -> Vec<Entry> {
+    let mut all = Entries::default();
+    all.add("events", route.events.iter().map(|event| event.as_str()).collect::<Vec<_>>());
+    all.list("schedules", &route.schedules);
+    all.list("jobs", &route.jobs);
+    all.list("kinds", &route.kinds);
+    all.ms("late_after", Some(route.late_after_ms));
+    all.some("output", route.output.then_some(true));
     all.0
 }
 

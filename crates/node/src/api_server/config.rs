@@ -1,5 +1,5 @@
-//! The cluster's configuration. Any node with a session reads it, and applies one that is about virtual IPs alone. Schedules and
-//! quotas belong to the leader: it checks them, commits the revision, and brings what exists in line with it.
+//! The cluster's configuration. Any node with a session reads it, and applies one that is about virtual IPs alone. Jobs,
+//! schedules, quotas and notification targets belong to the leader: it checks them, commits the revision, and brings what exists in line with it.
 //!
 //! Without a leader the revision is committed all the same, because the virtual IPs of a broken cluster must be changeable. The next
 //! leader does the rest.
@@ -21,8 +21,8 @@ use super::vips::{read_failed, store_failed};
 use crate::settler::aside;
 
 /// Said of schedules and quotas if no leader could bring them in line with a revision. The revision holds all the same.
-const PENDING: &str = "schedules and quotas will be applied automatically when a leader is elected. Until then, the \
-     previous ones remain in effect. Run taskd cluster status to see why there is no leader, and taskd \
+const PENDING: &str = "schedules and quotas will be applied automatically when a leader is elected, as will jobs and \
+     notification targets. Until then, the previous ones remain in effect. Run taskd cluster status to see why there is no leader, and taskd \
      config diff FILE to see the pending changes";
 
 /// Upper bound on the changes that an answer lists. More than 100 bytes can come with each, beside texts of the file.
@@ -179,7 +179,8 @@ impl ApiServer {
             let pending = (has_workload && leader.is_none()).then(|| {
                 let revision = before.revision;
                 format!(
-                    "the cluster has no leader, so schedules and quotas were compared only with the text \
+                    "the cluster has no leader, so jobs, schedules, quotas and notification targets were \
+                     compared only with the text \
                      of revision {revision}"
                 )
             });

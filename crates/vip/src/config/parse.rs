@@ -14,7 +14,7 @@ use super::{
 use crate::store::GRACE_MAX;
 
 /// Sections of the same text that are not about virtual IPs.
-const OTHER_SECTIONS: [&str; 2] = ["schedule", "quota"];
+const OTHER_SECTIONS: [&str; 4] = ["schedule", "quota", "job", "notify"];
 
 const NAMES_MAX: usize = 64;
 const TEXT_CHARS_MAX: usize = 256;
