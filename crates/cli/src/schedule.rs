@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use client::{Client, draw_id, draw_schedule_id};
-use proto::schedule::{Run, ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView, TickEnd};
+use proto::job;
+use proto::schedule::{
+    RecentRun, Run, ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView, TickEnd,
+};
 use proto::task::ExecPayload;
 use serde_json::json;
 use task_spec::millis;
@@ -13,6 +16,9 @@ use super::failure::Failure;
 use super::output::{self, Output, Tone, ago, date, fields, json, span, table};
 use super::submit::work;
 use crate::exit::Exit;
+
+/// The time of the next run of an `@reboot` schedule.
+const AT_BOOT: &str = "when a matching node's machine boots";
 
 pub(super) async fn add(client: &Client, output: Output, args: &AddArgs) -> Result<Exit, Failure> {
     let usage = |message: String| Failure::new(Exit::Usage, message);
@@ -25,6 +31,9 @@ pub(super) async fn add(client: &Client, output: Output, args: &AddArgs) -> Resu
         task: work(&args.work).map_err(usage)?.0,
     };
     spec.check().map_err(|error| usage(error.to_string()))?;
+    if is_reboot(&spec) && spec.task.rules().job.is_some() {
+        return Err(usage(cluster_config::REBOOT_WITH_JOB.to_owned()));
+    }
     if args.replace
         && let Ok(before) = client.schedule(&args.schedule).await
     {
@@ -37,6 +46,11 @@ pub(super) async fn add(client: &Client, output: Output, args: &AddArgs) -> Resu
         replace: args.replace,
     };
     self::order(client, output, order).await
+}
+
+/// Returns true if the schedule runs when a machine has booted, and therefore has no ticks.
+fn is_reboot(spec: &ScheduleSpec) -> bool {
+    spec.cron.trim().eq_ignore_ascii_case("@reboot")
 }
 
 /// Prints every setting that differs between a schedule and its replacement. The user should see them, because a flag that was
@@ -71,8 +85,12 @@ pub(super) async fn order(client: &Client, output: Output, order: ScheduleOrder)
     let reverts = removed || matches!(order, ScheduleOrder::Add { .. });
     let ScheduleDone { changed, schedule, .. } = client.schedule_order(order).await?;
     let text = || {
-        let next = schedule.next_ms.first().filter(|_| !removed);
-        let next = next.map_or_else(String::new, |next| format!("; next run: {}", date(*next)));
+        let next = match schedule.next_ms.first() {
+            _ if removed => String::new(),
+            Some(next) => format!("; next run: {}", date(*next)),
+            None if is_reboot(&schedule.spec) && !schedule.paused => format!("; next run: {AT_BOOT}"),
+            None => String::new(),
+        };
         format!("schedule {} {}{next}", schedule.name, if changed { did } else { had })
     };
     output.either(|| json!({ "changed": changed, "schedule": json(&schedule) }), text)?;
@@ -94,7 +112,12 @@ pub(super) async fn trigger(client: &Client, output: Output, name: &ScheduleName
         || task.to_string(),
     )?;
     if output::progress_is_seen() {
-        output::say(&format!("to follow the output: taskd task logs -f {}", &task.to_string()[..8]));
+        let hint = if job::is_run(&done.schedule.spec.task) {
+            "to see the progress: taskd job status"
+        } else {
+            "to follow the output: taskd task logs -f"
+        };
+        output::say(&format!("{hint} {}", &task.to_string()[..8]));
     }
     Ok(Exit::Ok)
 }
@@ -106,8 +129,9 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
             return "no schedules found; see taskd schedule add --help".to_owned();
         }
         let rows: Vec<_> = schedules.iter().map(row).collect();
-        let mut text =
-            table(&["NAME", "CRON", "ZONE", "NEXT RUN", "LAST RUN", "RESULT", "TASKS", "SKIPPED"], &rows);
+        let titles =
+            ["NAME", "CRON", "ZONE", "NEXT RUN", "LAST RUN", "RESULT", "TASKS", "SKIPPED", "DURATION"];
+        let mut text = table(&titles, &rows);
         for ScheduleView { name, trouble, .. } in &schedules {
             text.extend(trouble.as_ref().map(|trouble| format!("\n\n{name}: {}", output::clean(trouble))));
         }
@@ -129,6 +153,7 @@ fn row(schedule: &ScheduleView) -> (Tone, Vec<String>) {
         became(schedule),
         counts.tasks.to_string(),
         (counts.overlapped + counts.missed).to_string(),
+        duration(schedule.recent.last()),
     ];
     let tone = match (&schedule.trouble, schedule.last_state) {
         (Some(_), _) => Tone::Bad,
@@ -142,8 +167,13 @@ fn next(schedule: &ScheduleView) -> String {
     match schedule.next_ms.first() {
         _ if schedule.paused => "paused".to_owned(),
         Some(next) => format!("in {}", span(next.saturating_sub(output::now_ms()))),
+        None if is_reboot(&schedule.spec) => "at boot".to_owned(),
         None => "never".to_owned(),
     }
+}
+
+fn duration(run: Option<&RecentRun>) -> String {
+    run.and_then(|run| run.took_ms).map_or_else(|| "-".to_owned(), span)
 }
 
 /// Describes the result of a schedule's last tick in one word: the state of the task that the tick created, or the reason why it
@@ -193,6 +223,8 @@ fn describe(schedule: &ScheduleView) -> String {
     rows.push(("runs", format!("{} tasks, {overlapped}, {} missed", counts.tasks, counts.missed)));
     if schedule.paused {
         rows.push(("next runs", format!("none (paused; run taskd schedule resume {})", schedule.name)));
+    } else if is_reboot(spec) {
+        rows.push(("next runs", AT_BOOT.to_owned()));
     }
     let now = output::now_ms();
     for (index, next) in schedule.next_ms.iter().enumerate() {
@@ -202,15 +234,17 @@ fn describe(schedule: &ScheduleView) -> String {
     if schedule.runs.is_empty() {
         return fields(&rows);
     }
-    let runs: Vec<_> = schedule.runs.iter().map(run).collect();
+    // Both lists end with the same run, in opposite orders.
+    let mut recent = schedule.recent.iter().rev();
+    let runs: Vec<_> = schedule.runs.iter().map(|finished| run(finished, recent.next())).collect();
     format!(
         "{}\n\n{}",
         fields(&rows),
-        table(&["SCHEDULED", "FINISHED", "STATE", "NODE", "ID", "DETAIL"], &runs)
+        table(&["SCHEDULED", "FINISHED", "STATE", "NODE", "ID", "DURATION", "DETAIL"], &runs)
     )
 }
 
-fn run(run: &Run) -> (Tone, Vec<String>) {
+fn run(run: &Run, recent: Option<&RecentRun>) -> (Tone, Vec<String>) {
     let Run { task, tick_ms, triggered, state, ended_ms, node, detail } = run;
     let cells = vec![
         format!("{}{}", date(*tick_ms), if *triggered { " (triggered)" } else { "" }),
@@ -218,6 +252,7 @@ fn run(run: &Run) -> (Tone, Vec<String>) {
         state.to_string(),
         node.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
         task.to_string()[..8].to_owned(),
+        duration(recent),
         detail.clone().unwrap_or_default(),
     ];
     (Tone::of(*state), cells)
@@ -227,19 +262,25 @@ fn run(run: &Run) -> (Tone, Vec<String>) {
 fn settings(spec: &ScheduleSpec) -> Vec<(&'static str, String)> {
     let task = &spec.task;
     let exec = serde_json::from_slice::<ExecPayload>(&task.payload).ok().filter(|_| task.kind == "exec");
-    let does = match &exec {
-        Some(payload) => payload.argv.join(" "),
-        None => format!("{} {}", task.kind, String::from_utf8_lossy(&task.payload)),
+    let does = match (&exec, &task.rules().job) {
+        (Some(payload), _) => payload.argv.join(" "),
+        (None, Some(job)) => format!("job {job}"),
+        (None, None) => format!("{} {}", task.kind, String::from_utf8_lossy(&task.payload)),
     };
+    let is_interval = spec.cron.trim().to_ascii_lowercase().starts_with("@every");
+    let has_zone = !is_interval && !is_reboot(spec);
     let mut rows = vec![
-        ("cron", format!("{} in {}", spec.cron, spec.zone)),
+        ("cron", if has_zone { format!("{} in {}", spec.cron, spec.zone) } else { spec.cron.clone() }),
         ("task", does),
         ("misfire policy", format!("{} (grace period {})", spec.misfire, span(spec.misfire_grace_ms))),
         ("overlap policy", spec.overlap.to_string()),
     ];
+    let params = task.rules().job.as_ref().and_then(|_| job::params(&task.payload).ok()).unwrap_or_default();
+    rows.extend(params.iter().map(|(name, value)| ("parameter", format!("{name}={value}"))));
     rows.extend(task.name.clone().map(|name| ("task name", name)));
     rows.extend(exec.iter().flat_map(command));
-    rows.extend(super::task::options(task));
+    // The row `task` already names the job.
+    rows.extend(super::task::options(task).into_iter().filter(|(name, _)| *name != "job"));
     rows
 }
 
