@@ -1,9 +1,9 @@
 // The form that starts a run. Its fields are generated from the job's parameters.
 import { part, post } from "./api.js";
-import { deny } from "./orders.js";
-import { named, toTask } from "./parts.js";
+import { tell } from "./orders.js";
+import { factList, named, toTask } from "./parts.js";
 import { sign } from "./states.js";
-import { drawNow, mayStart, s } from "./store.js";
+import { canStart, drawNow, may, s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
@@ -33,8 +33,8 @@ function valueOf(param, data) {
 async function submit(event, job) {
   event.preventDefault();
   const { form } = s;
-  const why = mayStart(job.name);
-  if (why) return deny(why);
+  const why = may(undefined, job.name);
+  if (why) return tell(why, { bad: true });
   if (form.busy) return;
   const data = new FormData(event.target);
   const params = Object.fromEntries(job.params.map((param) => [param.name, valueOf(param, data)]));
@@ -100,14 +100,21 @@ function field(param) {
   </div>`;
 }
 
+/** Replaces the form for a caller who cannot start the job. The server hides defaults and choices from such a caller. */
+const readOnly = ({ params }) => html`<div class="parameters">
+  ${params.length > 0 ? html`<h2>Parameters</h2> ${factList(params.map((param) => [param.name, named(param.description || param.type)]))}` : nothing}
+  <div class="empty"><p class="dim">Starting this job requires the operator role or a <code>run</code> grant.</p> <button data-do="login">Log in</button></div>
+</div>`;
+
 export function runForm(job) {
+  if (!canStart(job.name)) return readOnly(job);
   s.form ??= { initial: s.draft?.job === job.name ? s.draft.params : {}, busy: false, problem: "", invalid: "" };
   s.draft = null;
-  const why = mayStart(job.name);
+  const why = may(undefined, job.name);
   return html`<form class="run-form" autocomplete="off" aria-labelledby="form-title" @submit=${(event) => submit(event, job)}>
     <h2 id="form-title">New run</h2>
     ${job.params.length > 0 ? repeat(job.params, ({ name }) => name, field) : html`<p class="dim">This job has no parameters.</p>`}
     ${s.form.problem && !s.form.invalid ? problem() : nothing}
-    <button class="primary" ?formnovalidate=${Boolean(why)} aria-disabled=${why || s.form.busy ? "true" : nothing} title=${why || nothing}>${s.form.busy ? "Starting…" : "Start run"}</button>
+    <button class="primary" aria-disabled=${why || s.form.busy ? "true" : nothing} title=${why || nothing}>${s.form.busy ? "Starting…" : "Start run"}</button>
   </form>`;
 }

@@ -21,13 +21,10 @@ export function tell(words, more = {}) {
   draw();
 }
 
-/** Explains why an action is not available. */
-export const deny = (why) => (s.me?.role === "reader" ? login(why) : tell(why, { bad: true }));
-
 /** Runs an order; what fails is told in the node's own words. */
 async function attempt(work, job) {
   const why = may(undefined, job);
-  if (why) return deny(why);
+  if (why) return s.me?.role === "reader" ? login(why) : tell(why, { bad: true });
   const { every } = found;
   try {
     await work();

@@ -57,11 +57,8 @@ export function may(owner, job) {
   return "";
 }
 
-/** Returns the reason why the caller cannot start the job, or an empty string. */
-export function mayStart(job) {
-  if (!led() || !s.me || s.me.role === "operator" || granted(job)) return may(undefined, job);
-  return "starting this job requires the operator role or a run grant; log in with a token";
-}
+/** True if the caller has permission to start the job. */
+export const canStart = (job) => s.me?.role === "operator" || granted(job);
 
 let paint = () => {};
 let due = 0;

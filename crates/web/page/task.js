@@ -9,7 +9,7 @@ import { advice, copy, factList, loading, named, nothing as empty, order, progre
 import { parameters, steps } from "./run.js";
 import { BAD, CAN, state } from "./states.js";
 import { stepPanel, stepTask } from "./step.js";
-import { delegated, mayStart, s } from "./store.js";
+import { canStart, delegated, s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 
 reads("task", async () => {
@@ -52,7 +52,7 @@ function actions(view) {
     ${CAN.retry.includes(view.state) && !step ? retry(view) : nothing}
     ${CAN.cancel.includes(view.state) && !(step && delegated()) ? order("cancel", id, "Cancel", spec.owner, job) : nothing}
     ${BAD.includes(view.state) && !view.acknowledged && !step ? order("acknowledge", id, "Acknowledge", spec.owner, job) : nothing}
-    ${job && view.finished_ms && !mayStart(job) ? html`<button data-do="runAgain" value=${job}>Run again…</button>` : nothing}
+    ${job && view.finished_ms && canStart(job) ? html`<button data-do="runAgain" value=${job}>Run again…</button>` : nothing}
     ${submit ? copy(submit, "Copy as command") : nothing}`;
 }
 
