@@ -136,22 +136,23 @@ impl Config {
                 .to_owned(),
         );
         unless(
-            tasks.kill_grace <= Duration::from_secs(2),
+            tasks.kill_grace <= Duration::from_secs(3_600),
             "tasks.kill_grace",
-            format!("{:?} is too long: use 2s or less", tasks.kill_grace),
+            format!("{:?} is too long: use 1h or less", tasks.kill_grace),
         );
         unless(
             tasks.heartbeat >= Duration::from_millis(50),
             "tasks.heartbeat",
             format!("{:?} is too short: use 50ms or more", tasks.heartbeat),
         );
+        // The runner limits the grace period before a fence to 2 s.
+        let fence_min = tasks.kill_grace.min(Duration::from_secs(2)) + 3 * tasks.heartbeat;
         unless(
-            tasks.fence_after >= tasks.kill_grace + 3 * tasks.heartbeat,
+            tasks.fence_after >= fence_min,
             "tasks.fence_after",
             format!(
-                "{:?} is too short: use at least kill_grace + 3 × heartbeat ({:?})",
-                tasks.fence_after,
-                tasks.kill_grace + 3 * tasks.heartbeat
+                "{:?} is too short: use at least {fence_min:?} (3 × heartbeat + kill_grace, which counts up to 2s)",
+                tasks.fence_after
             ),
         );
         unless(

@@ -105,7 +105,7 @@ pub struct Tasks {
     /// Interval between a node's heartbeats to the leader.
     #[serde(with = "crate::duration")]
     pub heartbeat: Duration,
-    /// Time between SIGTERM and SIGKILL when a task is terminated.
+    /// Time between SIGTERM and SIGKILL for a task without its own stop grace. When the fence expires, at most 2 s apply.
     #[serde(with = "crate::duration")]
     pub kill_grace: Duration,
     /// Maximum output stored per attempt, in bytes.

@@ -77,9 +77,9 @@ impl Layers {
 }
 
 /// Returns the environment variables that set configuration values, named `TASKD_<SECTION>__<KEY>`. Variables without a section,
-/// such as `TASKD_ADDR`, have other purposes.
+/// such as `TASKD_ADDR`, have other purposes, and so do the parameters of a job, whose names can contain `__`.
 fn environment() -> Env {
-    Env::prefixed(PREFIX).filter(|key| key.as_str().contains("__")).split("__")
+    Env::prefixed(PREFIX).filter(|key| key.as_str().contains("__") && !key.starts_with("PARAM_")).split("__")
 }
 
 /// Origin that error messages show for a default value.

@@ -374,7 +374,7 @@ fn everything_that_is_wrong_is_said_at_once_with_its_line() {
         jail.create_file(
             "taskd.toml",
             "[node]\nid = 7\nslots = 'four'\n\n[coordination]\nhosts = 'zk:2181'\ntick = 2\n\n[tasks]\nheartbeats = '1s'\n\
-             retention_count = '5000'\nkill_grace = '9s'\n",
+             retention_count = '5000'\nkill_grace = '2h'\n",
         )?;
         jail.set_env("TASKD_EXEC__ALLOW", "perhaps");
         let error = load(Some(Path::new("taskd.toml")), &Flags::default()).unwrap_err();
@@ -385,13 +385,13 @@ fn everything_that_is_wrong_is_said_at_once_with_its_line() {
             "coordination.tick (in taskd.toml, line 7): missing unit in duration 2: add one, such as \"2s\"",
             "tasks.heartbeats (in taskd.toml, line 10): unknown key: did you mean \"heartbeat\"?",
             "tasks.retention_count (in taskd.toml, line 11): \"5000\" must not be a string: remove the quotes",
-            "tasks.kill_grace (in taskd.toml, line 12): 9s is too long: use 2s or less",
+            "tasks.kill_grace (in taskd.toml, line 12): 7200s is too long: use 1h or less",
             "exec.allow (from the environment variable TASKD_EXEC__ALLOW): invalid type",
         ];
         for (said, expected) in said.iter().zip(expected) {
             assert!(said.starts_with(expected), "{said}\nshould be {expected}");
         }
-        assert_eq!(said.len(), expected.len() + 1, "fence_after follows from kill_grace: {said:?}");
+        assert_eq!(said.len(), expected.len() + 1, "stop.deadline follows from kill_grace: {said:?}");
         Ok(())
     });
 }

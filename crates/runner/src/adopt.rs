@@ -40,6 +40,8 @@ pub(crate) struct Adopted {
     /// Time at which the shim kills the process tree, unless the daemon extends it.
     pub(crate) until: Instant,
     pub(crate) pid_position: Option<Position>,
+    /// The attempt's stop grace in milliseconds. Not set if an older release started the attempt.
+    pub(crate) stop_grace_ms: Option<u64>,
 }
 
 /// The shim process, which supervises the processes of one attempt. This daemon or an earlier one has started it.

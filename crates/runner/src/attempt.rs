@@ -24,6 +24,22 @@ pub(crate) struct EndRequest {
     pub(crate) grace: Duration,
     /// Time at which the daemon kills the attempt's processes itself, if their shim has not done so.
     pub(crate) hard_at: Instant,
+    /// True if the attempt must not receive a later deadline, because a leader may rely on the one that it has.
+    pub(crate) is_fenced: bool,
+}
+
+impl EndRequest {
+    /// Merges a later request into this one. The first reason counts, and the end can only come earlier. Returns true if anything
+    /// has changed.
+    pub(crate) fn merge(&mut self, later: &Self) -> bool {
+        let (is_earlier, was_fenced) = (later.hard_at < self.hard_at, self.is_fenced);
+        if is_earlier {
+            self.hard_at = later.hard_at;
+            self.grace = self.grace.min(later.grace);
+        }
+        self.is_fenced |= later.is_fenced;
+        is_earlier || self.is_fenced != was_fenced
+    }
 }
 
 /// What the runner's owner loop tells the task that supervises one attempt.
@@ -48,6 +64,13 @@ impl Control {
     /// Returns the present request to end the attempt, if there is one.
     pub(crate) fn request(&self) -> Option<EndRequest> {
         self.end.borrow().clone()
+    }
+
+    /// Returns the node's current deadline, unless the attempt must keep an earlier one.
+    pub(crate) fn extension(&mut self) -> Option<Instant> {
+        // The order matters: the owner loop fences attempts before it publishes the deadline of a new grant.
+        let deadline = *self.fence.borrow_and_update();
+        deadline.filter(|_| self.end.borrow().as_ref().is_none_or(|request| !request.is_fenced))
     }
 
     /// Checks right before the start that the attempt may still run. Returns the attempt's deadline, or else the end to report
@@ -128,4 +151,36 @@ impl Ended {
 pub(crate) fn shortened(mut message: String) -> String {
     message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
     message
+}
+
+#[cfg(test)]
+mod tests {
+    use clock::BootClock;
+
+    use super::*;
+
+    /// The shim's deadline is all that stops an attempt if the daemon dies during its grace period.
+    #[test]
+    fn a_stopping_attempt_receives_deadlines_until_it_is_fenced() {
+        let at = |seconds| Instant::default() + Duration::from_secs(seconds);
+        let request = |end, seconds, is_fenced| EndRequest {
+            end,
+            grace: Duration::from_secs(seconds),
+            hard_at: at(seconds),
+            is_fenced,
+        };
+        let extension = |request: &EndRequest| {
+            let (fence, end) = (watch::channel(Some(at(30))).1, watch::channel(Some(request.clone())).1);
+            Control { fence, end, clock: BootClock::shared() }.extension()
+        };
+        let mut current = request(AttemptEnd::Cancelled, 60, false);
+        assert_eq!(extension(&current), Some(at(30)));
+        for (seconds, is_fenced, changes, hard_at) in
+            [(90, true, true, 60), (90, false, false, 60), (2, false, true, 2)]
+        {
+            assert_eq!(current.merge(&request(AttemptEnd::TimedOut, seconds, is_fenced)), changes);
+            assert_eq!((&current.end, current.hard_at), (&AttemptEnd::Cancelled, at(hard_at)));
+            assert_eq!(extension(&current), None);
+        }
+    }
 }

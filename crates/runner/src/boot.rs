@@ -4,10 +4,11 @@
 
 use std::fs;
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
-use proto::runner::Outcome;
+use proto::runner::{Boot, Outcome};
 use proto::task::AttemptEnd;
 use proto::{AttemptId, Incarnation};
 use tokio::time;
@@ -21,8 +22,10 @@ use crate::incarnations::Incarnations;
 use crate::ledger::Ledger;
 use crate::leftovers::{self, Leftover};
 use crate::limits::Limits;
+use crate::machine;
 use crate::options::Options;
 use crate::refusals::Refusals;
+use crate::shim::tail;
 use crate::shim::wire::Order;
 use crate::store::{self, OpenError, Store};
 
@@ -48,6 +51,7 @@ pub(crate) struct BootState {
     pub(crate) groups: Result<Parent, String>,
     /// Resource limits that the node can enforce for all processes of a task together.
     pub(crate) limits: Limits,
+    pub(crate) machine_boot: Option<Boot>,
 }
 
 /// Takes over the runner's directory, and ends or adopts the attempts that an earlier daemon left running.
@@ -144,7 +148,9 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
         let off = "cgroups are disabled";
         (Err("disabled in the configuration".to_owned()), Limits::none(off))
     };
-    Ok(BootState { store, ended, adopted, ledger, refusals, groups, limits })
+    let (given, clock) = (options.boot, Arc::clone(&options.clock));
+    let machine_boot = blocking(move || Ok(given.or_else(|| machine::boot(&*clock)))).await.unwrap_or(given);
+    Ok(BootState { store, ended, adopted, ledger, refusals, groups, limits, machine_boot })
 }
 
 fn begin(store: &Store, machine_id: &str, incarnation: Incarnation) -> io::Result<Incarnations> {
@@ -192,7 +198,7 @@ fn scan(store: &Store) -> io::Result<Scanned> {
             Some((outcome, false)) => found.unacknowledged.push(outcome),
             Some((outcome, true)) => {
                 let at = fs::metadata(dir.join(store::DONE))?.modified()?;
-                found.acknowledged.push((outcome, at));
+                found.acknowledged.push((Outcome { result: None, tail: None, ..outcome }, at));
             }
         }
     }
@@ -293,6 +299,7 @@ fn conclude(store: &Store, leftover: &Leftover, now_ms: u64) -> io::Result<Outco
     if let Some(outcome) = store::read_whole(&path)? {
         return Ok(outcome);
     }
+    let outcome = Outcome { tail: tail::recover(&leftover.dir), ..outcome };
     // Without the record, the next boot reaches the same conclusion.
     if let Err(error) = store::write_durably(&path, &outcome) {
         tracing::warn!(%attempt, %error, "cannot record that the attempt was lost");

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use clock::Instant;
 use proto::leader::HeartbeatReply;
+use proto::runner::Boot;
 use proto::{AttemptId, FencingToken, Incarnation};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -121,6 +122,8 @@ struct LiveAttempt {
     /// Kind of the attempt's task.
     kind: String,
     end: watch::Sender<Option<EndRequest>>,
+    /// Time between SIGTERM and SIGKILL, unless the fence expires first.
+    stop_grace: Duration,
     /// True if the work runs inside the daemon, and so ends with it.
     in_process: bool,
     /// True for a hook, and for an adopted attempt, whose task is not known.
@@ -139,6 +142,7 @@ pub(crate) struct Driver {
     options: Options,
     shims: Arc<Shims>,
     ended_incarnations: Vec<Incarnation>,
+    machine_boot: Option<Boot>,
     fence: Fence,
     /// Time until which the node may run attempts, published to all attempts; none without a leader's permission.
     deadline: watch::Sender<Option<Instant>>,
@@ -219,7 +223,7 @@ impl Driver {
             node: options.node.clone(),
             store: booted.store,
             output_bytes_max: options.output_bytes_max,
-            grace: options.kill_grace,
+            fence_grace: options.fence_grace(),
             pid_namespace,
             pids: Positions::new(StdRng::from_rng(&mut names)),
             user: options.user.clone(),
@@ -237,10 +241,11 @@ impl Driver {
         // A user that the machine does not know is found before the first task comes.
         let processes = runs_commands && options.user.is_some();
         let mut driver = Self {
-            fence: Fence::new(options.incarnation, options.kill_grace, options.drill.clone()),
+            fence: Fence::new(options.incarnation, options.fence_grace(), options.drill.clone()),
             options,
             shims,
             ended_incarnations: booted.ended,
+            machine_boot: booted.machine_boot,
             deadline: watch::channel(None).0,
             earlier_deadlines: HashMap::new(),
             ledger: booted.ledger,

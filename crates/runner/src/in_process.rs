@@ -266,7 +266,7 @@ mod tests {
     }
 
     fn given_up(now: clock::Instant) -> EndRequest {
-        EndRequest { end: AttemptEnd::Cancelled, grace: Duration::ZERO, hard_at: now }
+        EndRequest { end: AttemptEnd::Cancelled, grace: Duration::ZERO, hard_at: now, is_fenced: false }
     }
 
     #[tokio::test]

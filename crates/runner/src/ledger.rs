@@ -13,8 +13,11 @@ use crate::readers::{Read, Readers};
 /// Upper bound on the outcomes that no leader has acknowledged. At the limit the runner starts no new attempts, so that memory
 /// stays bounded while there is no leader.
 pub(crate) const UNACKNOWLEDGED_MAX: usize = 16_384;
-/// Upper bound on the checkpoints in one report, in bytes. Keeps a report well below the size of a frame.
-const REPORT_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Upper bound on the results and tails that no leader has acknowledged, in bytes. At the limit the runner starts no new attempts,
+/// so only the attempts that are already running can exceed it.
+const RETURNED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Upper bound on the checkpoints, results and tails in one message, in bytes. Keeps the message well below the size of a frame.
+pub(crate) const REPORT_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Upper bound on the acknowledged attempts that are remembered although they have no directory. They are remembered so that a
 /// repeated start does not run them again.
 const REMEMBERED_MAX: usize = 16_384;
@@ -38,8 +41,14 @@ impl Default for Retention {
     }
 }
 
+/// Returns the size of an outcome's result and tail, in bytes.
+pub(crate) fn returned_bytes(outcome: &Outcome) -> usize {
+    outcome.result.iter().chain(&outcome.tail).map(|text| text.len()).sum()
+}
+
 #[derive(Debug)]
 struct Entry {
+    /// The outcome. Its result and tail are dropped when a leader acknowledges it.
     outcome: Outcome,
     /// Position in the queue of outcomes to report; none once a leader has acknowledged the outcome.
     report: Option<u64>,
@@ -65,6 +74,8 @@ pub(crate) struct Ledger {
     totals: [StoredTotal; 2],
     /// Total size of the stored attempts that no leader has acknowledged, in bytes.
     unacknowledged_bytes: u64,
+    /// Total size of the results and tails that no leader has acknowledged, in bytes.
+    returned_bytes: usize,
     next_retained: u64,
     readers: Readers,
 }
@@ -86,6 +97,7 @@ impl Ledger {
             retained: BTreeMap::new(),
             totals: [StoredTotal::default(); 2],
             unacknowledged_bytes: 0,
+            returned_bytes: 0,
             next_retained: 0,
             readers: Readers::default(),
         }
@@ -95,6 +107,7 @@ impl Ledger {
     pub(crate) fn ended(&mut self, outcome: Outcome, on_disk: Option<u64>) {
         let report = self.queue(outcome.attempt);
         self.unacknowledged_bytes += on_disk.unwrap_or(0);
+        self.returned_bytes += returned_bytes(&outcome);
         self.entries
             .insert(outcome.attempt, Entry { outcome, report: Some(report), on_disk, retained: None });
     }
@@ -117,7 +130,11 @@ impl Ledger {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.unacknowledged.len() >= UNACKNOWLEDGED_MAX
+        self.unacknowledged.len() >= UNACKNOWLEDGED_MAX || self.holds_too_many_results()
+    }
+
+    pub(crate) fn holds_too_many_results(&self) -> bool {
+        self.returned_bytes >= RETURNED_BYTES_MAX
     }
 
     pub(crate) fn unacknowledged(&self) -> usize {
@@ -139,7 +156,7 @@ impl Ledger {
         let mut room = REPORT_BYTES_MAX;
         let fits = |outcome: &&Outcome| {
             let bytes = outcome.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.as_bytes().len());
-            let left = room.checked_sub(bytes);
+            let left = room.checked_sub(bytes + returned_bytes(outcome));
             room = left.unwrap_or(0);
             left.is_some()
         };
@@ -159,6 +176,8 @@ impl Ledger {
             let Some(entry) = self.entries.get_mut(attempt) else { continue };
             let Some(report) = entry.report.take() else { continue };
             let on_disk = entry.on_disk;
+            self.returned_bytes = self.returned_bytes.saturating_sub(returned_bytes(&entry.outcome));
+            (entry.outcome.result, entry.outcome.tail) = (None, None);
             self.unacknowledged.remove(&report);
             self.unacknowledged_bytes = self.unacknowledged_bytes.saturating_sub(on_disk.unwrap_or(0));
             match on_disk {
@@ -314,6 +333,23 @@ mod tests {
         let tidy = ledger.acknowledged(&[id(1), id(2)], &[id(2), id(77)]);
         assert_eq!((tidy, order(&ledger)), (vec![], vec![3, 4, 1]));
         assert_eq!(ledger.get(id(2)), Some(&outcome(2)), "a repeated start must not run it again");
+    }
+
+    #[test]
+    fn large_results_are_reported_in_parts_and_stop_new_starts() {
+        let mut ledger = Ledger::new(Retention::default());
+        let result: Box<str> = "7".repeat(proto::worker::RESULT_BYTES_MAX).into();
+        let count = RETURNED_BYTES_MAX / result.len();
+        for n in 0..count {
+            assert!(!ledger.is_full());
+            ledger.ended(Outcome { result: Some(result.clone()), ..outcome(n as u128) }, None);
+        }
+        assert!(ledger.is_full());
+        let reported: Vec<_> = ledger.to_report(count).iter().map(|outcome| outcome.attempt).collect();
+        assert_eq!(reported.len(), REPORT_BYTES_MAX / result.len());
+        ledger.acknowledged(&reported, &reported);
+        assert!(!ledger.is_full());
+        assert_eq!(ledger.get(id(0)), Some(&outcome(0)), "an acknowledged result is dropped");
     }
 
     #[test]

@@ -45,6 +45,7 @@ pub(crate) struct Leftover {
     /// False if the attempt's directory must not be accessed: see [`store::is_intact`].
     pub(crate) is_intact: bool,
     pid_position: Option<Position>,
+    stop_grace_ms: Option<u64>,
 }
 
 impl Leftover {
@@ -59,8 +60,17 @@ impl Leftover {
         let (shim, tree) = state.map_or((None, None), |state| (Some(state.shim), state.tree));
         // Control groups do not survive a restart of the machine.
         let order: Option<StartFile> = store::read_whole(&dir.join(store::START_CANCELLED))?;
+        let stop_grace_ms = order.as_ref().and_then(|order| order.stop_grace_ms);
         let (group, pid_position) = order.map_or((None, None), |order| (order.group, order.pid_position));
-        Ok(Self { shim, tree, group, pid_position, is_intact: true, ..Self::without_records(attempt, dir) })
+        Ok(Self {
+            shim,
+            tree,
+            group,
+            pid_position,
+            stop_grace_ms,
+            is_intact: true,
+            ..Self::without_records(attempt, dir)
+        })
     }
 
     /// Creates a leftover whose processes are known only by their environment.
@@ -74,6 +84,7 @@ impl Leftover {
             tree: None,
             group: None,
             pid_position: None,
+            stop_grace_ms: None,
             is_intact: false,
         }
     }
@@ -112,6 +123,7 @@ impl Leftover {
                     link,
                     until,
                     pid_position: self.pid_position,
+                    stop_grace_ms: self.stop_grace_ms,
                 }));
             }
         }

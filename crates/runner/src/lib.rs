@@ -14,6 +14,7 @@
 //!   than the highest seen, for another incarnation of this node, or under another grant than the present one.
 //! - An attempt whose right to run has lapsed is gone by `send instant of the last answered heartbeat + fence_after`. The owner
 //!   loop and the attempt's shim each enforce this without the other.
+//! - A stop grace never outlasts the fence. Heartbeats extend the fence of an attempt that is stopping, unless it has expired.
 //! - A runner that stops in order first tells a leader which attempts it had, so that the leader knows of all others that they never
 //!   started here.
 //! - An outcome is reported only when the whole process tree is gone, and repeated until a leader acknowledges it. Outcomes of
@@ -32,7 +33,7 @@
 //! Modules in reading order: [`Options`] and [`Services`]; `phase`, `boot`, `driver` (the loop), `fence` and `ledger` (its
 //! decisions without IO), `attempt`, `process` and `in_process` (one attempt), `launcher` and [`shim`] (the process that supervises a task),
 //! `fault`, `fitness` and `check` (problems of the node itself), `users`, `secrets`, `isolation`, `pids`, `cgroup`, `limits`,
-//! `leftovers`, `store`, `trash` and `space` (removal of files, and a full disk).
+//! `context` (inputs and results), `machine`, `leftovers`, `store`, `trash` and `space` (removal of files, and a full disk).
 
 mod adopt;
 mod attempt;
@@ -40,6 +41,7 @@ mod blocking;
 mod boot;
 mod cgroup;
 mod check;
+mod context;
 mod driver;
 mod error;
 mod fault;
@@ -54,6 +56,7 @@ mod ledger;
 mod leftovers;
 mod limits;
 mod link;
+mod machine;
 mod metrics;
 mod options;
 mod phase;

@@ -9,9 +9,16 @@ use std::time::Duration;
 use clock::SharedClock;
 use failpoints::Failpoints;
 use lifecycle::StallDetector;
+use proto::runner::Boot;
 use proto::{Incarnation, NodeId};
 
 use crate::{LeaderLink, Metrics, Retention, Services};
+
+/// The longest time between SIGTERM and SIGKILL before a fence. Attempts are terminated this long before their deadline, so a
+/// longer time would shorten the outage that they survive.
+const FENCE_GRACE_MAX: Duration = Duration::from_secs(2);
+/// The longest time between SIGTERM and SIGKILL. It bounds the time for which a cancelled attempt occupies its slot.
+const STOP_GRACE_MAX: Duration = Duration::from_secs(3_600);
 
 /// Configuration of a runner. [`Options::new`] has defaults for all fields but the required ones.
 #[derive(Clone, Debug)]
@@ -24,6 +31,8 @@ pub struct Options {
     pub incarnation: Incarnation,
     /// Id of the machine. Two machines have different ids even if one of them runs from a copy of the other's disk.
     pub machine_id: String,
+    /// The machine's current boot. If this is not set, the runner reads it from the operating system.
+    pub boot: Option<Boot>,
     /// The node's data directory. The runner only uses `runner/` in it.
     pub data_dir: PathBuf,
     /// Number of attempts that may run at a time.
@@ -41,7 +50,7 @@ pub struct Options {
     pub output_bytes_max: u64,
     /// Limits on the stored output of acknowledged attempts.
     pub retention: Retention,
-    /// Time between SIGTERM and SIGKILL; at most 2 s.
+    /// Time between SIGTERM and SIGKILL for tasks without a stop grace; at most 1 h. Before a fence, at most 2 s apply.
     pub kill_grace: Duration,
     /// Interval between two heartbeats.
     pub heartbeat: Duration,
@@ -97,6 +106,7 @@ impl Options {
             address,
             incarnation,
             machine_id,
+            boot: None,
             data_dir,
             slots: 8,
             labels: BTreeMap::new(),
@@ -133,8 +143,8 @@ impl Options {
         let refuse = |message: &str| Err(InvalidOptions(message.to_owned()));
         if self.slots == 0 || self.slots > 100_000 {
             refuse("the number of slots must be between 1 and 100000")
-        } else if self.kill_grace > Duration::from_secs(2) {
-            refuse("the kill grace must be at most 2 s to fit within the fence")
+        } else if self.kill_grace > STOP_GRACE_MAX {
+            refuse("the kill grace must be at most 1 h")
         } else if self.heartbeat < Duration::from_millis(10) || self.heartbeat > Duration::from_secs(10) {
             refuse("the heartbeat interval must be between 10 ms and 10 s")
         } else if self.output_bytes_max < 1024 {
@@ -142,6 +152,16 @@ impl Options {
         } else {
             Ok(())
         }
+    }
+
+    /// Returns the time between SIGTERM and SIGKILL when the fence is about to expire.
+    pub(crate) fn fence_grace(&self) -> Duration {
+        self.kill_grace.min(FENCE_GRACE_MAX)
+    }
+
+    /// Returns the time between SIGTERM and SIGKILL for any other stop of a task that requests `stop_grace_ms`.
+    pub(crate) fn stop_grace(&self, stop_grace_ms: Option<u64>) -> Duration {
+        stop_grace_ms.map_or(self.kill_grace, Duration::from_millis).min(STOP_GRACE_MAX)
     }
 }
 

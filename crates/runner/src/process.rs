@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use failpoints::Failpoints;
 use proto::progress::Checkpoint;
+use proto::runner::StartContext;
 use proto::{AttemptId, FencingToken, NodeId};
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::StdRng;
@@ -28,6 +29,7 @@ use crate::adopt::Shim;
 use crate::attempt::{Control, Ended, NodeProblem};
 use crate::blocking::try_blocking;
 use crate::cgroup::Parent;
+use crate::context::ContextFiles;
 use crate::fault::Fault;
 use crate::launcher::Launcher;
 use crate::leftovers;
@@ -50,7 +52,8 @@ pub(crate) struct Shims {
     pub(crate) node: NodeId,
     pub(crate) store: Store,
     pub(crate) output_bytes_max: u64,
-    pub(crate) grace: Duration,
+    /// Time between SIGTERM and SIGKILL when the fence is about to expire.
+    pub(crate) fence_grace: Duration,
     pub(crate) pid_namespace: bool,
     /// Positions at which the process ids in the tasks' PID namespaces begin.
     pub(crate) pids: Positions,
@@ -80,10 +83,21 @@ pub(crate) struct ProcessParams {
     pub(crate) private_name: String,
     pub(crate) run_timeout_ms: Option<u64>,
     pub(crate) progress_timeout_ms: Option<u64>,
+    /// Time between SIGTERM and SIGKILL, unless the fence expires first.
+    pub(crate) stop_grace: Duration,
     /// Checkpoint of an earlier attempt.
     pub(crate) checkpoint: Option<Checkpoint>,
+    /// The leader's context, with [filtered](crate::context::filter_variables) variables.
+    pub(crate) context: StartContext,
     /// Receives the attempt's progress reports and checkpoints.
     pub(crate) reports: Reports,
+}
+
+/// The content of the files that a task reads.
+struct Input {
+    stdin: Option<String>,
+    /// The results of the preceding steps.
+    inputs: Option<String>,
 }
 
 /// Runs an attempt until its whole process tree is gone.
@@ -101,9 +115,12 @@ pub(crate) async fn run(
         private_name,
         run_timeout_ms,
         progress_timeout_ms,
+        stop_grace,
         checkpoint,
+        context,
         reports,
     } = params;
+    let StartContext { variables, inputs, wants_result, wants_tail } = context;
     let clock = Arc::clone(&control.clock);
     let mut acquiring = std::pin::pin!(Arc::clone(&shims.starting).acquire_owned());
     let permit = loop {
@@ -125,12 +142,18 @@ pub(crate) async fn run(
         Err(end) => return Ended::never_started(attempt, end, &clock),
     };
     let dir = shims.store.attempt(attempt);
-    let mut env: Vec<(String, String)> = process.env.into_iter().collect();
+    let mut env: Vec<(String, String)> = process.env.into_iter().chain(variables).collect();
     // A checkpoint from another service of this kind may not be valid UTF-8, and cannot be passed then.
     let checkpoint = checkpoint.and_then(|checkpoint| String::from_utf8(checkpoint.into_bytes()).ok());
     env.extend(checkpoint.map(|text| (CHECKPOINT.to_owned(), text)));
     let pid_namespace = shims.pid_namespace && task_options.pid_namespace.is_auto();
     let pids = pid_namespace.then(|| shims.pids.allocate());
+    let has_inputs = inputs.is_some();
+    let context = (has_inputs || wants_result).then(|| ContextFiles {
+        dir: dir.join(store::CONTEXT),
+        has_inputs,
+        wants_result,
+    });
     let mut order = StartFile {
         attempt,
         task: Task {
@@ -139,6 +162,7 @@ pub(crate) async fn run(
             uses_attempt_dir: Some(process.cwd.is_none()),
             cwd: process.cwd.unwrap_or_else(|| dir.join(store::WORK)),
             stdin: process.stdin.is_some().then(|| dir.join(store::STDIN)),
+            context,
             stage: Stage {
                 umask: process.umask,
                 resources: process.resources,
@@ -152,7 +176,9 @@ pub(crate) async fn run(
         deadline_ns: deadline.as_nanos(),
         run_timeout_ms,
         progress_timeout_ms,
-        grace_ms: shims.grace.as_millis() as u64,
+        grace_ms: shims.fence_grace.as_millis() as u64,
+        stop_grace_ms: Some(stop_grace.as_millis() as u64),
+        wants_tail,
         output_bytes_max: shims.output_bytes_max,
         pid_namespace,
         pid_position: pids.as_ref().map(|pids| pids.position),
@@ -163,7 +189,7 @@ pub(crate) async fn run(
     let claim = Claim::default();
     let mut launching = std::pin::pin!({
         let (shims, dir, claim) = (Arc::clone(&shims), dir.clone(), claim.clone());
-        let (stdin, user) = (process.stdin, process.user);
+        let (input, user) = (Input { stdin: process.stdin, inputs }, process.user);
         try_blocking(move || {
             // The thread retains the permit if the start is withdrawn, which bounds the threads that a hung disk blocks.
             let _permit = permit;
@@ -182,7 +208,7 @@ pub(crate) async fn run(
             if order.task.stage.identity.is_some() {
                 order.task.hide(&dir, &private_name);
             }
-            Ok(launch(&shims, &dir, token, order, stdin.as_deref(), &claim).map_err(|fault| (fault, None)))
+            Ok(launch(&shims, &dir, token, order, &input, &claim).map_err(|fault| (fault, None)))
         })
     });
     let launched = match time::timeout_at(start_by, &mut launching).await {
@@ -237,11 +263,11 @@ fn launch(
     dir: &Path,
     token: FencingToken,
     order: StartFile,
-    stdin: Option<&str>,
+    input: &Input,
     claim: &Claim,
 ) -> Result<(Shim, UnixStream), Fault> {
     let attempt = order.attempt;
-    let prepared = prepare(shims, dir, order, stdin);
+    let prepared = prepare(shims, dir, order, input);
     if !claim.take() {
         // The attempt's end was reported meanwhile, possibly before the directory existed.
         let _ = shims.store.forget(attempt);
@@ -265,7 +291,7 @@ fn prepare(
     shims: &Shims,
     dir: &Path,
     mut order: StartFile,
-    stdin: Option<&str>,
+    input: &Input,
 ) -> io::Result<(UnixListener, UnixStream)> {
     DirBuilder::new().mode(0o700).create(dir)?;
     order.group = if order.limits.is_none() {
@@ -285,12 +311,15 @@ fn prepare(
             std::os::unix::fs::chown(&order.task.cwd, Some(user), Some(group))?;
         }
     }
-    if let (Some(stdin), Some(file)) = (stdin, &order.task.stdin) {
+    if let (Some(stdin), Some(file)) = (&input.stdin, &order.task.stdin) {
         store::create(file)?.write_all(stdin.as_bytes())?;
+    }
+    if let Some(context) = &order.task.context {
+        context.create(input.inputs.as_deref(), order.task.stage.identity)?;
     }
     store::write_new(&dir.join(store::START), &order)?;
     let listener = leftovers::listen(dir)?;
-    if order.task.uses_attempt_dir() && hidden {
+    if hidden && (order.task.uses_attempt_dir() || order.task.context.is_some()) {
         // The task names its files by their whole path. Everything else in here stays closed to it.
         fs::set_permissions(dir.join(store::SOCKET), Permissions::from_mode(0o600))?;
         store::let_through(dir);
@@ -321,6 +350,9 @@ impl Task {
         }
         if self.stdin.is_some() {
             self.stdin = Some(work.join(format!("{name}.{}", store::STDIN)));
+        }
+        if let Some(context) = &mut self.context {
+            context.dir = work.join(format!("{name}.{}", store::CONTEXT));
         }
     }
 

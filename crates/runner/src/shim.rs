@@ -19,8 +19,8 @@
 //! also cleared their environment cannot be found any more.
 //!
 //! **Invariants.** The outcome is recorded (fsynced, by rename) only when the whole process tree is gone. Nothing is executed
-//! after the deadline. The task inherits no capabilities. An extension does not cancel an end that has begun. A task that writes
-//! output never waits for the disk.
+//! after the deadline. The task inherits no capabilities. An extension does not cancel an end that has begun, but
+//! lets its grace period continue. A task that writes output never waits for the disk.
 
 pub(crate) mod capture;
 mod fork;
@@ -32,6 +32,7 @@ mod reset;
 pub(crate) mod server;
 pub(crate) mod stage;
 mod supervise;
+pub(crate) mod tail;
 mod termination;
 mod tree;
 mod wait;

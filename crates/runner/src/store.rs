@@ -4,17 +4,17 @@
 //! <data_dir>/runner/
 //!     lock                          held by the daemon that owns the rest
 //!     incarnations.json             the machine's id, the daemon's incarnations, and those whose attempts have all ended
-//!     attempts/<task>.<n>/          start.json shim.json ctl out.* work/, and exit.json: the unacknowledged outcome,
-//!                                   which becomes done.json when a leader has acknowledged it
+//!     attempts/<task>.<n>/          start.json shim.json ctl out.* work/ context/, and exit.json: the unacknowledged
+//!                                   outcome, which becomes done.json when a leader has acknowledged it
 //!     removed/                      temporary directories of the daemon, discarded at each boot
 //!     trash/                        trees that are being removed, or could not be removed
 //!     reserve/                      space that is released for a start on a full disk
 //!     refused/{current,previous}    attempts that this node must never run
 //! ```
 //!
-//! **Invariant** only the daemon's user can read anything of it. A task that runs as another user has its working directory and its
-//! input in `work/`, under a random name. That user can pass through the directories above, since a command names its files by
-//! their whole path, but cannot list them: other tasks of the same user do not find the name.
+//! **Invariant** only the daemon's user can read anything of it. A task that runs as another user has its working directory, its
+//! input and its context in `work/`, under a random name. That user can pass through the directories above, since a command names
+//! its files by their whole path, but cannot list them: other tasks of the same user do not find the name.
 //!
 //! **Invariant** a task that runs as the daemon's user can put anything in place of its attempt's files. Opening such a file never
 //! blocks and never follows a link, and anything but a regular file counts as garbled.
@@ -67,15 +67,22 @@ pub(crate) const UNFIT: &str = "unfit";
 /// Working directory of a task that names none. If the task runs as another user, it contains that directory and the file with the
 /// task's standard input.
 pub(crate) const WORK: &str = "work";
+/// Directory with the [files](crate::context::ContextFiles) for a task's inputs and result.
+pub(crate) const CONTEXT: &str = "context";
 
 /// Files that taskd keeps in the directory of an ended attempt, besides its output. All other entries are [scratch](is_scratch).
-const RECORDS: [&str; 8] = [START, START_CANCELLED, SHIM_STATE, SOCKET, EXIT, "exit.tmp", DONE, UNFIT];
+const RECORDS: [&str; 9] =
+    [START, START_CANCELLED, SHIM_STATE, SOCKET, EXIT, "exit.tmp", DONE, "done.tmp", UNFIT];
 
 /// Upper bound on the size of a record that is read, in bytes. The largest, the order to a shim, is far smaller.
 const READ_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Space reserved for a record, in bytes: enough for an outcome without a checkpoint.
+/// Space reserved for a record, in bytes: enough for an outcome without a checkpoint, a result or a tail.
 const RECORD_BYTES: usize = 4096;
+
+/// Size above which an acknowledged outcome is rewritten without its result and tail, in bytes. A smaller record is not worth
+/// another disk sync.
+const DONE_BYTES_MAX: u64 = 16 * 1024;
 
 /// Writes a new file that nobody reads while it is written.
 pub(crate) fn write_new(path: &Path, value: &impl Serialize) -> io::Result<()> {
@@ -320,6 +327,12 @@ impl Store {
         };
         for name in [SOCKET, START, START_CANCELLED, SHIM_STATE, UNFIT] {
             let _ = unlinkat(&dir, name, AtFlags::empty());
+        }
+        let done = self.attempt(attempt).join(DONE);
+        if done.symlink_metadata()?.len() > DONE_BYTES_MAX {
+            // The retention limits do not count the result, and every boot reads this file.
+            let outcome = Outcome { result: None, tail: None, ..read(&done)? };
+            write_durably(&done, &outcome)?;
         }
         Ok(())
     }

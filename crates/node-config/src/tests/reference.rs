@@ -20,7 +20,7 @@ const INTRODUCTION: &str = "\
 | File | Contents | Applied with |
 |---|---|---|
 | [Node configuration file](#node-configuration-file) | Settings of one node | `taskd serve --config FILE` |
-| [Cluster configuration file](#cluster-configuration-file) | Virtual IPs, schedules and quotas | `taskd config apply FILE` |
+| [Cluster configuration file](#cluster-configuration-file) | Virtual IPs, jobs, schedules, quotas and notification targets | `taskd config apply FILE` |
 | [Access rules file](#access-rules-file) | Roles of users, groups and tokens | `access.file` on every node |
 
 All three files use TOML.
@@ -32,8 +32,9 @@ The package installs this file as `/etc/taskd/taskd.toml`.";
 const CLUSTER_INTRODUCTION: &str = "\
 ## Cluster configuration file
 
-A schedule accepts the [task options](task-schema.md) as keys. [`taskd config`](cli.md#taskd-config) lists every service key with
-its default.";
+Schedules and the steps of jobs accept the [task options](task-schema.md) as keys. [Jobs](../concepts/jobs.md) and
+[Notifications](../guides/notifications.md) describe the keys of those sections. [`taskd config`](cli.md#taskd-config) lists every
+service key with its default.";
 
 /// A block of `etc/taskd.toml`.
 #[derive(Default)]

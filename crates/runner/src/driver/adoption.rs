@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use clock::Instant;
-use proto::task::AttemptEnd;
 use tokio::sync::watch;
 
 use super::{Driver, LiveAttempt};
@@ -17,6 +16,7 @@ impl Driver {
     pub(super) fn adopt(&mut self, adopted: Vec<Adopted>) {
         for living in adopted {
             let (attempt, until) = (living.attempt, living.until);
+            let stop_grace = self.options.stop_grace(living.stop_grace_ms);
             let (end, end_seen) = watch::channel(None);
             let clock = Arc::clone(&self.options.clock);
             let control = Control { fence: self.deadline.subscribe(), end: end_seen, clock };
@@ -27,6 +27,7 @@ impl Driver {
                 // Only commands outlive a daemon.
                 kind: "exec".to_owned(),
                 end,
+                stop_grace,
                 in_process: false,
                 may_be_hook: true,
                 reports,
@@ -41,7 +42,7 @@ impl Driver {
     /// Ends adopted attempts when the deadline that they have from the earlier daemon is near, and no leader has answered this
     /// daemon. Idempotent.
     pub(super) fn lapse_adopted(&mut self, now: Instant) {
-        let early = self.options.kill_grace + KILL_ALLOWANCE;
+        let early = self.options.fence_grace() + KILL_ALLOWANCE;
         let mut lapsed = Vec::new();
         for (attempt, live) in &mut self.live {
             if let Some(until) = live.adopted_until.filter(|until| now >= *until - early) {
@@ -53,15 +54,14 @@ impl Driver {
             tracing::warn!(%attempt, "no response from a leader since the restart; terminating the adopted attempt");
             let reason =
                 "the node was restarted and received no response from a leader before the fence deadline";
-            let end = AttemptEnd::Lost { reason: reason.to_owned() };
-            self.end(attempt, end, self.options.kill_grace, until - KILL_ALLOWANCE / 2);
+            self.fence_attempt(attempt, reason, until);
         }
     }
 
     /// Returns the time at which [`lapse_adopted`](Self::lapse_adopted) must be called.
     pub(super) fn adopted_lapse_at(&self) -> Option<Instant> {
         let until = self.live.values().filter_map(|live| live.adopted_until).min()?;
-        Some(until - (self.options.kill_grace + KILL_ALLOWANCE))
+        Some(until - (self.options.fence_grace() + KILL_ALLOWANCE))
     }
 
     /// Records that a leader has answered a heartbeat that listed the adopted attempts. From now on they have the same deadline

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use proto::runner::{GIVEN_UP, Inventory, OutputChunk, Presence, Refusal, Start, StartBatch, StartReply};
+use proto::runner::{
+    GIVEN_UP, Inventory, Outcome, OutputChunk, Presence, Refusal, Start, StartBatch, StartReply,
+};
 use proto::task::{Ability, AttemptEnd};
 use proto::{AttemptId, FencingToken};
 use tokio::sync::watch;
@@ -13,11 +15,13 @@ use tokio::time;
 use tokio_util::sync::CancellationToken;
 
 use super::outcomes::REPORT_MAX;
-use super::{Driver, Job, LiveAttempt, SHIM_SLACK};
+use super::{Driver, Job, LiveAttempt};
 use crate::attempt::{self, Control, Ended};
 use crate::blocking::blocking;
+use crate::context::filter_variables;
 use crate::handle::{Reply, Request};
 use crate::in_process::{self, Begun, InProcessAttempt, Together};
+use crate::ledger::{self, REPORT_BYTES_MAX};
 use crate::process;
 use crate::readers::Read;
 use crate::service::{Execution, Holds, Reports, Right, Task};
@@ -42,10 +46,10 @@ impl Driver {
                 let _ = reply.send(self.start(batch));
             }
             Request::Cancel { token, attempts, reply } => {
-                let (grace, now) = (self.options.kill_grace, self.options.clock.now());
+                let now = self.options.clock.now();
                 if let Ok(()) = self.fence.admit(token, now) {
                     for attempt in &attempts {
-                        self.end(*attempt, AttemptEnd::Cancelled, grace, now + grace + SHIM_SLACK);
+                        self.stop_attempt(*attempt, AttemptEnd::Cancelled, now);
                     }
                 }
                 self.presence(token, attempts, reply);
@@ -88,7 +92,7 @@ impl Driver {
     fn start_one(
         &mut self,
         token: FencingToken,
-        Start { attempt, spec, checkpoint, context: _ }: Start,
+        Start { attempt, spec, checkpoint, context }: Start,
         together: &mut Vec<(AttemptId, BoxFuture<'static, Ended>)>,
     ) -> StartReply {
         if self.live.contains_key(&attempt) {
@@ -108,6 +112,7 @@ impl Driver {
         let may_be_hook = proto::hook::key(&spec).is_some();
         let clock = Arc::clone(&self.options.clock);
         let (reports, progress_timeout) = (Reports::default(), spec.rules().progress_timeout_ms);
+        let stop_grace = self.options.stop_grace(spec.rules().stop_grace_ms);
         let inside = InProcessAttempt {
             attempt,
             cancelled: CancellationToken::new(),
@@ -115,7 +120,7 @@ impl Driver {
             holds: Holds::default(),
             run_timeout: spec.run_timeout_ms.map(Duration::from_millis),
             progress_timeout: progress_timeout.map(Duration::from_millis),
-            grace: self.options.kill_grace,
+            grace: stop_grace,
             store: self.shims.store.clone(),
             output_bytes_max: self.options.output_bytes_max,
         };
@@ -161,6 +166,10 @@ impl Driver {
                     Ok(secrets) => secrets,
                     Err(why) => return refused(why),
                 };
+                let mut context = context.map(|context| *context).unwrap_or_default();
+                if let Err(why) = filter_variables(&mut context.variables) {
+                    return refused(why);
+                }
                 self.processes = true;
                 let shims = Arc::clone(&self.shims);
                 let params = process::ProcessParams {
@@ -171,7 +180,9 @@ impl Driver {
                     private_name: process::private_name(&mut self.names),
                     run_timeout_ms: spec.run_timeout_ms,
                     progress_timeout_ms: progress_timeout,
+                    stop_grace,
                     checkpoint,
+                    context,
                     reports: reports.clone(),
                 };
                 self.supervise("attempt supervision", attempt, process::run(shims, attempt, params, control));
@@ -182,6 +193,7 @@ impl Driver {
             LiveAttempt {
                 kind: spec.kind,
                 end,
+                stop_grace,
                 in_process,
                 may_be_hook,
                 reports,
@@ -216,18 +228,24 @@ impl Driver {
 
     /// Replies with the state of the attempts. An answer of "unknown" is sent only after it was recorded on disk, or after
     /// writing to the disk has failed or timed out.
+    ///
+    /// An attempt whose result or tail does not fit into the reply is listed as running. Its outcome follows in a report.
     fn presence(&mut self, token: FencingToken, attempts: Vec<AttemptId>, reply: Reply<Vec<Presence>>) {
         if let Err(refusal) = self.fence.admit(token, self.options.clock.now()) {
             let _ = reply.send(Err(refusal));
             return;
         }
-        let mut unknown = Vec::new();
+        let (mut unknown, mut room) = (Vec::new(), REPORT_BYTES_MAX);
         let answers: Vec<Presence> = attempts
             .into_iter()
             .map(|attempt| {
                 if self.live.contains_key(&attempt) {
                     Presence::Running
                 } else if let Some(outcome) = self.ledger.get(attempt) {
+                    let Some(left) = room.checked_sub(ledger::returned_bytes(outcome)) else {
+                        return Presence::Running;
+                    };
+                    room = left;
                     Presence::Ended(outcome.clone())
                 } else {
                     unknown.push(attempt);
@@ -263,8 +281,8 @@ impl Driver {
     }
 
     fn output(&mut self, attempt: AttemptId, offset: u64, bytes_max: u32, reply: Reply<OutputChunk>) {
-        let outcome = self.ledger.get(attempt).cloned();
-        if outcome.is_none() && !self.live.contains_key(&attempt) {
+        let total = self.ledger.get(attempt).map(|outcome| outcome.output_bytes);
+        if total.is_none() && !self.live.contains_key(&attempt) {
             let _ = reply.send(Err(Refusal::NoSuchAttempt));
             return;
         }
@@ -280,24 +298,22 @@ impl Driver {
             let read = blocking(move || {
                 let dir = shims.store.attempt(attempt);
                 // Read the outcome before the output: the attempt may have ended without the loop having handled it.
-                let outcome = match outcome {
-                    Some(outcome) => Some(outcome),
-                    None => store::read(&dir.join(store::EXIT)).ok(),
-                };
+                let total =
+                    total.or_else(|| Some(store::read::<Outcome>(&dir.join(store::EXIT)).ok()?.output_bytes));
                 let (mut offset, bytes) = if dir.is_dir() {
                     capture::read(&dir, offset, bytes_max as usize)?
-                } else if let Some(outcome) = outcome.as_ref().filter(|outcome| outcome.output_bytes > 0) {
-                    return Ok(Err(Refusal::OutputRemoved { bytes: outcome.output_bytes }));
+                } else if let Some(bytes) = total.filter(|total| *total > 0) {
+                    return Ok(Err(Refusal::OutputRemoved { bytes }));
                 } else {
                     // Work inside the daemon has no directory, and an attempt that is being started has none yet.
                     (offset, Vec::new())
                 };
                 // Output that could not be written to the disk leaves a gap at the end.
-                if let Some(outcome) = outcome.as_ref().filter(|_| bytes.is_empty() && bytes_max > 0) {
-                    offset = offset.max(outcome.output_bytes);
+                if let Some(total) = total.filter(|_| bytes.is_empty() && bytes_max > 0) {
+                    offset = offset.max(total);
                 }
                 let end = offset + bytes.len() as u64;
-                let complete = outcome.is_some_and(|outcome| end >= outcome.output_bytes);
+                let complete = total.is_some_and(|total| end >= total);
                 Ok(Ok(OutputChunk { offset, bytes, complete }))
             });
             let failed = |error| Err(Refusal::Failed(format!("cannot read the output: {error}")));

@@ -46,7 +46,7 @@ impl Driver {
             fault: self.fault(),
             users: self.users.usable(),
             abilities: self.abilities(),
-            boot: None,
+            boot: self.machine_boot,
         }
     }
 

@@ -1,14 +1,35 @@
 //! The end of attempts: on request, and when the node has lost its right to run them.
 
-use std::time::Duration;
-
 use clock::Instant;
 use proto::AttemptId;
 use proto::task::AttemptEnd;
 
-use super::{Driver, LiveAttempt};
+use super::{Driver, LiveAttempt, SHIM_SLACK};
 use crate::attempt::EndRequest;
 use crate::shim::KILL_ALLOWANCE;
+
+impl LiveAttempt {
+    /// Requests the end of the attempt, or [merges](EndRequest::merge) the request into an earlier one.
+    pub(super) fn request_end(&self, request: EndRequest) {
+        self.end.send_if_modified(|current| match current {
+            Some(current) => current.merge(&request),
+            None => {
+                *current = Some(request);
+                true
+            }
+        });
+    }
+
+    /// Returns true if heartbeats no longer extend the attempt's deadline.
+    pub(super) fn is_fenced(&self) -> bool {
+        self.end.borrow().as_ref().is_some_and(|request| request.is_fenced)
+    }
+
+    fn stop_request(&self, end: AttemptEnd, now: Instant) -> EndRequest {
+        let grace = self.stop_grace;
+        EndRequest { end, grace, hard_at: now + grace + SHIM_SLACK, is_fenced: false }
+    }
+}
 
 impl Driver {
     /// Ends all attempts if the leader's permission to run them has expired, and handles attempts that still run at the deadline.
@@ -21,16 +42,9 @@ impl Driver {
                 "no leader renewed this node's permission to run attempts in time; terminating \
                  running attempts"
             );
-            let reason = "the node received no response from a leader before the fence deadline".to_owned();
-            let hard_at = gone_by - KILL_ALLOWANCE / 2;
-            let attempts: Vec<_> = self.live.keys().copied().collect();
-            for attempt in attempts {
-                self.end(
-                    attempt,
-                    AttemptEnd::Lost { reason: reason.clone() },
-                    self.options.kill_grace,
-                    hard_at,
-                );
+            let reason = "the node received no response from a leader before the fence deadline";
+            for attempt in self.live.keys() {
+                self.fence_attempt(*attempt, reason, gone_by);
             }
             self.deadline.send_replace(None);
             self.overrun_at = Some(gone_by);
@@ -41,20 +55,37 @@ impl Driver {
         }
     }
 
-    /// Requests the end of an attempt. The first reason counts; later requests can only bring the end forward.
-    pub(super) fn end(&mut self, attempt: AttemptId, end: AttemptEnd, grace: Duration, hard_at: Instant) {
+    /// Stops an attempt with its own grace period. Heartbeats continue to extend its deadline meanwhile.
+    pub(super) fn stop_attempt(&self, attempt: AttemptId, end: AttemptEnd, now: Instant) {
+        if let Some(live) = self.live.get(&attempt) {
+            live.request_end(live.stop_request(end, now));
+        }
+    }
+
+    /// Stops an attempt that a heartbeat response lists, because it was cancelled or the leader does not expect it.
+    ///
+    /// The leader has either renewed the fence of such an attempt with this response, or no longer waits for that fence. The
+    /// exception is an adopted attempt that no leader has confirmed: the leader may still be counting down the previous daemon's
+    /// fence, so the attempt keeps that deadline.
+    pub(super) fn stop_unwanted(&self, attempt: AttemptId, now: Instant) {
         let Some(live) = self.live.get(&attempt) else { return };
-        live.end.send_if_modified(|request| match request {
-            None => {
-                *request = Some(EndRequest { end, grace, hard_at });
-                true
-            }
-            Some(request) if hard_at < request.hard_at => {
-                request.hard_at = hard_at;
-                request.grace = request.grace.min(grace);
-                true
-            }
-            Some(_) => false,
+        let reason = "the leader abandoned the attempt".to_owned();
+        let mut request = live.stop_request(AttemptEnd::Lost { reason }, now);
+        if let Some(until) = live.adopted_until {
+            request.hard_at = request.hard_at.min(until - KILL_ALLOWANCE / 2);
+            request.is_fenced = true;
+        }
+        live.request_end(request);
+    }
+
+    /// Ends an attempt so that it is gone by `deadline`, even if it is in a longer grace period.
+    pub(super) fn fence_attempt(&self, attempt: AttemptId, reason: &str, deadline: Instant) {
+        let Some(live) = self.live.get(&attempt) else { return };
+        live.request_end(EndRequest {
+            end: AttemptEnd::Lost { reason: reason.to_owned() },
+            grace: self.options.fence_grace(),
+            hard_at: deadline - KILL_ALLOWANCE / 2,
+            is_fenced: true,
         });
     }
 

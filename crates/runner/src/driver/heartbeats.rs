@@ -7,11 +7,10 @@ use clock::Instant;
 use proto::AttemptId;
 use proto::leader::{Heartbeat, HeartbeatReply};
 use proto::progress::{AttemptReport, Progress};
-use proto::task::AttemptEnd;
 use tokio::task::{AbortHandle, Id};
 use tokio::time;
 
-use super::{Driver, Job, SHIM_SLACK};
+use super::{Driver, Job};
 use crate::LinkError;
 use crate::service::LatestReports;
 
@@ -185,7 +184,7 @@ impl Driver {
             // A leader that answers heartbeats accepts outcomes too, and until it has them their slots count as taken.
             self.outcome_reports.retry_now();
         }
-        // Handle `end` first: attempts that must end must not receive the new deadline below.
+        // Handle `end` first: attempts that it fences must not receive the new deadline below.
         if self.fence.floor() == Some(reply.token) {
             for (attempt, count) in std::mem::take(&mut self.heartbeats.reported) {
                 if let Some(live) = self.live.get_mut(&attempt) {
@@ -193,9 +192,7 @@ impl Driver {
                 }
             }
             for attempt in reply.end {
-                let reason = "the leader abandoned the attempt".to_owned();
-                let (grace, hard_at) = (self.options.kill_grace, now + self.options.kill_grace + SHIM_SLACK);
-                self.end(attempt, AttemptEnd::Lost { reason }, grace, hard_at);
+                self.stop_unwanted(attempt, now);
             }
             let forgotten = self.ledger.forgotten(reply.forgotten);
             self.remove_from_disk(forgotten);

@@ -19,6 +19,7 @@ impl Driver {
         let (live, slots) = (self.live.len(), self.options.slots as usize);
         let hooks = || self.live.values().filter(|live| live.may_be_hook).count();
         live < self.attempts_max() as usize
+            && !self.ledger.holds_too_many_results()
             && live + self.ledger.unacknowledged() < UNACKNOWLEDGED_MAX + slots
             && (live < slots || hook::key(spec).is_some() || live - hooks() < slots)
     }

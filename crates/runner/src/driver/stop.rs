@@ -16,6 +16,7 @@ use tokio::time;
 
 use super::{Driver, Mode, SHIM_SLACK, STARTING_MAX};
 use crate::LinkError;
+use crate::attempt::EndRequest;
 use crate::blocking::blocking;
 use crate::handle::Closing;
 use crate::leftovers;
@@ -82,13 +83,15 @@ impl Driver {
     /// Ends all attempts, or with `leave` only those inside the daemon.
     pub(super) fn end_all(&mut self, deadline: time::Instant, leave: bool) {
         let left = deadline.saturating_duration_since(time::Instant::now()).saturating_sub(STOP_RESERVE);
-        let grace = self.options.kill_grace.min(left / 2);
-        let hard_at = self.options.clock.now() + (grace + SHIM_SLACK).min(left * 3 / 4);
-        let ends = self.live.iter().filter(|(_, live)| live.in_process || !leave);
-        let attempts: Vec<_> = ends.map(|(attempt, _)| *attempt).collect();
-        for attempt in attempts {
+        // A long deadline reserves only the time that killing and reporting need, and a short one reserves a share.
+        let hard_max = (left * 3 / 4).max(left.saturating_sub(SUCCESSOR_TIMEOUT));
+        let grace_max = (left / 2).max(hard_max.saturating_sub(SHIM_SLACK));
+        let now = self.options.clock.now();
+        for live in self.live.values().filter(|live| live.in_process || !leave) {
             let end = AttemptEnd::Lost { reason: NODE_STOPPED.to_owned() };
-            self.end(attempt, end, grace, hard_at);
+            let grace = live.stop_grace.min(grace_max);
+            let hard_at = now + (grace + SHIM_SLACK).min(hard_max);
+            live.request_end(EndRequest { end, grace, hard_at, is_fenced: false });
         }
     }
 
@@ -167,7 +170,7 @@ impl Driver {
         }
         let Some(until) = self.fence.deadline() else { return };
         let attempts: Vec<_> =
-            self.live.iter().filter(|(_, live)| live.end.borrow().is_none()).map(|(id, _)| *id).collect();
+            self.live.iter().filter(|(_, live)| !live.is_fenced()).map(|(id, _)| *id).collect();
         let shims = Arc::clone(&self.shims);
         let told = blocking(move || {
             for attempt in attempts {

@@ -16,6 +16,7 @@ use super::supervision::{ShimEnd, kill_all};
 use crate::attempt::{EndRequest, Ended, NodeProblem};
 use crate::blocking::blocking;
 use crate::fault::{Fault, NODE_PREFIX, Owner};
+use crate::shim::tail;
 use crate::shim::wire::{LastWords, OUTPUT_LOST};
 use crate::store::{self, Store};
 
@@ -148,7 +149,7 @@ impl ShimEnd {
             node_failed,
             leftovers: None,
             result: None,
-            tail: None,
+            tail: tail::recover(dir),
         }
     }
 }

@@ -68,8 +68,8 @@ pub(crate) async fn supervise(
                 tell(&mut link, &Order::Terminate { grace_ms, end: request.end.clone() });
                 hard_at = Some(request.hard_at);
             }
-            Ok(()) = control.fence.changed(), if hard_at.is_none() => {
-                if let Some(deadline) = *control.fence.borrow_and_update() {
+            Ok(()) = control.fence.changed() => {
+                if let Some(deadline) = control.extension() {
                     tell(&mut link, &Order::Extend { deadline_ns: deadline.as_nanos() });
                 }
             }

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
+use super::tail::Tail;
 use crate::store;
 
 const PREFIX: &str = "out.";
@@ -21,6 +22,8 @@ pub(crate) struct Capture {
     tails: VecDeque<u64>,
     total: u64,
     failed: bool,
+    /// The most recent output, if the outcome is to include it.
+    recent: Option<Tail>,
 }
 
 impl Capture {
@@ -34,7 +37,18 @@ impl Capture {
             tails: VecDeque::new(),
             total: 0,
             failed: false,
+            recent: None,
         }
+    }
+
+    /// Also keeps the end of the output in memory, if `wanted`.
+    pub(super) fn with_tail(self, wanted: bool) -> Self {
+        Self { recent: wanted.then(Tail::default), ..self }
+    }
+
+    /// Returns the end of the output, if it was kept and there is any.
+    pub(super) fn take_tail(&mut self) -> Option<Box<str>> {
+        self.recent.take()?.into_text()
     }
 
     /// Returns the size of all output, whether it was stored or not.
@@ -49,6 +63,9 @@ impl Capture {
 
     /// Stores more output. On a full disk the output is lost, but the task is not blocked.
     pub(crate) fn write(&mut self, bytes: &[u8]) {
+        if let Some(recent) = &mut self.recent {
+            recent.push(bytes);
+        }
         let total = self.total + bytes.len() as u64;
         if !self.failed && self.store(bytes).is_err() {
             self.failed = true;
@@ -100,13 +117,25 @@ pub(crate) fn read(dir: &Path, offset: u64, bytes_max: usize) -> io::Result<(u64
     Ok((offset, Vec::new()))
 }
 
-fn read_listed(dir: &Path, offset: u64, bytes_max: usize) -> io::Result<(u64, Vec<u8>)> {
+/// Returns the position after the last stored byte.
+pub(super) fn end(dir: &Path) -> io::Result<u64> {
+    let Some(start) = starts(dir)?.pop() else { return Ok(0) };
+    Ok(start.saturating_add(store::open(&dir.join(name(start)))?.metadata()?.len()))
+}
+
+/// Returns the position of the first byte of each file, in ascending order.
+fn starts(dir: &Path) -> io::Result<Vec<u64>> {
     let mut starts = Vec::new();
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
         starts.extend(name.to_str().and_then(start_of));
     }
     starts.sort_unstable();
+    Ok(starts)
+}
+
+fn read_listed(dir: &Path, offset: u64, bytes_max: usize) -> io::Result<(u64, Vec<u8>)> {
+    let starts = starts(dir)?;
     let covering = starts.iter().rposition(|start| *start <= offset);
     for start in &starts[covering.unwrap_or(0)..] {
         let mut file = store::open(&dir.join(name(*start)))?;

@@ -3,11 +3,14 @@
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::time::Duration;
 
 use super::wire::{LINE_BYTES_MAX, Order, ShimStatus, line};
 
 /// Upper bound on the open connections. Further connections wait until another one is closed.
 const CALLERS_MAX: usize = 8;
+/// Upper bound on waiting for a caller to read more of the last line, which can exceed the socket's buffer.
+const LAST_LINE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connections over which the daemon sends orders to a shim, and receives its reports.
 #[derive(Debug)]
@@ -92,7 +95,12 @@ impl Orders {
     pub(super) fn end(&mut self, line: &[u8]) {
         // Accepts waiting connections; orders have no effect any more.
         drop(self.take());
-        self.tell(line);
+        for Caller { stream, .. } in &mut self.callers {
+            let _ = stream
+                .set_write_timeout(Some(LAST_LINE_TIMEOUT))
+                .and_then(|()| stream.set_nonblocking(false))
+                .and_then(|()| stream.write_all(line));
+        }
     }
 
     /// Sends a line to all callers. Does not block: a caller that does not read misses this line, but receives later lines.

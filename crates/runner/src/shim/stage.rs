@@ -124,6 +124,8 @@ fn execute(task: &Task, shim: Option<Pid>, stdin: Option<File>) -> Result<std::c
     let asked = &stage.resources;
     // Read while the process still has the daemon's access rights.
     let secrets = stage.secrets.read()?;
+    // The task's user may not be able to reach this directory by its path.
+    let context_dir = task.context.as_ref().and_then(|context| File::open(&context.dir).ok());
     reset::priority();
     if let Some(group) = &stage.group {
         // All later children of this process start in the group too.
@@ -168,7 +170,8 @@ fn execute(task: &Task, shim: Option<Pid>, stdin: Option<File>) -> Result<std::c
     reset::signals()?;
     let mut command = task.program();
     command.stdin(stdin.map_or_else(Stdio::null, Stdio::from));
-    let error = command.envs(task.variables()).envs(secrets).exec();
+    let files = task.context.iter().flat_map(|context| context.variables(context_dir.as_ref()));
+    let error = command.envs(task.variables()).envs(files).envs(secrets).exec();
     Err(task.not_executed(&error, asked))
 }
 

@@ -26,8 +26,9 @@ use super::progress::ProgressPipe;
 use super::termination::{Step, Termination};
 use super::tree::{self, End, Tree};
 use super::wire::{
-    BEGINNING, LastWords, OUTPUT_LOST, Order, PREPARING, ShimState, ShimStatus, StartFile, line,
+    BEGINNING, LastWords, OUTPUT_LOST, Order, PREPARING, ShimState, ShimStatus, StartFile, Task, line,
 };
+use crate::context::ResultError;
 use crate::fault::Fault;
 use crate::{proc, store};
 
@@ -73,10 +74,10 @@ pub(super) fn run(
     let _ = CString::new(name).map(|name| prctl::set_name(&name));
     let clock = BootClock;
     let started_ms = clock.wall().0;
-    let mut capture = Capture::new(dir, start.output_bytes_max);
+    let mut capture = Capture::new(dir, start.output_bytes_max).with_tail(start.wants_tail);
     let started = Supervisor::start(dir, &start, state, signals, &mut orders, &mut capture, &mut progress);
     let (mut left_alive, mut leftovers) = (None, None);
-    let End { end, began, node_failed } = match started {
+    let end = match started {
         Ok(supervisor) => supervisor.finish(&mut leftovers).unwrap_or_else(|error| {
             let fault = Fault::own("supervise the attempt to completion", &error);
             left_alive = Some(error);
@@ -90,6 +91,7 @@ pub(super) fn run(
         }
         Err(NotStarted::Failed(fault)) => fault.into(),
     };
+    let (End { end, began, node_failed }, result) = collect_result(&start.task, end);
     let outcome = Outcome {
         attempt: start.attempt,
         checkpoint: progress.latest().checkpoint.clone().filter(|_| !end.is_success()),
@@ -99,8 +101,8 @@ pub(super) fn run(
         output_bytes: capture.total(),
         node_failed,
         leftovers: leftovers.map(Box::new),
-        result: None,
-        tail: None,
+        result,
+        tail: capture.take_tail(),
     };
     // A record asserts that the process tree is gone. If this process could not ensure that, the daemon does.
     if let Err(error) = left_alive.map_or_else(|| record(dir, &outcome), Err) {
@@ -127,14 +129,28 @@ fn prepare(dir: &Path, boot: Option<String>) -> io::Result<Option<(StartFile, Sh
     Ok(Some((start, state)))
 }
 
-/// Records the outcome. Drops the checkpoint if the disk has no room for it.
+/// Reads the result of a task that has succeeded. Returns another end if the result is unusable.
+fn collect_result(task: &Task, end: End) -> (End, Option<Box<str>>) {
+    let Some(context) = task.context.as_ref().filter(|_| end.end.is_success()) else { return (end, None) };
+    match context.result(task.stage.identity.map(|(user, _)| user)) {
+        Ok(result) => (end, result),
+        Err(ResultError::Io(error)) => {
+            (End { began: true, ..Fault::own("read the task's result", &error).into() }, None)
+        }
+        Err(error) => (AttemptEnd::Refused { message: error.to_string() }.into(), None),
+    }
+}
+
+/// Records the outcome. Drops the checkpoint and the tail if the disk has no room for them. The result is never dropped, because
+/// later steps would run as if the task had returned none.
 fn record(dir: &Path, outcome: &Outcome) -> io::Result<()> {
     let path = dir.join(store::EXIT);
-    if outcome.checkpoint.is_some() && store::write_durably(&path, outcome).is_ok() {
+    let has_extras = outcome.checkpoint.is_some() || outcome.tail.is_some();
+    if has_extras && store::write_durably(&path, outcome).is_ok() {
         return Ok(());
     }
-    // The reserved space is enough for an outcome without a checkpoint.
-    store::write_durably(&path, &Outcome { checkpoint: None, ..outcome.clone() })
+    // The reserved space is enough for the rest, unless there is a long result.
+    store::write_durably(&path, &Outcome { checkpoint: None, tail: None, ..outcome.clone() })
 }
 
 /// The reason why a task was not started.
@@ -180,6 +196,7 @@ impl<'c> Supervisor<'c> {
         let grace = Duration::from_millis(start.grace_ms);
         let progress_timeout = start.progress_timeout_ms.map(Duration::from_millis);
         let mut termination = Termination::new(Instant::from_nanos(start.deadline_ns), timeout, grace)
+            .with_stop_grace(start.stop_grace_ms.map_or(grace, Duration::from_millis))
             .with_progress_timeout(progress_timeout, clock.now());
         let alarm = Alarm::new()?;
         let (output, writer) = io::pipe()?;
@@ -354,7 +371,6 @@ mod tests {
     use proto::{AttemptId, TaskId};
 
     use super::super::stage::Stage;
-    use super::super::wire::Task;
     use super::*;
 
     #[test]
@@ -369,6 +385,7 @@ mod tests {
                 cwd: "/".into(),
                 uses_attempt_dir: None,
                 stdin: None,
+                context: None,
                 stage: Stage::default(),
                 reexec: vec![],
                 about: vec![],
@@ -377,6 +394,8 @@ mod tests {
             run_timeout_ms: None,
             progress_timeout_ms: None,
             grace_ms: 0,
+            stop_grace_ms: None,
+            wants_tail: false,
             output_bytes_max: 1024,
             pid_namespace: false,
             pid_position: None,

@@ -26,6 +26,9 @@ pub(super) struct Termination {
     timeout: Option<Instant>,
     /// Progress timeout, and the time of the last report.
     progress_timeout: Option<(Duration, Instant)>,
+    /// Time between SIGTERM and SIGKILL when the fence is about to expire.
+    fence_grace: Duration,
+    /// Time between SIGTERM and SIGKILL after a timeout, and for leftover processes.
     grace: Duration,
     /// How the main process has exited, and the time until which the other processes may run.
     exited: Option<(AttemptEnd, Instant)>,
@@ -35,6 +38,7 @@ pub(super) struct Termination {
 #[derive(Debug)]
 struct Ending {
     end: AttemptEnd,
+    /// The end of the grace period. The fence applies if it comes first.
     kill_at: Instant,
     terminated: bool,
     killed: bool,
@@ -42,7 +46,12 @@ struct Ending {
 
 impl Termination {
     pub(super) fn new(fence: Instant, timeout: Option<Instant>, grace: Duration) -> Self {
-        Self { fence, timeout, progress_timeout: None, grace, exited: None, ending: None }
+        Self { fence, timeout, progress_timeout: None, fence_grace: grace, grace, exited: None, ending: None }
+    }
+
+    /// Sets the grace period for every end except the expiry of the fence.
+    pub(super) fn with_stop_grace(self, grace: Duration) -> Self {
+        Self { grace, ..self }
     }
 
     /// Sets the progress timeout, which starts at `now`.
@@ -81,7 +90,7 @@ impl Termination {
 
     /// Begins the end of the process tree. The first reason counts; later calls can only bring the end forward.
     pub(super) fn end(&mut self, now: Instant, grace: Duration, end: AttemptEnd) {
-        let kill_at = (now + grace).min(self.last_kill());
+        let kill_at = now + grace;
         match &mut self.ending {
             None => self.ending = Some(Ending { end, kill_at, terminated: false, killed: false }),
             Some(ending) => ending.kill_at = ending.kill_at.min(kill_at),
@@ -98,7 +107,8 @@ impl Termination {
         if self.ending.is_none() {
             if now >= self.fence_term() {
                 let reason = "no leader renewed the node's permission to run attempts in time";
-                self.end(now, self.grace, AttemptEnd::Lost { reason: reason.to_owned() });
+                // A late extension does not prolong this grace period.
+                self.end(now, self.last_kill().since(now), AttemptEnd::Lost { reason: reason.to_owned() });
             } else if self.timeout.is_some_and(|timeout| now >= timeout) {
                 self.end(now, self.grace, AttemptEnd::TimedOut);
             } else if let Some((timeout, since)) = self.progress_timeout
@@ -112,7 +122,7 @@ impl Termination {
         }
         let last_kill = self.last_kill();
         let Some(ending) = &mut self.ending else { return Step::Wait };
-        if now >= ending.kill_at.min(last_kill) {
+        if ending.killed || now >= ending.kill_at.min(last_kill) {
             ending.killed = true;
             Step::Kill
         } else if !ending.terminated {
@@ -149,7 +159,7 @@ impl Termination {
     }
 
     fn fence_term(&self) -> Instant {
-        self.last_kill() - self.grace
+        self.last_kill() - self.fence_grace
     }
 }
 
@@ -198,6 +208,22 @@ mod tests {
             assert_eq!(termination.step(at(kill)), Step::Kill);
             assert_eq!(termination.reason(), Some(&AttemptEnd::Cancelled));
         }
+    }
+
+    #[test]
+    fn a_long_grace_lasts_only_as_long_as_the_fence_is_extended() {
+        // The extended fence, and the time of SIGKILL after a run timeout at 1 s.
+        for (fence, kill) in [(30_000, 29_500), (45_000, 44_500), (90_000, 61_000)] {
+            let mut termination = termination(Some(1_000)).with_stop_grace(Duration::from_secs(60));
+            assert_eq!(termination.step(at(1_000)), Step::Terminate);
+            termination.extend(at(fence));
+            assert_eq!(termination.next(), Some(at(kill)));
+            assert_eq!([kill - 1, kill].map(|ms| termination.step(at(ms))), [Step::Wait, Step::Kill]);
+            termination.extend(at(100_000));
+            assert_eq!(termination.step(at(kill + 1)), Step::Kill, "killing continues");
+        }
+        let running = termination(None).with_stop_grace(Duration::from_secs(60));
+        assert_eq!(running.next(), Some(at(27_500)), "the stop grace does not shorten the fence");
     }
 
     #[test]

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::PROGRESS_FD;
 use super::stage::Stage;
 use crate::cgroup::Group;
+use crate::context::ContextFiles;
 use crate::fault::{Fault, Step};
 use crate::pids::Position;
 
@@ -43,6 +44,9 @@ pub(crate) struct Task {
     /// File for the command's standard input; none = empty.
     #[serde(default)]
     pub(crate) stdin: Option<PathBuf>,
+    /// Files for the task's inputs and result. Shims of older releases ignore this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) context: Option<ContextFiles>,
     /// Settings to apply before the program starts.
     #[serde(default)]
     pub(crate) stage: Stage,
@@ -104,7 +108,14 @@ pub(crate) struct StartFile {
     pub(crate) run_timeout_ms: Option<u64>,
     #[serde(default)]
     pub(crate) progress_timeout_ms: Option<u64>,
+    /// Time between SIGTERM and SIGKILL before the fence. It also applies to timeouts if `stop_grace_ms` is not set.
     pub(crate) grace_ms: u64,
+    /// Time between SIGTERM and SIGKILL for any other stop. Daemons of older releases do not set it.
+    #[serde(default)]
+    pub(crate) stop_grace_ms: Option<u64>,
+    /// True if the outcome is to include the end of the output.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) wants_tail: bool,
     pub(crate) output_bytes_max: u64,
     pub(crate) pid_namespace: bool,
     /// Position at which the process ids in the task's PID namespace begin. Daemons of older releases assign none.

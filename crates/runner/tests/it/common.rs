@@ -38,6 +38,8 @@ pub(crate) struct Leader {
     pub(crate) acknowledges: bool,
     pub(crate) grant: Grant,
     pub(crate) fence_after: Duration,
+    /// The attempts that each heartbeat response tells the runner to end.
+    pub(crate) end: Vec<AttemptId>,
     pub(crate) outcomes: Vec<Outcome>,
     pub(crate) beats: Vec<Heartbeat>,
     pub(crate) reports: usize,
@@ -53,6 +55,7 @@ impl Link {
             acknowledges: true,
             grant: Grant::new(Epoch(EPOCH), 1),
             fence_after: Duration::from_secs(30),
+            end: vec![],
             outcomes: vec![],
             beats: vec![],
             reports: 0,
@@ -83,7 +86,7 @@ impl LeaderLink for Link {
                 token: token(EPOCH.max(grant.0 >> 32)),
                 grant,
                 fence_after_ms,
-                end: vec![],
+                end: leader.end.clone(),
                 forgotten: vec![],
             })
         });

@@ -4,9 +4,11 @@
 mod adopt;
 mod cleanup;
 mod common;
+mod context;
 mod farewell;
 mod fence;
 mod forks;
+mod grace;
 mod host;
 mod hung_disk;
 mod lifecycle;
