@@ -27,7 +27,8 @@ pub struct Problem {
     pub step: Option<usize>,
     /// The index of the affected parameter, if any.
     pub param: Option<usize>,
-    /// The key within the step, the parameter or else the job, such as `command`. Empty if the error concerns the whole.
+    /// The key within the step, the parameter or else the job, such as `command`. It is `step` or `params` for
+    /// an invalid name, and empty if the error concerns the whole.
     pub key: &'static str,
     /// The index of the affected argument, dependency or choice within the key's list.
     pub index: Option<usize>,
@@ -140,7 +141,7 @@ fn check_param(param: &Param, report: &mut Report) {
     let invalid_name = "invalid parameter name: expected up to 63 lowercase letters, digits and underscores, \
                         starting with a letter; item and steps are reserved";
     report.add_all([
-        (!is_param_name(&param.name), "", invalid_name),
+        (!is_param_name(&param.name), "params", invalid_name),
         (param.min.is_some() && !is_integer, "min", "min requires type = \"integer\""),
         (param.max.is_some() && !is_integer, "max", "max requires type = \"integer\""),
         (param.max.is_some() && param.min > param.max, "max", "max is less than min"),
@@ -191,7 +192,7 @@ fn check_step(step: &JobStep, report: &mut Report) {
     );
     let before = report.problems.len();
     report.add_all([
-        (!is_step_name(&step.name), "", invalid_name),
+        (!is_step_name(&step.name), "step", invalid_name),
         (runs_job, "job", "a step cannot run another job"),
         (is_unique, "unique", "a step cannot have a unique key or a debounce delay: use a lock"),
         (
