@@ -203,7 +203,7 @@ impl<'a> Converter<'a> {
     }
 
     /// Returns the section for a job, or the reason why it cannot be imported.
-    fn job(&mut self, scope: &mut Scope<'a>, job: &Job<'_>) -> Result<String, String> {
+    fn job(&mut self, scope: &mut Scope<'a>, job: &Job<'a>) -> Result<String, String> {
         if scope.source.is_skipped {
             return Err(
                 "cron skips this file because its name has characters other than letters, digits, - and _; \
