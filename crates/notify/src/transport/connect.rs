@@ -95,6 +95,10 @@ pub(super) async fn roots(ca: Option<&Path>) -> Result<Vec<CertificateDer<'stati
     .await
 }
 
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but it is the only provider in the build"
+)]
 fn connector(roots: Vec<CertificateDer<'static>>) -> Result<TlsConnector, String> {
     let mut store = RootCertStore::empty();
     store.add_parsable_certificates(roots);
