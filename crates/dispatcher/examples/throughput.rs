@@ -67,6 +67,7 @@ async fn measure(tasks: u64, count: u64, slots: u32, commit: Duration, waiting: 
         priority_ageing: Duration::from_secs(60),
         on_failure: OnFailure::default(),
         levels: watch::channel(Arc::default()).1,
+        absent: watch::channel(Default::default()).1,
         log: coord::log::LogOptions::default(),
         coord: coord::Options::new(String::new(), "/none"),
         runtime,
@@ -325,6 +326,8 @@ impl Runner {
                 checkpoint: None,
                 node_failed: false,
                 leftovers: None,
+                result: None,
+                tail: None,
             });
             let outcomes = outcomes.collect();
             let report = OutcomeReport { node: self.node.clone(), incarnation: self.life, outcomes };

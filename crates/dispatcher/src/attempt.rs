@@ -191,6 +191,8 @@ mod tests {
                 checkpoint: None,
                 node_failed,
                 leftovers: None,
+                result: None,
+                tail: None,
             };
             assert_eq!(Budget::of(&outcome), budget, "{}", outcome.end);
             let told = budget.recorded_end(outcome.end, false).to_string();

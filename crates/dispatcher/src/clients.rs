@@ -270,7 +270,12 @@ impl Clients {
 /// Returns a large request to start an attempt that runners of every release reject, because no runner has its incarnation or grant.
 fn padding(token: FencingToken) -> StartBatch {
     let attempt = AttemptId { task: TaskId::from_u128(0), number: 0 };
-    let start = Start { attempt, spec: TaskSpec::new("noop", vec![b' '; PADDING_BYTES]), checkpoint: None };
+    let start = Start {
+        attempt,
+        spec: TaskSpec::new("noop", vec![b' '; PADDING_BYTES]),
+        checkpoint: None,
+        context: None,
+    };
     StartBatch { token, incarnation: Incarnation::from_u128(0), grant: Grant::default(), starts: vec![start] }
 }
 

@@ -8,6 +8,7 @@ use failpoints::Failpoints;
 use lifecycle::StallDetector;
 use proto::NodeId;
 use proto::level::Levels;
+use proto::status::AbsentNode;
 use task_store::Retention;
 use tokio::sync::watch;
 
@@ -56,6 +57,8 @@ pub struct Options {
     pub on_failure: OnFailure,
     /// Feature level that all members of the cluster support. Requests that need a higher level are refused.
     pub levels: watch::Receiver<Arc<Levels>>,
+    /// Nodes that have left the cluster and that no operator has removed.
+    pub absent: watch::Receiver<Arc<Vec<AbsentNode>>>,
     /// Options of the task log.
     pub log: coord::log::LogOptions,
     /// Options of the ZooKeeper session that the task log uses, and the failpoints for tests.
@@ -85,6 +88,7 @@ pub(crate) struct Config {
     pub(crate) priority_ageing: Duration,
     pub(crate) on_failure: OnFailure,
     pub(crate) levels: watch::Receiver<Arc<Levels>>,
+    pub(crate) absent: watch::Receiver<Arc<Vec<AbsentNode>>>,
     /// Upper bound on the number of bytes that are appended to the log at once, so that each append fits into a segment.
     pub(crate) append_bytes_max: usize,
     pub(crate) clock: SharedClock,
@@ -119,6 +123,7 @@ impl Options {
             priority_ageing: self.priority_ageing,
             on_failure: self.on_failure.clone(),
             levels: self.levels.clone(),
+            absent: self.absent.clone(),
             append_bytes_max,
             clock: Arc::clone(&self.clock),
             rng_seed: self.rng_seed,

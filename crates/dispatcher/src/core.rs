@@ -25,7 +25,9 @@ mod fences;
 mod gauges;
 mod heartbeats;
 mod hook_dispatch;
+mod hook_environment;
 mod hooks;
+mod notices;
 mod operations;
 mod rate_limits;
 mod release;
@@ -34,6 +36,7 @@ mod requests;
 mod requeue;
 mod reused_ids;
 mod revocations;
+mod runs;
 mod schedules;
 mod stalled_work;
 mod start_conditions;
@@ -55,7 +58,7 @@ use failpoints::Failpoints;
 use lifecycle::Progress;
 use proto::api::ApiError;
 use proto::level::Levels;
-use proto::status::LogStatus;
+use proto::status::{AbsentNode, LogStatus};
 use proto::task::{Attempt, TaskState};
 use proto::{AttemptId, FencingToken, NodeId, TaskId};
 use rand::rngs::StdRng;
@@ -63,6 +66,8 @@ use task_store::{Database, Retention, Task};
 use tokio::sync::watch;
 
 use self::feed::NodesSeen;
+use self::notices::Notices;
+use self::runs::Runs;
 use self::schedules::loaded::Schedules;
 use self::stalled_work::NodelessScan;
 use crate::attempt::{Open, Sent, attempt_id};
@@ -104,6 +109,7 @@ pub(crate) struct Settings {
     pub(crate) priority_ageing: Duration,
     pub(crate) on_failure: OnFailure,
     pub(crate) levels: watch::Receiver<Arc<Levels>>,
+    pub(crate) absent: watch::Receiver<Arc<Vec<AbsentNode>>>,
     pub(crate) metrics: Metrics,
     pub(crate) failpoints: Failpoints,
 }
@@ -121,6 +127,8 @@ pub(crate) struct Core {
     waiting: Waiting,
     rates: Box<Rates>,
     schedules: Schedules,
+    runs: Box<Runs>,
+    notices: Box<Notices>,
     /// Failed tasks for which the command to run after a failure has not been created yet.
     hooks_due: BTreeSet<TaskId>,
     hook_slots: Box<HookSlots>,
@@ -161,6 +169,8 @@ impl Core {
             waiting: Waiting::default(),
             rates: Box::default(),
             schedules: Schedules::new(now),
+            runs: Box::default(),
+            notices: Box::default(),
             hooks_due: BTreeSet::new(),
             hook_slots: Box::default(),
             nodeless: Box::new(NodelessScan::new(now)),
@@ -178,9 +188,11 @@ impl Core {
         core.db.begin(core.settings.token.epoch);
         core.db.begin_holds(now.wall_ms);
         core.db.set_hook_for_all(core.settings.on_failure.command.is_some());
+        core.recover_jobs();
+        core.recover_notices();
         let mut waiting = Vec::new();
         let mut running = Vec::new();
-        let (mut bare, mut rated) = (Vec::new(), Vec::new());
+        let (mut bare, mut rated, mut runs) = (Vec::new(), Vec::new(), Vec::new());
         let (mut scheduled, mut blocked) = (Vec::new(), Vec::new());
         let (mut made, mut consumers) = (Vec::new(), Vec::new());
         for task in core.db.iter() {
@@ -211,6 +223,7 @@ impl Core {
                         if task.is_for_worker() { chosen } else { task.spec.retries.backoff_ms_max };
                     waiting.push((task.id(), left.min(longest)));
                 }
+                TaskState::Running | TaskState::Cancelling if task.run.is_some() => runs.push(task.id()),
                 TaskState::Running | TaskState::Cancelling if running.len() == before => bare.push(task.id()),
                 _ => {}
             }
@@ -257,6 +270,11 @@ impl Core {
                 core.enqueue(now, id);
             }
         }
+        for id in runs {
+            progress.step();
+            core.activate_run(now, id);
+        }
+        core.watch_unfinished();
         for key in core.db.schedule_keys() {
             core.load_schedule(now, key);
         }
@@ -348,6 +366,7 @@ impl Core {
         };
         self.attempts.insert(id, open);
         self.hook_opened(now, id);
+        self.watch_duration(id.task);
         // A new leader starts the time anew, which makes this backstop later, never earlier.
         self.set_run_deadline(now.at, id);
     }
@@ -370,6 +389,7 @@ impl Core {
     /// Returns the actions that have to follow once the newest changes have committed.
     pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
         self.collect_failures();
+        self.notice_outcomes();
         std::mem::take(&mut self.effects)
     }
 

@@ -326,6 +326,7 @@ impl Driver {
         if decides && self.unwritten.is_empty() {
             self.run_schedules(now);
             self.run_hooks(now);
+            self.advance_runs(now);
             self.behind = self.advance_bulk(now);
             self.behind |= self.core.dispatch(now);
             let left = self.core.next_rate_timer().map(|at| at.since(now.at)).filter(|left| *left < TICK);
@@ -337,8 +338,10 @@ impl Driver {
         }
         self.respond_to_workers(now);
         self.write();
-        // Tasks may just have failed, and their hooks are due.
-        self.behind |= decides && self.unwritten.is_empty() && self.core.has_pending_hooks();
+        // Tasks may just have finished, so that their hooks are due or their runs can continue.
+        self.behind |= decides
+            && self.unwritten.is_empty()
+            && (self.core.has_pending_hooks() || self.core.runs_are_due(now));
         self.show_news(now);
     }
 

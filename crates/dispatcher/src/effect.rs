@@ -40,6 +40,8 @@ pub(crate) enum Timer {
     QueueDeadline(TaskId),
     /// The attempt has exceeded its run timeout.
     Overdue(AttemptId),
+    /// The run has exceeded its timeout.
+    RunTimeout(TaskId),
     /// The schedule with this record key has to create its next task.
     Tick(u128),
     /// The deadline of a drain has come, so attempts that still run on the node are ended. The number is the key of the node's

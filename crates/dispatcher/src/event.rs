@@ -1,13 +1,16 @@
 //! Requests to the owner loop, and the errors of requests that were not taken.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Why};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::Workload;
+use proto::job::{JobList, JobName, RunQuery, RunView};
 use proto::leader::{Heartbeat, HeartbeatReply, NotLeading, OutcomeReport};
-use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
+use proto::notify::Notice;
+use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::status::{FenceStatus, LogLimit, LogStatus};
 use proto::task::{TaskState, TaskView};
@@ -67,6 +70,15 @@ pub(crate) enum Event {
     PayloadMissing(AttemptId),
     Wait(Vec<TaskId>, Duration, ResultAccess, WaitReply),
     Workers(Reply<Result<WorkerList, ApiError>>),
+    Jobs(Option<JobName>, Reply<Result<JobList, ApiError>>),
+    Run(String, RunQuery, Reply<Result<RunView, ApiError>>),
+    Acknowledge(String, Box<Said>, Reply<Result<TaskView, ApiError>>),
+    PendingNotices(Reply<Result<BTreeMap<String, u64>, ApiError>>),
+    Notices(String, Reply<Result<Vec<Notice>, ApiError>>),
+    /// Deletes notices of a target, each given by its ID and its count.
+    Delivered(String, Vec<(u64, u64)>, Reply<Result<(), ApiError>>),
+    /// Records the holder of a virtual IP: the service, the holder, and the reason.
+    VipObserved(Box<(String, Option<NodeId>, String)>, Reply<Result<(), ApiError>>),
     Stats(Reply<(LogStatus, Vec<(TaskState, u64)>)>),
     Capacities(Reply<Vec<RunnerSeen>>),
     Fences(Reply<Vec<FenceStatus>>),

@@ -1,5 +1,6 @@
 //! The dispatcher's API: a cheap clone whose calls go to the owner loop, each with a deadline.
 
+mod jobs;
 mod workers;
 
 use std::sync::{Arc, Weak};
@@ -16,6 +17,7 @@ use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, S
 use proto::status::{FenceStatus, LogStatus};
 use proto::task::{TaskSpec, TaskState, TaskView};
 use proto::{AttemptId, NodeId, TaskId};
+use task_store::{Fingerprint, unique_key};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -140,13 +142,20 @@ impl Handle {
                 format!("cannot compare {} tasks: the limit is {}", tasks.len(), proto::BATCH_TASKS_MAX);
             return Err(ApiError::new(ApiErrorKind::Invalid, message));
         }
+        // Releases before 0.3.0 did not name a task after its `ref`, so a task that was stored without a name is the same task.
+        let unnamed = tasks
+            .iter()
+            .map(|task| (task.id, Fingerprint::of(&TaskSpec { name: None, ..task.spec.clone() })));
         let fingerprints =
-            tasks.iter().map(|task| (task.id, task_store::Fingerprint::of(&task.spec))).collect();
-        let results = self.ask(CALL_DEADLINE, |reply| Event::Compare(fingerprints, reply)).await?;
+            tasks.iter().map(|task| (task.id, Fingerprint::of(&task.spec))).chain(unnamed).collect();
+        let mut results = self.ask(CALL_DEADLINE, |reply| Event::Compare(fingerprints, reply)).await?;
+        let unnamed = results.split_off(tasks.len());
         // A unique task is expected to differ from the submissions that were merged into it.
-        let is_comparable = |task: &Submission| task_store::unique_key(&task.spec).is_none();
+        let is_comparable = |task: &Submission| unique_key(&task.spec).is_none();
         Ok(results
             .into_iter()
+            .zip(unnamed)
+            .map(|(differs, unnamed)| if unnamed == Some(false) { unnamed } else { differs })
             .zip(&tasks)
             .map(|(differs, task)| differs.filter(|_| is_comparable(task)))
             .collect())

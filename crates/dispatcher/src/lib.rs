@@ -46,6 +46,9 @@
 //!
 //! **Invariant:** a hook slot holds only a hook. The use of hook slots follows from the open attempts and is not stored.
 //!
+//! **Invariant:** a run acts only on outcomes that precede its actions in the log (`core::runs`), and a notice precedes the change
+//! that it reports (`core::notices`).
+//!
 //! **Invariant:** retention changes no outcome. The final state of a purged task is written in front of its tombstone, and a task
 //! that reuses an expired id never takes an outcome or output that a node has retained under that id.
 //!

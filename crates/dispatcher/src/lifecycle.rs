@@ -160,6 +160,7 @@ async fn begin(
         priority_ageing: config.priority_ageing,
         on_failure: config.on_failure.clone(),
         levels: config.levels.clone(),
+        absent: config.absent.clone(),
         metrics: config.metrics.clone(),
         failpoints: config.failpoints.clone(),
     };

@@ -7,11 +7,12 @@ use task_store::Task;
 /// succeed.
 pub(crate) fn why_ended(task: &Task) -> (String, Option<String>) {
     let end = last_end(task);
-    let retry = Some(format!("taskd task retry {}", task.id()));
+    let retry = Some(format!("taskd task retry {}", task.step_of().map_or(task.id(), |step| step.run)));
     if let Some(note) = &task.note {
         return (note.to_string(), retry);
     }
     match task.state {
+        TaskState::Succeeded if task.run.is_some() => ("the run succeeded".to_owned(), None),
         TaskState::Succeeded => (format!("attempt {} succeeded", task.attempt_count), None),
         TaskState::Cancelled => ("the task was cancelled and is not running".to_owned(), retry),
         TaskState::Dead => (

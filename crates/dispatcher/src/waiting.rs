@@ -160,7 +160,7 @@ impl Waiting {
             Timer::Due(task) => _ = self.delayed.remove(&task),
             Timer::QueueDeadline(task) => _ = self.queue_deadlines.remove(&task),
             Timer::Drained(key) => _ = self.drain_deadlines.remove(&key),
-            Timer::Overdue(_) | Timer::Tick(_) => {}
+            Timer::Overdue(_) | Timer::RunTimeout(_) | Timer::Tick(_) => {}
         }
         Some(timer)
     }

@@ -1,1 +1,33 @@
-//! Jobs.
+//! The rules of jobs, without I/O: which definitions and parameters are valid, and which tasks a run creates next.
+//!
+//! ```text
+//!  Job ──check──▶ problems
+//!   │
+//!   ├─ params::resolve ─▶ Run ──next_ready──▶ prepare ──next_start──▶ task ──▶ TaskSpec
+//!   │                      ▲
+//!   └──────────────────────┴── record: a step's task was created, or has finished
+//! ```
+//!
+//! A [`Run`] is not stored. The leader rebuilds it from the definition and from the tasks that the run has created.
+//!
+//! **Invariant:** a step starts only after all of its dependencies have finished and meet their conditions.
+//!
+//! **Invariant:** the first outcome that is recorded for a task is final, so the decisions that follow from it never change.
+//!
+//! **Invariant:** a value fills a whole argument or a whole JSON string. It is never concatenated with other text, and never
+//! searched for further placeholders.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `check`, [`params`] | validation of definitions and of parameters |
+//! | `placeholder` | the syntax of placeholders |
+//! | `run` | the states of the steps; `run::values` resolves results and items, and `run::tasks` builds the tasks |
+
+mod check;
+pub mod params;
+mod placeholder;
+mod run;
+
+pub use check::{Problem, add_implied_dependencies, check, check_locks};
+pub use placeholder::{Placeholder, Source, is_param_name, is_step_name};
+pub use run::{Counts, Input, Results, Run, StepId, descendants, outline};

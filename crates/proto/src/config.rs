@@ -107,7 +107,12 @@ impl From<&Workload> for PresentWorkload {
         let quotas = workload.quotas.iter();
         let quotas =
             quotas.map(|(kind, quota)| (kind.clone(), PresentQuota { quota: *quota, configured: true }));
-        Self { schedules: schedules.collect(), quotas: quotas.collect(), jobs: workload.jobs.clone(), routes: workload.routes.clone() }
+        Self {
+            schedules: schedules.collect(),
+            quotas: quotas.collect(),
+            jobs: workload.jobs.clone(),
+            routes: workload.routes.clone(),
+        }
     }
 }
 

@@ -168,6 +168,7 @@ pub struct FanOut {
 /// The run and the step that a task belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct StepOf {
     /// The ID of the run.
     pub run: TaskId,
@@ -185,6 +186,11 @@ pub struct StepOf {
     /// The number of times that the run had been retried when the task was created.
     #[serde(default)]
     pub round: u32,
+}
+
+/// Returns the position of a plain step's task in the first round of a run. This is a free function because [`StepOf`] is public API.
+pub const fn step_of(run: TaskId, job: Option<JobName>, step: String) -> StepOf {
+    StepOf { run, job, step, index: None, node: None, round: 0 }
 }
 
 /// The jobs of the cluster.

@@ -1,6 +1,7 @@
 //! The task database in memory: tasks and schedules with their indices, and the changes that are not yet in the log.
 
 mod budget;
+mod entries;
 mod events;
 mod finished;
 mod holds;
@@ -10,6 +11,7 @@ mod meta;
 mod purged;
 mod queries;
 mod retention;
+mod runs;
 mod schedules;
 mod settings;
 mod tasks;
@@ -28,8 +30,10 @@ use proto::schedule::ScheduleName;
 use proto::task::TaskState;
 use proto::{Epoch, TaskId};
 
+use self::entries::Entries;
 use self::finished::Finished;
 use self::purged::Purged;
+use self::runs::Runs;
 use self::schedules::UnfinishedRuns;
 use self::unique::UniqueTasks;
 use self::usage::Usage;
@@ -56,7 +60,7 @@ pub struct Database {
     /// Tasks in the order of submission.
     all: BTreeMap<u64, TaskId>,
     by_state: BTreeMap<TaskState, BTreeMap<u64, TaskId>>,
-    finished: Finished,
+    finished: Box<Finished>,
     /// Latest submission time of all tasks, in milliseconds since 1970. Because the clocks of leaders differ, a task can have an
     /// earlier time than the task before it. `disorder_ms` is the largest such difference.
     newest_ms: u64,
@@ -78,6 +82,8 @@ pub struct Database {
     ended: Vec<(TaskId, TaskState)>,
     /// Tasks that failed since the last [`take_failed`](Self::take_failed).
     failed: BTreeSet<TaskId>,
+    /// Tasks that have finished since the last [`take_concluded`](Self::take_concluded). `None` while the caller has no use for them.
+    concluded: Option<Vec<TaskId>>,
     /// Changes of tasks' states since the last [`take_moved`](Self::take_moved), each with its Unix time in milliseconds.
     moved: Vec<(u64, Moved)>,
     /// True if the configuration has a command to run after failures of tasks that name no command of their own.
@@ -101,6 +107,8 @@ pub struct Database {
     usage: Usage,
     worker_tasks: WorkerTasks,
     unique_tasks: UniqueTasks,
+    runs: Box<Runs>,
+    entries: Box<Entries>,
     meta: Meta,
     meta_dirty: bool,
     /// Counts of the changes since the last [`take_tally`](Self::take_tally).
@@ -139,6 +147,7 @@ impl Database {
         self.revision_first = self.revision_first.max(term.0 << 32);
         self.settings.begin(term);
         self.purged.begin(term);
+        self.begin_entries(term);
     }
 
     /// Returns what operators have set: drained nodes, a pause, and quotas.

@@ -33,6 +33,7 @@ impl Inspected {
             Record::Configured(_) => record::CONFIGURED,
             Record::Key(_) => record::KEY,
             Record::FinalStates(_) => record::FINAL_STATES,
+            Record::Entry(_) => record::ENTRY,
         }
     }
 
@@ -74,6 +75,7 @@ impl Serialize for Inspected {
             Record::Configured(configured) => configured.serialize(to),
             Record::Key(key) => key.serialize(to),
             Record::FinalStates(states) => states.serialize(to),
+            Record::Entry(part) => part.serialize(to),
         }
     }
 }

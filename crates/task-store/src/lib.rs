@@ -18,7 +18,8 @@
 //!   written. The revision of a key grows with every change, also across its deletion and across terms of leadership.
 //! - Any prefix of [`Database::take_changes`] is safe to recover from: a task precedes the record that marks its cause as handled,
 //!   and the final state and idempotency key of a purged task precede its tombstone.
-//! - Retention never purges a task with an attempt that may still run, or a cancelled dependent before its prerequisites.
+//! - Retention never purges a task with an attempt that may still run, a cancelled dependent before its prerequisites, or the
+//!   task of a step before its run.
 //! - Every record of an earlier release is read without loss, and derived keys never change. A record of an unknown format or
 //!   kind is rejected as [`Unreadable`].
 //!
@@ -34,9 +35,9 @@
 
 mod record;
 pub use record::{
-    Fingerprint, Meta, NEVER_STARTED, Returned, Revocation, Schedule, ScheduleProgress, Spared, Task,
-    Unreadable, hook_key, hook_of, hook_task, node_key, record_bytes, rules_bytes, schedule_key, tick_task,
-    unique_key,
+    Fingerprint, Meta, NEVER_STARTED, Owner, Returned, Revocation, RunRecord, Schedule, ScheduleProgress,
+    Spared, Task, Unreadable, boot_task, hook_key, hook_of, hook_task, node_key, record_bytes, rules_bytes,
+    schedule_key, tick_task, unique_key,
 };
 
 mod database;

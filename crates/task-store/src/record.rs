@@ -1,6 +1,7 @@
 //! Records of the task log and their encoding: the absolute state of each task or schedule, in MessagePack with named fields.
 
 mod compact;
+mod entry;
 mod final_states;
 mod fingerprint;
 mod history;
@@ -12,6 +13,7 @@ mod queries;
 #[cfg(test)]
 mod released;
 mod returned;
+mod run;
 mod schedule;
 mod settings;
 mod task;
@@ -21,17 +23,20 @@ use proto::TaskId;
 use proto::task::TaskState;
 use serde::{Deserialize, Serialize};
 
+pub use self::entry::Owner;
+pub(crate) use self::entry::{Part, part_key, part_number};
 pub(crate) use self::final_states::{FinalStates, final_states_key, final_states_page, purged_view};
 pub use self::fingerprint::Fingerprint;
 pub(crate) use self::hook::needs_hook;
 pub use self::hook::{hook_key, hook_of};
+pub use self::keys::{boot_task, hook_task, node_key, schedule_key, tick_task, unique_key};
 pub(crate) use self::keys::{configured_key, key_key, pause_key, quota_key};
-pub use self::keys::{hook_task, node_key, schedule_key, tick_task, unique_key};
 pub use self::meta::{Meta, Revocation};
 pub(crate) use self::page::Page;
 pub use self::page::{record_bytes, rules_bytes};
 pub use self::queries::NEVER_STARTED;
 pub use self::returned::Returned;
+pub use self::run::RunRecord;
 pub use self::schedule::{Schedule, ScheduleProgress};
 pub(crate) use self::settings::{Configured, DrainedNode, KindQuota, Pause};
 pub use self::task::{Spared, Task};
@@ -68,6 +73,9 @@ pub(crate) const KEY: &str = "key";
 
 /// Name by which [`FinalStates`] records are recognised in the log.
 pub(crate) const FINAL_STATES: &str = "final-states";
+
+/// Name by which [`Part`] records are recognised in the log.
+pub(crate) const ENTRY: &str = "entry";
 
 /// Number of bytes for which memory is reserved before a record is encoded. Most records are smaller.
 const RECORD_BYTES: usize = 256;
@@ -162,6 +170,7 @@ pub(crate) enum Record {
     Configured(Box<Configured>),
     Key(Box<Key>),
     FinalStates(FinalStates),
+    Entry(Box<Part>),
 }
 
 /// Encodes a task or the [`Meta`] record for the log.
@@ -179,14 +188,21 @@ pub(crate) fn encode_kind<T: Serialize>(kind: &str, record: &T) -> Bytes {
     wrap(&Wrapped { v: OF_A_KIND, k: Some(kind), r: record })
 }
 
+/// Encodes the value of an entry.
+pub(crate) fn encode_value<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    write(value, &mut bytes);
+    bytes
+}
+
 fn wrap<T: Serialize>(wrapped: &Wrapped<'_, T>) -> Bytes {
     let mut bytes = Vec::with_capacity(RECORD_BYTES);
     write(wrapped, &mut bytes);
     Bytes::from(bytes)
 }
 
-fn write<T: Serialize>(wrapped: &Wrapped<'_, T>, to: &mut Vec<u8>) {
-    rmp_serde::encode::write_named(to, wrapped)
+fn write<T: Serialize + ?Sized>(value: &T, to: &mut Vec<u8>) {
+    rmp_serde::encode::write_named(to, value)
         .expect("plain data with string keys always encodes into memory");
 }
 
@@ -235,6 +251,7 @@ pub(crate) fn decode(key: u128, bytes: &[u8]) -> Result<Record, Unreadable> {
         }
         (OF_A_KIND, Some(KEY)) => unwrap(bytes).map(|kept| Record::Key(Box::new(kept))),
         (OF_A_KIND, Some(FINAL_STATES)) => unwrap(bytes).map(Record::FinalStates),
+        (OF_A_KIND, Some(ENTRY)) => unwrap(bytes).map(|part| Record::Entry(Box::new(part))),
         (OF_A_KIND, kind) => {
             return Err(Unreadable::Unknown { key, kind: kind.unwrap_or("none").to_owned() });
         }

@@ -79,7 +79,8 @@ impl Bulk {
     fn matches(&self, task: &Task) -> bool {
         let as_of = match self.order.action {
             BulkAction::Cancel => Some(task.submitted_ms),
-            BulkAction::Retry => task.finished_ms,
+            // A step is retried through its run.
+            BulkAction::Retry => task.finished_ms.filter(|_| task.step_of().is_none()),
         };
         as_of.is_some_and(|ms| ms <= self.done.as_of_ms)
             && self.order.owner.as_deref().is_none_or(|owner| task.spec.owner.as_deref() == Some(owner))

@@ -1,4 +1,4 @@
-//! The cluster's configuration: brings schedules and quotas in line with one of its revisions.
+//! The cluster's configuration: brings schedules, quotas, jobs and notification routes in line with one of its revisions.
 //!
 //! A turn adds or changes a limited number of schedules, so that the leader serves others meanwhile. A record of the revision is written behind everything else, so that a leader that finds an
 //! earlier one repeats the whole. Repeating changes nothing: what is as the revision says stays as it is, with its progress.
@@ -73,8 +73,21 @@ impl Core {
         if !workload.is_empty() {
             self.require(level::WORKLOAD, level::WORKLOAD_ARE)?;
         }
-        let mut examined = Examined::default();
-        let mut bytes = 0_u64;
+        self.check_workload_level(workload)?;
+        let (refusals, mut bytes) = self.examine_jobs(&workload.jobs);
+        let mut examined = Examined { refusals, ..Examined::default() };
+        for schedule in self
+            .db
+            .schedules_after(None)
+            .filter(|it| !it.configured && !workload.schedules.contains_key(it.name()))
+        {
+            if let Some(job) =
+                schedule.spec.task.rules().job.as_ref().filter(|job| !workload.jobs.contains_key(*job))
+            {
+                let name = schedule.name();
+                examined.notes.push(format!("schedule {name} was added manually and runs job {job}, which is not in the file; its runs will fail"));
+            }
+        }
         for (name, PlannedSchedule { spec, paused }) in &workload.schedules {
             let before = self.db.schedule(name);
             if before.is_none_or(|before| !is_same(&before.spec, spec)) {
@@ -114,8 +127,24 @@ impl Core {
         let quotas = settings.quotas().map(|(kind, quota)| {
             (kind.to_owned(), PresentQuota { quota, configured: settings.is_configured(kind) })
         });
-        examined.present = PresentWorkload { schedules: schedules.collect(), quotas: quotas.collect() };
+        examined.present = PresentWorkload {
+            schedules: schedules.collect(),
+            quotas: quotas.collect(),
+            jobs: self.present_jobs(),
+            routes: self.present_routes(),
+        };
         Ok(examined)
+    }
+
+    fn check_workload_level(&self, workload: &Workload) -> Result<(), ApiError> {
+        let features = [
+            (workload.jobs.is_empty(), level::JOBS_ARE),
+            (workload.routes.is_empty(), level::NOTIFICATIONS_ARE),
+        ];
+        features
+            .into_iter()
+            .filter(|(is_unused, _)| !is_unused)
+            .try_for_each(|(_, what)| self.require(level::THIRD, what))
     }
 
     /// Returns which limits on the number of schedules and quotas would be exceeded, one line each.
@@ -163,10 +192,12 @@ impl Core {
             return Ok(Step::default());
         }
         self.require(level::WORKLOAD, level::WORKLOAD_ARE)?;
+        self.check_workload_level(&workload)?;
         self.remove_schedules_except(&workload.schedules);
-        let (mut problems, mut changed) = (Vec::new(), 0);
+        let (mut problems, mut changed) = (self.configure_jobs(workload.jobs, room), 0);
+        self.configure_routes(workload.routes);
         for (name, planned) in workload.schedules {
-            if changed == CHANGED_MAX || problems.len() == PROBLEMS_MAX {
+            if changed == CHANGED_MAX || problems.len() >= PROBLEMS_MAX {
                 break;
             }
             match self.plan(now, &name, planned, owner.as_deref(), room) {
@@ -191,8 +222,7 @@ impl Core {
         let all = self.db.schedules_after(None);
         let gone = all.filter(|schedule| schedule.configured && !planned.contains_key(schedule.name()));
         for key in gone.map(Schedule::key).collect::<Vec<_>>() {
-            self.forget_schedule(key);
-            self.db.remove_schedule(key);
+            self.remove_schedule(key);
         }
     }
 
@@ -243,7 +273,7 @@ impl Core {
         if self.db.schedule_at(key).is_none_or(|before| !is_same(&before.spec, &spec)) {
             // Whether a node runs the kind was asked before the revision was committed. It may be away now.
             spec.check().map_err(invalid)?;
-            self.check_level(&spec.task)?;
+            self.check_schedule_level(&spec)?;
             let ticks = Ticks::parse(&spec.cron, &spec.zone, now.wall_ms).map_err(invalid)?;
             spec.task.owner = owner.map(Into::into);
             let id = ScheduleId::from_u128(self.rng.random());

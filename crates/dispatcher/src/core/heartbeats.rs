@@ -152,7 +152,17 @@ impl Core {
         if matches!(budget, Budget::NodeFailed { .. }) {
             self.hold_unfit(now, node);
         }
+        let task = self.db.get(attempt.task);
+        let was_open = task.is_some_and(|task| !task.state.is_final());
+        // The first success wins.
+        let takes_result = task.is_some_and(|task| task.step_of().is_some() && !task.has_succeeded());
+        if let Some(result) = outcome.result.filter(|_| takes_result && outcome.end.is_success()) {
+            self.store_result(attempt.task, Some(result.into()));
+        }
         self.settle(now, attempt, outcome.end, budget);
+        if let Some(tail) = outcome.tail.filter(|_| was_open) {
+            self.store_tail(attempt.task, &tail);
+        }
     }
 
     /// Asks the attempt's runner whether the attempt runs, or how it ended.

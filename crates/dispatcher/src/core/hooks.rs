@@ -114,15 +114,20 @@ impl Core {
         }
         // A task's own hook belongs to the task's owner and runs as the task's user; the general one is the operators'.
         let user = own.and(task.spec.rules().placing.as_deref()).and_then(|placing| placing.user.clone());
-        let payload = ExecPayload {
+        let mut payload = ExecPayload {
             argv: ["sh", "-c", command].map(str::to_owned).to_vec(),
             env: failure.variables().collect(),
             user,
             ..ExecPayload::default()
         };
+        if own.is_some() {
+            self.inherit(task, &mut payload);
+        }
         let payload = serde_json::to_vec(&payload).map_err(|error| error.to_string())?;
         let mut spec = TaskSpec::new(KIND, payload);
-        spec.owner = own.and(task.spec.owner.clone());
+        // The hook of a job's step comes from the configuration, which the run's owner may not be allowed to read.
+        let is_configured = task.step_of().is_some_and(|step| step.job.is_some());
+        spec.owner = own.and(task.spec.owner.clone()).filter(|_| !is_configured);
         let mut of = failure.name.clone().unwrap_or_else(|| id.to_string());
         of.truncate(of.floor_char_boundary(NAME_BYTES_MAX));
         spec.name = Some(format!("on-failure {of}"));

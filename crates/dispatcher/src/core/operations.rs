@@ -380,7 +380,7 @@ pub(super) fn kind_key(kind: &str) -> String {
     format!("\u{1}kind {kind}")
 }
 
-fn stamp(now: Now, said: Said) -> Result<Said, ApiError> {
+pub(super) fn stamp(now: Now, said: Said) -> Result<Said, ApiError> {
     for (what, text) in [("reason", &said.reason), ("name", &said.by)] {
         if text.as_ref().is_some_and(|text| text.len() > REASON_BYTES_MAX) {
             return Err(invalid(format!("the {what} exceeds {REASON_BYTES_MAX} bytes")));

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use coord::log::BodyRef;
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
-use proto::task::{TaskSpec, TaskState, TaskView, check_keys};
-use proto::{AttemptId, NodeId, TaskId, level};
-use task_store::{FRESH, READER, Task, WAITER, hook_task, record_bytes};
+use proto::task::{TaskSpec, TaskState, TaskView, check_keys, check_run_options};
+use proto::{AttemptId, NodeId, TaskId, job, level};
+use task_store::{FRESH, READER, Task, WAITER, hook_task, rules_bytes};
 
 use super::Core;
 use super::unique::record_growth;
@@ -24,6 +24,23 @@ pub(crate) struct Located {
     pub(crate) attempt: AttemptId,
 }
 
+/// Upper bound on the options and the inline payload of a task, in bytes. With its attempts, the record must fit into a log segment of
+/// 64 KiB, or the leader could not write it.
+const SPEC_BYTES_MAX: usize = 40 * 1024;
+
+/// Rejects a task whose options are each within their limits, but too large together.
+pub(super) fn check_record_size(spec: &TaskSpec, payload_bytes: usize) -> Result<(), ApiError> {
+    let labels: usize = spec.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
+    let bytes = rules_bytes(spec) + labels + payload_bytes;
+    if bytes <= SPEC_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "the task's options are too large ({bytes} bytes, maximum {SPEC_BYTES_MAX}): use fewer or shorter labels and conditions"
+    );
+    Err(ApiError::new(ApiErrorKind::Invalid, message))
+}
+
 /// Returns the error for a submission when the task log has no room left.
 pub(super) fn full() -> ApiError {
     ApiError::new(
@@ -36,7 +53,9 @@ pub(super) fn full() -> ApiError {
 impl Core {
     /// Returns true if the payload is so large that it has to be stored separately before [`submit`](Self::submit).
     pub(crate) fn needs_body(&self, submission: &Submission) -> bool {
-        submission.spec.payload.len() > self.settings.payload_inline_max && self.examine(submission).is_none()
+        submission.spec.payload.len() > self.settings.payload_inline_max
+            && !job::is_run(&submission.spec)
+            && self.examine(submission).is_none()
     }
 
     /// Returns the answer to a submission that cannot be accepted or was accepted before. None if a new task has to be
@@ -68,7 +87,7 @@ impl Core {
                 "origin can be set only on tasks created by a schedule".to_owned(),
             );
         }
-        if let Err(error) = self.check_runnable(spec) {
+        if let Err(error) = self.check_runnable(spec).and_then(|()| self.resolve_job(spec)) {
             return Some(Submitted::Refused(error));
         }
         let room = || match self.db.waiting_duplicate(spec) {
@@ -85,10 +104,19 @@ impl Core {
     /// Checks whether a node or a worker could run the task. A worker task is accepted while no worker is connected.
     ///
     /// # Errors
-    /// The queue keys are invalid. See also [`check_kind`](Self::check_kind) and [`check_worker_task`](Self::check_worker_task).
+    /// The queue keys or the options of runs are invalid. See also [`check_kind`](Self::check_kind) and [`check_worker_task`](Self::check_worker_task).
     pub(super) fn check_runnable(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         self.check_level(spec)?;
-        check_keys(spec.rules()).map_err(|message| ApiError::new(ApiErrorKind::Invalid, message))?;
+        let inline_max =
+            if job::is_run(spec) { job::PAYLOAD_BYTES_MAX } else { self.settings.payload_inline_max };
+        check_record_size(spec, spec.payload.len().min(inline_max))?;
+        let checked = check_keys(spec.rules()).and_then(|()| check_run_options(spec, false));
+        checked.map_err(|message| ApiError::new(ApiErrorKind::Invalid, message))?;
+        if spec.rules().job.is_some() { Ok(()) } else { self.check_kind_of(spec) }
+    }
+
+    /// Checks whether a node or a worker could run a task of this kind.
+    pub(super) fn check_kind_of(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         if spec.rules().worker {
             return self.check_worker_task(spec);
         }
@@ -215,11 +243,11 @@ impl Core {
                 return Some(Submitted::Refused(ApiError::new(ApiErrorKind::Invalid, message)));
             }
             let inline = if body.is_some() { 0 } else { spec.payload.len() };
-            let bytes = match self.db.waiting_duplicate(spec) {
-                Some(waiting) => record_growth(waiting, spec, body.is_some()),
-                None => record_bytes(spec) + inline as u64,
+            let left = match self.db.waiting_duplicate(spec) {
+                Some(waiting) => room.checked_sub(record_growth(waiting, spec, body.is_some())),
+                None => self.room_after(*room, spec, inline),
             };
-            match room.checked_sub(bytes) {
+            match left {
                 Some(left) => {
                     *room = left;
                     None
@@ -252,8 +280,13 @@ impl Core {
     pub(super) fn create(&mut self, now: Now, id: TaskId, mut spec: TaskSpec, body: Option<BodyRef>) {
         users::take_out(&mut spec);
         if body.is_some() {
+            self.keep_for_hook(id, &spec);
             spec.payload = Vec::new();
         }
+        if spec.name.is_none() {
+            spec.name = spec.rules().job.as_ref().map(ToString::to_string);
+        }
+        let (runs_job, is_scheduled) = (spec.rules().job.is_some(), spec.origin.is_some());
         let mut task = Task::new(id, spec, body, now.wall_ms);
         let standing = self.standing(now, task.start_ms(), &task.spec.rules().after);
         (task.state, task.not_before_ms) = (standing.state, standing.not_before_ms);
@@ -262,6 +295,13 @@ impl Core {
             task.finished_ms = Some(now.wall_ms);
         }
         self.db.insert(task);
+        if runs_job {
+            // If the job of a schedule no longer exists, the run fails when it tries to start.
+            let _ = self.copy_definition(id);
+        }
+        if is_scheduled {
+            self.watch_start(id, 0);
+        }
         self.await_start(now, id);
     }
 
@@ -282,6 +322,7 @@ impl Core {
                 self.stop_waiting(id);
                 self.db.change(id, |task| task.finish(TaskState::Cancelled, now.wall_ms));
             }
+            TaskState::Running if task.run.is_some() => self.stop_run(now, id, false),
             TaskState::Running => {
                 self.db.change(id, |task| task.state = TaskState::Cancelling);
                 self.effects.push(Effect::Cancel(attempt));
@@ -335,6 +376,11 @@ impl Core {
         let task = self.task(id)?;
         let number = if number == 0 { task.attempt_count } else { number };
         let missing = |message| Err(ApiError::new(ApiErrorKind::NotFound, message));
+        if task.run.is_some() {
+            return missing(format!(
+                "task {id} is a run, whose steps have their own output; see taskd job status {id}"
+            ));
+        }
         if task.is_for_worker() {
             return missing(format!(
                 "task {id} runs on a worker, which keeps its own logs; see its result with taskd task show {id}"

@@ -9,9 +9,10 @@ use coord::log::BodyRef;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
 use proto::task::{Condition, Dependency, TaskState, TaskView};
-use task_store::{Spared, Task};
+use task_store::{Owner, Spared, Task};
 
 use super::Core;
+use super::runs::TAIL;
 use crate::effect::Now;
 
 /// Upper bound on the number of dependent tasks that one retry queues again, because their records are written together.
@@ -58,6 +59,7 @@ impl Core {
     pub(super) fn retry_task(&mut self, now: Now, id: TaskId, unmet: Unmet) -> Result<(), ApiError> {
         let task = self.task(id)?;
         let state = task.state;
+        Self::check_not_a_step(task)?;
         if !task.can_be_retried() {
             return Err(ApiError::new(
                 ApiErrorKind::Conflict,
@@ -239,6 +241,8 @@ impl Core {
 
     /// Makes a finished task wait again: for its unfinished dependencies, then for `start_ms`, then for a slot.
     fn reopen(&mut self, now: Now, id: TaskId, start_ms: Option<u64>) {
+        self.next_round(id);
+        self.db.remove_entry(Owner::Task(id), TAIL);
         let Some(task) = self.db.get(id) else { return };
         let open = |it: &&Dependency| self.db.get(it.task).is_some_and(|task| !task.state.is_final());
         let waits_for: Vec<_> = task.spec.rules().after.iter().filter(open).copied().collect();
@@ -250,6 +254,7 @@ impl Core {
                 (true, None) => TaskState::Queued,
             };
             task.waits_for = waits_for;
+            task.acknowledged = None;
             // The queue timeout counts from here, not from the submission.
             (task.finished_ms, task.not_before_ms, task.note) = (None, later.or(Some(now.wall_ms)), None);
             (task.failed, task.lost, task.spared) = (0, 0, Spared::default());

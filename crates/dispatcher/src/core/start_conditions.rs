@@ -143,6 +143,9 @@ impl Core {
         for _ in 0..COMPLETIONS_MAX {
             for (of, end) in self.db.take_ended() {
                 self.waiting.completed(of, end);
+                if self.db.get(of).is_some_and(|task| task.step_of().is_some()) {
+                    self.runs.step_ended(of);
+                }
             }
             let Some(completion) = self.waiting.next_completion() else { return };
             self.on_completion(now, completion);
@@ -204,6 +207,7 @@ impl Core {
     pub(super) fn give_back(&mut self, attempt: AttemptId, keys: &[String]) {
         for key in keys {
             self.waiting.release(key, attempt);
+            self.runs.release(key);
             self.dispatch_due |= self.queue.give_back(key);
         }
     }
@@ -233,7 +237,13 @@ impl Core {
     pub(super) fn end_queue_wait(&mut self, now: Now, id: TaskId) {
         let Some(task) = self.db.get(id).filter(|task| task.state == TaskState::Queued) else { return };
         let timeout = Duration::from_millis(task.spec.rules().queue_timeout_ms.unwrap_or(0));
-        let note = format!("queue timeout exceeded: no slot became available within {timeout:?}");
+        let note = match self.unavailability(now, task) {
+            Some((reason, _)) => format!("queue timeout exceeded: {reason}"),
+            None if task.run.is_some() => {
+                format!("queue timeout exceeded: the run could not start within {timeout:?}")
+            }
+            None => format!("queue timeout exceeded: no slot became available within {timeout:?}"),
+        };
         self.stop_waiting(id);
         self.db.change(id, |task| {
             task.finish(TaskState::TimedOut, now.wall_ms);

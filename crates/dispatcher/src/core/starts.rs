@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::runner::{GIVEN_UP, Refusal, Start, StartReply};
+use proto::runner::{GIVEN_UP, Refusal, Start, StartContext, StartReply};
 use proto::task::{AttemptEnd, TaskState};
 use proto::{AttemptId, Epoch, NodeId};
 
@@ -69,7 +69,12 @@ impl Core {
                     bytes += task.body.as_ref().map_or(task.spec.payload.len(), |body| body.bytes() as usize);
                     let checkpoint = task.checkpoint.as_deref().cloned();
                     bytes += checkpoint.as_ref().map_or(0, |kept| kept.as_bytes().len());
-                    starts.push((Start { attempt, spec: task.spec.clone(), checkpoint }, task.body.clone()));
+                    let context = self.start_context(task);
+                    bytes += context.as_deref().map_or(0, context_bytes);
+                    starts.push((
+                        Start { attempt, spec: task.spec.clone(), checkpoint, context },
+                        task.body.clone(),
+                    ));
                 }
                 Some(_) => {
                     let drained = self.fleet.get(node).is_some_and(Runner::drained);
@@ -184,4 +189,8 @@ impl Core {
             self.ask_confirm(now, attempt);
         }
     }
+}
+
+fn context_bytes(context: &StartContext) -> usize {
+    context.variables.values().chain(&context.inputs).map(String::len).sum()
 }

@@ -37,7 +37,13 @@ impl Core {
     }
 
     pub(super) fn enqueue(&mut self, now: Now, id: TaskId) {
-        if let Some(task) = self.db.get(id) {
+        if let Some(run) = self.db.get(id).filter(|task| task.run.is_some()) {
+            // A run needs no slot. The queue timeout of a task on all nodes applies to each node.
+            self.runs.wake(run);
+            if run.spec.rules().job.is_some() {
+                self.set_queue_deadline(now, id);
+            }
+        } else if let Some(task) = self.db.get(id) {
             let (need, place) = (Need::of(&task.spec), self.place(task));
             // An interrupted task has had its turn, and must not be overtaken by the tasks that wait for its locks.
             match Share::of(&task.spec, self.settings.priority_ageing).filter(|_| !task.was_interrupted()) {
@@ -69,7 +75,9 @@ impl Core {
 
     /// Sets the timer after which the leader itself ends an attempt, in case its runner does not do so after the run timeout.
     pub(super) fn set_run_deadline(&mut self, now: Instant, attempt: AttemptId) {
-        let timeout = self.db.get(attempt.task).and_then(|task| task.spec.run_timeout_ms);
+        let timeout = self.db.get(attempt.task).and_then(|task| {
+            Some(task.spec.run_timeout_ms?.saturating_add(task.spec.rules().stop_grace_ms.unwrap_or(0)))
+        });
         if let (Some(timeout), Some(_)) = (timeout, self.attempts.get(attempt)) {
             let at = now + Duration::from_millis(timeout) + OVERDUE_MARGIN;
             self.attempts.set_overdue_at(attempt, Some(at));
@@ -100,6 +108,7 @@ impl Core {
         self.hook_slots.recheck();
         self.scan_schedules(now);
         self.scan_queue(now);
+        self.notice_deadlines(now);
         if !self.has_pending_completions() && !self.has_pending_ticks() && !self.has_pending_hooks() {
             self.forget_tasks(now);
         }
@@ -145,6 +154,7 @@ impl Core {
                 }
                 Timer::QueueDeadline(id) => self.end_queue_wait(now, id),
                 Timer::Overdue(attempt) => self.overdue(now, attempt),
+                Timer::RunTimeout(id) => self.stop_run(now, id, true),
                 Timer::Tick(key) => self.schedule_is_due(key),
                 Timer::Drained(key) => self.deadline_passed(key),
             }

@@ -35,6 +35,9 @@ impl Core {
         let (mut reason, mut remedy) = match task.state {
             TaskState::Scheduled => self.why_scheduled(now, task),
             TaskState::Blocked => self.why_blocked(task),
+            TaskState::Queued | TaskState::Running | TaskState::Cancelling if task.run.is_some() => {
+                self.why_run(now, task, suspended)
+            }
             TaskState::Queued | TaskState::Retrying => match self.waiting.delayed_until(task.id()) {
                 Some(until) => self.why_delayed(now, task, until),
                 None if suspended => (
@@ -43,7 +46,9 @@ impl Core {
                         .to_owned(),
                     Some("taskd cluster status".to_owned()),
                 ),
-                None => self.why_unassigned(now, &task.spec, Some(task)),
+                None => self
+                    .why_pinned(now, task)
+                    .unwrap_or_else(|| self.why_unassigned(now, &task.spec, Some(task))),
             },
             TaskState::Running | TaskState::Cancelling => self.why_open(now, task),
             _ => self.why_final(task),
@@ -105,19 +110,13 @@ impl Core {
         )
     }
 
-    fn why_limited(&self, key: &str, max: u32) -> Reason {
+    pub(super) fn why_limited(&self, key: &str, max: u32) -> Reason {
         let mut holders = self.waiting.holders(key);
         let count = holders.len();
-        let holder = holders.next().and_then(|attempt| Some((attempt, self.attempts.get(attempt)?)));
-        let Some((attempt, open)) = holder else {
+        let Some(attempt) = holders.next() else {
             return ("the task is about to be assigned".to_owned(), None);
         };
-        let by = format!(
-            "task {} on {} {}",
-            attempt.task,
-            if open.is_on_worker { "worker" } else { "node" },
-            open.node
-        );
+        let by = self.describe_holder(attempt);
         let reason = if max == 1 {
             format!("lock {key:?} is held by {by}")
         } else {

@@ -8,6 +8,7 @@ use coord::log::BodyRef;
 use failpoints::Bug;
 use futures::{FutureExt, StreamExt, stream};
 use proto::api::{ApiError, Submission, Submitted};
+use proto::job::RunView;
 use proto::leader::NotLeading;
 use proto::status::LogLimit;
 use proto::task::{TaskState, TaskView};
@@ -89,6 +90,9 @@ impl Driver {
             | Event::Operate(..)
             | Event::ReleaseNode(..)
             | Event::Configure(..)
+            | Event::Acknowledge(..)
+            | Event::Notices(..)
+            | Event::VipObserved(..)
             | Event::Bulk(..)
                 if suspended || drain =>
             {
@@ -219,6 +223,34 @@ impl Driver {
             Event::Workers(reply) => {
                 let _ = reply.send(Ok(self.core.workers(now, true)));
             }
+            Event::Jobs(name, reply) => {
+                let jobs = self.core.job_list(name.as_ref());
+                self.tell(reply, jobs);
+            }
+            Event::Run(id, query, reply) => {
+                let view = self.core.run_view(&id, &query);
+                let view = view.map(|view| RunView { task: self.as_recorded(view.task), ..view });
+                self.tell(reply, view);
+            }
+            Event::Acknowledge(id, said, reply) => {
+                let view = self.core.acknowledge(now, &id, *said);
+                self.acknowledge(reply, view);
+            }
+            Event::PendingNotices(reply) => drop(reply.send(Ok(self.core.pending_notices()))),
+            Event::Notices(target, reply) => {
+                let notices = self.core.notices_of(&target);
+                self.tell(reply, Ok(notices));
+            }
+            // Neither waits for a commit. If the change is lost, a notice is repeated.
+            Event::Delivered(target, delivered, reply) => {
+                self.core.notices_delivered(&target, &delivered);
+                drop(reply.send(Ok(())));
+            }
+            Event::VipObserved(observed, reply) => {
+                let (service, holder, reason) = *observed;
+                self.core.observe_vip(service, holder, &reason);
+                drop(reply.send(Ok(())));
+            }
             Event::Stats(reply) => {
                 let _ =
                     reply.send((self.core.db().log_status(self.parts.log.status()), self.core.db().counts()));
@@ -310,6 +342,13 @@ impl Driver {
         }
     }
 
+    /// Advances the runs that are due. Call this only while this node is certainly the leader.
+    pub(super) fn advance_runs(&mut self, now: Now) {
+        if self.core.runs_are_due(now) {
+            self.with_room(|core, room| core.advance_runs(now, room));
+        }
+    }
+
     /// Creates the tasks that run commands after failures. Call this only while this node is certainly the leader.
     pub(super) fn run_hooks(&mut self, now: Now) {
         if self.core.has_pending_hooks() {
@@ -379,7 +418,9 @@ fn refuse_change(limit: LogLimit, event: Event, metrics: &Metrics) -> Option<Eve
             metrics.refused(Refusal::Busy, tasks.len());
             let _ = reply.send(Err(error()));
         }
-        Event::Cancel(_, reply) | Event::Retry(_, reply) => drop(reply.send(Err(error()))),
+        Event::Cancel(_, reply) | Event::Retry(_, reply) | Event::Acknowledge(.., reply) => {
+            drop(reply.send(Err(error())))
+        }
         Event::Requeue { reply, .. } => drop(reply.send(Err(error()))),
         Event::ScheduleOrder(_, _, reply) => drop(reply.send(Err(error()))),
         Event::Operate(_, reply) => drop(reply.send(Err(error()))),
@@ -398,7 +439,14 @@ pub(super) fn refuse(node: &NodeId, event: Event) {
     match event {
         Event::Submit(_, _, reply) => drop(reply.send(Err(error))),
         Event::Show(_, reply) => drop(reply.send(Err(error))),
-        Event::Cancel(_, reply) | Event::Retry(_, reply) => drop(reply.send(Err(error))),
+        Event::Cancel(_, reply) | Event::Retry(_, reply) | Event::Acknowledge(.., reply) => {
+            drop(reply.send(Err(error)))
+        }
+        Event::Jobs(_, reply) => drop(reply.send(Err(error))),
+        Event::Run(.., reply) => drop(reply.send(Err(error))),
+        Event::PendingNotices(reply) => drop(reply.send(Err(error))),
+        Event::Notices(_, reply) => drop(reply.send(Err(error))),
+        Event::Delivered(.., reply) | Event::VipObserved(_, reply) => drop(reply.send(Err(error))),
         Event::Requeue { reply, .. } => drop(reply.send(Err(error))),
         Event::Compare(_, reply) => drop(reply.send(Err(error))),
         Event::List(_, reply) => drop(reply.send(Err(error))),

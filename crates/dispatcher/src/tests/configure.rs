@@ -22,6 +22,7 @@ fn workload(schedules: &[(&str, &str)], quotas: &[(&str, u32)]) -> Workload {
             .map(|(name, cron)| (name.parse().expect("valid"), planned(cron)))
             .collect(),
         quotas: quotas.iter().map(|(kind, running)| ((*kind).to_owned(), quota(*running))).collect(),
+        ..Workload::default()
     }
 }
 

@@ -91,6 +91,7 @@ impl FakeRunner {
             fault: state.fault.clone(),
             users: state.users.clone(),
             abilities: state.abilities.clone(),
+            boot: None,
         }
     }
 
@@ -107,6 +108,8 @@ impl FakeRunner {
                 checkpoint: None,
                 node_failed: false,
                 leftovers: None,
+                result: None,
+                tail: None,
             };
             state.spool.insert(attempt, outcome);
         }
@@ -226,6 +229,8 @@ impl RunnerRpc for FakeRunner {
                         checkpoint: None,
                         node_failed: true,
                         leftovers: None,
+                        result: None,
+                        tail: None,
                     };
                     state.spool.insert(start.attempt, outcome);
                 } else if start.spec.kind == "noop" {
@@ -239,6 +244,8 @@ impl RunnerRpc for FakeRunner {
                         checkpoint: None,
                         node_failed: false,
                         leftovers: None,
+                        result: None,
+                        tail: None,
                     };
                     state.spool.insert(attempt, outcome);
                 } else {

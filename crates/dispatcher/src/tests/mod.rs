@@ -87,6 +87,7 @@ async fn lead_with(
         priority_ageing: Duration::from_secs(60),
         on_failure: crate::OnFailure { command: None, retries: 2 },
         levels: tokio::sync::watch::channel(Arc::new(Levels { cluster: 2, members: Vec::new() })).1,
+        absent: tokio::sync::watch::channel(Default::default()).1,
         append_bytes_max: 2_048,
         clock: Arc::new(clock),
         rng_seed: 1,

@@ -25,6 +25,8 @@ fn earlier(number: u32) -> Outcome {
         checkpoint: None,
         node_failed: false,
         leftovers: None,
+        result: None,
+        tail: None,
     }
 }
 

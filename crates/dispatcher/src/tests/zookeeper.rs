@@ -58,6 +58,7 @@ pub(super) fn options(hosts: String) -> Options {
         priority_ageing: Duration::from_secs(60),
         on_failure: Default::default(),
         levels: watch::channel(Default::default()).1,
+        absent: watch::channel(Default::default()).1,
         log: coord::log::LogOptions::default(),
         coord: coord_options(hosts),
         stalls: lifecycle::StallDetector::default(),

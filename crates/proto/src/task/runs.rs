@@ -20,8 +20,14 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String>
         (rules.step.is_some(), "step can be set only on tasks created by a run"),
         (rules.jitter_ms > Some(Rules::DELAY_MS_MAX), "the jitter must not exceed 10 years"),
         (rules.stop_grace_ms > Some(STOP_GRACE_MS_MAX), "the stop grace must not exceed 1h"),
-        (out_of_range(rules.warn_after_ms, Rules::DELAY_MS_MAX), "warn_after is out of range: expected 1ms to 10 years"),
-        (out_of_range(fan_out.parallel.map(u64::from), ITEMS_MAX as u64), "parallel is out of range: expected 1 to 10000"),
+        (
+            out_of_range(rules.warn_after_ms, Rules::DELAY_MS_MAX),
+            "warn_after is out of range: expected 1ms to 10 years",
+        ),
+        (
+            out_of_range(fan_out.parallel.map(u64::from), ITEMS_MAX as u64),
+            "parallel is out of range: expected 1 to 10000",
+        ),
         (fan_out.all_nodes && has_items, "cannot combine all_nodes with for_each"),
         (fan_out.all_nodes && rules.worker, "all_nodes applies to nodes, not to workers"),
         (fan_out.all_nodes && is_unique, "cannot combine all_nodes with a unique key"),
@@ -35,7 +41,11 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String>
     }
     let bytes = spec.payload.len();
     if job::is_run(spec) && bytes > PAYLOAD_BYTES_MAX {
-        let what = if rules.job.is_some() { "the parameters of a run" } else { "the command or payload of a task on all nodes" };
+        let what = if rules.job.is_some() {
+            "the parameters of a run"
+        } else {
+            "the command or payload of a task on all nodes"
+        };
         return Err(format!(
             "{what} must not exceed {PAYLOAD_BYTES_MAX} bytes (got {bytes}): put the data on shared storage and pass its path"
         ));

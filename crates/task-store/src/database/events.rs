@@ -32,6 +32,17 @@ impl Database {
         take(&mut self.failed)
     }
 
+    /// Sets whether [`take_concluded`](Self::take_concluded) returns anything.
+    pub fn collect_concluded(&mut self, collect: bool) {
+        self.concluded = collect.then(|| self.concluded.take().unwrap_or_default());
+    }
+
+    /// Returns the tasks that have finished since the last call. Unlike [`take_ended`](Self::take_ended), it is called right before
+    /// the changes are written.
+    pub fn take_concluded(&mut self) -> Vec<TaskId> {
+        self.concluded.as_mut().map(take).unwrap_or_default()
+    }
+
     /// Returns the changes of tasks' states since the last call, oldest first, each with its Unix time in milliseconds.
     pub fn take_moved(&mut self) -> Vec<(u64, Moved)> {
         take(&mut self.moved)

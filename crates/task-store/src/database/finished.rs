@@ -150,6 +150,13 @@ impl Finished {
         *share = share.saturating_sub(before) + bytes;
     }
 
+    /// Increases the number of bytes that a finished task occupies in the log.
+    pub(super) fn add_bytes(&mut self, end: End, bytes: u64) {
+        if let Some(before) = self.all.get(&end).map(|entry| entry.bytes) {
+            self.weigh(end, before + bytes);
+        }
+    }
+
     /// Exempts a task from the limits of count and age until its hold ends.
     pub(super) fn hold(&mut self, end: End, hold: Hold) {
         if let Some(entry) = self.take(end) {

@@ -10,6 +10,7 @@
 //! | a dependency of a worker task | until that task has finished |
 //! | one with a rate limit | until its last start has left the period, because the next leader recounts the starts |
 //! | a hook | as long as the failure that it follows |
+//! | the task of a step | as long as its run |
 //! | a failure | until its hook has finished |
 //!
 //! **Invariant:** a task that was cancelled because of a prerequisite is purged only after all of its prerequisites, under every
@@ -117,7 +118,7 @@ impl Database {
     }
 
     /// Returns the hold that follows from the tasks that have to be purged before this one: the prerequisites of a cancelled
-    /// dependent, or the failure that a hook follows. These owners are older, so the relation has no cycle. An unfinished task that
+    /// dependent, the failure that a hook follows, or the run of a step. These owners are older, so the relation has no cycle. An unfinished task that
     /// needs this one's result takes precedence.
     fn hold_by_owner(&self, id: TaskId) -> Option<Hold> {
         if let Some(consumer) = self.worker_tasks.consumer(id) {
@@ -129,7 +130,7 @@ impl Database {
         let prerequisites = after.into_iter().flatten().filter_map(|it| older(it.task));
         let failure = hook_of(task).and_then(older).filter(|it| hook_task(&hook_key(it)) == id);
         let mut hold = None;
-        for owner in prerequisites.chain(failure) {
+        for owner in prerequisites.chain(failure).chain(self.run_of(task)) {
             if purgeable(owner).is_none_or(|end| self.finished.is_pending(end)) {
                 return Some(Hold::Pending(owner.id));
             }

@@ -72,6 +72,11 @@ impl Database {
                         self.purged.load(page, states);
                     }
                 }
+                Record::Entry(part) => {
+                    if let Some(number) = record::part_number(key) {
+                        self.entries.load(number, *part);
+                    }
+                }
                 Record::Schedule(schedule) => {
                     self.schedule_names.insert(schedule.name.clone(), key);
                     self.schedules.insert(key, *schedule);
@@ -107,6 +112,9 @@ impl Database {
         if let Some(page) = record::final_states_page(key) {
             self.purged.unload(page);
         }
+        if let Some(number) = record::part_number(key) {
+            self.entries.unload(number);
+        }
         if let Some(schedule) = self.schedules.remove(&key) {
             self.schedule_names.remove(&schedule.name);
             self.finished.schedule_removed(&schedule.name);
@@ -119,6 +127,7 @@ impl Database {
     pub(super) fn take_out(&mut self, id: TaskId) -> Option<Box<Task>> {
         let task = self.tasks.remove(id.as_u128())?;
         self.all.remove(&task.order);
+        self.runs.remove(&task);
         self.unfinished_runs.remove(&task);
         self.unique_tasks.remove(&task);
         self.worker_tasks.moved(&task, Some(task.state), None);

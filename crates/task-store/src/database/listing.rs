@@ -139,13 +139,16 @@ impl Database {
             states: filter.states.clone(),
             after: filter.after.clone(),
             limit: filter.limit,
+            without_steps: filter.without_steps,
             ..ListFilter::default()
         };
         if bare != *filter {
             return None;
         }
         let count = |state| self.by_state.get(state).map_or(0, std::collections::BTreeMap::len);
-        Some(if states.is_empty() { self.all.len() } else { states.iter().map(count).sum() } as u64)
+        let all: usize = if states.is_empty() { self.all.len() } else { states.iter().map(count).sum() };
+        let steps = if filter.without_steps { self.runs.count_steps(states) } else { 0 };
+        Some(all.saturating_sub(steps) as u64)
     }
 
     /// Iterates over the tasks that may match the filter, in the order of the list. `after` is the last task of the page before.
@@ -169,6 +172,14 @@ impl Database {
             }
             let range = self.finished.range((Included((from, least)), Excluded(end)));
             return Box::new(range.rev().map(|(ms, id)| (Cursor::End(ms, id), id)));
+        }
+        let before = if let Some(Cursor::Order(order)) = after { order } else { u64::MAX };
+        let listed = |(order, id)| (Cursor::Order(order), id);
+        if let Some(run) = filter.run {
+            return Box::new(self.runs.steps_before(run, before).map(listed));
+        }
+        if let Some(job) = &filter.job {
+            return Box::new(self.runs.runs_before(job, before).map(listed));
         }
         let until = match after {
             Some(Cursor::Order(order)) => Excluded(order),
@@ -213,6 +224,10 @@ fn matches(task: &Task, filter: &ListFilter, states: &BTreeSet<TaskState>) -> bo
             .schedule
             .as_ref()
             .is_none_or(|name| spec.origin.as_ref().is_some_and(|origin| origin.schedule == *name))
+        && filter.job.as_ref().is_none_or(|job| spec.rules().job.as_ref() == Some(job))
+        && filter.run.is_none_or(|run| task.step_of().is_some_and(|step| step.run == run))
+        && !(filter.without_steps && task.step_of().is_some())
+        && !(filter.unacknowledged && task.acknowledged.is_some())
         && filter.since_ms.is_none_or(|since| task.submitted_ms >= since)
         && filter.until_ms.is_none_or(|until| task.submitted_ms < until)
 }

@@ -11,7 +11,7 @@ use proto::task::TaskState;
 use super::Database;
 use super::finished::End;
 use super::holds::Step;
-use crate::record::{self, Fingerprint, Key, Task, key_key};
+use crate::record::{self, Fingerprint, Key, Owner, Task, key_key};
 use crate::retention::Retention;
 
 /// Approximate bytes that the record of an idempotency key occupies in the log besides the key's text.
@@ -70,6 +70,7 @@ impl Database {
         let key = id.as_u128();
         key == record::META_KEY
             || record::final_states_page(key).is_some()
+            || record::part_number(key).is_some()
             || self.schedules.contains_key(&key)
             || self.kept_keys.contains_key(&key)
             || self.settings.has_key(key)
@@ -132,6 +133,7 @@ impl Database {
         let task = self.take_out(id)?;
         self.finished.release(id);
         self.dirty.remove(&id);
+        self.entries.remove_all(Owner::Task(id));
         self.buried.push((id, task.revision + 1));
         self.revision_first = self.revision_first.max(task.revision + 2);
         let is_within = |age| at >= now_ms.saturating_sub(millis(age));
@@ -193,7 +195,8 @@ impl Database {
     pub(super) fn weigh(&mut self, id: TaskId, bytes: u64) {
         let Some(task) = self.tasks.get(id.as_u128()) else { return };
         let Some(at) = task.finished_ms else { return };
-        let bytes = bytes + task.bodies().map(BodyRef::bytes).sum::<u64>();
+        let bytes =
+            bytes + task.bodies().map(BodyRef::bytes).sum::<u64>() + self.entries.bytes(Owner::Task(id));
         self.finished.weigh((at, id), bytes);
     }
 }

@@ -47,6 +47,7 @@ impl Database {
             }
         }
         self.finished.insert(&task);
+        self.runs.insert(&task);
         self.unfinished_runs.update(&task);
         self.unique_tasks.update(&task);
         if task.state != TaskState::Succeeded {
@@ -80,6 +81,7 @@ impl Database {
             task.step(state, finished, wall_ms);
             self.unfinished_runs.update(task);
             self.unique_tasks.update(task);
+            self.runs.moved(task, state);
             self.worker_tasks.moved(task, Some(state), Some(task.state));
             if task.state == TaskState::Succeeded {
                 self.purged.release(task);
@@ -98,6 +100,7 @@ impl Database {
                 self.finished.release(id);
                 self.tally.count_ended(task);
                 self.ended.push((id, task.state));
+                self.concluded.iter_mut().for_each(|concluded| concluded.push(id));
             }
         }
         // The last attempt can end after its task.

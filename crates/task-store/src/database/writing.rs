@@ -14,6 +14,7 @@ impl Database {
             || !self.keys_dirty.is_empty()
             || !self.keys_buried.is_empty()
             || self.purged.is_dirty()
+            || self.entries.is_dirty()
             || self.meta_dirty
             || !self.schedules_dirty.is_empty()
             || !self.schedules_buried.is_empty()
@@ -42,6 +43,7 @@ impl Database {
             changes.push(change(META_KEY, self.meta.revision, Some(record::encode(&self.meta))));
         }
         changes.extend(self.settings.take_changes());
+        changes.extend(self.entries.take_new());
         let first = std::mem::take(&mut self.first);
         let mut encoder = TaskEncoder::new(self.dirty.len());
         let others = std::mem::take(&mut self.dirty).into_iter().filter(|id| !first.contains(id));
@@ -82,6 +84,7 @@ impl Database {
                 changes.push(change(key, schedule.revision, Some(body)));
             }
         }
+        changes.extend(self.entries.take_deleted());
         changes.extend(self.settings.take_last_change());
         changes
     }

@@ -52,5 +52,7 @@ pub(crate) fn purged_view(id: TaskId, state: TaskState) -> TaskView {
         steps: Steps::default(),
         result: None,
         error: None,
+        run_started_ms: None,
+        acknowledged: None,
     }
 }

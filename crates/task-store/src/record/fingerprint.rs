@@ -54,7 +54,10 @@ fn options(spec: &TaskSpec) -> u32 {
         .filter(|placing| **placing != Placing::default());
     rules.keys.take_if(|keys| **keys == QueueKeys::default());
     let rules = (rules != Rules::default()).then(|| Box::new(rules));
-    let spec = TaskSpec { payload: Vec::new(), owner: None, rules, ..spec.clone() };
+    // The leader names an unnamed run after its job.
+    let name =
+        spec.name.clone().filter(|name| spec.rules().job.as_ref().is_none_or(|job| job.as_str() != name));
+    let spec = TaskSpec { payload: Vec::new(), name, owner: None, rules, ..spec.clone() };
     // Defaults are left out, so that options added by later releases do not change the result.
     let mut encoded = Vec::new();
     let written =

@@ -14,10 +14,10 @@ pub fn hook_of(task: &Task) -> Option<TaskId> {
 }
 
 /// Returns true if the task has failed and a command has to run because of that. `for_all` tells whether the configuration has a
-/// command for tasks that name none.
+/// command for tasks that name none. That command runs once for a failed run, and not for its steps.
 pub(crate) fn needs_hook(task: &Task, for_all: bool) -> bool {
     let own = || task.spec.rules().on_failure.as_deref().map(|command| !command.is_empty());
-    task.state.is_failure() && own().unwrap_or(for_all) && hook_of(task).is_none()
+    task.state.is_failure() && own().unwrap_or(for_all && task.step_of().is_none()) && hook_of(task).is_none()
 }
 
 /// Returns the idempotency key of the task that runs a command because of this failure.

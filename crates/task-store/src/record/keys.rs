@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use proto::schedule::ScheduleName;
 use proto::task::TaskSpec;
-use proto::{NodeId, ScheduleId, TaskId};
+use proto::{Incarnation, NodeId, ScheduleId, TaskId};
 use sha2::{Digest, Sha256};
 
 use super::META_KEY;
@@ -53,6 +53,12 @@ pub fn unique_key(spec: &TaskSpec) -> Option<u128> {
 /// is created twice.
 pub fn tick_task(schedule: ScheduleId, tick_ms: u64) -> TaskId {
     TaskId::from_u128(digest("taskd tick", &[&schedule.as_u128().to_be_bytes(), &tick_ms.to_be_bytes()]))
+}
+
+/// Returns the ID of the task that a `@reboot` schedule creates for one boot of a node. Every leader gets the same ID.
+pub fn boot_task(schedule: ScheduleId, node: &NodeId, boot: Incarnation) -> TaskId {
+    let (schedule, boot) = (schedule.as_u128().to_be_bytes(), boot.as_u128().to_be_bytes());
+    TaskId::from_u128(digest("taskd boot", &[&schedule, node.as_str().as_bytes(), &boot]))
 }
 
 /// Returns the id of the task that runs a command after a failure, from its idempotency key. Every leader gets the same id, so

@@ -30,6 +30,7 @@ impl Page {
         bytes += spec.labels.iter().map(|(key, value)| 8 + key.len() + value.len()).sum::<usize>();
         bytes += spec.origin.as_ref().map_or(0, |origin| ORIGIN + origin.schedule.as_str().len());
         bytes += PROGRESS * usize::from(task.progress.is_some());
+        bytes += ACKNOWLEDGMENT * usize::from(task.acknowledged.is_some());
         bytes +=
             rules_bytes(spec) + task.waits_for.len() * DEPENDENCY + task.note.as_deref().map_or(0, str::len);
         for attempt in &task.attempts {
@@ -68,6 +69,12 @@ const RECORD_OVERHEAD: u64 = 1_024;
 /// Bytes that an [`Origin`](proto::schedule::Origin) needs besides the name of its schedule.
 const ORIGIN: usize = 60;
 
+/// Bytes that the options of a run or the position of a step need.
+const RUN: usize = 300;
+
+/// Bytes that an acknowledgment needs.
+const ACKNOWLEDGMENT: usize = 2 * proto::operate::REASON_BYTES_MAX + 50;
+
 /// Bytes that the progress of a task needs.
 const PROGRESS: usize = 300;
 
@@ -89,6 +96,7 @@ pub fn rules_bytes(spec: &TaskSpec) -> usize {
         + rules.permanent_exit_codes.len() * 12
         + placing
         + rules.keys.as_deref().map_or(0, keys_bytes)
+        + RUN * usize::from(rules.job.is_some() || rules.step.is_some() || rules.fan_out.is_some())
 }
 
 /// Returns an upper bound on the bytes that a task's record needs besides the payload.

@@ -13,13 +13,25 @@ impl Task {
     pub fn start_ms(&self) -> Option<u64> {
         let rules = self.spec.rules();
         let delayed = self.delay_ms().map(|delay| self.submitted_ms.saturating_add(delay));
-        rules.start_at_ms.max(delayed)
+        rules.start_at_ms.map(|at| at.saturating_add(self.jitter_ms().unwrap_or(0))).max(delayed)
     }
 
-    /// Returns the delay or the debounce delay with which the task was submitted, in milliseconds.
+    /// Returns the delay or the debounce delay with which the task was submitted, plus its jitter, in milliseconds.
     pub fn delay_ms(&self) -> Option<u64> {
         let rules = self.spec.rules();
-        rules.delay_ms.or_else(|| rules.keys.as_ref()?.debounce_ms)
+        let delay_ms = rules.delay_ms.or_else(|| rules.keys.as_ref()?.debounce_ms);
+        match self.jitter_ms().filter(|_| rules.start_at_ms.is_none()) {
+            Some(jitter_ms) => Some(jitter_ms.saturating_add(delay_ms.unwrap_or(0))),
+            None => delay_ms,
+        }
+    }
+
+    /// Returns the task's random delay. It follows from the ID, so every leader computes the same. A task on all nodes passes its
+    /// jitter on to the nodes instead.
+    fn jitter_ms(&self) -> Option<u64> {
+        let rules = self.spec.rules();
+        let max = rules.jitter_ms.filter(|_| rules.fan_out.is_none())?;
+        Some((self.id.as_u128() % (u128::from(max) + 1)) as u64)
     }
 
     /// Returns the task's rate limit with the key under which its starts are counted.
@@ -71,6 +83,17 @@ impl Task {
         self.state == TaskState::Queued && ended_ms > self.not_before_ms
     }
 
+    /// Returns true if the task or any of its recorded attempts has succeeded.
+    pub fn has_succeeded(&self) -> bool {
+        self.state == TaskState::Succeeded
+            || self.attempts.iter().any(|attempt| attempt.end.as_ref().is_some_and(AttemptEnd::is_success))
+    }
+
+    /// Returns the progress that the running attempt or the run has reported.
+    pub fn progress(&self) -> Option<&proto::progress::Progress> {
+        self.progress.as_deref()
+    }
+
     /// Returns true if the task has finished without success.
     pub fn can_be_retried(&self) -> bool {
         self.state.is_final() && self.state != TaskState::Succeeded
@@ -103,9 +126,9 @@ impl Task {
         }
     }
 
-    /// Returns true if no recorded attempt of the task was ever started by a runner.
+    /// Returns true if no recorded attempt of the task was ever started by a runner, or if a run has never started.
     pub fn has_not_run(&self) -> bool {
-        self.runs_first(0)
+        self.run.as_ref().map_or_else(|| self.runs_first(0), |run| run.started_ms.is_none())
     }
 
     /// Returns true if no recorded attempt of the task but `number` was ever started by a runner.
@@ -135,7 +158,8 @@ impl Task {
     /// Returns state and duration of a finished task. None if it has not finished.
     pub fn as_recent_run(&self) -> Option<RecentRun> {
         let ended_ms = self.finished_ms?;
-        let last = self.attempts.last().map(|last| (last.assigned_ms, last.ended_ms.unwrap_or(ended_ms)));
+        let until_ms = self.attempts.last().and_then(|last| last.ended_ms).unwrap_or(ended_ms);
+        let last = self.started_ms().map(|from_ms| (from_ms, until_ms));
         Some(RecentRun {
             state: self.state,
             at_ms: last.map_or(ended_ms, |(from, _)| from),

@@ -26,6 +26,8 @@ pub enum Returned {
     Result(Box<str>),
     /// A result that is stored separately.
     Body(BodyRef),
+    /// A result of a step or a run that is stored in an entry of the task.
+    Entry,
     /// A result for which the log had no room.
     Discarded,
     /// The error of the latest failed attempt.
@@ -53,7 +55,7 @@ impl Returned {
         match self {
             Self::Result(text) => text.len(),
             Self::Body(body) => body.bytes() as usize,
-            Self::Discarded => 0,
+            Self::Entry | Self::Discarded => 0,
             Self::Error(error) => {
                 error.type_name.len() + error.message.len() + error.traceback.as_ref().map_or(0, String::len)
             }

@@ -3,11 +3,12 @@
 use coord::log::BodyRef;
 use proto::TaskId;
 use proto::history::Steps;
+use proto::operate::Said;
 use proto::progress::{self, Checkpoint};
 use proto::task::{Attempt, AttemptEnd, Dependency, TaskSpec, TaskState, TaskView};
 use serde::{Deserialize, Serialize};
 
-use super::{Returned, compact};
+use super::{Returned, RunRecord, compact};
 
 /// Number of attempts that a task's record keeps, so that it fits into a segment of the log.
 pub(super) const ATTEMPTS_KEPT: usize = 8;
@@ -68,9 +69,15 @@ pub struct Task {
     /// Last state that an attempt has saved, from which the next attempt can continue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<Box<Checkpoint>>,
-    /// The result or the latest error that a worker has returned.
+    /// The result or the latest error that a worker, a step or a run has returned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returned: Option<Box<Returned>>,
+    /// The state of the run, if the task is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<Box<RunRecord>>,
+    /// The acknowledgment of the task's failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acknowledged: Option<Box<Said>>,
     /// Description of processes of the attempt that its node has no permission to end. None if there are no such processes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left: Option<Box<str>>,
@@ -95,6 +102,7 @@ impl Task {
             id,
             revision: 1,
             order: 0,
+            run: proto::job::is_run(&spec).then(Box::default),
             spec,
             body,
             deleted_body_crc: None,
@@ -111,6 +119,7 @@ impl Task {
             note: None,
             checkpoint: None,
             returned: None,
+            acknowledged: None,
             left: None,
             hook_due: false,
             progress: None,
@@ -231,6 +240,8 @@ impl Task {
             steps: self.history.as_deref().filter(|_| payload).cloned().unwrap_or_default(),
             result,
             error,
+            run_started_ms: self.run.as_ref().and_then(|run| run.started_ms),
+            acknowledged: self.acknowledged.clone(),
             progress: self.progress.as_deref().cloned(),
             checkpoint: self.checkpoint.as_deref().filter(|_| payload).cloned(),
         }

@@ -17,6 +17,7 @@
 //! **Invariant:** `until` only grows, so that neither a new leader nor a clock that is set back decides a tick twice. Resuming a
 //! schedule takes it back where a leader's clock was ahead; the tasks of that time keep their ids, and none of their ticks runs again.
 
+mod boots;
 pub(super) mod loaded;
 mod overlap;
 mod stall_report;
@@ -30,8 +31,8 @@ use proto::schedule::{
     ScheduleSpec, ScheduleView, SchedulesAhead, TickEnd,
 };
 use proto::task::TaskSpec;
-use proto::{FRAME_BYTES_MAX, ScheduleId, TaskId};
-use task_store::{Schedule, Task, record_bytes, rules_bytes, schedule_key};
+use proto::{FRAME_BYTES_MAX, ScheduleId, TaskId, level};
+use task_store::{Owner, Schedule, Task, record_bytes, rules_bytes, schedule_key};
 
 pub(super) use self::overlap::schedule_lock_key;
 use super::Core;
@@ -94,12 +95,20 @@ impl Core {
             }
             ScheduleOrder::Remove(name) => {
                 let schedule = self.schedule_view(now, &name)?;
-                self.forget_schedule(key);
-                self.db.remove_schedule(key);
+                self.remove_schedule(key);
                 Ok(ScheduleDone { changed: true, schedule: Box::new(schedule), task: None })
             }
             ScheduleOrder::Trigger { name, task } => self.trigger(now, &name, task, room),
         }
+    }
+
+    /// Removes a schedule. Its tasks remain.
+    pub(super) fn remove_schedule(&mut self, key: u128) {
+        let Some((id, name)) = self.db.schedule_at(key).map(|it| (it.id, it.name().clone())) else { return };
+        self.forget_schedule(key);
+        self.forget_boots(id);
+        self.db.remove_entry(Owner::Failing, &format!("schedule {name}"));
+        self.db.remove_schedule(key);
     }
 
     fn add_schedule(
@@ -141,11 +150,22 @@ impl Core {
         spec.check().map_err(invalid)?;
         let ticks = Ticks::parse(&spec.cron, &spec.zone, now.wall_ms).map_err(invalid)?;
         self.check_schedule_task(spec)?;
+        if self.resolve_job(&spec.task)?.is_some() && ticks.is_reboot() {
+            return Err(invalid(
+                "a @reboot schedule runs a task on the node that has booted, so it cannot run a job",
+            ));
+        }
         Ok(ticks)
+    }
+
+    /// Checks that every member that may become leader supports the schedule.
+    pub(super) fn check_schedule_level(&self, spec: &ScheduleSpec) -> Result<(), ApiError> {
+        level::third_level_schedule_feature(spec).map_or(Ok(()), |what| self.require(level::THIRD, what))
     }
 
     /// Checks the task of a schedule: whether this cluster can run it, and whether the schedule's record can hold it.
     pub(super) fn check_schedule_task(&self, spec: &ScheduleSpec) -> Result<(), ApiError> {
+        self.check_schedule_level(spec)?;
         self.check_runnable(&spec.task)?;
         self.check_hook(&spec.task)?;
         self.check_abilities(&spec.task)?;
@@ -284,7 +304,7 @@ impl Core {
             return self.done(now, name, false, Some(waiting.id()));
         }
         self.check_room(&spec.kind, spec.payload.len() as u64)?;
-        *room = room.checked_sub(record_bytes(&spec) + spec.payload.len() as u64).ok_or_else(full)?;
+        *room = self.room_after(*room, &spec, spec.payload.len()).ok_or_else(full)?;
         self.create(now, id, spec, None);
         self.done(now, name, true, Some(id))
     }

@@ -30,6 +30,7 @@ impl Core {
     pub(super) fn recheck_overlaps(&mut self, key: u128) {
         if let Some(schedule) = self.db.schedule_at(key) {
             self.dispatch_due |= self.queue.give_back(&lock_key(schedule.name()));
+            self.runs.release(&lock_key(schedule.name()));
         }
     }
 

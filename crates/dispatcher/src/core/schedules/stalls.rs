@@ -150,7 +150,9 @@ impl Core {
         let blocker =
             self.db.unfinished_runs(name).next().filter(|_| schedule.spec.overlap == Overlap::Forbid);
         let waiting = self.waiting_runs(name).next();
-        let has_no_node = |spec: &TaskSpec| self.fleet.available(&Need::of(spec), now.at).next().is_none();
+        let has_no_node = |spec: &TaskSpec| {
+            spec.rules().job.is_none() && self.fleet.available(&Need::of(spec), now.at).next().is_none()
+        };
         if let Some(run) = blocker.filter(|run| self.is_waiting(run) && has_no_node(&run.spec)) {
             return Some((StallCause::NoNode, Some(run)));
         }
@@ -263,9 +265,9 @@ impl Core {
     }
 }
 
-/// Returns the time at which a run's last attempt was assigned, in milliseconds since 1970; zero without an attempt.
+/// Returns the time at which a run last started, in milliseconds since 1970; zero if it has not.
 pub(super) fn assigned_ms(run: &Task) -> u64 {
-    run.attempts.last().map_or(0, |attempt| attempt.assigned_ms)
+    run.started_ms().unwrap_or(0)
 }
 
 /// Returns the task that the schedule's next tick would queue.

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use cron::Ticks;
 use proto::TaskId;
+use proto::notify::Event;
 use proto::schedule::{Misfire, Overlap, TickEnd};
 use proto::task::{Condition, Dependency};
-use task_store::{ScheduleProgress, record_bytes, tick_task};
+use task_store::{ScheduleProgress, tick_task};
 
 use super::loaded::Loaded;
 use crate::core::Core;
@@ -122,7 +123,7 @@ impl Core {
         self.schedules.trouble.remove(&key);
         let next_ms = loaded.ticks.next_after(schedule.progress.until_ms).filter(|_| !schedule.paused);
         loaded.next_ms = next_ms;
-        if next_ms.is_none() && !schedule.paused {
+        if next_ms.is_none() && !schedule.paused && !loaded.ticks.is_reboot() {
             let never = cron::Invalid::Never(schedule.spec.cron.clone());
             self.schedules.trouble.insert(key, never.to_string());
         }
@@ -203,6 +204,7 @@ impl Core {
         self.schedules.loaded.insert(key, loaded);
         if progress != before {
             self.db.change_schedule(key, |schedule| schedule.progress = progress);
+            self.notice_skipped(key, before, progress);
         }
         match turn {
             Turn::Done => self.arm(now, key),
@@ -210,11 +212,29 @@ impl Core {
             Turn::Stuck => {
                 let why = "cannot create the task: the queue is full, the quota for its kind is exhausted (see \
                      taskd quota list), or the task log budget is exhausted";
-                self.schedules.trouble.insert(key, why.to_owned());
+                if self.schedules.trouble.insert(key, why.to_owned()).is_none() {
+                    self.notice_ticks(key, Event::Late, 1, None, why);
+                }
                 self.set_tick(key, Some(now.at + TRY_AGAIN));
             }
         }
         turn
+    }
+
+    /// Reports the ticks that were skipped between two states of a schedule.
+    fn notice_skipped(&mut self, key: u128, before: ScheduleProgress, after: ScheduleProgress) {
+        let missed = after.counts.missed - before.counts.missed;
+        let reason = "a run was skipped because it could not be created within the misfire grace period";
+        self.notice_ticks(key, Event::Missed, missed, None, reason);
+        let run = self.db.schedule_at(key).and_then(|schedule| self.db.unfinished_run(schedule.name()));
+        let reason = "a run was skipped because the previous run had not finished";
+        self.notice_ticks(
+            key,
+            Event::Missed,
+            after.counts.overlapped - before.counts.overlapped,
+            run,
+            reason,
+        );
     }
 
     fn decide_ticks(
@@ -309,7 +329,7 @@ impl Core {
                 return Some(TickEnd::Overlapped(waiting.id()));
             }
             self.check_room(&spec.kind, spec.payload.len() as u64).ok()?;
-            *room = room.checked_sub(record_bytes(&spec) + spec.payload.len() as u64)?;
+            *room = self.room_after(*room, &spec, spec.payload.len())?;
             budget.tasks = budget.tasks.saturating_sub(1);
             self.create(now, id, spec, None);
         }

@@ -34,6 +34,7 @@ pub(super) fn settings() -> Settings {
         priority_ageing: Duration::from_secs(60),
         on_failure: Default::default(),
         levels: tokio::sync::watch::channel(Default::default()).1,
+        absent: tokio::sync::watch::channel(Default::default()).1,
         metrics: Default::default(),
         failpoints: failpoints::Failpoints::none(),
     }
@@ -139,6 +140,8 @@ fn attempts_that_have_ended_leave_no_timer() {
         checkpoint: None,
         node_failed: false,
         leftovers: None,
+        result: None,
+        tail: None,
     };
     let report =
         OutcomeReport { node: lone.node.clone(), incarnation: lone.incarnation, outcomes: vec![outcome] };

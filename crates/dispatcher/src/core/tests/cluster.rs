@@ -159,6 +159,8 @@ impl Cluster {
             checkpoint: None,
             node_failed: false,
             leftovers: None,
+            result: None,
+            tail: None,
         };
         self.core.outcomes(self.now(), OutcomeReport { node, incarnation: LIFE, outcomes: vec![outcome] });
     }

@@ -8,6 +8,7 @@ mod hooks;
 mod placing;
 mod queue_keys;
 mod retention;
+mod runs;
 mod simulation;
 mod stalls;
 mod ticks;

@@ -33,6 +33,7 @@ fn core() -> Core {
         priority_ageing: Duration::ZERO,
         on_failure: Default::default(),
         levels: tokio::sync::watch::channel(Default::default()).1,
+        absent: tokio::sync::watch::channel(Default::default()).1,
         metrics: Default::default(),
         failpoints: failpoints::Failpoints::none(),
     };

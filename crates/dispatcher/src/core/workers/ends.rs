@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::AttemptId;
 use proto::progress::Checkpoint;
-use proto::task::{AttemptEnd, Rules, TaskState};
+use proto::task::{AttemptEnd, Rules};
 use proto::worker::{RESULT_BYTES_MAX, TaskError, WorkerEnd, WorkerOutcome};
 use task_store::{Returned, Task};
 
@@ -30,7 +30,7 @@ impl Core {
         let bytes = end.result.as_ref().map_or(0, String::len);
         (self.settings.payload_inline_max + 1..=RESULT_BYTES_MAX).contains(&bytes)
             && end.outcome == WorkerOutcome::Succeeded
-            && self.task_of_end(id, end).is_some_and(|task| !has_succeeded(task))
+            && self.task_of_end(id, end).is_some_and(|task| !task.has_succeeded() && task.step_of().is_none())
     }
 
     /// Returns the task of an end, unless the end is irrelevant: repeated, or not from the session that was given the attempt.
@@ -60,7 +60,8 @@ impl Core {
     ) -> bool {
         let id = &sync.id.clone();
         let Some(task) = self.task_of_end(id, &end) else { return true };
-        let (attempt, is_decided) = (end.attempt, has_succeeded(task));
+        let (attempt, is_decided) = (end.attempt, task.has_succeeded());
+        let is_step = task.step_of().is_some();
         let progress_timeout_ms = task.spec.rules().progress_timeout_ms.unwrap_or(0);
         let has_retries = task.failed.saturating_add(task.lost) < task.spec.retries.max;
         fail_if_too_large(&mut end);
@@ -74,6 +75,10 @@ impl Core {
             // The first success wins.
             _ if is_decided => None,
             WorkerOutcome::Succeeded => match end.result.take() {
+                Some(text) if is_step => {
+                    self.store_result(attempt.task, Some(text));
+                    None
+                }
                 Some(text) => match self.admit_result(now, sync, attempt, text, log) {
                     Some(result) => Some(Some(result)),
                     None => return false,
@@ -156,18 +161,13 @@ impl Core {
     /// Permanently fails an attempt that cannot be sent to its worker.
     pub(crate) fn fail_unsendable(&mut self, now: Now, attempt: AttemptId, message: String) {
         if self.attempts.get(attempt).is_some_and(|open| open.sent != Sent::Accepted) {
-            if self.db.get(attempt.task).is_some_and(|task| !has_succeeded(task)) {
+            if self.db.get(attempt.task).is_some_and(|task| !task.has_succeeded()) {
                 // The error of an earlier attempt is not the cause.
                 self.db.note_returned(attempt.task, None);
             }
             self.settle(now, attempt, AttemptEnd::Refused { message }, Budget::Counts);
         }
     }
-}
-
-fn has_succeeded(task: &Task) -> bool {
-    task.state == TaskState::Succeeded
-        || task.attempts.iter().any(|attempt| attempt.end.as_ref().is_some_and(AttemptEnd::is_success))
 }
 
 /// Turns a success whose result exceeds the limit into a permanent failure.

@@ -114,7 +114,8 @@ impl Core {
     fn prepare(&self, task: &Task, attempt: AttemptId) -> Result<Prepared, String> {
         let too_many = || format!("the task has more than {INPUTS_MAX} dependencies");
         let mut bodies: Vec<_> = task.body.iter().map(|body| (None, body.clone())).collect();
-        let (mut inputs, mut bytes) = (Vec::new(), 0);
+        let mut inputs = self.worker_step_inputs(task);
+        let mut bytes = inputs.iter().filter_map(|input| input.result.as_ref()).map(String::len).sum();
         for (index, input) in self.db.inputs(task).ok_or_else(too_many)?.into_iter().enumerate() {
             let is_own = self.db.get(input).is_some_and(|input| input.spec.owner == task.spec.owner);
             let found = self.result_of(input, if is_own { &ResultAccess::All } else { &ResultAccess::None });
@@ -144,6 +145,9 @@ impl Core {
             run_timeout_ms: task.spec.run_timeout_ms,
             progress_timeout_ms: task.spec.rules().progress_timeout_ms,
             inputs,
+            stop_grace_ms: task.spec.rules().stop_grace_ms,
+            origin: self.origin_of(task).cloned().map(Box::new),
+            step: task.spec.rules().step.clone(),
         };
         Ok(Prepared { start, bodies, bytes })
     }

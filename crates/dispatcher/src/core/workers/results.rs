@@ -61,6 +61,7 @@ impl Core {
                 _ if state != TaskState::Succeeded => result.error = Some(self.root_error(task, access)),
                 Some(Returned::Result(text)) => result.result = Some(text.to_string()),
                 Some(Returned::Body(stored)) => body = Some(stored.clone()),
+                Some(Returned::Entry) => result.result = self.step_result(id).ok().flatten(),
                 Some(Returned::Discarded) => result.unavailable = Some(Unavailable::Expired),
                 Some(Returned::Error(_)) | None => {}
             },
@@ -84,6 +85,11 @@ impl Core {
         error
     }
 
+    /// Returns the error of an unsuccessful step.
+    pub(in crate::core) fn error_of_step(&self, id: TaskId) -> Option<TaskError> {
+        self.db.get(id).map(error_of)
+    }
+
     /// Returns a task as `task show` displays it. A worker task includes its large payload and result.
     ///
     /// # Errors
@@ -92,7 +98,11 @@ impl Core {
         let task = self.db.find(prefix)?;
         let payload = task.body.clone().filter(|_| task.is_for_worker()).map(|body| (InView::Payload, body));
         let result = task.result_body().map(|body| (InView::Result, body.clone()));
-        Ok(Incomplete { response: task.view(true), bodies: payload.into_iter().chain(result).collect() })
+        let mut response = task.view(true);
+        if task.returned.as_deref() == Some(&Returned::Entry) {
+            response.result = self.step_result(task.id()).ok().flatten();
+        }
+        Ok(Incomplete { response, bodies: payload.into_iter().chain(result).collect() })
     }
 }
 

@@ -55,6 +55,8 @@ fn stuffed(n: u64) -> Task {
         checkpoint: Checkpoint::new(vec![7; CHECKPOINT_BYTES_MAX]).ok().map(Box::new),
         returned: Some(Box::new(Returned::Result("r".repeat(5_000).into()))),
         left: None,
+        run: None,
+        acknowledged: None,
         hook_due: true,
         progress: None,
         held_until_ms: 0,

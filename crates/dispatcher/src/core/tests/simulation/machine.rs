@@ -172,6 +172,8 @@ impl Machine {
                 checkpoint: None,
                 node_failed: false,
                 leftovers: None,
+                result: None,
+                tail: None,
             };
             self.spool.insert(attempt, outcome);
         }

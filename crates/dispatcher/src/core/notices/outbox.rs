@@ -1,0 +1,105 @@
+//! The notices that wait for delivery. Each is an entry in the log, and remains there until its delivery is confirmed.
+
+use std::collections::BTreeMap;
+
+use proto::notify::Notice;
+use task_store::{Database, Owner};
+
+/// Number of waiting notices of one target from which further events are merged into them.
+const TARGET_MAX: usize = 256;
+
+/// Number of waiting notices of all targets from which further events are merged. Notices can use the log's reserve, so they are
+/// limited to a few MiB.
+const TOTAL_MAX: usize = 4_096;
+
+/// Number of waiting notices of all targets from which further ones omit the output.
+const WITH_OUTPUT_MAX: usize = 512;
+
+/// The subject of a notice that represents events of different subjects.
+const VARIOUS: &str = "multiple subjects";
+
+#[derive(Debug, Default)]
+pub(super) struct Outbox {
+    /// The notices of each target that has any, by ID.
+    targets: BTreeMap<String, BTreeMap<u64, Notice>>,
+    len: usize,
+}
+
+fn entry_name(target: &str, id: u64) -> String {
+    format!("{target}/{id}")
+}
+
+impl Outbox {
+    pub(super) fn recover(db: &Database) -> Self {
+        let mut outbox = Self::default();
+        for (name, notice) in db.entries::<Notice>(Owner::Notices) {
+            let (target, _) = name.split_once('/').unwrap_or_default();
+            outbox.targets.entry(target.to_owned()).or_default().insert(notice.id, notice);
+            outbox.len += 1;
+        }
+        outbox
+    }
+
+    /// Adds a notice. If too many are waiting, it is counted in the newest one with the same event, preferably of the same subject.
+    pub(super) fn push(&mut self, db: &mut Database, target: &str, mut notice: Notice) {
+        let waiting = self.targets.entry(target.to_owned()).or_default();
+        notice.output.take_if(|_| self.len >= WITH_OUTPUT_MAX);
+        let is_full = waiting.len() >= TARGET_MAX || self.len >= TOTAL_MAX;
+        let with_subject = |subject: &str| {
+            waiting.values().rev().find(|it| it.event == notice.event && it.subject == subject)
+        };
+        let earlier =
+            is_full.then(|| with_subject(&notice.subject).or_else(|| with_subject(VARIOUS))).flatten();
+        match earlier {
+            Some(earlier) => {
+                (notice.id, notice.count) = (earlier.id, earlier.count.saturating_add(notice.count));
+                notice.subject.clone_from(&earlier.subject);
+            }
+            None => {
+                if is_full {
+                    VARIOUS.clone_into(&mut notice.subject);
+                }
+                notice.id = db.next_number();
+                self.len += 1;
+            }
+        }
+        db.put_entry(Owner::Notices, &entry_name(target, notice.id), &notice);
+        waiting.insert(notice.id, notice);
+    }
+
+    /// Removes `count` events of a notice. Those that were merged into it during its delivery remain.
+    pub(super) fn delivered(&mut self, db: &mut Database, target: &str, id: u64, count: u64) {
+        let Some(waiting) = self.targets.get_mut(target) else { return };
+        let Some(mut notice) = waiting.remove(&id) else { return };
+        db.remove_entry(Owner::Notices, &entry_name(target, id));
+        if notice.count > count {
+            // A new ID makes the receiver accept the rest, and a repeated confirmation ignore it.
+            (notice.id, notice.count) = (db.next_number(), notice.count - count);
+            db.put_entry(Owner::Notices, &entry_name(target, notice.id), &notice);
+            waiting.insert(notice.id, notice);
+        } else {
+            self.len -= 1;
+        }
+        if waiting.is_empty() {
+            self.targets.remove(target);
+        }
+    }
+
+    /// Deletes the notices of the targets that no longer exist.
+    pub(super) fn retain(&mut self, db: &mut Database, exists: impl Fn(&str) -> bool) {
+        for (target, notices) in self.targets.extract_if(.., |target, _| !exists(target)) {
+            self.len -= notices.len();
+            for id in notices.into_keys() {
+                db.remove_entry(Owner::Notices, &entry_name(&target, id));
+            }
+        }
+    }
+
+    pub(super) fn counts(&self) -> BTreeMap<String, u64> {
+        self.targets.iter().map(|(target, notices)| (target.clone(), notices.len() as u64)).collect()
+    }
+
+    pub(super) fn of(&self, target: &str) -> Vec<Notice> {
+        self.targets.get(target).into_iter().flat_map(BTreeMap::values).cloned().collect()
+    }
+}

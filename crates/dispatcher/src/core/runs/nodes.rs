@@ -1,0 +1,221 @@
+//! The nodes of a step on all nodes. The log retains the labels of each node, so that an absent node is reported and not skipped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jobs::StepId;
+use proto::operate::NodeState;
+use proto::placing::NODE_LABEL;
+use proto::task::{TaskSpec, TaskState};
+use proto::{NodeId, TaskId, level};
+use serde::{Deserialize, Serialize};
+use task_store::{Database, Owner, RunRecord, Task};
+
+use crate::core::Core;
+use crate::core::why::Reason;
+use crate::effect::Now;
+use crate::fleet::Runner;
+use crate::queue::Need;
+
+/// Time for which a task without a queue timeout waits for its node, in milliseconds. It covers a restart of the daemon.
+const UNAVAILABLE_MS: u64 = 30_000;
+
+/// Time after which a node that is not responding counts as lost, or as removed if the cluster has no record of it, in milliseconds.
+const MISSING_MS: u64 = 15_000;
+
+/// The labels and the task kinds of a node, as the log stores them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Profile {
+    labels: BTreeMap<String, String>,
+    kinds: Vec<String>,
+}
+
+impl Profile {
+    /// Returns the profile of a member that has sent a heartbeat.
+    fn of(runner: &Runner) -> Option<Self> {
+        let capacity = &runner.capacity;
+        let kinds = if capacity.slots == 0 { Vec::new() } else { capacity.kinds.clone() };
+        runner.member.and(runner.answered).map(|_| Self { labels: capacity.labels.clone(), kinds })
+    }
+
+    fn matches(&self, need: &Need) -> bool {
+        self.kinds.contains(&need.kind)
+            && need.labels.iter().all(|(key, value)| self.labels.get(key) == Some(value))
+            && need.terms.iter().all(|term| term.is_met_by(&self.labels))
+    }
+}
+
+/// The nodes of the cluster, including absent ones, and the tasks that must run on one of them.
+#[derive(Debug, Default)]
+pub(super) struct Roster {
+    profiles: BTreeMap<NodeId, Profile>,
+    /// The time at which this leader first missed each node that is not responding, in Unix milliseconds.
+    missing_since_ms: BTreeMap<NodeId, u64>,
+    /// The unfinished tasks of steps on all nodes, each with the time since which its node has been unavailable.
+    pinned: BTreeMap<TaskId, Option<u64>>,
+}
+
+impl Roster {
+    pub(super) fn recover(&mut self, db: &Database) {
+        self.profiles = db
+            .entries(Owner::Nodes)
+            .filter_map(|(node, profile)| Some((node.parse().ok()?, profile)))
+            .collect();
+    }
+
+    /// Makes a task fail if it must run on one node and that node remains unavailable.
+    pub(super) fn watch(&mut self, task: &Task) {
+        if task.step_of().is_some_and(|step| step.node.is_some()) {
+            self.pinned.insert(task.id(), None);
+        }
+    }
+}
+
+/// Returns the name of the run's entry that lists the nodes of a step. A step that is resumed keeps its list.
+pub(super) fn nodes_entry(record: &RunRecord, step: StepId) -> String {
+    format!("nodes/{step}/{}", record.valid_from(step))
+}
+
+impl Core {
+    /// Returns the nodes that match a task: the available ones by name, and then the others.
+    ///
+    /// # Errors
+    /// The labels of a member are not known yet.
+    pub(super) fn select_nodes(&self, now: Now, spec: &TaskSpec) -> Result<Vec<NodeId>, String> {
+        let (roster, need) = (&self.runs.roster, Need::of(spec));
+        let members =
+            self.fleet.iter().filter(|(_, runner)| runner.member.is_some()).map(|(node, _)| node.clone());
+        let absent: Vec<NodeId> = self.settings.absent.borrow().iter().map(|it| it.node.clone()).collect();
+        let all: BTreeSet<NodeId> = members.chain(absent).chain(roster.profiles.keys().cloned()).collect();
+        if !self.fleet.knows_members(now.at) {
+            return Err("the leader has just been elected, and is waiting for the list of nodes".to_owned());
+        }
+        let mut nodes = Vec::new();
+        for node in all {
+            let runner = self.fleet.get(&node);
+            let is_new = roster
+                .missing_since_ms
+                .get(&node)
+                .is_none_or(|ms| now.wall_ms.saturating_sub(*ms) < MISSING_MS);
+            let matches = match runner.and_then(Profile::of).or_else(|| roster.profiles.get(&node).cloned()) {
+                Some(profile) => profile.matches(&need),
+                None if is_new && runner.is_some_and(|runner| runner.member.is_some()) => {
+                    return Err(format!("waiting for the first heartbeat of node {node}"));
+                }
+                // A node with unknown labels might match, so it is reported.
+                None => need.labels.iter().all(|(key, value)| key != NODE_LABEL || value == node.as_str()),
+            };
+            nodes.extend(matches.then_some(node));
+        }
+        nodes.sort_by_cached_key(|node| self.node_state(now, node, self.fleet.get(node)) != NodeState::Ready);
+        Ok(nodes)
+    }
+
+    /// Updates the stored profiles, reports lost nodes, and fails the tasks whose nodes remain unavailable.
+    pub(super) fn scan_nodes(&mut self, now: Now) {
+        if self.settings.levels.borrow().cluster < level::THIRD || !self.fleet.knows_members(now.at) {
+            return;
+        }
+        for (node, profile) in
+            self.fleet.iter().filter_map(|(node, runner)| Some((node, Profile::of(runner)?)))
+        {
+            if self.runs.roster.profiles.get(node) != Some(&profile) {
+                self.db.put_entry(Owner::Nodes, node.as_str(), &profile);
+                self.runs.roster.profiles.insert(node.clone(), profile);
+            }
+        }
+        let members = self.fleet.iter().filter(|(_, runner)| runner.member.is_some()).map(|(node, _)| node);
+        let all: BTreeSet<NodeId> = members.chain(self.runs.roster.profiles.keys()).cloned().collect();
+        self.runs.roster.missing_since_ms.retain(|node, _| all.contains(node));
+        for node in all {
+            self.scan_node(now, &node);
+        }
+        for (id, since_ms) in std::mem::take(&mut self.runs.roster.pinned) {
+            self.scan_pinned(now, id, since_ms);
+        }
+    }
+
+    fn scan_node(&mut self, now: Now, node: &NodeId) {
+        let member = self.fleet.get(node).filter(|runner| runner.member.is_some());
+        if member.and_then(|runner| runner.answered).is_some_and(|at| now.at.since(at) <= self.fleet.fresh) {
+            self.runs.roster.missing_since_ms.remove(node);
+            return self.notice_node(node, None);
+        }
+        let since_ms = *self.runs.roster.missing_since_ms.entry(node.clone()).or_insert(now.wall_ms);
+        if now.wall_ms.saturating_sub(since_ms) < MISSING_MS {
+            return;
+        }
+        let was_stopped =
+            self.settings.absent.borrow().iter().find(|it| it.node == *node).map(|it| it.stopped);
+        match (member.is_some(), was_stopped) {
+            // An operator has removed the node from the cluster's records.
+            (false, None) => {
+                self.runs.roster.profiles.remove(node);
+                self.db.remove_entry(Owner::Nodes, node.as_str());
+            }
+            (false, Some(true)) => {}
+            _ if self.db.settings().drain(node).is_some() => {}
+            (true, _) => {
+                self.notice_node(node, Some("the node is a cluster member but is not sending heartbeats"))
+            }
+            (false, Some(false)) => {
+                self.notice_node(node, Some("the node left the cluster without a graceful shutdown"))
+            }
+        }
+    }
+
+    fn scan_pinned(&mut self, now: Now, id: TaskId, since_ms: Option<u64>) {
+        let Some(task) = self.db.get(id).filter(|task| !task.state.is_final()) else { return };
+        let Some((reason, known_ms)) = self.unavailability(now, task) else {
+            self.runs.roster.pinned.insert(id, None);
+            return;
+        };
+        let since_ms = since_ms.or(known_ms).unwrap_or(now.wall_ms);
+        // An explicit timeout counts from the creation of the task, so that it can wait for a node that is already absent.
+        let until_ms = match task.spec.rules().queue_timeout_ms {
+            Some(timeout_ms) => since_ms.max(task.submitted_ms).saturating_add(timeout_ms),
+            None => since_ms.saturating_add(UNAVAILABLE_MS),
+        };
+        if now.wall_ms >= until_ms {
+            self.end_waiting(now, id, TaskState::Failed, &reason);
+        } else {
+            self.runs.roster.pinned.insert(id, Some(since_ms));
+        }
+    }
+
+    /// Returns the reason why the node of a waiting task on all nodes cannot run it, and the time since which that is known to
+    /// be so. Returns `None` for any other task.
+    pub(in crate::core) fn unavailability(&self, now: Now, task: &Task) -> Option<(String, Option<u64>)> {
+        let node = task
+            .step_of()?
+            .node
+            .as_ref()
+            .filter(|_| matches!(task.state, TaskState::Queued | TaskState::Retrying))?;
+        let runner = self.fleet.get(node);
+        let absent_ms =
+            || self.settings.absent.borrow().iter().find(|it| it.node == *node).map(|it| it.since_ms);
+        let (problem, since_ms) = match self.node_state(now, node, runner) {
+            NodeState::Gone => ("is absent", absent_ms()),
+            NodeState::Draining | NodeState::Drained => {
+                ("is drained", self.db.settings().drain(node).map(|it| it.said.at_ms))
+            }
+            NodeState::Silent => ("is not responding", None),
+            NodeState::Stopping => ("is shutting down or has a fault", None),
+            NodeState::Ready if runner.is_some_and(|runner| runner.suits(&Need::of(&task.spec))) => {
+                return None;
+            }
+            NodeState::Ready => {
+                ("lacks a label, user, secret, capability or slot that the task requires", None)
+            }
+        };
+        Some((format!("node {node} {problem}"), since_ms))
+    }
+
+    /// Explains that a task waits for its unavailable node.
+    pub(in crate::core) fn why_pinned(&self, now: Now, task: &Task) -> Option<Reason> {
+        let (reason, _) = self.unavailability(now, task)?;
+        Some((
+            format!("{reason}; the task will fail unless that changes soon"),
+            Some("taskd node list".to_owned()),
+        ))
+    }
+}

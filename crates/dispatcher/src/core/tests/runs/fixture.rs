@@ -1,0 +1,223 @@
+//! A leader with its log and its nodes, which can lose any suffix of a turn's changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lifecycle::Progress;
+use proto::api::{Submission, Submitted};
+use proto::config::{ConfigRevision, Workload};
+use proto::job::{Job, JobStep, RunQuery, StepDependency};
+use proto::leader::OutcomeReport;
+use proto::level::{self, Levels};
+use proto::runner::Outcome;
+use proto::task::{AttemptEnd, Condition, ExecPayload, TaskSpec, TaskState};
+use proto::{AttemptId, Incarnation, TaskId};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use task_store::{Database, Task};
+
+use crate::core::tests::cluster::{Cluster, capacity};
+use crate::core::{Configuration, Core};
+use crate::fence::Fence;
+use crate::storage::{Change, Live};
+
+pub(super) struct Leader {
+    pub(super) cluster: Cluster,
+    pub(super) log: BTreeMap<u128, Live>,
+    /// The room in the log that each turn offers.
+    pub(super) room: u64,
+    /// The number of records that were written.
+    pub(super) written: usize,
+}
+
+pub(super) fn command(argv: &[&str]) -> TaskSpec {
+    let argv = argv.iter().map(|it| (*it).to_owned()).collect();
+    TaskSpec::new("exec", serde_json::to_vec(&ExecPayload { argv, ..ExecPayload::default() }).unwrap())
+}
+
+pub(super) fn step(name: &str, after: &[(&str, Condition)]) -> JobStep {
+    let after = after.iter().map(|(step, on)| StepDependency { step: (*step).to_owned(), on: *on }).collect();
+    JobStep { name: name.to_owned(), after, for_each: None, task: command(&["true"]) }
+}
+
+/// Returns a configuration with one job, named `j`.
+pub(super) fn workload(job: Job) -> Workload {
+    Workload { jobs: [("j".parse().unwrap(), job)].into(), ..Workload::default() }
+}
+
+pub(super) fn call() -> TaskSpec {
+    let mut spec = TaskSpec::new("job", Vec::new());
+    spec.rules.get_or_insert_default().job = Some("j".parse().unwrap());
+    spec
+}
+
+impl Leader {
+    /// Starts a leader with three nodes. `n0` and `n1` have the label `role=db`.
+    pub(super) fn new(workload: Workload) -> Self {
+        let nodes = [("n0", "db"), ("n1", "db"), ("n2", "web")];
+        let mut cluster = Cluster::new(
+            nodes.map(|(node, role)| capacity(64, &["exec"], &[("node", node), ("role", role)])),
+        );
+        let levels = Arc::new(Levels { cluster: level::THIRD, members: Vec::new() });
+        cluster.core.settings.levels = tokio::sync::watch::channel(levels).1;
+        cluster.core.settings.payload_inline_max = 4_096;
+        let mut leader = Self { cluster, log: BTreeMap::new(), room: u64::MAX, written: 0 };
+        leader.configure(workload);
+        leader
+    }
+
+    pub(super) fn with_steps(steps: Vec<JobStep>) -> Self {
+        Self::new(workload(Job { steps, ..Job::default() }))
+    }
+
+    pub(super) fn configure(&mut self, workload: Workload) {
+        let revision = ConfigRevision { number: 1, applied_ms: 1 };
+        let order = Configuration { revision, owner: None, workload, again: true };
+        let step = self.cluster.core.configure(self.cluster.now(), order, &mut 1_000_000_000).unwrap();
+        assert_eq!(step.problems, [""; 0]);
+        self.settle();
+    }
+
+    pub(super) fn core(&mut self) -> &mut Core {
+        &mut self.cluster.core
+    }
+
+    pub(super) fn try_submit(&mut self, spec: TaskSpec) -> Submitted {
+        self.cluster.submitted += 1;
+        let id = TaskId::from_u128(u128::from(self.cluster.submitted) << 120);
+        self.cluster
+            .core
+            .submit(self.cluster.now(), vec![(Submission { id, spec }, None)], &mut 1_000_000)
+            .remove(0)
+    }
+
+    pub(super) fn submit(&mut self, spec: TaskSpec) -> TaskId {
+        let Submitted::Accepted { id } = self.try_submit(spec) else { panic!("rejected") };
+        self.settle();
+        id
+    }
+
+    /// Decides as one turn of the driver does, and returns the changes without writing them.
+    pub(super) fn decide(&mut self) -> Vec<Change> {
+        let (now, mut room, core) = (self.cluster.now(), self.room, &mut self.cluster.core);
+        core.set_wall(now.wall_ms);
+        core.run_schedules(now, &mut room);
+        core.run_hooks(now, &mut room);
+        core.advance_runs(now, &mut room);
+        core.dispatch(now);
+        core.take_effects();
+        core.take_news().count();
+        core.take_changes()
+    }
+
+    pub(super) fn write(&mut self, changes: impl IntoIterator<Item = Change>) {
+        for Change { key, revision, body, .. } in changes {
+            self.written += 1;
+            match body {
+                Some(body) => drop(self.log.insert(key, Live { key, revision, body })),
+                None => drop(self.log.remove(&key)),
+            }
+        }
+    }
+
+    /// Runs turns until nothing is due.
+    pub(super) fn settle(&mut self) {
+        for _ in 0..1_000 {
+            let changes = self.decide();
+            self.write(changes);
+            if !self.cluster.core.runs_are_due(self.cluster.now()) && !self.cluster.core.has_pending_hooks() {
+                return;
+            }
+        }
+        panic!("the driver would spin");
+    }
+
+    /// Advances the time in steps of 500 ms.
+    pub(super) fn pass(&mut self, ms: u64) {
+        for _ in 0..ms / 500 {
+            self.cluster.ms += 500;
+            self.cluster.core.set_wall(self.cluster.ms);
+            for node in 0..self.cluster.nodes.len() {
+                if self.cluster.nodes[node].member {
+                    self.cluster.beat(node);
+                }
+            }
+            self.cluster.core.tick(self.cluster.now());
+            self.settle();
+        }
+    }
+
+    /// Replaces the leader by one that has read the written changes.
+    pub(super) fn fail_over(&mut self) {
+        let (mut settings, now) = (self.cluster.core.settings.clone(), self.cluster.now());
+        settings.token.epoch.0 += 1;
+        let db = Database::replay(self.log.values().cloned()).unwrap();
+        let fence = Fence::new(now.at, Duration::ZERO, settings.fence_after, Duration::ZERO);
+        let (rng, fresh) = (StdRng::seed_from_u64(settings.token.epoch.0), self.cluster.core.fleet.fresh);
+        self.cluster.core = Core::recover(settings, db, fence, fresh, rng, now, &Progress::default());
+        self.cluster.members();
+        for node in 0..self.cluster.nodes.len() {
+            if self.cluster.nodes[node].member {
+                self.cluster.beat(node);
+            }
+        }
+    }
+
+    pub(super) fn task(&self, id: TaskId) -> &Task {
+        self.cluster.core.db.get(id).expect("retained")
+    }
+
+    /// Returns the open attempts by the names of their tasks, without the prefix `j/`.
+    pub(super) fn running(&self) -> BTreeMap<String, AttemptId> {
+        let name =
+            |id| self.task(id).spec.name.as_deref().unwrap_or_default().trim_start_matches("j/").to_owned();
+        self.cluster.core.attempts.iter().map(|(attempt, _)| (name(attempt.task), attempt)).collect()
+    }
+
+    pub(super) fn names(&self) -> String {
+        self.running().into_keys().collect::<Vec<_>>().join(" ")
+    }
+
+    /// Reports the end of an attempt. `text` is the result of a success, or the output of a failure.
+    pub(super) fn report(&mut self, attempt: AttemptId, end: AttemptEnd, text: Option<&str>) {
+        let node = self.task(attempt.task).attempt(attempt.number).unwrap().node.clone();
+        let text = text.map(Into::into);
+        let (result, tail) = if end.is_success() { (text, None) } else { (None, text) };
+        let outcome = Outcome {
+            attempt,
+            end,
+            started_ms: Some(self.cluster.ms),
+            ended_ms: self.cluster.ms,
+            output_bytes: 0,
+            checkpoint: None,
+            node_failed: false,
+            leftovers: None,
+            result,
+            tail,
+        };
+        self.cluster.core.attempts.runs(attempt);
+        let report = OutcomeReport { node, incarnation: Incarnation::from_u128(1), outcomes: vec![outcome] };
+        self.cluster.core.outcomes(self.cluster.now(), report);
+    }
+
+    /// Makes the running task with this name exit, and lets the leader react.
+    pub(super) fn exit(&mut self, name: &str, code: i32, text: Option<&str>) {
+        let attempt =
+            *self.running().get(name).unwrap_or_else(|| panic!("{name} is not among: {}", self.names()));
+        self.report(attempt, AttemptEnd::Exited { code }, text);
+        self.settle();
+    }
+
+    pub(super) fn retry(&mut self, id: TaskId) {
+        self.cluster.core.retry(self.cluster.now(), &id.to_string()).unwrap();
+        self.settle();
+    }
+
+    /// Returns the state of a run, and those of its steps as text.
+    pub(super) fn states(&self, id: TaskId) -> (TaskState, String) {
+        let view = self.cluster.core.run_view(&id.to_string(), &RunQuery::default()).unwrap();
+        let steps: Vec<_> = view.steps.iter().map(|step| step.state.to_string()).collect();
+        (view.task.state, steps.join(" "))
+    }
+}

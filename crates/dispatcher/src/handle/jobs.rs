@@ -1,0 +1,80 @@
+//! The calls for jobs, runs and notifications.
+
+use std::collections::BTreeMap;
+
+use proto::NodeId;
+use proto::api::ApiError;
+use proto::job::{JobList, JobName, RunQuery, RunView};
+use proto::notify::Notice;
+use proto::operate::Said;
+use proto::task::TaskView;
+
+use super::{CALL_DEADLINE, Handle};
+use crate::event::Event;
+
+impl Handle {
+    /// Lists all jobs, or the one with this name.
+    ///
+    /// # Errors
+    /// No job has this name, or this node is not the leader.
+    pub async fn jobs(&self, name: Option<JobName>) -> Result<JobList, ApiError> {
+        self.ask(CALL_DEADLINE, |reply| Event::Jobs(name, reply)).await
+    }
+
+    /// Returns a run with its steps.
+    ///
+    /// # Errors
+    /// The task is not a run or has no such step, or there is one of the errors of [`show`](Self::show).
+    pub async fn run(&self, id: String, query: RunQuery) -> Result<RunView, ApiError> {
+        self.ask(CALL_DEADLINE, |reply| Event::Run(id, query, reply)).await
+    }
+
+    /// Acknowledges the failure of a task. Returns the task once that is stored durably.
+    ///
+    /// # Errors
+    /// The task has not finished unsuccessfully, or there is one of the errors of [`show`](Self::show).
+    pub async fn acknowledge(&self, id: String, said: Said) -> Result<TaskView, ApiError> {
+        self.ask(CALL_DEADLINE, |reply| Event::Acknowledge(id, Box::new(said), reply)).await
+    }
+
+    /// Returns the number of undelivered notices of each target that has any.
+    ///
+    /// # Errors
+    /// This node is not the leader.
+    pub async fn pending_notices(&self) -> Result<BTreeMap<String, u64>, ApiError> {
+        self.ask(CALL_DEADLINE, Event::PendingNotices).await
+    }
+
+    /// Returns the undelivered notices of a target, oldest first. They have committed, unless ZooKeeper is rejecting writes.
+    ///
+    /// # Errors
+    /// This node is not the leader.
+    pub async fn notices(&self, target: String) -> Result<Vec<Notice>, ApiError> {
+        self.ask(CALL_DEADLINE, |reply| Event::Notices(target, reply)).await
+    }
+
+    /// Deletes notices that a target has accepted, each given by its ID and its count. Repeating the call is safe.
+    ///
+    /// # Errors
+    /// This node is not the leader.
+    pub async fn notices_delivered(
+        &self,
+        target: String,
+        delivered: Vec<(u64, u64)>,
+    ) -> Result<(), ApiError> {
+        self.ask(CALL_DEADLINE, |reply| Event::Delivered(target, delivered, reply)).await
+    }
+
+    /// Records the holder of a virtual IP, and raises a notice if it has changed. Repeating the call is safe.
+    ///
+    /// # Errors
+    /// This node is not the leader.
+    pub async fn observe_vip(
+        &self,
+        service: String,
+        holder: Option<NodeId>,
+        reason: String,
+    ) -> Result<(), ApiError> {
+        self.ask(CALL_DEADLINE, |reply| Event::VipObserved(Box::new((service, holder, reason)), reply)).await
+    }
+}

@@ -1,0 +1,69 @@
+//! The syntax of placeholders, and the selection of their values.
+
+use serde_json::Value;
+
+/// A reference to a value of a run, such as `{volume}`, `{item.path}` or `{steps.copy}`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Placeholder<'a> {
+    /// The value that the placeholder refers to.
+    pub source: Source<'a>,
+    /// Field names and array indices within the value, separated by dots. Empty for the whole value.
+    pub path: &'a str,
+}
+
+/// The origin of a placeholder's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source<'a> {
+    /// The parameter with this name.
+    Param(&'a str),
+    /// The current item of `for_each`.
+    Item,
+    /// The result of the step with this name.
+    Step(&'a str),
+}
+
+/// Returns true if `name` can be the name of a step, or a field in a placeholder.
+pub fn is_step_name(name: &str) -> bool {
+    (1..=63).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b))
+}
+
+/// Returns true if `name` can be the name of a parameter.
+pub fn is_param_name(name: &str) -> bool {
+    name.len() <= 63
+        && name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
+        && !["item", "steps"].contains(&name)
+}
+
+impl<'a> Placeholder<'a> {
+    /// Parses a text that consists of exactly one placeholder. Returns `None` for any other text.
+    pub fn parse(text: &'a str) -> Option<Self> {
+        let inner = text.strip_prefix('{')?.strip_suffix('}')?;
+        if !inner.split('.').all(is_step_name) {
+            return None;
+        }
+        let split = |text: &'a str| text.split_once('.').unwrap_or((text, ""));
+        match split(inner) {
+            ("item", path) => Some(Self { source: Source::Item, path }),
+            ("steps", rest) if !rest.is_empty() => {
+                let (step, path) = split(rest);
+                Some(Self { source: Source::Step(step), path })
+            }
+            (name, "") if is_param_name(name) => Some(Self { source: Source::Param(name), path: "" }),
+            _ => None,
+        }
+    }
+
+    /// Returns the part of `value` that the path selects.
+    pub(crate) fn select<'v>(&self, value: &'v Value) -> Option<&'v Value> {
+        self.path.split('.').filter(|part| !part.is_empty()).try_fold(value, |value, part| match value {
+            Value::Array(items) => items.get(part.parse::<usize>().ok()?),
+            _ => value.get(part),
+        })
+    }
+}
+
+/// Returns the literal that an escaped placeholder such as `{{name}}` represents. Returns `None` for any other text.
+pub(crate) fn unescape(text: &str) -> Option<&str> {
+    text.strip_prefix('{')?.strip_suffix('}').filter(|inner| Placeholder::parse(inner).is_some())
+}

@@ -1,0 +1,215 @@
+//! The tasks of steps, with their placeholders filled in.
+
+use std::collections::BTreeSet;
+
+use proto::TaskId;
+use proto::job::{PAYLOAD_BYTES_MAX, step_of};
+use proto::placing::NODE_LABEL;
+use proto::task::{ExecPayload, TaskSpec};
+use serde_json::Value;
+
+use super::{Items, Run, StepId};
+use crate::placeholder::unescape;
+use crate::{Placeholder, Source};
+
+/// The kind of the tasks that run commands.
+const EXEC: &str = "exec";
+
+/// Maximum length of the run's part of a task's name, in bytes. It leaves room for the step and the node.
+const NAME_BYTES_MAX: usize = 120;
+
+impl Run {
+    /// Builds the task for one item of a prepared step. `run` is the run's own task, and `round` the number of its retries.
+    ///
+    /// Also returns the reason why the task must fail instead of starting, if a placeholder cannot be filled.
+    pub fn task(
+        &self,
+        step: StepId,
+        index: Option<u32>,
+        run: (TaskId, &TaskSpec),
+        round: u32,
+    ) -> (TaskSpec, Option<String>) {
+        let mut task = self.unfilled_task(step, index, run, round);
+        if !self.has_placeholders {
+            return (task, None);
+        }
+        match self.fill(step, index, &task) {
+            Ok(payload) if payload.len() > PAYLOAD_BYTES_MAX => {
+                let bytes = payload.len();
+                (
+                    task,
+                    Some(format!(
+                        "the step is too large after substitution ({bytes} bytes, maximum {PAYLOAD_BYTES_MAX})"
+                    )),
+                )
+            }
+            Ok(payload) => {
+                task.payload = payload;
+                (task, None)
+            }
+            Err(message) => (task, Some(message)),
+        }
+    }
+
+    /// Like [`task`](Self::task), but leaves the placeholders in place.
+    pub fn unfilled_task(
+        &self,
+        id: StepId,
+        index: Option<u32>,
+        (run, of): (TaskId, &TaskSpec),
+        round: u32,
+    ) -> TaskSpec {
+        let (step, job) = (&self.job.steps[id], of.rules().job.clone());
+        let mut task = step.task.clone();
+        let node = match (&self.steps[id].items, index) {
+            (Some(Items::Nodes(nodes)), Some(index)) => nodes.get(index as usize).cloned(),
+            _ => None,
+        };
+        let base = task.name.take().unwrap_or_else(|| match &job {
+            Some(job) => format!("{job}/{}", step.name),
+            None => step.name.clone(),
+        });
+        let base = &base[..base.floor_char_boundary(NAME_BYTES_MAX)];
+        task.name = Some(match (&node, index) {
+            (Some(node), _) => format!("{base}@{node}"),
+            (None, Some(index)) => format!("{base}[{index}]"),
+            (None, None) => base.to_owned(),
+        });
+        task.labels.extend(node.iter().map(|node| (NODE_LABEL.to_owned(), node.to_string())));
+        task.owner.clone_from(&of.owner);
+        if task.priority == 0 {
+            task.priority = of.priority;
+        }
+        let rules = task.rules.get_or_insert_default();
+        rules.fan_out = None;
+        let mut of = step_of(run, job, step.name.clone());
+        (of.index, of.node, of.round) = (index, node, round);
+        rules.step = Some(Box::new(of));
+        task
+    }
+
+    /// Returns the placeholders in the command or the payload of a step.
+    pub(super) fn placeholders(&self, step: StepId) -> BTreeSet<String> {
+        let mut found = BTreeSet::new();
+        if let Some(mut payload) = template(&self.job.steps[step].task).filter(|_| self.has_placeholders) {
+            let mut collect = |text: &str| {
+                found.extend(Placeholder::parse(text).map(|_| text.to_owned()));
+                Ok(None)
+            };
+            // Collecting cannot fail.
+            let _ = replace(&mut payload, &mut collect);
+        }
+        found
+    }
+
+    fn fill(&self, step: StepId, index: Option<u32>, task: &TaskSpec) -> Result<Vec<u8>, String> {
+        let encoded = |error: serde_json::Error| error.to_string();
+        if let Some(item) = index.and_then(|index| self.item(step, index)).filter(|_| task.kind == EXEC) {
+            argument("{item}", item)?;
+        }
+        let mut bytes = 0;
+        let mut value = |text: &str, placeholder: Placeholder<'_>| {
+            let value = self.value(step, index, text, placeholder)?;
+            // A placeholder can be repeated, so the limit is checked before the values add up.
+            bytes += value.to_string().len();
+            if bytes > 2 * PAYLOAD_BYTES_MAX {
+                return Err(format!(
+                    "the step is too large after substitution (maximum {PAYLOAD_BYTES_MAX} bytes)"
+                ));
+            }
+            Ok(value)
+        };
+        if task.kind == EXEC {
+            let mut command: ExecPayload = serde_json::from_slice(&task.payload).map_err(encoded)?;
+            let mut has_options = true;
+            for text in &mut command.argv {
+                has_options &= text != "--";
+                *text = match Placeholder::parse(text) {
+                    // A parameter was validated when the run was submitted.
+                    Some(Placeholder { source: Source::Param(name), .. }) => {
+                        self.params.get(name).cloned().ok_or_else(|| format!("{text} has no value"))?
+                    }
+                    Some(placeholder) => match argument(text, &value(text, placeholder)?)? {
+                        filled if has_options && filled.starts_with('-') => {
+                            return Err(format!(
+                                "the value of {text} starts with \"-\", so the command could interpret it as an option: put a \"--\" argument before it"
+                            ));
+                        }
+                        filled => filled,
+                    },
+                    None => unescape(text).unwrap_or(text).to_owned(),
+                };
+            }
+            return serde_json::to_vec(&command).map_err(encoded);
+        }
+        let Some(mut payload) = template(task) else { return Ok(task.payload.clone()) };
+        let mut fill = |text: &str| match Placeholder::parse(text) {
+            Some(placeholder) => value(text, placeholder).map(Some),
+            None => Ok(unescape(text).map(Value::from)),
+        };
+        // A payload without placeholders keeps its exact text.
+        if replace(&mut payload, &mut fill)? {
+            serde_json::to_vec(&payload).map_err(encoded)
+        } else {
+            Ok(task.payload.clone())
+        }
+    }
+
+    fn value(
+        &self,
+        step: StepId,
+        index: Option<u32>,
+        text: &str,
+        placeholder: Placeholder<'_>,
+    ) -> Result<Value, String> {
+        let value = match placeholder.source {
+            Source::Param(_) => return self.param(text, placeholder),
+            Source::Item => index.and_then(|index| placeholder.select(self.item(step, index)?)),
+            Source::Step(_) => self.steps[step].values.get(text),
+        };
+        value.cloned().ok_or_else(|| format!("{text} has no value"))
+    }
+}
+
+/// Returns the part of a task in which placeholders are filled: the arguments of a command, or a payload.
+fn template(task: &TaskSpec) -> Option<Value> {
+    match serde_json::from_slice::<Value>(&task.payload) {
+        Ok(mut command) if task.kind == EXEC => command.get_mut("argv").map(Value::take),
+        Ok(payload) => Some(payload),
+        Err(_) => str::from_utf8(&task.payload)
+            .ok()
+            .filter(|text| Placeholder::parse(text).is_some())
+            .map(Value::from),
+    }
+}
+
+/// Replaces each string for which `with` returns a value. Returns true if there was one. The JSON parser limits the depth.
+fn replace(
+    value: &mut Value,
+    with: &mut impl FnMut(&str) -> Result<Option<Value>, String>,
+) -> Result<bool, String> {
+    match value {
+        Value::String(text) => Ok(with(text)?.map(|new| *value = new).is_some()),
+        Value::Array(items) => items.iter_mut().try_fold(false, |any, item| Ok(replace(item, with)? || any)),
+        Value::Object(fields) => {
+            fields.values_mut().try_fold(false, |any, field| Ok(replace(field, with)? || any))
+        }
+        _ => Ok(false),
+    }
+}
+
+/// Converts a value to an argument or an environment variable: a string as it is, and anything else as JSON.
+fn argument(placeholder: &str, value: &Value) -> Result<String, String> {
+    let text = match value {
+        Value::Null => return Err(format!("{placeholder} has no value")),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    if text.contains('\0') {
+        Err(format!("the value of {placeholder} contains a NUL character"))
+    } else if text.len() > PAYLOAD_BYTES_MAX {
+        Err(format!("the value of {placeholder} exceeds {PAYLOAD_BYTES_MAX} bytes"))
+    } else {
+        Ok(text)
+    }
+}

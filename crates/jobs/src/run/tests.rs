@@ -1,0 +1,114 @@
+use proto::job::{FanOut, Param, ParamType, StepDependency};
+use proto::task::ExecPayload;
+use serde_json::json;
+
+use super::*;
+
+fn step(name: &str, after: &[(&str, Condition)]) -> JobStep {
+    let after = after.iter().map(|(step, on)| StepDependency { step: (*step).to_owned(), on: *on }).collect();
+    JobStep { name: name.to_owned(), after, for_each: None, task: TaskSpec::new("noop", Vec::new()) }
+}
+
+/// Runs a job to its end. Returns the names of the tasks in the order of their creation.
+fn play(steps: Vec<JobStep>, failing: &[&str]) -> (Run, Vec<String>) {
+    let (mut run, mut names) = (Run::new(Job { steps, ..Job::default() }, BTreeMap::new()), Vec::new());
+    let own = TaskSpec::new("job", Vec::new());
+    while run.outcome().is_none() {
+        while let Some(step) = run.next_ready(0) {
+            run.prepare(step, None, &|_| Ok(None)).unwrap();
+        }
+        let Some((step, index)) = run.next_start() else { continue };
+        let name = run.task(step, index, (TaskId::from_u128(0), &own), 0).0.name.unwrap();
+        let id = TaskId::from_u128(names.len() as u128);
+        run.created(step, index, id);
+        let state = if failing.contains(&name.as_str()) { TaskState::Dead } else { TaskState::Succeeded };
+        assert_eq!(run.finished(index, id, state), Some(step));
+        assert_eq!(run.finished(index, id, TaskState::Succeeded), None, "a late success changes nothing");
+        names.push(name);
+    }
+    (run, names)
+}
+
+#[test]
+fn handlers_run_only_after_a_failure_and_do_not_make_the_run_succeed() {
+    use Condition::{Always, Failure, Success};
+    let steps = || {
+        vec![
+            step("extract", &[]),
+            step("load", &[("extract", Success)]),
+            step("alert", &[("load", Failure)]),
+            step("escalate", &[("alert", Failure)]),
+            step("clean", &[("load", Always)]),
+        ]
+    };
+    for (failing, expected) in [
+        (&[][..], "extract load clean"),
+        (&["extract"], "extract alert clean"),
+        (&["load", "alert"], "extract load alert escalate clean"),
+    ] {
+        let (run, names) = play(steps(), failing);
+        assert_eq!((names.join(" ").as_str(), run.outcome()), (expected, Some(failing.is_empty())));
+    }
+}
+
+#[test]
+fn a_fan_out_stops_after_a_failure_only_if_told_to() {
+    for (stop_on_failure, expected) in [(false, "each[0] each[1] each[2]"), (true, "each[0] each[1]")] {
+        let mut each = JobStep { for_each: Some("[1,2,3]".to_owned()), ..step("each", &[]) };
+        let mut fan_out = FanOut::default();
+        fan_out.stop_on_failure = stop_on_failure;
+        each.task.rules.get_or_insert_default().fan_out = Some(fan_out);
+        let (run, names) = play(vec![each, step("next", &[("each", Condition::Success)])], &["each[1]"]);
+        assert_eq!((names.join(" ").as_str(), run.state(1, false)), (expected, StepState::Skipped));
+    }
+}
+
+#[test]
+fn an_empty_list_succeeds_without_tasks() {
+    let each = JobStep { for_each: Some("[]".to_owned()), ..step("each", &[]) };
+    assert_eq!(play(vec![each, step("next", &[("each", Condition::Success)])], &[]).1, ["next"]);
+}
+
+/// Builds the task of a step that follows a step `a` with this result.
+fn filled(task: TaskSpec, result: &str) -> Result<Value, String> {
+    let param = Param { name: "level".to_owned(), value_type: ParamType::Integer, ..Param::default() };
+    let steps = vec![step("a", &[]), JobStep { task, ..step("b", &[("a", Condition::Success)]) }];
+    let job = Job { steps, params: vec![param], ..Job::default() };
+    let mut run = Run::new(job, [("level".to_owned(), "7".to_owned())].into());
+    run.restore([(0, None, TaskId::from_u128(1), TaskState::Succeeded)]);
+    run.prepare(1, None, &|_| Ok(Some(result.to_owned())))?;
+    let (task, problem) = run.task(1, None, (TaskId::from_u128(0), &TaskSpec::new("job", Vec::new())), 0);
+    problem.map_or_else(|| Ok(serde_json::from_slice(&task.payload).unwrap()), Err)
+}
+
+#[test]
+fn values_fill_whole_arguments_and_are_never_expanded_again() {
+    let argv = |argv: &[&str], result: &str| {
+        let command =
+            ExecPayload { argv: argv.iter().map(|it| (*it).to_owned()).collect(), ..ExecPayload::default() };
+        filled(TaskSpec::new("exec", serde_json::to_vec(&command).unwrap()), result)
+            .map(|it| it["argv"].clone())
+    };
+    assert_eq!(
+        argv(&["p", "{level}", "{steps.a.x.1}", "{{level}}", "{}"], r#"{"x": [0, "{level}; rm"]}"#),
+        Ok(json!(["p", "7", "{level}; rm", "{level}", "{}"]))
+    );
+    assert_eq!(argv(&["p", "--", "{steps.a}"], "-rf"), Ok(json!(["p", "--", "-rf"])));
+    for (arguments, result, error) in [
+        (&["p", "{steps.a}"][..], "-rf", "starts with \"-\""),
+        (&["p", "{steps.a}", "{steps.a}"], "--", "starts with \"-\""),
+        (&["p", "{steps.a.y}"], "{}", "does not exist"),
+        (&["p", "{steps.a}"], "null", "has no value"),
+        (&["p", "{steps.a}"], r#""a\u0000""#, "NUL"),
+        (&["p", "{steps.a}"], &"x".repeat(20_000), "larger than"),
+    ] {
+        assert!(argv(arguments, result).unwrap_err().contains(error), "{arguments:?}");
+    }
+}
+
+#[test]
+fn a_payload_receives_typed_values() {
+    let task =
+        TaskSpec::new("shop.check", br#"{"args": ["{level}", "{steps.a}", "level {level}"]}"#.to_vec());
+    assert_eq!(filled(task, "[true]"), Ok(json!({"args": [7, [true], "level {level}"]})));
+}

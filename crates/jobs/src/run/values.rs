@@ -1,0 +1,240 @@
+//! The values that flow through a run: results, inputs, and the items of fan-outs.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use proto::job::{ITEMS_MAX, PAYLOAD_BYTES_MAX};
+use proto::task::TaskState;
+use proto::worker::INPUTS_BYTES_MAX;
+use proto::{NodeId, TaskId};
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::{Items, Phase, Run, StepId};
+use crate::{Placeholder, Source, params};
+
+/// Returns the result of a successful task, or the reason why it is not available.
+pub type Results<'a> = &'a dyn Fn(TaskId) -> Result<Option<String>, String>;
+
+/// The outcome of a step, as a dependent step receives it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Input {
+    /// The name of the step.
+    pub step: String,
+    /// The task of a plain step that has run.
+    pub task: Option<TaskId>,
+    /// `Succeeded`, `Failed`, or `Cancelled` for a skipped step.
+    pub state: TaskState,
+    /// The result, as JSON.
+    pub result: String,
+}
+
+impl Run {
+    /// Determines the items of a ready step and the results that it refers to. `nodes` are those of a step on all nodes.
+    ///
+    /// # Errors
+    /// A result is missing, has the wrong form or is too large. The step cannot start.
+    pub fn prepare(
+        &mut self,
+        id: StepId,
+        nodes: Option<Vec<NodeId>>,
+        results: Results<'_>,
+    ) -> Result<(), String> {
+        let mut parsed = BTreeMap::new();
+        let mut resolve = |text: &str, placeholder: Placeholder<'_>| -> Result<Value, String> {
+            let Source::Step(name) = placeholder.source else { return self.param(text, placeholder) };
+            let step = self.step_id(name).ok_or_else(|| format!("{text} names an unknown step"))?;
+            let result = match parsed.entry(step) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => {
+                    let value = serde_json::from_str::<Value>(&self.result(step, results)?);
+                    new.insert(
+                        value.map_err(|error| format!("cannot use the result of step {name}: {error}"))?,
+                    )
+                }
+            };
+            let value = placeholder.select(result);
+            value.cloned().ok_or_else(|| format!("{text} does not exist in the result of step {name}"))
+        };
+        let items = match (nodes, &self.job.steps[id].for_each) {
+            (Some(nodes), _) => Items::Nodes(nodes),
+            (None, None) => Items::One,
+            (None, Some(json)) => {
+                let mut list: Value =
+                    serde_json::from_str(json).map_err(|error| format!("invalid for_each: {error}"))?;
+                if let Some((text, placeholder)) =
+                    list.as_str().and_then(|text| Some((text, Placeholder::parse(text)?)))
+                {
+                    list = resolve(text, placeholder)?;
+                }
+                Items::List(items(list)?)
+            }
+        };
+        let (mut values, mut bytes) = (BTreeMap::new(), 0);
+        for text in self.placeholders(id) {
+            let Some(placeholder @ Placeholder { source: Source::Step(_), .. }) = Placeholder::parse(&text)
+            else {
+                continue;
+            };
+            let value = resolve(&text, placeholder)?;
+            bytes += value.to_string().len();
+            if bytes > PAYLOAD_BYTES_MAX {
+                return Err(format!(
+                    "the value of {text} makes the step larger than {PAYLOAD_BYTES_MAX} bytes: read it from the step's inputs instead"
+                ));
+            }
+            values.insert(text, value);
+        }
+        (self.steps[id].items, self.steps[id].values) = (Some(items), values);
+        self.update(id);
+        Ok(())
+    }
+
+    /// Returns the typed value of a parameter.
+    pub(super) fn param(&self, text: &str, placeholder: Placeholder<'_>) -> Result<Value, String> {
+        let param = self.job.params.iter().find(|param| placeholder.source == Source::Param(&param.name));
+        let value = param.and_then(|param| Some(params::typed(param, self.params.get(&param.name)?)));
+        value.ok_or_else(|| format!("{text} has no value"))
+    }
+
+    /// Returns the item with this index, if the step runs for each item of a list.
+    pub fn item(&self, step: StepId, index: u32) -> Option<&Value> {
+        match &self.steps[step].items {
+            Some(Items::List(items)) => items.get(index as usize),
+            _ => None,
+        }
+    }
+
+    /// Returns the result of a step as JSON: that of its task, an array by item, or an object by node.
+    fn result(&self, id: StepId, results: Results<'_>) -> Result<String, String> {
+        let (step, name) = (&self.steps[id], &self.job.steps[id].name);
+        let mut bytes = 0;
+        let mut of = |index: u32| {
+            let task = step.tasks.get(&index).filter(|(_, end)| *end == Some(TaskState::Succeeded));
+            let result = task.map(|(task, _)| results(*task)).transpose();
+            let result =
+                result.map_err(|why| format!("the result of step {name} is not available: {why}"))?;
+            let json = result.flatten().map_or_else(|| "null".to_owned(), as_json);
+            bytes += json.len();
+            if bytes > INPUTS_BYTES_MAX { Err(too_large()) } else { Ok(json) }
+        };
+        match &step.items {
+            None => Ok("null".to_owned()),
+            Some(Items::One) => of(0),
+            Some(Items::List(items)) => {
+                let all: Result<Vec<_>, _> = (0..items.len() as u32).map(of).collect();
+                Ok(format!("[{}]", all?.join(",")))
+            }
+            Some(Items::Nodes(nodes)) => {
+                let all = (0..).zip(nodes).map(|(index, node)| Ok((node.as_str(), of(index)?)));
+                Ok(object(all.collect::<Result<Vec<_>, String>>()?))
+            }
+        }
+    }
+
+    /// Returns the outcomes of a step's dependencies, in the order of `after`.
+    ///
+    /// The tasks of a fan-out receive neither their own list nor the results of other fan-outs, because the total size would grow
+    /// with the square of the number of items.
+    ///
+    /// # Errors
+    /// A result is not available, or the results are too large.
+    pub fn inputs(&self, id: StepId, results: Results<'_>) -> Result<Vec<Input>, String> {
+        let fans_out = |id: StepId| {
+            let step = &self.job.steps[id];
+            step.for_each.is_some() || step.task.rules().fan_out.is_some_and(|it| it.all_nodes)
+        };
+        let for_each =
+            self.job.steps[id].for_each.as_deref().and_then(|json| json.strip_prefix('"')?.strip_suffix('"'));
+        let list = for_each.and_then(Placeholder::parse).map(|placeholder| placeholder.source);
+        let (mut inputs, mut bytes) = (Vec::new(), 0);
+        for (other, _) in &self.steps[id].after {
+            let (name, step) = (&self.job.steps[*other].name, &self.steps[*other]);
+            if fans_out(id) && fans_out(*other) || list == Some(Source::Step(name)) {
+                continue;
+            }
+            let result = self.result(*other, results)?;
+            bytes += result.len();
+            if bytes > INPUTS_BYTES_MAX {
+                return Err(too_large());
+            }
+            let state = match step.phase {
+                Phase::Succeeded => TaskState::Succeeded,
+                Phase::Failed => TaskState::Failed,
+                _ => TaskState::Cancelled,
+            };
+            let task = step.tasks.get(&0).map(|(task, _)| *task).filter(|_| !fans_out(*other));
+            inputs.push(Input { step: name.clone(), task, state, result });
+        }
+        Ok(inputs)
+    }
+
+    /// Returns the result of a successful run as JSON: an object with the results of the steps that no successful step depends on.
+    /// For a task on all nodes, it is an object by node.
+    ///
+    /// # Errors
+    /// A result is not available, or the results are too large.
+    pub fn final_result(&self, results: Results<'_>) -> Result<String, String> {
+        if !self.has_placeholders {
+            return self.result(0, results);
+        }
+        let mut is_final: Vec<_> = self.steps.iter().map(|step| step.phase == Phase::Succeeded).collect();
+        for (other, _) in
+            self.steps.iter().filter(|step| step.phase == Phase::Succeeded).flat_map(|step| &step.after)
+        {
+            is_final[*other] = false;
+        }
+        let (mut all, mut bytes) = (Vec::new(), 0);
+        for id in (0..self.steps.len()).filter(|id| is_final[*id]) {
+            let result = self.result(id, results)?;
+            bytes += result.len();
+            if bytes > INPUTS_BYTES_MAX {
+                return Err(too_large());
+            }
+            all.push((self.job.steps[id].name.as_str(), result));
+        }
+        Ok(object(all))
+    }
+}
+
+impl Input {
+    /// Returns the results as a JSON object by step.
+    pub fn to_json(inputs: Vec<Self>) -> String {
+        object(inputs.into_iter().map(|input| (input.step, input.result)))
+    }
+}
+
+/// Builds a JSON object from values that are JSON already, so that their numbers stay exact.
+fn object<K: Into<Value>>(fields: impl IntoIterator<Item = (K, String)>) -> String {
+    let fields: Vec<_> = fields.into_iter().map(|(name, json)| format!("{}:{json}", name.into())).collect();
+    format!("{{{}}}", fields.join(","))
+}
+
+/// Returns a result as JSON. The worker protocol allows any text.
+fn as_json(result: String) -> String {
+    if serde_json::from_str::<&RawValue>(&result).is_ok() { result } else { Value::from(result).to_string() }
+}
+
+fn too_large() -> String {
+    format!(
+        "the results of the preceding steps exceed {INPUTS_BYTES_MAX} bytes: put the data on shared storage and return its location"
+    )
+}
+
+/// Converts the value of `for_each` to its items.
+fn items(list: Value) -> Result<Vec<Value>, String> {
+    let items: Vec<Value> = match list {
+        Value::Array(items) => items,
+        Value::String(text) => text.lines().filter(|line| !line.trim().is_empty()).map(Value::from).collect(),
+        // A command that prints no lines returns nothing, and a single line can happen to be JSON.
+        Value::Null => Vec::new(),
+        Value::Number(_) | Value::Bool(_) => vec![list],
+        Value::Object(_) => {
+            return Err("for_each requires an array or lines of text, but got an object".to_owned());
+        }
+    };
+    match items.len() {
+        ..=ITEMS_MAX => Ok(items),
+        count => Err(format!("for_each has {count} items; the limit is {ITEMS_MAX}")),
+    }
+}

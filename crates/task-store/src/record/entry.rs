@@ -1,0 +1,54 @@
+//! Records of entries: named values that are too large for a task's record, or that belong to no task.
+
+use proto::TaskId;
+use serde::{Deserialize, Serialize};
+
+/// Upper half of the keys of all [`Part`] records. The lower half is the number of the part.
+const KEY_PREFIX: u128 = 0x9f1a_15e7_a7e5_0004;
+
+/// The task or the collection that an entry belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Owner {
+    /// A task. Its entries are purged with it.
+    Task(TaskId),
+    /// The definitions of jobs.
+    Jobs,
+    /// The routes of notification targets.
+    Routes,
+    /// The notices that wait for delivery.
+    Notices,
+    /// The schedules and jobs whose latest run has failed.
+    Failing,
+    /// The labels and kinds of nodes, including absent ones.
+    Nodes,
+    /// The latest boot of each node for which a `@reboot` schedule has run.
+    Boots,
+    /// The holders of virtual IPs that were last reported.
+    Vips,
+}
+
+/// One part of an entry, as it is stored in the log. A part is written once. Releases before 0.3.0 reject this kind of record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Part {
+    pub(crate) revision: u64,
+    pub(crate) owner: Owner,
+    pub(crate) name: String,
+    /// The number of the entry's first part. The others follow it without gaps.
+    pub(crate) first: u64,
+    /// The number of the entry's parts.
+    pub(crate) count: u64,
+    /// A section of the entry's value in MessagePack.
+    #[serde(with = "serde_bytes")]
+    pub(crate) data: Vec<u8>,
+}
+
+/// Returns the key under which the log stores the part with this number.
+pub(crate) fn part_key(number: u64) -> u128 {
+    KEY_PREFIX << 64 | u128::from(number)
+}
+
+/// Returns the number of the part for which this key is reserved. Returns `None` for all other keys.
+pub(crate) const fn part_number(key: u128) -> Option<u64> {
+    if key >> 64 == KEY_PREFIX { Some(key as u64) } else { None }
+}

@@ -1,0 +1,53 @@
+//! The parts of a task's record that concern runs and their steps.
+
+use proto::job::StepOf;
+use proto::task::TaskState;
+use serde::{Deserialize, Serialize};
+
+use super::{Task, compact};
+
+/// The stored state of a run. Everything else follows from its definition and from the tasks of its steps.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunRecord {
+    /// The number of times that the run has been retried.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub round: u32,
+    /// The time at which the current round started, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
+    /// True if the current round is being stopped, or was stopped, because of its timeout.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub is_timed_out: bool,
+    /// For each step, the earliest round whose successful tasks still count. A missing entry is zero.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub valid_from: Vec<u32>,
+}
+
+impl RunRecord {
+    /// Returns the earliest round whose successful tasks of this step still count.
+    pub fn valid_from(&self, step: usize) -> u32 {
+        self.valid_from.get(step).copied().unwrap_or(0)
+    }
+}
+
+impl Task {
+    /// Returns the run and the step that the task belongs to.
+    pub fn step_of(&self) -> Option<&StepOf> {
+        self.spec.rules().step.as_deref()
+    }
+
+    /// Returns the first final state that the task has reached, or else its current state. A run acts on that outcome, even if a
+    /// late report has since turned the task into a success.
+    pub fn first_outcome(&self) -> TaskState {
+        let steps = self.history.iter().flat_map(|history| &history.steps);
+        steps.map(|step| step.state).find(|state| state.is_final()).unwrap_or(self.state)
+    }
+
+    /// Returns the time at which the run or the latest attempt started, in Unix milliseconds.
+    pub fn started_ms(&self) -> Option<u64> {
+        match &self.run {
+            Some(run) => run.started_ms,
+            None => self.attempts.last().map(|attempt| attempt.assigned_ms),
+        }
+    }
+}
