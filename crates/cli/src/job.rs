@@ -83,7 +83,7 @@ async fn start(client: &Client, output: Output, args: &RunArgs) -> Result<Exit, 
         }
         Ok(run::wait::conclude(client, &run, true).await)
     };
-    accepted.wait(wait).await
+    accepted.wait(Box::pin(wait)).await
 }
 
 /// Builds and checks the task that runs the job.
@@ -189,7 +189,7 @@ async fn status(client: &Client, output: Output, args: &StatusArgs) -> Result<Ex
         }
         Ok(run::wait::conclude(client, &run, true).await)
     };
-    submit::wait_until(tokio::signal::ctrl_c(), first.task.id, wait).await
+    submit::wait_until(tokio::signal::ctrl_c(), first.task.id, Box::pin(wait)).await
 }
 
 async fn logs(client: &Client, output: Output, args: &StepLogsArgs) -> Result<Exit, Failure> {

@@ -49,7 +49,7 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
     };
     let id = accepted.id;
     if args.wait {
-        return accepted.wait(wait(client, id)).await;
+        return accepted.wait(Box::pin(wait(client, id))).await;
     }
     accepted.print(output)?;
     if output::progress_is_seen() {

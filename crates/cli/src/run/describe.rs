@@ -16,8 +16,10 @@ type Row = (Tone, Vec<String>);
 pub(crate) fn run(run: &RunView, all_items: bool) -> String {
     let task = &run.task;
     let mut rows = vec![("run", task.id.to_string())];
-    rows.extend(task.spec.rules().job.as_ref().map(|job| ("job", job.to_string())));
-    rows.extend(task.spec.name.clone().map(|name| ("name", name)));
+    let job = task.spec.rules().job.as_ref().map(ToString::to_string);
+    let name = task.spec.name.clone().filter(|name| Some(name) != job.as_ref());
+    rows.extend(job.map(|job| ("job", job)));
+    rows.extend(name.map(|name| ("name", name)));
     rows.push(("state", task.state.to_string()));
     rows.extend(task.progress.as_ref().map(|progress| ("progress", progress.to_string())));
     rows.extend(task.note.clone().map(|note| ("reason", note)));

@@ -82,7 +82,7 @@ pub(crate) async fn conclude(client: &Client, run: &RunView, with_output: bool) 
             output::say(&failure(client, &label(run, step, task), task, shown.as_ref()).await);
         }
     }
-    let reason = run.task.note.as_ref().map(|note| format!(" ({})", output::clean(note)));
+    let reason = run.task.note.as_ref().map(|note| format!(": {}", output::clean(note)));
     output::say(&format!(
         "\ntaskd: run {id} {state}{}\nhint: to resume it, run taskd task retry {id}",
         reason.unwrap_or_default()
