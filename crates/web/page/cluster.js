@@ -84,10 +84,12 @@ function read() {
 const WITHOUT_LEADER = ["me", "status", "vips", "vip"];
 
 const DELEGATED = ["me", "jobs", "job", "task", "run", "step"];
+const FROM_URL = ["job", "task", "schedule", "vip"]; // these read the object that the URL names
 
 /** Reads one list now. Never fails. */
 export async function readOne(name) {
   if (delegated() && !DELEGATED.includes(name)) return;
+  if (FROM_URL.includes(name) && s.view !== name) return;
   // The others would keep a connection busy until they are refused.
   if (s.status?.health === "no_leader" && !WITHOUT_LEADER.includes(name)) return;
   asked.add(name);

@@ -128,7 +128,7 @@ function items(view) {
   const { all_nodes } = view.step;
   const row = (task) => html`<tr class=${task.index === selected ? "on" : ""}>
     <th scope="row"><a class="open select" href=${toSelection({ step: view.step.name, item: task.index })} aria-current=${task.index === selected ? "step" : nothing}>
-      ${all_nodes ? task.node : html`<span class="dim">${task.index}</span> ${named(task.item ?? "")}`}</a></th>
+      ${all_nodes ? task.node : html`<span class="dim">[${task.index}]</span> ${named(task.item ?? "")}`}</a></th>
     <td>${state(task.state)}</td>
     <td class="wide dim" title=${task.reason ?? task.result ?? nothing}>${task.reason ? named(task.reason) : task.progress ? progress(task.progress) : task.result ? html`<code>${task.result}</code>` : nothing}</td>
     <td class="number">${duration(task, now())}</td>

@@ -28,12 +28,14 @@ export function task() {
   if (view.failure) return empty(named(view.failure.message), delegated() ? html`<a href="#jobs">All jobs</a>` : html`<a href="#tasks">All tasks</a>`);
   const { id, spec } = view;
   const run = isRun(spec);
+  // The page of a run already offers what these commands do.
+  const redundant = run && /^taskd (job status|task retry) \w+$/.test(why.remedy ?? "");
   return html`<article data-id=${id}>
     <header>
       <h1 tabindex="-1"><small>${run ? "Run" : spec.rules?.step ? "Step" : "Task"}</small> ${named(called(view))}</h1> ${state(view.state)}
       <span class="acts">${actions(view)}</span>
     </header>
-    ${why.reason ? html`<p class="why">${advice(why.reason, delegated() ? null : why.remedy)}</p>` : nothing}
+    ${why.reason ? html`<p class="why">${advice(why.reason, redundant ? null : why.remedy)}</p>` : nothing}
     ${acknowledgment(view)}
     ${run ? steps() : nothing}
     <div class="columns">

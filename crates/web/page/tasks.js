@@ -124,7 +124,7 @@ const row = (first) => (task, at) => {
     <td class="wide number">${task.tries || nothing}</td>
     <td class="number">${when(task.submitted_ms, now())}</td>
     <td class="wide number">${began ? span((finished_ms ?? now()) - began) : nothing}</td>
-    <td class="wide">${BAD.includes(task.state) ? html`${task.acknowledged ? html`<span class="dim">acknowledged</span> ` : nothing}${named(task.end)}` : task.progress && !finished_ms ? progress(task.progress) : nothing}</td>
+    <td class="wide">${BAD.includes(task.state) ? html`${task.acknowledged ? html`<span class="dim">(acknowledged)</span> ` : nothing}${named(task.end)}` : task.progress && !finished_ms ? progress(task.progress) : nothing}</td>
   </tr>`;
 };
 
