@@ -35,7 +35,7 @@ export async function open() {
       page.consoleErrors = [];
       page.on("console", (message) => message.type() === "error" && page.consoleErrors.push(`${message.text()} (${message.location().url})`));
       await page.goto(url);
-      await page.locator("#sentence").waitFor();
+      await page.locator("#sentence, main h1").first().waitFor();
       return page;
     },
     /** Does `work`, and returns the longest time in ms for which it kept the page's thread busy. It is processor time, so that other

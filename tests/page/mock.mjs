@@ -8,7 +8,10 @@ import { readFile } from "node:fs/promises";
 import { setTimeout as pause } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 
-import { scenes, task as newTask } from "./scenes.mjs";
+import { pipelines, runView } from "./pipelines.mjs";
+import { scenes as plainScenes, task as newTask } from "./scenes.mjs";
+
+const scenes = { ...plainScenes, pipelines };
 
 const FOLDER = new URL("../../crates/web/page/", import.meta.url);
 const TYPES = { html: "text/html; charset=utf-8", js: "text/javascript", css: "text/css", svg: "image/svg+xml" };
@@ -27,7 +30,7 @@ class Problem extends Error {
 class Cluster {
   constructor(name) {
     const { status, ...scene } = scenes[name]();
-    Object.assign(this, { leaderless: false, role: "operator" }, scene, { status });
+    Object.assign(this, { leaderless: false, role: "operator", level: 3, jobs: [] }, scene, { status });
     this.listeners = new Set();
     this.log = [];
     this.asked = {}; // how often each path was called, for tests
@@ -73,7 +76,10 @@ class Cluster {
   }
 
   matches(task, query) {
-    const { state, name, node, kind, schedule } = query;
+    const { state, name, node, kind, schedule, job, run, without_steps, unacknowledged } = query;
+    if (this.level < 3 && (without_steps || unacknowledged)) throw new Problem(409, "jobs require feature level 3", "conflict");
+    const { rules } = task.spec;
+    if ((job && rules?.job !== job) || (run && rules?.step?.run !== run) || (without_steps && rules?.step) || (unacknowledged && task.acknowledged)) return false;
     return (!state || state.split(",").includes(task.state)) && (!name || (task.spec.name ?? "").includes(name)) &&
       (!node || task.attempts.some((attempt) => attempt.node === node)) && (!kind || task.spec.kind === kind) &&
       (!schedule || task.spec.origin?.schedule === schedule);
@@ -133,7 +139,7 @@ class Cluster {
   }
 }
 
-const brief = ({ output, why, result, error, ...task }) => ({ ...task, spec: { ...task.spec, payload: "" } });
+const brief = ({ output, why, result, error, run, ...task }) => ({ ...task, spec: { ...task.spec, payload: "" } });
 
 async function body(request) {
   let text = "";
@@ -169,6 +175,13 @@ async function call(cluster, request, response, path, query) {
   if (cluster.leaderless) throw new Problem(503, "the cluster has no leader; no changes were made", "no_leader");
   if (what === "nodes") return { paused: null, nodes: cluster.nodes };
   if (what === "workers") return cluster.workers ?? { workers: [], total: 0, kinds: [], oldest_result_ms: null };
+  if (what === "jobs" && !id) return { jobs: cluster.jobs };
+  if (what === "jobs") {
+    const found = cluster.jobs.find(({ name }) => name === id);
+    if (!found) throw new Problem(404, `job ${id} not found`, "not_found");
+    return verb ? { id: found.recent[0].id, existing: false } : found;
+  }
+  if (what === "runs") return runView(cluster.find(id), query);
   if (what === "schedules" && id) {
     const found = cluster.schedules.find(({ name }) => name === id);
     if (!found) throw new Problem(404, `schedule ${id} not found`, "not_found");
@@ -185,8 +198,9 @@ async function call(cluster, request, response, path, query) {
   const task = cluster.find(id);
   if (verb === "output") return output(cluster, task, request, response, query);
   if (verb === "why" || verb === "timeline") return cluster[verb](task);
+  if (verb === "acknowledge") return brief(Object.assign(task, { acknowledged: { by: who, at_ms: Date.now(), ...(await body(request)) } }));
   if (verb) return cluster.change(task, verb);
-  const { output: _, why, ...view } = task;
+  const { output: _, why, run, ...view } = task;
   return view;
 }
 
@@ -204,11 +218,12 @@ function events(cluster, request, response) {
 
 async function output(cluster, task, request, response, query) {
   const number = Number(query.attempt) || task.attempts.length;
+  if (request.headers.accept !== "text/event-stream") return response.end([task.output[number - 1] ?? ""].flat().join("")) && null;
   response.writeHead(200, { "Content-Type": "text/event-stream", "Taskd-Attempt": number });
   // Offsets count lines here. A test sets `task.cut` to interrupt the stream after every line: "reset" or "close".
   const send = (text, line) => response.write(`event: output\nid: ${number}.${line}\ndata: ${JSON.stringify({ text })}\n\n`);
   const last = request.headers["last-event-id"]?.split(".")[1];
-  if (last === undefined) send(task.output[number - 1] ?? "", 0);
+  if (last === undefined) for (const chunk of [task.output[number - 1] ?? ""].flat()) send(chunk, 0);
   for (let line = Number(last ?? 0) + 1; query.follow && task.state === "running" && !response.destroyed; line++) {
     send(`region ${line} of 4096: clean\n`, line);
     response.write(": keep-alive\n\n");

@@ -56,6 +56,13 @@ test("what is ended is asked for first, and the harmless button has the focus", 
   assert.deepEqual(page.wrong, []);
 });
 
+test("selected tasks are retried", { skip: real }, async () => {
+  const page = await browser.page(`${browser.at("huge")}#tasks?q=block-098&state=failed`);
+  await page.locator(".tasks tbody input").first().click();
+  await page.getByRole("button", { name: "Retry 1" }).click();
+  await page.locator(".notice", { hasText: "1 task requeued" }).waitFor();
+});
+
 test("all that match are retried, with their number first and what became of each", { skip: real }, async () => {
   const page = await browser.page(`${browser.at("huge")}#tasks?q=block-099&state=failed,dead`);
   await page.locator(".selection", { hasText: "20 tasks" }).waitFor();

@@ -1,10 +1,10 @@
-// The page of a real node loads, shows the cluster and a task, and carries out one action: `cargo xtask acceptance page --smoke`.
+// The page of a real node loads, shows the cluster and a task, retries the task and starts a job: `cargo xtask acceptance page --smoke`.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { open, real, submit } from "./browser.mjs";
 
-test("the page shows the cluster and a failed task, and retries the task", { skip: !real }, async (context) => {
+test("the page shows the cluster and a failed task, retries the task, and starts a job", { skip: !real }, async (context) => {
   const browser = await open();
   context.after(() => browser.close());
   const url = browser.at("calm");
@@ -21,5 +21,12 @@ test("the page shows the cluster and a failed task, and retries the task", { ski
   await page.locator(".notice", { hasText: "smoke was requeued" }).waitFor();
   const task = await (await page.context().request.get(new URL(`v1/tasks/${id}`, url).href)).json();
   assert.ok(task.state !== "failed" || task.attempts.length > 1, `the node has not retried the task: ${JSON.stringify(task)}`);
+
+  await page.getByRole("link", { name: "Jobs" }).click();
+  await page.getByRole("link", { name: "restore" }).click();
+  await page.getByLabel("volume").fill("v7");
+  await page.getByLabel("archive").fill("/nonexistent");
+  await page.getByRole("button", { name: "Start run" }).click();
+  await page.locator("#output .ansi-fg", { hasText: "v7 is missing" }).waitFor(); // the failed step is selected automatically
   assert.deepEqual([...page.wrong, ...page.consoleErrors], []);
 });

@@ -54,9 +54,12 @@ enum What {
     Page {
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// Only check, on one node, that the page loads without errors, shows the cluster and a task, and retries the task
+        /// Only check, on one node, that the page loads without errors, retries a task and starts a job
         #[arg(long, conflicts_with = "nodes")]
         smoke: bool,
+        /// Only check, on one node, that a user with a `run` grant can start a job, read a failed step's log and resume the run
+        #[arg(long, conflicts_with_all = ["nodes", "smoke"])]
+        delegation: bool,
     },
     /// Debian's package on a booted Debian: installed, upgraded and downgraded under a running task, purged. Needs root
     Package {
@@ -102,7 +105,9 @@ fn run(what: &What) -> Result<()> {
         What::Encryption => encryption::run(workspace),
         What::Install(options) => install_page::run(workspace, options),
         What::Package { dev } => package::run(workspace, Profile::from_dev_flag(*dev)),
-        What::Page { cluster, smoke } => page::run(workspace, cluster, *smoke),
+        What::Page { cluster, smoke: true, .. } => page::smoke(workspace, cluster),
+        What::Page { cluster, delegation: true, .. } => page::delegation(workspace, cluster),
+        What::Page { cluster, .. } => page::run(workspace, cluster),
         What::Systemd { keep, dev } => systemd::run(workspace, Profile::from_dev_flag(*dev), *keep),
         What::StopAnytime { cluster, rounds, seed } => stop_anytime::run(workspace, cluster, *rounds, *seed),
     }
@@ -121,6 +126,7 @@ mod tests {
             "acceptance demo --zookeeper debian --small",
             "acceptance page --base-port 10901",
             "acceptance page --smoke",
+            "acceptance page --delegation",
             "acceptance encryption",
             "acceptance install --taskd target/debug/taskd --only grow",
         ] {

@@ -1,38 +1,98 @@
-//! The page in a real browser: first against scenes that are hard to make, then against a cluster whose leader is killed.
-//! The smoke test uses a single node instead.
+//! The web UI in Chromium: against a mock server with rare situations, against a node with access rules, and against a cluster
+//! whose leader is killed. The smoke test uses a single node instead.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
-use harness::Interrupt;
 use harness::cluster::Cluster;
-use tooling::local::ClusterArgs;
+use harness::{Interrupt, process};
+use serde::Deserialize;
+use tooling::local::{ClusterArgs, Plan};
 use tooling::workspace::{Profile, Workspace};
 use tooling::{install, shell};
 
-pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, smoke: bool) -> Result<()> {
-    install::browser()?;
-    let tests = install::page_tests(workspace)?;
-    let mut plan = args.plan(Profile::Dev);
-    if smoke {
-        plan.nodes = 1;
-    } else {
-        test(&tests, "page.test.mjs", &[])?;
-    }
+const READY_WITHIN: Duration = Duration::from_secs(60);
 
-    let interrupt = Interrupt::install()?;
-    let mut cluster = plan.start(workspace, &interrupt)?;
-    let tested = if smoke {
-        test(&tests, "smoke.test.mjs", &[("TASKD_PAGE", &format!("http://{}/", cluster.nodes[0].http()))])
-    } else {
-        against(&mut cluster, &tests)
-    };
+/// Runs all tests.
+pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
+    let (tests, interrupt) = prepare(workspace)?;
+    test(&tests, "page.test.mjs", &[])?;
+    test(&tests, "jobs.test.mjs", &[])?;
+    let cluster = single_node(args).prepare(workspace, &interrupt)?;
+    with_cluster(cluster, |cluster| as_delegate(cluster, &tests))?;
+    let cluster = args.plan(Profile::Dev).start(workspace, &interrupt)?;
+    with_cluster(cluster, |cluster| against(cluster, &tests))
+}
+
+/// Runs only the smoke test.
+pub(crate) fn smoke(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
+    let (tests, interrupt) = prepare(workspace)?;
+    with_cluster(single_node(args).start(workspace, &interrupt)?, |cluster| {
+        let page = define_jobs(cluster, &tests)?;
+        test(&tests, "smoke.test.mjs", &[("TASKD_PAGE", &page)])
+    })
+}
+
+/// Runs only the test of a user who has a `run` grant and no role.
+pub(crate) fn delegation(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
+    let (tests, interrupt) = prepare(workspace)?;
+    with_cluster(single_node(args).prepare(workspace, &interrupt)?, |cluster| as_delegate(cluster, &tests))
+}
+
+/// Installs the browser and the test packages. Returns the directory of the tests.
+fn prepare(workspace: &Workspace) -> Result<(PathBuf, Interrupt)> {
+    install::browser()?;
+    Ok((install::page_tests(workspace)?, Interrupt::install()?))
+}
+
+fn single_node(args: &ClusterArgs) -> Plan {
+    Plan { nodes: 1, ..args.plan(Profile::Dev) }
+}
+
+/// Runs `tests` and stops the cluster. The cluster's files are kept after a failure.
+fn with_cluster(mut cluster: Cluster, tests: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
+    let tested = tests(&mut cluster);
     if tested.is_err() {
         cluster.keep_files();
     }
     cluster.stop()?;
     tested
+}
+
+/// Applies `jobs.toml`, and returns the URL of the first node's web UI.
+fn define_jobs(cluster: &Cluster, tests: &Path) -> Result<String> {
+    let node = &cluster.nodes[0];
+    let mut apply = node.client().command(std::slice::from_ref(&node.address), &["config", "apply"]);
+    process::run(apply.arg(tests.join("jobs.toml")), "")?;
+    Ok(format!("http://{}/", node.http()))
+}
+
+/// The output of `taskd token new`.
+#[derive(Deserialize)]
+struct Token {
+    token: String,
+    sha256: String,
+}
+
+/// Starts the node with a token that can run only the job `restore`, and runs the test that logs in with it.
+fn as_delegate(cluster: &mut Cluster, tests: &Path) -> Result<()> {
+    let created =
+        process::run(Command::new(&cluster.program).args(["token", "new", "ada", "-o", "json"]), "")?;
+    let Token { token, sha256 } = serde_json::from_str(&created).context("failed to parse the new token")?;
+    let uid = process::run(Command::new("id").arg("-u"), "")?;
+    let rules = format!(
+        "operator = [\"user:{}\"]\n\n[token.ada]\nsha256 = \"{sha256}\"\nrun = [\"restore\"]\n",
+        uid.trim()
+    );
+    let file = cluster.dir().join("access.toml");
+    fs::write(&file, rules).with_context(|| format!("failed to write {}", file.display()))?;
+    cluster.nodes[0].configure(|config| config.set_quoted("access.file", &file))?;
+    cluster.start(READY_WITHIN)?;
+    let page = define_jobs(cluster, tests)?;
+    test(tests, "delegation.test.mjs", &[("TASKD_PAGE", &page), ("TASKD_RUN_TOKEN", &token)])
 }
 
 /// Runs the tests against the page of a node that does not lead, and then kills the leader.
