@@ -9,7 +9,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -34,7 +34,7 @@ type Held = Option<(Option<Poller>, OwnedSemaphorePermit)>;
 /// The state of one connection.
 #[derive(Debug)]
 pub(crate) struct Activity {
-    phase: watch::Sender<Phase>,
+    phase: Mutex<Phase>,
     held: Mutex<Held>,
     pub(crate) evicted: CancellationToken,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Activity {
 impl Default for Activity {
     fn default() -> Self {
         Self {
-            phase: watch::Sender::new(Phase::Idle(Instant::now())),
+            phase: Mutex::new(Phase::Idle(Instant::now())),
             held: Mutex::default(),
             evicted: CancellationToken::new(),
         }
@@ -57,7 +57,7 @@ impl Activity {
 
     /// Marks the connection as busy until the guard is dropped and the response is flushed.
     pub(crate) fn respond(self: &Arc<Self>) -> Responding {
-        self.phase.send_replace(Phase::Responding);
+        *self.phase() = Phase::Responding;
         Responding(Arc::clone(self))
     }
 
@@ -68,7 +68,7 @@ impl Activity {
 
     /// Returns the time since which the connection has been waiting for its client, or `None` if a request is in progress.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
-        match *self.phase.borrow() {
+        match *self.phase() {
             Phase::Idle(since) | Phase::Receiving(since) => Some(since),
             Phase::Responding | Phase::Flushing => None,
         }
@@ -76,19 +76,19 @@ impl Activity {
 
     /// Completes when the connection has been idle for `idle`, or the headers of a request are incomplete after `head`.
     pub(crate) async fn timed_out(&self, idle: Duration, head: Duration) {
-        let mut phases = self.phase.subscribe();
         loop {
-            let deadline = match *phases.borrow_and_update() {
+            let now = Instant::now();
+            let deadline = match *self.phase() {
                 Phase::Idle(since) => Some(since + idle),
                 Phase::Receiving(since) => Some(since + head),
                 Phase::Responding | Phase::Flushing => None,
             };
-            tokio::select! {
-                biased;
-                // Cannot fail, because `self` is the sender.
-                _ = phases.changed() => {}
-                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => return,
+            if deadline.is_some_and(|deadline| deadline <= now) {
+                return;
             }
+            // No later phase can time out before this check, so requests need not wake this future or reset its timer.
+            let check = now + idle.min(head);
+            sleep_until(deadline.map_or(check, |deadline| deadline.min(check))).await;
         }
     }
 
@@ -106,8 +106,13 @@ impl Activity {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn phase(&self) -> MutexGuard<'_, Phase> {
+        self.phase.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn advance(&self, next: impl FnOnce(Phase) -> Option<Phase>) {
-        self.phase.send_if_modified(|phase| next(*phase).map(|next| *phase = next).is_some());
+        let mut phase = self.phase();
+        *phase = next(*phase).unwrap_or(*phase);
     }
 }
 
@@ -117,6 +122,6 @@ pub(crate) struct Responding(Arc<Activity>);
 
 impl Drop for Responding {
     fn drop(&mut self) {
-        self.0.phase.send_replace(Phase::Flushing);
+        *self.0.phase() = Phase::Flushing;
     }
 }

@@ -17,6 +17,7 @@
 //! | `long_polls` | separate connection limits for workers and waiting clients |
 //! | `activity` | whether a connection is idle, and its timeouts |
 //! | `patient` | gives up on clients that do not read |
+//! | `repoll` | keeps a connection that wakes itself on its thread |
 //! | `browser` | refuses what other web sites make a browser send |
 //! | `visitor` | who sends a request: bearer token, cookie, or the connection's user |
 //! | `problem` | errors as `application/problem+json` |
@@ -43,6 +44,7 @@ mod page;
 mod patient;
 mod problem;
 mod read;
+mod repoll;
 mod server;
 mod slots;
 mod sse;

@@ -1,5 +1,6 @@
 //! Serves one connection.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -30,6 +31,7 @@ use crate::long_polls::LongPolls;
 use crate::patient::Patient;
 use crate::problem::{Answer, Problem};
 use crate::read::Reserved;
+use crate::repoll::repoll;
 use crate::slots::Slot;
 use crate::{api, health, metrics, page};
 
@@ -233,16 +235,16 @@ impl Server {
                 service,
             );
         tokio::pin!(connection);
-        let served = async {
+        let served = pin!(async {
             if let Some(ended) = self.ending.run_until_cancelled(&mut connection).await {
                 return ended;
             }
             connection.as_mut().graceful_shutdown();
             connection.await
-        };
+        });
         let ended = tokio::select! {
             biased;
-            ended = served => ended,
+            ended = repoll(served) => ended,
             () = slot.activity.timed_out(self.limits.idle_max, self.limits.head_within) => Ok(()),
         };
         if let Err(error) = ended {
