@@ -8,6 +8,10 @@
 """
 
 import marshal
+import socket
+import threading
+from collections import deque
+from contextlib import suppress
 from typing import Any
 
 # The task ID and the attempt number.
@@ -22,6 +26,41 @@ def encode(*message: object) -> bytes:
     # Both sides run the same interpreter, and marshal is its fastest format.
     data = marshal.dumps(message)  # type: ignore[arg-type, unused-ignore]
     return len(data).to_bytes(4, "little") + data
+
+
+class Sender:
+    """Writes the messages of several threads to a blocking socket, in order."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._socket = sock
+        self._lock = threading.Lock()
+        self._pending: deque[bytes] = deque()
+
+    def send(self, *message: object) -> None:
+        """Returns when the message has been written."""
+        self._pending.append(encode(*message))
+        with self._lock:
+            self._write()
+        self._flush()
+
+    def post(self, *message: object) -> None:
+        """Writes the message, or leaves it to a thread that is already writing."""
+        self._pending.append(encode(*message))
+        self._flush()
+
+    def _flush(self) -> None:
+        # Every thread checks again after it has released the lock, so no message is left behind.
+        while self._pending and self._lock.acquire(blocking=False):
+            try:
+                self._write()
+            finally:
+                self._lock.release()
+
+    def _write(self) -> None:
+        if messages := [self._pending.popleft() for _ in range(len(self._pending))]:
+            # If the supervisor is gone, this process is about to be killed.
+            with suppress(OSError):
+                self._socket.sendall(b"".join(messages))
 
 
 class Decoder:

@@ -7,7 +7,6 @@ import os
 import signal
 import socket
 import sys
-import threading
 import traceback
 from contextlib import suppress
 from typing import Any
@@ -29,21 +28,15 @@ def main(config: dict[str, Any]) -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
 
-    sock, lock = socket.socket(fileno=config["channel_fd"]), threading.Lock()
+    sock = socket.socket(fileno=config["channel_fd"])
     sock.set_inheritable(False)
-
-    def send(*message: object) -> None:
-        data = channel.encode(*message)
-        # If the supervisor is gone, this process is about to be killed.
-        with lock, suppress(OSError):
-            sock.sendall(data)
-
+    sender = channel.Sender(sock)
     try:
-        executor, description = _load(config, send)
+        executor, description = _load(config, sender)
     except BaseException as error:  # noqa: BLE001 - the supervisor reports it
-        send("error", _describe(error))
+        sender.send("error", _describe(error))
         os._exit(1)
-    send("ready", description)
+    sender.send("ready", description)
     decoder = channel.Decoder()
     with suppress(ConnectionError):
         while data := sock.recv(channel.READ_BYTES):
@@ -58,7 +51,7 @@ def main(config: dict[str, Any]) -> None:
     sock.detach()
 
 
-def _load(config: dict[str, Any], send: Any) -> tuple[Executor, dict[str, Any]]:
+def _load(config: dict[str, Any], sender: channel.Sender) -> tuple[Executor, dict[str, Any]]:
     app = loading.load(config)
     _configure_logging(config)
     client = app._client
@@ -71,7 +64,7 @@ def _load(config: dict[str, Any], send: Any) -> tuple[Executor, dict[str, Any]]:
         settings.endpoints()
     except ValueError as error:
         raise loading.LoadError(str(error)) from None
-    executor = Executor(app, config["concurrency"], send)
+    executor = Executor(app, config["concurrency"], sender)
     executor.prepare()
     return executor, {"kinds": sorted(app._tasks), "settings": tuple(settings), "schedules": app._schedules}
 

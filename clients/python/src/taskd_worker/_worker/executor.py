@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
-import queue
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable
@@ -17,8 +16,9 @@ from .. import _execution, _json
 from .._app import App
 from .._context import Context, current
 from . import subprocesses
-from .channel import Key
+from .channel import Key, Sender
 from .logs import log
+from .work_queue import WorkQueue
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -27,15 +27,15 @@ _SUBPROCESS_POLL_SECONDS = 0.05
 
 
 class Executor:
-    def __init__(self, app: App, concurrency: int, send: Callable[..., None]) -> None:
+    def __init__(self, app: App, concurrency: int, sender: Sender) -> None:
         self.running: dict[Key, Context] = {}
         self._app = app
         self._concurrency = concurrency
-        self._send = send
+        self._sender = sender
         self._pid = os.getpid()
         self._initial_members: set[int] = set()
         self._variables = copy_context()
-        self._queue: queue.SimpleQueue[Context] = queue.SimpleQueue()
+        self._queue: WorkQueue[Context] = WorkQueue()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: dict[Context, asyncio.Task[_execution.End]] = {}
         self._offloaded = _TrackingExecutor(max(concurrency, 32))
@@ -53,7 +53,7 @@ class Executor:
                 _start_thread(self._serve)
 
     def start(self, starts: Iterable[dict[str, Any]]) -> None:
-        asynchronous = []
+        blocking, asynchronous = [], []
         for start in starts:
             context = Context(start, self._report)
             self.running[context.id, context.attempt] = context
@@ -64,7 +64,8 @@ class Executor:
             elif task._is_async:
                 asynchronous.append(context)
             else:
-                self._queue.put(context)
+                blocking.append(context)
+        self._queue.put(blocking)
         if asynchronous:
             self._event_loop().call_soon_threadsafe(self._create_tasks, asynchronous)
 
@@ -77,7 +78,7 @@ class Executor:
 
     def _report(self, context: Context, fields: dict[str, Any]) -> None:
         if os.getpid() == self._pid:
-            self._send("report", (context.id, context.attempt), fields)
+            self._sender.send("report", (context.id, context.attempt), fields)
 
     def _finish(self, context: Context, end: _execution.End) -> None:
         if os.getpid() != self._pid:
@@ -100,7 +101,7 @@ class Executor:
     def _end(self, context: Context, end: _execution.End) -> None:
         key = (context.id, context.attempt)
         del self.running[key]
-        self._send("end", key, _json.dumps(end)[1:-1].encode())
+        self._sender.post("end", key, _json.dumps(end)[1:-1].encode())
 
     def _serve(self) -> None:
         while True:
