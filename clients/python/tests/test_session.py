@@ -72,6 +72,34 @@ def test_only_a_waiting_request_is_interrupted_and_reports_survive_errors(sessio
     assert request(session, 2)["reports"] == [{"attempt": attempt(1), "checkpoint": "7"}]
 
 
+@pytest.mark.parametrize(
+    ("running", "result_bytes", "leaving", "wait_ms"),
+    [(0, 1, False, 2000), (1, 1, False, 0), (0, 20_000, False, 0), (0, 1, True, 0)],
+)
+def test_only_an_idle_worker_waits_with_its_ends(
+    session: Session, running: int, result_bytes: int, leaving: bool, wait_ms: int
+) -> None:
+    respond(session, 0, range(1 + running))
+    session.leaving = leaving
+    request(session, 1)
+    respond(session, 1)
+    session.end(key(0), b'"outcome":"succeeded","result":"%b"' % (b"1" * result_bytes))
+    assert request(session, 1)["wait_ms"] == wait_ms
+    assert session.due() == math.inf
+    respond(session, 1, acknowledged=[attempt(0)])
+    assert session.due() <= 1
+
+
+def test_a_shutdown_interrupts_a_request_with_ends_and_repeats_them(session: Session) -> None:
+    respond(session, 0, [1])
+    session.end(key(1), b'"outcome":"succeeded"')
+    ends = request(session, 1)["ends"]
+    session.leaving = True
+    assert session.due() <= 1
+    interruption = request(session, 1)
+    assert (interruption["ends"], interruption["wait_ms"]) == (ends, 0)
+
+
 def test_a_request_after_a_timeout_only_renews_the_lease(session: Session) -> None:
     respond(session, 0, [1])
     session.end(key(1), b'"outcome":"succeeded"')

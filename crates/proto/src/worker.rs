@@ -83,7 +83,7 @@ pub struct SyncRequest {
     /// The attempts that have ended and have not been acknowledged.
     #[serde(default)]
     pub ends: Vec<WorkerEnd>,
-    /// The maximum time to wait for work, in milliseconds. A request with `ends` does not wait.
+    /// The maximum time to wait for work, in milliseconds. The wait also delays the acknowledgment of `ends`.
     #[serde(default)]
     pub wait_ms: u64,
     /// True if the worker will never start another attempt.

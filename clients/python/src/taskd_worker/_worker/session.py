@@ -110,7 +110,7 @@ class Session:
         if sent and not sent.wait:
             return math.inf
         due = math.inf if sent else self._wait_at
-        if self.ends:
+        if len(self.ends) > (len(sent.ends) if sent else 0):
             due = self._ends_at
         elif self._unreported:
             due = min(due, self._report_at)
@@ -137,8 +137,10 @@ class Session:
         if reports:
             self._report_at = now + _REPORT_SECONDS
         # An interrupting request never waits. A series of interruptions could otherwise outlast the lease.
-        is_urgent = ends or reports or self._sent or self._state() != self._confirmed
-        wait = 0 if is_urgent else min(_WAIT_SECONDS_MAX, self.lease / 5)
+        is_urgent = reports or self._sent or self._state() != self._confirmed
+        # An idle worker saves a request by waiting with its last ends. An interruption has to repeat them.
+        is_idle = not (self.held or self.leaving) and len(ends) == len(self.ends) and size <= _SMALL_END_BYTES
+        wait = 0 if is_urgent or (ends and not is_idle) else min(_WAIT_SECONDS_MAX, self.lease / 5)
         self._seq += 1
         self._sent = _Sent(now, wait, ends, reports, self._state())
         self._fresh.clear()
@@ -207,7 +209,7 @@ class Session:
                 self.ends[key] = self.ends.pop(key)
                 self._ends_at = now + _PAUSE_SECONDS
         self._linger_until = now + _LINGER_SECONDS
-        self._wait_at = sent.time + min(sent.wait, _PAUSE_SECONDS) if not update.starts else 0
+        self._wait_at = sent.time + min(sent.wait, _PAUSE_SECONDS) if not (update.starts or sent.ends) else 0
         return update
 
     def _state(self) -> tuple[int, bool, Sequence[str]]:

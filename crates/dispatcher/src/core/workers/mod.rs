@@ -150,15 +150,10 @@ impl Core {
         let reports = reports.into_iter().map(attempt_report).collect();
         self.reports(now, &id.name, id.incarnation, &holding, reports);
 
-        let wait = if ends.is_empty() {
-            Duration::from_millis(wait_ms).min(self.wait_max())
-        } else {
-            Duration::ZERO
-        };
         let mut open = OpenSync {
             holding: holding.into_iter().collect(),
             acknowledged: Vec::new(),
-            until: now.at + wait,
+            until: now.at + Duration::from_millis(wait_ms).min(self.wait_max()),
         };
         for end in ends {
             let attempt = end.attempt;
@@ -166,6 +161,7 @@ impl Core {
                 open.acknowledged.push(attempt);
             } else {
                 open.holding.insert(attempt);
+                open.until = now.at;
             }
         }
         let has_news = log != LogState::Stalled && self.reconcile_worker(now, id, &open.holding, is_leaving);

@@ -40,6 +40,24 @@ fn a_task_waits_for_a_worker_and_wakes_its_open_request() {
 }
 
 #[test]
+fn a_request_with_ends_waits_unless_one_cannot_be_stored() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
+    let attempt = attempt_id(leader.submit(task(&[])), 1);
+    leader.sync(&mut worker);
+    worker.succeed(attempt, "1");
+    worker.request.wait_ms = 2_000;
+    leader.log_state = LogState::Stalled;
+    assert_eq!(leader.sync(&mut worker).acknowledged, []);
+
+    leader.log_state = LogState::Writable;
+    leader.send(&mut worker).expect("accepted");
+    assert_eq!((leader.respond(&worker), leader.state(attempt.task)), (None, TaskState::Succeeded));
+    leader.submit(task(&[]));
+    let response = leader.respond(&worker).expect("woken");
+    assert_eq!((response.acknowledged, response.starts.len()), (vec![attempt], 1));
+}
+
+#[test]
 fn only_a_worker_with_an_open_request_is_assigned_attempts() {
     let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
     leader.sync(&mut worker);
@@ -155,6 +173,7 @@ fn a_cancellation_interrupts_a_wait_once() {
     leader.send(&mut worker).expect("accepted");
     assert_eq!(leader.respond(&worker), None);
     worker.end(attempt, WorkerOutcome::Cancelled);
+    worker.request.wait_ms = 0;
     leader.sync(&mut worker);
     assert_eq!(leader.state(attempt.task), TaskState::TimedOut);
 }
