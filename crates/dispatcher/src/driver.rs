@@ -1,6 +1,7 @@
 //! The owner loop, which alone touches the core. It never awaits a call or a commit inline: results come back as events. Replies,
 //! starts and questions wait for the commit of everything that was decided before them.
 
+mod batching;
 mod bulk;
 mod commits;
 mod events;
@@ -27,6 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
+use self::batching::Batch;
 use self::bulk::Bulks;
 use self::commits::{Group, Release, first};
 use self::events::{Submissions, refuse};
@@ -127,6 +129,7 @@ pub(crate) struct Driver {
     bodies_named: u64,
     watchers: Watchers<Watching>,
     syncs: Syncs,
+    postponed: Batch<(Box<WorkerSync>, SyncReply)>,
     bulks: Bulks,
     journal: Journal<Reply<Result<Changes, ApiError>>>,
     failures: FailureLog,
@@ -174,6 +177,7 @@ impl Driver {
             bodies_named: 0,
             watchers: Watchers::default(),
             syncs: Syncs::new(),
+            postponed: Batch::new(),
             bulks: Bulks::default(),
             journal,
             failures: FailureLog::default(),
@@ -254,6 +258,7 @@ impl Driver {
                 count = self.parts.events.recv_many(&mut taken, TURN_MAX), if accepting => gone = count == 0,
                 () = std::future::ready(()), if self.behind => {}
                 () = sleep_until(self.rate_timer) => {}
+                () = sleep_until(self.postponed.deadline()) => {}
             }
             if gone {
                 // All handles are dropped; the owner of the loop still stops it.
@@ -301,6 +306,7 @@ impl Driver {
         for event in reported.drain(..).chain(taken.drain(..)) {
             self.event(now, event);
         }
+        self.resume_syncs(now);
     }
 
     /// Returns true if the loop may take further requests, because the log keeps up with the changes. While ZooKeeper takes no

@@ -41,6 +41,10 @@ impl<R> Default for Watchers<R> {
 }
 
 impl<R> Watchers<R> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
     /// Returns true if another call that waits for this number of tasks would exceed the limits.
     pub(crate) fn is_full(&self, tasks: usize) -> bool {
         self.all.len() >= WATCHERS_MAX || self.watched + tasks > WATCHED_IN_ALL_MAX

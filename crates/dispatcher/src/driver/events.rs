@@ -215,7 +215,7 @@ impl Driver {
                 let ended = self.core.outcomes(now, report);
                 self.reply(reply, Ok(ended));
             }
-            Event::Sync(sync, reply) => self.sync(now, sync, reply),
+            Event::Sync(sync, reply) => self.receive_sync(now, sync, reply),
             Event::PayloadMissing(attempt) => {
                 self.core.fail_unsendable(now, attempt, BodyFailure::Missing.to_string());
             }
@@ -321,6 +321,7 @@ impl Driver {
         tasks: Submissions,
         reply: Reply<Result<Vec<Submitted>, ApiError>>,
     ) {
+        self.postponed.submitted(tokio::time::Instant::now());
         let submitted = self.with_room(|core, room| core.submit(now, tasks, room));
         self.acknowledge(reply, Ok(submitted));
     }

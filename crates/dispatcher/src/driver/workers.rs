@@ -9,6 +9,7 @@ use futures::{FutureExt, StreamExt, stream};
 use proto::api::{ApiError, ApiErrorKind};
 use proto::worker::{ResultAccess, SyncResponse};
 use proto::{NodeId, TaskId};
+use tokio::time::Instant;
 
 use super::commits::Release;
 use super::events::BODY_BATCHES_MAX;
@@ -30,8 +31,27 @@ const HEADROOM: u64 = 8;
 pub(super) type Syncs = BTreeMap<NodeId, SyncReply>;
 
 impl Driver {
+    /// Handles a worker's request, or [postpones](super::batching) it.
+    pub(super) fn receive_sync(&mut self, now: Now, sync: Box<WorkerSync>, reply: SyncReply) {
+        let at = Instant::now();
+        if self.postponed.is_open(at) && self.watchers.is_empty() && self.core.can_postpone(&sync.request) {
+            self.postponed.push(at, (sync, reply));
+        } else {
+            self.sync(now, sync, reply);
+        }
+    }
+
+    /// Handles the postponed requests if they are due, or if a client has begun to wait.
+    pub(super) fn resume_syncs(&mut self, now: Now) {
+        if self.postponed.is_due(Instant::now()) || !self.watchers.is_empty() {
+            for (sync, reply) in self.postponed.take() {
+                self.sync(now, sync, reply);
+            }
+        }
+    }
+
     /// Takes a worker's request. Large results are stored first.
-    pub(super) fn sync(&mut self, now: Now, mut sync: Box<WorkerSync>, reply: SyncReply) {
+    fn sync(&mut self, now: Now, mut sync: Box<WorkerSync>, reply: SyncReply) {
         let large = || sync.request.ends.iter().filter(|end| self.core.needs_result_body(&sync.id, end));
         let can_store = self.body_batches < BODY_BATCHES_MAX && !self.is_stalled(now);
         if !can_store || large().next().is_none() {
@@ -115,7 +135,8 @@ impl Driver {
 
     /// Rejects the open requests of workers, which then turn to the next leader.
     pub(super) fn dismiss_workers(&mut self) {
-        for reply in std::mem::take(&mut self.syncs).into_values() {
+        let postponed = self.postponed.take().into_iter().map(|(_, reply)| reply);
+        for reply in std::mem::take(&mut self.syncs).into_values().chain(postponed) {
             let _ = reply.send(Err(not_leading(&self.parts.node))); // The caller may have given up.
         }
     }

@@ -1,5 +1,6 @@
 //! The whole dispatcher over a log in memory and runners behind real tarpc channels, under paused time.
 
+mod batching;
 mod bulk;
 mod changes;
 mod configure;

@@ -88,6 +88,11 @@ impl Database {
         self.worker_tasks.backlog.iter().map(|(kind, backlog)| (kind.as_str(), *backlog))
     }
 
+    /// Returns the numbers of unfinished worker tasks of one kind.
+    pub fn backlog_of(&self, kind: &str) -> Backlog {
+        self.worker_tasks.backlog.get(kind).copied().unwrap_or_default()
+    }
+
     /// Returns the time at which the oldest retained worker task finished, in milliseconds since 1970. Failures and tasks with a
     /// hold are not considered.
     pub fn oldest_result_ms(&self) -> Option<u64> {

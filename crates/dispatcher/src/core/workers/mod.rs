@@ -89,6 +89,16 @@ impl Core {
         }
     }
 
+    /// Returns true if a short delay of the request does not reduce throughput: it reports ends that no worker task depends on,
+    /// and the worker's attempts and the queued tasks of its kinds together need at most half of its slots.
+    pub(crate) fn can_postpone(&self, request: &SyncRequest) -> bool {
+        let SyncRequest { kinds, slots, holding, ends, .. } = request;
+        let queued = || kinds.iter().map(|kind| self.db.backlog_of(kind).queued).sum::<u64>();
+        !ends.is_empty()
+            && (holding.len() + ends.len()) as u64 + queued() <= u64::from(slots / 2)
+            && !ends.iter().any(|end| self.db.is_input(end.attempt.task))
+    }
+
     /// Handles a worker's request, and leaves it open. The caller responds once [`due_syncs`](Self::due_syncs) returns the worker.
     ///
     /// # Errors

@@ -58,6 +58,24 @@ fn a_request_with_ends_waits_unless_one_cannot_be_stored() {
 }
 
 #[test]
+fn a_request_cannot_be_postponed_with_a_backlog_or_a_dependent() {
+    for (queued, has_dependent, expected) in [(1, false, true), (2, false, false), (0, true, false)] {
+        let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 4));
+        let id = leader.submit(task(&[]));
+        leader.sync(&mut worker);
+        assert!(!leader.core.can_postpone(&worker.request), "a request without ends");
+        worker.succeed(attempt_id(id, 1), "1");
+        for _ in 0..queued {
+            leader.submit(task(&[]));
+        }
+        if has_dependent {
+            leader.submit(task(&[id]));
+        }
+        assert_eq!(leader.core.can_postpone(&worker.request), expected, "{queued}, {has_dependent}");
+    }
+}
+
+#[test]
 fn only_a_worker_with_an_open_request_is_assigned_attempts() {
     let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
     leader.sync(&mut worker);

@@ -1,0 +1,64 @@
+//! Batches the requests of workers while tasks are submitted in quick succession.
+//!
+//! A worker that keeps up with the submissions would send one request per task. Each needs a commit, which delays the next
+//! submission. The leader therefore postpones such a request briefly and handles it together with a submission. The two share a
+//! commit, and the response carries all tasks that have arrived in the meantime.
+//!
+//! To the protocol, this is a delay in the network. It never applies while a client waits for a task.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Age from which a batch is released with the next submission. At 1,000 submissions per second, it spreads the cost of a
+/// worker's request over about six tasks. A longer pause between submissions means that there is nothing to batch.
+const WINDOW: Duration = Duration::from_millis(5);
+
+/// Age at which a batch is released without a submission.
+const DELAY_MAX: Duration = Duration::from_millis(8);
+
+/// Upper bound on the postponed requests. More concurrent requests share commits anyway.
+const REQUESTS_MAX: usize = 64;
+
+/// The postponed requests.
+#[derive(Debug)]
+pub(super) struct Batch<T> {
+    requests: Vec<(Instant, T)>,
+    submitted_at: Option<Instant>,
+}
+
+impl<T> Batch<T> {
+    pub(super) const fn new() -> Self {
+        Self { requests: Vec::new(), submitted_at: None }
+    }
+
+    /// Records a submission.
+    pub(super) const fn submitted(&mut self, now: Instant) {
+        self.submitted_at = Some(now);
+    }
+
+    /// Returns true if another submission is likely to follow soon, and there is room for a request.
+    pub(super) fn is_open(&self, now: Instant) -> bool {
+        self.requests.len() < REQUESTS_MAX && self.submitted_at.is_some_and(|at| now < at + WINDOW)
+    }
+
+    pub(super) fn push(&mut self, now: Instant, request: T) {
+        self.requests.push((now, request));
+    }
+
+    /// Returns the time at which the batch is due at the latest, or `None` if it is empty.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.requests.first().map(|(since, _)| *since + DELAY_MAX)
+    }
+
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        self.requests.first().is_some_and(|(since, _)| {
+            now >= *since + DELAY_MAX || self.submitted_at.is_some_and(|at| at >= *since + WINDOW)
+        })
+    }
+
+    /// Removes and returns all requests, in the order of their arrival.
+    pub(super) fn take(&mut self) -> Vec<T> {
+        self.requests.drain(..).map(|(_, request)| request).collect()
+    }
+}

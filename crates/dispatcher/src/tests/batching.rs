@@ -1,0 +1,92 @@
+//! Batching of workers' requests under the driver.
+
+use proto::worker::{
+    ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WorkerEnd, WorkerOutcome,
+};
+use proto::{AttemptId, Incarnation};
+use tokio::time::{Instant, sleep};
+
+use super::*;
+
+const KIND: &str = "shop.charge";
+const MS: Duration = Duration::from_millis(1);
+
+fn worker_task(id: u64) -> Submission {
+    let mut task = task(id, KIND);
+    task.spec.rules.get_or_insert_default().worker = true;
+    task
+}
+
+/// Sends a request that reports the success of `ended`, and returns the response with its delay.
+async fn sync(handle: &Handle, slots: u32, ended: Option<AttemptId>) -> (SyncResponse, Duration) {
+    let end = |attempt| WorkerEnd {
+        attempt,
+        outcome: WorkerOutcome::Succeeded,
+        result: None,
+        error: None,
+        permanent: false,
+        retry_after_ms: None,
+        checkpoint: None,
+        started_ms: None,
+    };
+    let request = SyncRequest {
+        seq: 1 + u64::from(ended.is_some()),
+        name: "w".to_owned(),
+        kinds: vec![KIND.to_owned()],
+        slots,
+        ends: ended.into_iter().map(end).collect(),
+        ..SyncRequest::default()
+    };
+    let (session, sent) = (Session { id: Incarnation::from_u128(1), principal: None }, Instant::now());
+    (handle.worker_sync(session, request).await.expect("accepted"), sent.elapsed())
+}
+
+/// Starts a leader whose worker runs a task that has just been submitted.
+async fn running(log: &MemoryLog, slots: u32) -> (Term, AttemptId) {
+    let term = lead_with(log, TokioClock::start(), 1, &[], |config| {
+        config.levels = watch::channel(Arc::new(Levels { cluster: 3, members: Vec::new() })).1;
+    });
+    let term = term.await;
+    submit(&term.handle, worker_task(1)).await;
+    let attempt = sync(&term.handle, slots, None).await.0.starts[0].attempt;
+    (term, attempt)
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_end_shares_the_commit_of_a_submission() {
+    let log = MemoryLog::new();
+    let (term, attempt) = running(&log, 16).await;
+    let before = log.state().appends;
+    let submissions = async {
+        for id in 2..=4 {
+            sleep(2 * MS).await;
+            submit(&term.handle, worker_task(id)).await;
+        }
+    };
+    let ((response, _), ()) = tokio::join!(sync(&term.handle, 16, Some(attempt)), submissions);
+    assert_eq!((response.acknowledged, response.starts.len()), (vec![attempt], 3));
+    assert_eq!(log.state().appends - before, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_underused_worker_is_delayed_and_only_after_a_submission() {
+    for (slots, pause_ms, delay_ms) in [(16, 0, 8), (16, 5, 0), (1, 0, 0)] {
+        let log = MemoryLog::new();
+        let (term, attempt) = running(&log, slots).await;
+        sleep(pause_ms * MS).await;
+        let (response, delay) = sync(&term.handle, slots, Some(attempt)).await;
+        assert_eq!((response.acknowledged, delay), (vec![attempt], delay_ms * MS), "{slots}, {pause_ms}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_client_releases_the_batch() {
+    let log = MemoryLog::new();
+    let (term, attempt) = running(&log, 16).await;
+    let wait = async {
+        sleep(MS).await;
+        term.handle.wait(WaitRequest { ids: vec![attempt.task], wait_ms: 1_000 }, ResultAccess::All).await
+    };
+    let ((_, delay), finished) = tokio::join!(sync(&term.handle, 16, Some(attempt)), wait);
+    assert_eq!((delay, finished.expect("accepted").tasks.len()), (MS, 1));
+}
