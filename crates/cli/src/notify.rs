@@ -86,7 +86,7 @@ fn row(target: &TargetStatus) -> (Tone, Vec<String>) {
         target.method.clone(),
         state.to_owned(),
         target.pending.to_string(),
-        target.delivered_ms.map_or_else(|| "-".to_owned(), ago),
+        target.delivered_ms.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", ago(ms))),
         target.events.join(", "),
     ];
     (tone, cells)

@@ -123,7 +123,7 @@ impl Notifiers {
                 never = holders::report(&self.options, &dispatcher) => match never {},
             }
             self.current.send_replace(None);
-            notifier.stop(STOP_TIMEOUT).await;
+            let _stopped = notifier.stop(STOP_TIMEOUT).await;
         }
     }
 
