@@ -50,8 +50,8 @@ impl Names {
 /// Returns the name of the program that probably does the work of a shell command, without directory and extension. A change to
 /// these rules renames imported schedules.
 pub(crate) fn program(script: &str) -> String {
-    let bare = without_quotes(script).replace(">&", ">");
-    let program = bare.split([';', '&', '|', '(', ')']).find_map(|command| {
+    let bare = without_quotes(script).replace(">&", ">").replace(['(', ')'], " ");
+    let program = bare.split([';', '&', '|']).find_map(|command| {
         let is_argument = |word: &str| {
             word.starts_with(|c: char| c == '-' || c == '}' || c.is_ascii_digit())
                 || word.contains(['=', '<', '>'])

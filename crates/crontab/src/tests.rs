@@ -145,6 +145,7 @@ fn rejected_lines_are_reported_and_kept_as_comments() {
         ("* * * * 5#2 root a", "invalid day of the week"),
         ("0 0 31 2 * root a", "never matches"),
         ("* * * * * * root a", "too many time fields"),
+        ("*\u{a0}* * * * root a", "ordinary spaces"),
         ("* * *", "missing month"),
         ("@every 5m root a", "unknown time"),
         ("@daily /bin/a b", "the user precedes the command"),

@@ -61,6 +61,11 @@ pub(crate) fn word(text: &str) -> (&str, &str) {
 
 impl Field {
     fn list(&self, text: &str) -> Result<String, String> {
+        if let Some(c) = text.chars().find(|c| !c.is_ascii_graphic()) {
+            return Err(format!(
+                "unexpected character {c:?}; separate the fields with ordinary spaces or tabs"
+            ));
+        }
         let items = text.split(',').enumerate().map(|(index, item)| self.item(item, index == 0));
         let items = items.collect::<Result<Vec<_>, _>>()?;
         Ok(if text.starts_with("*,") { "*".to_owned() } else { items.join(",") })
