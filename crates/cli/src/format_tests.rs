@@ -101,11 +101,7 @@ fn rows() -> Vec<Row> {
 
 #[tokio::test]
 async fn every_option_gives_the_same_task_in_every_format() {
-    let schema: serde_json::Value =
-        serde_json::from_str(include_str!("../../../docs/task.schema.json")).unwrap();
-    let fields =
-        schema["properties"].as_object().unwrap().keys().filter(|name| *name != task_spec::json::REF);
-    let declared: BTreeSet<_> = fields.map(|name| task_spec::option(name).unwrap().name).collect();
+    let declared: BTreeSet<_> = task_spec::options().map(|option| option.name).collect();
     assert_eq!(rows().iter().map(|row| row.0).collect::<BTreeSet<_>>(), declared, "every option needs a row");
 
     let stdin = tempfile::NamedTempFile::new().unwrap();
@@ -243,7 +239,8 @@ fn section(json: &str) -> String {
 }
 
 fn toml(text: &str) -> Result<TaskSpec, String> {
-    let config = cluster_config::parse(text, 0).map_err(|errors| errors.to_string())?;
+    let job = "[job.backup]\nparams = { level = 1, dir = '' }\nstep.main.kind = 'noop'";
+    let config = cluster_config::parse(&format!("{text}{job}"), 0).map_err(|errors| errors.to_string())?;
     Ok(config.workload.schedules.into_values().next().unwrap().spec.task)
 }
 
