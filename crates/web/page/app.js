@@ -147,8 +147,10 @@ await readOne("me"); // determines which other requests are permitted
 scope = scopeNow();
 
 const reopen = delegated() ? () => {} : listen((event, data) => heard[event](data), () => seek("status"));
-document.addEventListener("entered", () => {
+document.addEventListener("entered", async () => {
   if (delegated()) return location.reload();
+  await readOne("me");
+  if (delegated()) return; // the page is reloading
   everything();
   reopen();
 });
