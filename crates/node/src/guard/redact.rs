@@ -189,10 +189,12 @@ fn private_text(attempt: &mut Attempt, is_on_worker: bool) -> Option<&mut String
 
 /// Removes a task's content from an explanation of its state. `task` is the complete task.
 pub(super) fn why(why: &mut Why, mut task: TaskView, caller: Viewer<'_>) {
-    let is_waiting = matches!(why.state, TaskState::Queued | TaskState::Blocked);
-    if is_waiting && !caller.has_role() && job_of(&task.spec).is_some() {
-        // The leader's explanation names nodes, locks and the tasks of other owners.
-        "waiting to start (details visible only to callers with a role)".clone_into(&mut why.reason);
+    // The leader's explanation of a task that waits names nodes, locks and the tasks of other owners. That of an unfinished run
+    // includes the explanation of one step.
+    let may_wait = matches!(why.state, TaskState::Queued | TaskState::Blocked)
+        || job::is_run(&task.spec) && !why.state.is_final();
+    if may_wait && !caller.has_role() && job_of(&task.spec).is_some() {
+        why.reason = format!("{} (details visible only to callers with a role)", why.state);
         why.remedy = None;
     }
     let is_own = caller.owns(&task.spec);

@@ -68,6 +68,11 @@ fn respond(request: ApiRequest) -> ApiResponse {
         ApiRequest::Schedule { .. } => {
             ApiResponse::Schedule(Err(ApiError::new(ApiErrorKind::NotFound, "none")))
         }
+        ApiRequest::Why { id, .. } => ApiResponse::Why(find(&id).map(|task| {
+            let why =
+                json!({ "id": task.id, "state": "running", "reason": "copy: waiting for a lock on n2" });
+            serde_json::from_value(why).unwrap()
+        })),
         ApiRequest::Run { id, .. } => {
             let task = json!({
                 "id": self::id(2), "index": 0, "state": "failed", "attempt_count": 1, "submitted_ms": 1,
@@ -228,6 +233,8 @@ async fn values_are_for_the_owner_and_the_commands_of_steps_for_operators() {
         ("delegate", "Show", 2, "c0nfig", false),
         ("delegate", "Show", 2, "s3cret", true),
         ("delegate", "Run", 1, "s3cret", true),
+        ("delegate", "Why", 1, "n2", false),
+        ("ops", "Why", 1, "n2", true),
         ("reader", "Show", 1, "s3cret", false),
         ("reader", "Show", 2, "s3cret", false),
         ("reader", "Run", 1, "s3cret", false),
@@ -235,8 +242,9 @@ async fn values_are_for_the_owner_and_the_commands_of_steps_for_operators() {
     ] {
         let response = scene.call(who, name, json!({ "id": id(number), "query": {} })).await;
         let payload = match &response {
-            ApiResponse::Show(Ok(task)) => &task.spec.payload,
-            ApiResponse::Run(Ok(run)) => &run.task.spec.payload,
+            ApiResponse::Show(Ok(task)) => task.spec.payload.as_slice(),
+            ApiResponse::Why(Ok(_)) => &[],
+            ApiResponse::Run(Ok(run)) => run.task.spec.payload.as_slice(),
             other => panic!("{who}: {other:?}"),
         };
         let shown = format!("{response:?} {}", String::from_utf8_lossy(payload));
