@@ -164,18 +164,11 @@ fn run(run: &mut RunView, caller: Viewer<'_>) {
     }
     run.params.clear();
     for task in run.steps.iter_mut().flat_map(|step| &mut step.tasks) {
-        (task.item, task.result) = (None, None);
-        task.reason = task.reason.take().filter(|reason| is_exit_status(reason));
+        (task.item, task.result, task.reason) = (None, None, None);
         if let Some(progress) = &mut task.progress {
             progress.message = None;
         }
     }
-}
-
-/// Returns true if a text is an exit code or a signal number and nothing else.
-fn is_exit_status(text: &str) -> bool {
-    let number = text.strip_prefix("exit ").or_else(|| text.strip_prefix("signal "));
-    number.is_some_and(|number| number.parse::<i32>().is_ok())
 }
 
 /// Returns the part of an attempt's outcome that the task or its worker has written.
