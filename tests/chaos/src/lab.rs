@@ -24,6 +24,7 @@ const LOOK: Duration = Duration::from_secs(3);
 pub(crate) const ZOOKEEPER_PORT: u16 = 2281;
 /// The host from which people use the cluster.
 pub(crate) const PEOPLE: &str = "people";
+pub(crate) const PEOPLE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 99);
 /// Time for which a ZooKeeper server that hears nothing of its leader goes on answering reads.
 const STALE_READS: Duration = Duration::from_secs(3);
 
@@ -103,7 +104,7 @@ impl Lab {
         };
         let (servers, nodes) = (hosts("z", 10), hosts("n", 20));
         let mut all = [servers.clone(), nodes.clone()].concat();
-        all.push((PEOPLE.to_owned(), Ipv4Addr::new(10, 99, 0, 99)));
+        all.push((PEOPLE.to_owned(), PEOPLE_ADDRESS));
         let net = Arc::new(Network::create(number, &all)?);
         let sync_limit = STALE_READS.as_millis().div_ceil(timing.tick.as_millis()).max(2);
         let sync_limit = u32::try_from(sync_limit).unwrap_or(2);

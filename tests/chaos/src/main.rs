@@ -64,16 +64,16 @@ struct Options {
     /// Build without optimisation, and only inject faults: the rest is among the tests
     #[arg(long)]
     dev: bool,
-    /// Number of runs with virtual IPs
+    /// Number of runs with `--parts vips` and `--parts jobs`
     #[arg(long, default_value_t = 100)]
     runs: usize,
     /// Number of tasks with `--parts tasks`
     #[arg(long, default_value_t = 10_000)]
     tasks: usize,
-    /// Number of finished tasks, failed tasks and outputs that the nodes retain with `--parts tasks` [default: all]
+    /// Number of finished tasks, failed tasks and outputs that the nodes retain with `--parts tasks,jobs` [default: all]
     #[arg(long, value_name = "COUNT")]
     retention: Option<usize>,
-    /// Switch something on with `--parts network,tasks,progress` in every node, as in `plant:early-unlock`; the run has to fail then
+    /// Switch something on with `--parts network,tasks,jobs,progress` in every node, as in `plant:early-unlock`; the run has to fail then
     #[arg(long, value_name = "SPEC")]
     failpoints: Option<String>,
     /// Inject only these kinds, or with `--parts vips` scenarios; an unknown name lists them. With `--parts progress`, patterns
@@ -126,6 +126,8 @@ enum Part {
     Vips,
     /// Thousands of tasks with retries, graphs, locks, schedules and cancels, while everything is done to their cluster
     Tasks,
+    /// Scheduled pipelines with fan-out, resumed runs and notifications, under the same faults
+    Jobs,
     /// Partial failures that outlast the fence, during which work has to start and the status has to be accurate
     Progress,
     /// Every state that the election can reach, within large bounds
@@ -183,7 +185,8 @@ fn run_parts(workspace: &Workspace, options: &Options) -> Result<()> {
         let done = match part {
             Part::Network => network(workspace, options),
             Part::Vips => virtual_ips(workspace, options),
-            Part::Tasks => many_tasks(workspace, options),
+            Part::Tasks => workload(workspace, options, options.tasks, tasks::run),
+            Part::Jobs => workload(workspace, options, options.runs, tasks::pipelines::run),
             Part::Progress => lasting_faults(workspace, options),
             Part::Model => model(workspace, options),
             Part::Planted => planted::run(workspace),
@@ -222,18 +225,23 @@ fn network(workspace: &Workspace, options: &Options) -> Result<()> {
     })
 }
 
-fn many_tasks(workspace: &Workspace, options: &Options) -> Result<()> {
+fn workload(
+    workspace: &Workspace,
+    options: &Options,
+    count: usize,
+    run: fn(&tasks::Options) -> Result<tasks::TaskResults>,
+) -> Result<()> {
     let options = tasks::Options {
         only: options.only()?,
         taskd: options.taskd(workspace)?,
-        tasks: options.tasks,
+        tasks: count,
         seed: options.seed,
         retention: options.retention,
         failpoints: options.failpoints.clone().unwrap_or_default(),
         keep_logs: options.keep_logs.clone(),
     };
     unless_missing(chaos::missing(), || {
-        let results = tasks::run(&options)?;
+        let results = run(&options)?;
         report(results.table(), results.violations())
     })
 }
@@ -340,6 +348,7 @@ mod tests {
         for line in [
             "faults --dev --faults 40 --only node-cut,pair --keep-logs logs",
             "faults --parts model,planted",
+            "faults --parts jobs --runs 500 --retention 10",
             "faults --dev --parts progress --sample --failpoints plant:hide-stall",
             "faults --parts progress --keeper --labs 4 --only disk/*,leader-*/mtu --taskd taskd",
             "faults --dev --parts vips --runs 20 --seed 3",

@@ -19,6 +19,7 @@ mod check;
 pub(crate) mod facts;
 mod fault;
 mod job;
+pub mod pipelines;
 mod purged;
 mod workload;
 
@@ -78,7 +79,7 @@ const SCHEDULES: [(&str, u64, &[&str]); 3] = [
 pub struct Options {
     /// The daemon, built with fault injection
     pub taskd: PathBuf,
-    /// Number of tasks
+    /// Number of tasks, or of runs for [`pipelines`]
     pub tasks: usize,
     /// Seed of everything that is drawn
     pub seed: u64,
@@ -116,6 +117,14 @@ impl TaskResults {
 /// # Errors
 /// The cluster could not be brought up or taken down, or somebody pressed Ctrl-C ([`Interrupted`](crate::Interrupted)).
 pub fn run(options: &Options) -> Result<TaskResults> {
+    in_scratch_dir(options, play)
+}
+
+/// Runs a suite in a temporary directory, and keeps the logs if it fails.
+fn in_scratch_dir(
+    options: &Options,
+    play: fn(&Options, &Program, &Path, &Interrupt) -> Result<TaskResults>,
+) -> Result<TaskResults> {
     let interrupt = Interrupt::install()?;
     machine::sweep();
     let memory = Path::new("/dev/shm");

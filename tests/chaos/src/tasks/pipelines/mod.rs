@@ -1,0 +1,199 @@
+//! Scheduled pipelines with fan-out, failure handlers, resumed runs and notifications, under the faults of the task suite.
+//!
+//! `cluster.toml` defines the job, and `step.sh` is the command of every step. [`check`] evaluates the history that the steps write.
+
+mod check;
+mod receiver;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::sync::Mutex;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use harness::{Client, Interrupt, lock, process};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::Value;
+
+use self::check::Evidence;
+use self::receiver::Receiver;
+use super::fault::FaultSchedule;
+use super::{GIVE_UP, Options, PEACE_MS_MAX, STUCK, ScheduleView, TIMING, TaskResults, purged};
+use crate::history;
+use crate::lab::Lab;
+use crate::node::Program;
+use crate::noise::Noise;
+
+/// The schedules of `cluster.toml`: the name, the period in seconds, and whether every tick must have a run.
+const SCHEDULES: [(&str, u64, bool); 2] = [("every-tick", 2, true), ("serial", 3, false)];
+
+/// Injects faults until [`Options::tasks`] runs have started, and checks the outcome.
+///
+/// # Errors
+/// The cluster cannot be started or queried, or the suite is [interrupted](crate::Interrupted).
+pub fn run(options: &Options) -> Result<TaskResults> {
+    super::in_scratch_dir(options, play)
+}
+
+fn play(options: &Options, program: &Program, dir: &Path, interrupt: &Interrupt) -> Result<TaskResults> {
+    let begun = Instant::now();
+    let mut lab = Lab::start(1, dir, program, TIMING, interrupt)?;
+    let (webhook, mail) = (Receiver::bind(&lab, receiver::http)?, Receiver::bind(&lab, receiver::smtp)?);
+    let config = include_str!("cluster.toml")
+        .replace("@DIR@", &dir.to_string_lossy())
+        .replace("@WEBHOOK@", &webhook.address.to_string())
+        .replace("@SMTP@", &mail.address.to_string());
+    for (name, text) in [("cluster.toml", &*config), ("step.sh", include_str!("step.sh")), ("history", "")] {
+        fs::write(dir.join(name), text)?;
+    }
+    fs::create_dir(dir.join("resumed"))?;
+    let client = lab.client.clone();
+    process::run(client.command(&client.addresses, &["config", "apply"]).arg(dir.join("cluster.toml")), "")?;
+
+    let (mut violations, resumed) = (Vec::new(), Mutex::default());
+    let (stop_resuming, stop_receiving) = (Interrupt::default(), Interrupt::default());
+    let (faults, schedules, states) = thread::scope(|scope| {
+        let _stop = StopOnDrop([&stop_resuming, &stop_receiving]);
+        scope.spawn(|| webhook.serve(options.seed, &stop_receiving));
+        scope.spawn(|| mail.serve(!options.seed, &stop_receiving));
+        let resumer = scope.spawn(|| resume(&client, dir, &resumed, &stop_resuming));
+        let faults = inject(&mut lab, options, &mut violations)?;
+        stop_resuming.set();
+        // A panic has already been printed.
+        let _ = resumer.join();
+        let schedules = pause(&lab)?;
+        let states = drain(&lab, schedules.iter().map(|schedule| schedule.counts.tasks).sum())?;
+        if interrupt.until(GIVE_UP, || Ok(is_delivered(&client).then_some(())))?.is_none() {
+            violations.push(format!("Stuck: notifications are still pending after {GIVE_UP:?}"));
+        }
+        anyhow::Ok((faults, schedules, states))
+    })?;
+
+    let (webhook, mail) = (lock(&webhook.inbox), lock(&mail.inbox));
+    let evidence = Evidence {
+        history: fs::read_to_string(dir.join("history"))?,
+        states,
+        resumed: lock(&resumed).clone(),
+        schedules,
+        inboxes: [("webhook", webhook.accepted.clone()), ("SMTP server", mail.accepted.clone())],
+    };
+    let report = check::check(&evidence);
+    let leadership = history::check(&lab.histories(), TIMING);
+    violations.extend(report.violations);
+    violations.extend(leadership.violations.iter().map(ToString::to_string));
+    let table = format!(
+        "seed {}: the webhook refused {} deliveries, and the SMTP server {}\n{} runs with {} tasks ({} failed, {} resumed), \
+         {faults} faults under {} leaders in {:.0} s, {} violations",
+        options.seed,
+        webhook.refused,
+        mail.refused,
+        report.runs,
+        report.tasks,
+        report.failed,
+        evidence.resumed.len(),
+        leadership.epochs,
+        begun.elapsed().as_secs_f64(),
+        violations.len(),
+    );
+    Ok(TaskResults { violations, table })
+}
+
+/// Stops the threads of a scope, also after an error.
+struct StopOnDrop<'a>([&'a Interrupt; 2]);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.into_iter().for_each(Interrupt::set);
+    }
+}
+
+/// Injects one fault at a time until enough runs have started, and returns the number of faults.
+fn inject(lab: &mut Lab, options: &Options, violations: &mut Vec<String>) -> Result<usize> {
+    let (noise, mut random) = (Noise::start(), StdRng::seed_from_u64(options.seed));
+    let mut schedule = FaultSchedule::new(&options.only);
+    let (mut faults, mut runs, mut progressed) = (0, 0, Instant::now());
+    while runs < options.tasks {
+        let Some(leader) = super::leader(lab, &noise)?.filter(|_| progressed.elapsed() < GIVE_UP) else {
+            violations.push("Stuck: the cluster has no leader, or starts no runs".to_owned());
+            break;
+        };
+        lab.interrupt.sleep(Duration::from_millis(random.random_range(500..PEACE_MS_MAX)))?;
+        let fault = schedule.deal(&mut random);
+        let description = fault.play(lab, leader, &mut random, violations)?;
+        faults += 1;
+        let started = started_runs(&lab.dir)?.len();
+        if started > runs {
+            (runs, progressed) = (started, Instant::now());
+        }
+        println!("{}: {description}; {runs} runs", fault.name());
+        for node in &mut lab.nodes {
+            // A node can exit after a long pause, and relies on its service manager to restart it.
+            if node.runs() && node.ended()?.is_some() {
+                node.start()?;
+            }
+        }
+    }
+    Ok(faults)
+}
+
+/// Resumes about half of the failed runs until `stop` is set, and records the acknowledged retries.
+fn resume(client: &Client, dir: &Path, resumed: &Mutex<BTreeSet<String>>, stop: &Interrupt) {
+    while stop.sleep(Duration::from_secs(1)).is_ok() {
+        let list = query(client, &["job", "runs"]).unwrap_or_default();
+        let failed = list["runs"].as_array().into_iter().flatten().filter(|run| run["state"] == "failed");
+        for id in failed.filter_map(|run| run["id"].as_str()).filter(|id| *id < "8") {
+            if !lock(resumed).contains(id)
+                && fs::write(dir.join("resumed").join(id), "").is_ok()
+                && query(client, &["task", "retry", id]).is_some()
+            {
+                lock(resumed).insert(id.to_owned());
+            }
+        }
+    }
+}
+
+/// Pauses the schedules and returns their counters.
+fn pause(lab: &Lab) -> Result<Vec<ScheduleView>> {
+    let mut schedules = Vec::new();
+    for (name, every_s, all) in SCHEDULES {
+        let paused = lab.interrupt.until(GIVE_UP, || Ok(query(&lab.client, &["schedule", "pause", name])))?;
+        paused.with_context(|| format!("failed to pause schedule {name}"))?;
+        schedules.push(ScheduleView { every_s, all, ..super::shown(lab, name)? });
+    }
+    Ok(schedules)
+}
+
+/// Waits until `count` runs have finished, and returns their states. The checker reports any that are missing.
+fn drain(lab: &Lab, count: u64) -> Result<BTreeMap<String, String>> {
+    let mut states = BTreeMap::new();
+    lab.interrupt.until(GIVE_UP, || {
+        let mut open = started_runs(&lab.dir)?;
+        open.retain(|id| !states.contains_key(id));
+        for id in &open {
+            lab.interrupt.check()?;
+            let views = purged::final_states(&lab.client, &[id]).unwrap_or_default();
+            states.extend(views.into_iter().map(|view| (view.id, view.state)));
+        }
+        Ok((open.is_empty() && states.len() as u64 >= count).then_some(()))
+    })?;
+    Ok(states)
+}
+
+fn started_runs(dir: &Path) -> Result<BTreeSet<String>> {
+    let history = fs::read_to_string(dir.join("history"))?;
+    Ok(history.lines().filter_map(|line| Some(line.split_once(' ')?.0.to_owned())).collect())
+}
+
+fn is_delivered(client: &Client) -> bool {
+    let list = query(client, &["notify", "list"]).unwrap_or_default();
+    list["targets"].as_array().is_some_and(|targets| targets.iter().all(|target| target["pending"] == 0))
+}
+
+/// Returns the JSON output of a command, or `None` if it fails, as it can during a fault.
+fn query(client: &Client, args: &[&str]) -> Option<Value> {
+    let (code, text) = process::ask(client.command(&client.addresses, args).args(["-o", "json"]), STUCK)?;
+    serde_json::from_str(&text).ok().filter(|_| code == 0)
+}
