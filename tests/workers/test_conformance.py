@@ -7,6 +7,7 @@ Each case has its own app name. It either starts its own workers, or uses the sh
 import contextlib
 import json
 import os
+import pwd
 import re
 import signal
 import threading
@@ -30,6 +31,28 @@ FOREVER_MS = 600_000
 TRACEPARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 # Starting all workers at once would starve the running ones of CPU time.
 starting = threading.Semaphore(2)
+
+# The configuration for each SDK's shared worker.
+JOBS = """
+[job.SDK-fan-out]
+params = { parts = ["x"], level = 1 }
+step.list = { command = ["sh", "-c", 'echo "$1" | tr , "\\n" > "$TASKD_RESULT_FILE"', "sh", "{parts}"] }
+step.each.kind = "SDK.describe_step"
+step.each.payload = { args = ["{item}", "{level}"] }
+step.each.for_each = "{steps.list}"
+
+[job.SDK-failing]
+step.works = { kind = "SDK.add", payload = { args = [1, 2] } }
+step.fails = { kind = "SDK.charge", payload = { args = ["declined", 1] } }
+step.skipped = { kind = "SDK.nothing", after = ["fails"] }
+step.report.kind = "SDK.describe_step"
+step.report.payload = { pass = "results" }
+step.report.after = { works = "always", fails = "failure", skipped = "failure" }
+
+[schedule.SDK]
+cron = "0 0 29 2 *"
+job = "SDK-failing"
+"""
 
 
 @dataclass
@@ -198,6 +221,11 @@ def cooperative_cancel_and_timeouts(site: Site) -> None:
         assert execution.last_event == "stop"
         assert is_running(execution.pid)
 
+    # The task's grace period replaces the worker's.
+    task = site.own.submit("block", 1, 20_000, timeout="300ms", stop_grace=0)
+    assert failure(site.own, task).state == "timed_out"
+    assert all(execution.last_event != "end" for execution in site.project.records.executions(task))
+
 
 @case
 def timeout_kills_a_handler_that_does_not_cooperate(site: Site) -> None:
@@ -269,6 +297,33 @@ def dropped_responses_cost_no_attempt(site: Site) -> None:
     assert client.run("add", 1, 2) == 3
     executions = [each for each in site.project.records.executions() if each.worker == worker.name]
     assert [execution.task for execution in executions] == [task]
+
+
+@case
+def result_above_a_proxy_limit_fails_permanently(site: Site) -> None:
+    proxy = site.proxy()
+    proxy.body_bytes_max = 8192
+    site.worker(via=proxy)
+    oversized = site.own.submit("repeat", "x", 10_000, retries=3)
+    fitting = site.own.submit_many("repeat", [("x", 5000)] * 3)
+    error = failure(site.own, oversized)
+    assert (error.state, site.own.status(oversized)["attempts"]) == ("failed", 1)
+    assert "status 413" in error.message
+    assert site.own.results(fitting) == ["x" * 5000] * 3
+
+
+@case
+def stop_grace_delays_the_kill_until_a_shutdown(site: Site) -> None:
+    worker = site.worker("--shutdown-timeout", "100ms")
+    task = site.own.submit("block", 1, FOREVER_MS, stop_grace="10m", jitter="1ms", warn_after="1h")
+    site.project.started(task)
+    site.own.cancel(task)
+    # This is long after the worker's own grace period.
+    later_ns = time.monotonic_ns() + 1_500_000_000
+    poll("the handler to keep running", lambda: site.project.started(task).last_ns > later_ns)
+    worker.process.signal(signal.SIGTERM)
+    assert worker.process.wait() == 0
+    assert site.own.status(task)["state"] == "cancelled"
 
 
 @case
@@ -414,6 +469,33 @@ def queue_keys(site: Site) -> None:
     assert overlaps(site.project.started(task) for task in tasks) == []
 
 
+@case
+def jobs(site: Site) -> None:
+    client, job = site.shared, f"{site.sdk}-fan-out"
+    run = client.submit_job(job, key="once", parts=["a", "b c"], level=7)
+    assert client.submit_job(job, key="once") == run
+    assert client.result(run) == {
+        "each": [
+            {"args": [item, 7], "step": [run, job, "each", index], "origin": None, "inputs": []}
+            for index, item in enumerate(["a", "b c"])
+        ]
+    }
+    assert client.status(run)["state"] == "succeeded"
+    with pytest.raises(ClientError, match=r"RequestError.*level"):
+        client.submit_job(job, level="high")
+
+    site.node.cli("schedule", "trigger", site.sdk)
+    (view,) = site.node.get(f"/v1/tasks?job={site.sdk}-failing&without_steps=true")["tasks"]
+    assert failure(client, view["id"]).state == "failed"
+    steps = site.node.get(f"/v1/tasks?run={view['id']}")["tasks"]
+    report = client.result(next(task["id"] for task in steps if task["spec"]["kind"].endswith("_step")))
+    assert report["origin"] == [site.sdk, view["spec"]["origin"]["tick_ms"], True]
+    assert report["args"] == [[3, None, None]]
+    works, fails, skipped = report["inputs"]
+    assert (works, skipped) == (["succeeded", 3, None], ["cancelled", None, ""])
+    assert fails in (["failed", None, "CardDeclined"], ["failed", None, "handlers.CardDeclined"])
+
+
 Outcomes = dict[tuple[Case, str], Future[None]]
 
 
@@ -428,8 +510,13 @@ def outcomes(
     ]
     directory = tmp_path_factory.mktemp("conformance")
     with ThreadPoolExecutor(len(selected)) as pool, contextlib.ExitStack() as stack:
-        node = single_node(taskd, directory, {**short_fence(LEASE_S), "coordination.session_timeout": "20s"})
+        commands = {"exec.allow": True, "exec.user": pwd.getpwuid(os.getuid()).pw_name}
+        settings = {**short_fence(LEASE_S), **commands, "coordination.session_timeout": "20s"}
+        node = single_node(taskd, directory, settings)
         stack.callback(node.close)
+        config = directory / "cluster.toml"
+        config.write_text("".join(JOBS.replace("SDK", sdk) for sdk in SDKS))
+        node.cli("config", "apply", str(config))
         project = Project(stack, directory)
         clients = {sdk: project.client(sdk, node.url) for sdk in SDKS}
         for worker in [project.worker(sdk, sdk, node.url, "--concurrency", "32") for sdk in SDKS]:

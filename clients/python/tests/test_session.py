@@ -112,11 +112,14 @@ def test_a_request_after_a_timeout_only_renews_the_lease(session: Session) -> No
     assert len(request(session, 6)["ends"]) == 1
 
 
-@pytest.mark.parametrize(("limit", "outcome"), [(1_048_576, "succeeded"), (100_000, "failed")])
-def test_ends_pass_a_proxy_with_a_body_limit(session: Session, limit: int, outcome: str) -> None:
+@pytest.mark.parametrize(
+    ("limit", "size", "outcome"),
+    [(1_048_576, 250_000, "succeeded"), (100_000, 250_000, "failed"), (8192, 10_000, "failed")],
+)
+def test_ends_pass_a_proxy_with_a_body_limit(session: Session, limit: int, size: int, outcome: str) -> None:
     respond(session, 0, range(10))
     for number in range(10):
-        session.end(key(number), b'"outcome":"succeeded","result":"%b"' % (b"1" * 250_000))
+        session.end(key(number), b'"outcome":"succeeded","result":"%b"' % (b"1" * size))
     delivered = []
     for _ in range(50):
         body, _ = session.request(1)

@@ -4,6 +4,8 @@ import { resolveSettings } from "./client/settings.js";
 import type { Context } from "./context.js";
 import { type AroundHook, execute, type Handler } from "./execute.js";
 import { Handle, type WaitOptions } from "./handle.js";
+import { Job } from "./job.js";
+import type { Json } from "./json.js";
 import type { TaskOptions } from "./options.js";
 import { RUNTIME, type Runtime } from "./runtime.js";
 import { documentOf, Group, Step } from "./steps.js";
@@ -89,6 +91,11 @@ export class App {
     const task = createTask(() => this.#backend(), kind, options, handler);
     this.#handlers.set(kind, handler);
     return task;
+  }
+
+  /** Returns a reference to a job of the cluster configuration, without contacting the cluster. */
+  job<R = Record<string, Json>>(name: string): Job<R> {
+    return new Job(() => this.#backend(), name);
   }
 
   /** Returns a handle for an existing task. */

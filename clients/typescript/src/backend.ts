@@ -1,11 +1,13 @@
 import { RequestError } from "./errors.js";
 import type { Status } from "./handle.js";
-import type { Payload, Submission, TaskResult } from "./protocol.js";
+import type { NewRun, Payload, Submission, TaskResult } from "./protocol.js";
 
 /** The destination of an app's requests: a cluster, or the test mode. */
 export interface Backend {
   /** Stores tasks, in which dependencies precede their dependents. Returns the ID or the error of each task that was sent. */
   submit(tasks: Submission[]): Promise<(string | RequestError)[]>;
+  /** Starts a run of a job and returns its ID. */
+  startRun(job: string, run: NewRun): Promise<string>;
   /** Calls `listener` once, when the task has finished or the wait has failed. Returns a function that ends the wait. */
   watch(id: string, listener: (outcome: TaskResult | Error) => void): () => void;
   /** Returns the outcome of the task if it has finished. */

@@ -1,6 +1,34 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 
+import type { TaskFailed } from "./errors.js";
 import type { Json } from "./json.js";
+
+/** The schedule that created a task or its run. */
+export interface Origin {
+  readonly schedule: string;
+  /** The time at which the schedule was due or was triggered. */
+  readonly tick: Date;
+  /** True if the schedule was triggered manually. */
+  readonly triggered: boolean;
+}
+
+/** The step of a job that a task belongs to. */
+export interface RunStep {
+  /** The ID of the run. */
+  readonly run: string;
+  readonly job: string;
+  readonly name: string;
+  /** The position of the item in `for_each`, starting at 0. */
+  readonly index: number | undefined;
+}
+
+/** The outcome of a dependency. A skipped step has the state `cancelled`. */
+export interface Input {
+  readonly state: string;
+  readonly result: Json;
+  /** The error, unless the dependency succeeded. */
+  readonly error: TaskFailed | undefined;
+}
 
 /** The running attempt. */
 export interface Context {
@@ -15,6 +43,12 @@ export interface Context {
   readonly token: string;
   /** The submitter's W3C trace context. */
   readonly traceparent: string | undefined;
+  /** The schedule that created the task or its run. */
+  readonly origin: Origin | undefined;
+  /** The step of a job that the task belongs to. */
+  readonly step: RunStep | undefined;
+  /** The outcomes of the task's dependencies. Throws `Fail` if a result cannot be read. */
+  readonly inputs: readonly Input[];
   /** Aborted if the attempt must stop because of a cancellation, a timeout or a shutdown. Its result is then discarded. */
   readonly signal: AbortSignal;
   /** The last saved checkpoint of this or an earlier attempt. */

@@ -2,10 +2,10 @@
 
 import { inspect, types } from "node:util";
 
-import { type Context, currentContext } from "./context.js";
-import { Fail, messageOf, Retry } from "./errors.js";
+import { type Context, currentContext, type Input } from "./context.js";
+import { Fail, messageOf, Retry, TaskFailed } from "./errors.js";
 import { clip, encode, type Json } from "./json.js";
-import type { Outcome, Payload, RemoteError, Report, Start } from "./protocol.js";
+import type { Outcome, Payload, RemoteError, Report, Start, TaskResult } from "./protocol.js";
 import { CHECKPOINT_BYTES_MAX, RESULT_BYTES_MAX } from "./protocol.js";
 import { withTraceparent } from "./trace.js";
 
@@ -110,11 +110,7 @@ export function parsePayload(text: string): Payload {
 function argumentsOf(payload: Payload, start: Start): unknown[] {
   const args = [...(payload.args ?? [])];
   if (payload.pass) {
-    const results = (start.inputs ?? []).map((input): unknown => {
-      if (input.unavailable)
-        throw new Error(`the result of task ${input.id} is not available (${input.unavailable})`);
-      return JSON.parse(input.result ?? "null");
-    });
+    const results = (start.inputs ?? []).map((task) => inputOf(task).result);
     if (payload.pass === "result" && results.length !== 1) {
       throw new Error(`expected the result of one task, but received ${results.length}`);
     }
@@ -124,8 +120,19 @@ function argumentsOf(payload: Payload, start: Start): unknown[] {
   return args;
 }
 
+function inputOf({ id, state, result, error, unavailable }: TaskResult): Input {
+  if (unavailable) throw new Fail(`the result of task ${id} is not available (${unavailable})`);
+  if (state !== "succeeded") return { state, result: null, error: new TaskFailed(id, state, error) };
+  try {
+    return { state, result: JSON.parse(result ?? "null") as Json, error: undefined };
+  } catch {
+    throw new Fail(`the result of task ${id} is not JSON`);
+  }
+}
+
 function createContext(start: Start, traceparent: string | undefined, controls: Controls): Context {
   let checkpoint = start.checkpoint ? (JSON.parse(start.checkpoint) as Json) : undefined;
+  const { origin, step, inputs = [] } = start;
   return {
     id: start.attempt.task,
     kind: start.kind,
@@ -133,6 +140,15 @@ function createContext(start: Start, traceparent: string | undefined, controls: 
     retriesLeft: start.retries_left,
     token: start.token,
     traceparent,
+    origin: origin && {
+      schedule: origin.schedule,
+      tick: new Date(origin.tick_ms),
+      triggered: origin.triggered ?? false,
+    },
+    step: step && { run: step.run, job: step.job, name: step.step, index: step.index },
+    get inputs() {
+      return inputs.map(inputOf);
+    },
     get signal() {
       return controls.signal;
     },

@@ -18,10 +18,16 @@ export interface TaskOptions<A extends unknown[] = unknown[]> {
   progressTimeout?: Duration | undefined;
   /** The time limit for waiting in the queue. */
   queueTimeout?: Duration | undefined;
+  /** The time that the handler has to stop after a cancellation or a timeout, up to 1 h. The default is `--kill-grace`. */
+  stopGrace?: Duration | undefined;
+  /** The time after which a running attempt is reported to notification targets as overlong. */
+  warnAfter?: Duration | undefined;
   /** From -100 to 100; higher priorities run first. */
   priority?: number | undefined;
   /** The minimum delay between submission and start. */
   delay?: Duration | undefined;
+  /** The maximum random delay before the start, in addition to any other delay. */
+  jitter?: Duration | undefined;
   /** The earliest start time. */
   at?: Date | undefined;
   /** An idempotency key: a later submission with the same key returns the existing task. */
@@ -89,8 +95,11 @@ const OPTIONS: Record<keyof TaskOptions, [field: string, convert: Convert, compu
   timeout: ["run_timeout", duration],
   progressTimeout: ["progress_timeout", duration],
   queueTimeout: ["queue_timeout", duration],
+  stopGrace: ["stop_grace", duration],
+  warnAfter: ["warn_after", duration],
   priority: ["priority", integer],
   delay: ["delay", duration],
+  jitter: ["jitter", duration],
   at: ["at", time],
   key: ["idempotency_key", key, true],
   rate: ["rate", text],

@@ -33,7 +33,10 @@ export interface Start {
   checkpoint?: string;
   run_timeout_ms?: number;
   progress_timeout_ms?: number;
+  stop_grace_ms?: number;
   inputs?: TaskResult[];
+  origin?: { schedule: string; tick_ms: number; triggered?: boolean };
+  step?: { run: string; job: string; step: string; index?: number };
 }
 
 export interface Report {
@@ -91,6 +94,13 @@ export interface TaskDocument {
 export interface Submission extends TaskDocument {
   id: string;
   after?: string[];
+}
+
+/** The request that starts a run of a job. */
+export interface NewRun {
+  id: string;
+  params: Record<string, unknown>;
+  idempotency_key?: string;
 }
 
 export function attemptKey(attempt: AttemptId): string {

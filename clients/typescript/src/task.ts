@@ -57,7 +57,7 @@ export function createTask<A extends unknown[], R>(
   });
 }
 
-/** Stands in for a piped argument when keys are computed, so that a key cannot silently depend on it. */
+/** Returns a placeholder for a piped argument when keys are computed, so that a key cannot silently depend on it. */
 function unknownArgument(kind: string): unknown {
   return new Proxy(Object.create(null), {
     get() {

@@ -103,6 +103,10 @@ export class TestBackend implements Backend, Testing {
     return ids;
   }
 
+  async startRun(job: string): Promise<string> {
+    throw new Error(`cannot start job ${job} in test mode: only a cluster can run jobs`);
+  }
+
   watch(id: string, listener: (outcome: TaskResult | Error) => void): () => void {
     const entry = this.#entries.get(id);
     if (!entry || entry.outcome) {

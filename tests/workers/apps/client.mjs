@@ -30,6 +30,8 @@ async function call({ app, tasks }, request) {
       return (await configure(tasks, request).submitMany(args)).map((handle) => handle.id);
     case "submit_plan":
       return (await build(tasks, plan).submit()).id;
+    case "submit_job":
+      return (await app.job(request.job).using({ key: request.key ?? undefined }).submit(request.params)).id;
     case "result":
       return app.handle(id).result(wait);
     case "results":

@@ -31,6 +31,8 @@ def call(app: App, tasks: dict[str, Any], request: dict[str, Any]) -> Any:
             return [handle.id for handle in task.submit_many(map(tuple, request["args"]))]
         case "submit_plan":
             return build(tasks, request["plan"]).submit().id
+        case "submit_job":
+            return app.job(request["job"]).using(key=request["key"]).submit(**request["params"]).id
         case "result":
             return app.handle(request["id"]).result(timeout=request["timeout"])
         case "results":

@@ -111,6 +111,16 @@ const handlers = {
     return [id, kind, attempt, retriesLeft, token, traceparent ?? null];
   },
 
+  describe_step(...args) {
+    const { step, origin, inputs } = context();
+    return {
+      args,
+      step: step ? [step.run, step.job, step.name, step.index ?? null] : null,
+      origin: origin ? [origin.schedule, origin.tick.getTime(), origin.triggered] : null,
+      inputs: inputs.map(({ state, result, error }) => [state, result, error?.type ?? null]),
+    };
+  },
+
   postpone(after) {
     record("start");
     if (context().attempt === 1) throw new Retry("the bank is busy", { after });

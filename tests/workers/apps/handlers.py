@@ -129,6 +129,17 @@ def describe() -> list[Any]:
     ]
 
 
+def describe_step(*args: Any) -> dict[str, Any]:
+    attempt = context()
+    step, origin = attempt.step, attempt.origin
+    return {
+        "args": args,
+        "step": step and [step.run, step.job, step.name, step.index],
+        "origin": origin and [origin.schedule, round(origin.tick.timestamp() * 1000), origin.triggered],
+        "inputs": [[each.state, each.result, each.error and each.error.type] for each in attempt.inputs],
+    }
+
+
 def postpone(after: str) -> list[int]:
     record("start")
     if context().attempt == 1:
@@ -169,7 +180,7 @@ async def relay(name: str, task: str, args: list[Any]) -> Any:
 
 
 HANDLERS: list[Callable[..., Any]] = [work, sleep, block, spin, freeze, crash, echo, add, repeat, nothing]
-HANDLERS += [describe, postpone, reject, charge, resume, relay]
+HANDLERS += [describe, describe_step, postpone, reject, charge, resume, relay]
 
 
 def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:

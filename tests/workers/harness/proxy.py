@@ -1,7 +1,8 @@
-"""An HTTP proxy that loses responses and simulates a network partition."""
+"""An HTTP proxy that loses responses, limits request bodies and simulates a network partition."""
 
 import asyncio
 import contextlib
+import math
 import re
 import socket
 import threading
@@ -9,6 +10,7 @@ import time
 from collections.abc import Callable
 
 CONTENT_LENGTH = re.compile(rb"^content-length: *(\d+)", re.IGNORECASE | re.MULTILINE)
+TOO_LARGE = b"HTTP/1.1 413 Content Too Large\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 
 
 async def read_response(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
@@ -23,6 +25,7 @@ class Proxy:
 
     def __init__(self, upstream_port: int, drop: Callable[[bytes], bool] = lambda _: False) -> None:
         self.dropped = 0
+        self.body_bytes_max = math.inf
         self._upstream_port = upstream_port
         self._drop = drop
         self._silent_until = 0.0
@@ -52,7 +55,7 @@ class Proxy:
         with contextlib.closing(client), contextlib.suppress(OSError, asyncio.CancelledError):
             responses, server = await asyncio.open_connection("127.0.0.1", self._upstream_port)
             directions = [
-                asyncio.create_task(self._forward_requests(requests, server)),
+                asyncio.create_task(self._forward_requests(requests, server, client)),
                 asyncio.create_task(self._forward_responses(responses, client)),
             ]
             try:
@@ -64,9 +67,17 @@ class Proxy:
                     direction.cancel()
                 await asyncio.gather(*directions, return_exceptions=True)
 
-    async def _forward_requests(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _forward_requests(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, client: asyncio.StreamWriter
+    ) -> None:
         while data := await reader.read(1 << 16):
             await self._reachable()
+            if (length := CONTENT_LENGTH.search(data)) and int(length[1]) > self.body_bytes_max:
+                client.write(TOO_LARGE)
+                # Closing the connection with unread data would reset it.
+                while await reader.read(1 << 16):
+                    pass
+                return
             writer.write(data)
             await writer.drain()
 

@@ -111,6 +111,9 @@ class Client:
     def submit_plan(self, plan: Plan) -> str:
         return str(self._call("submit_plan", plan=plan))
 
+    def submit_job(self, job: str, key: str | None = None, **params: object) -> str:
+        return str(self._call("submit_job", job=job, key=key, params=params))
+
     def result(self, task: str, timeout_s: float = DEADLINE_S) -> Any:
         return self._call("result", id=task, timeout=timeout_s)
 

@@ -1,10 +1,11 @@
 """Runs Python functions as durable tasks on a taskd cluster."""
 
 from ._app import App
-from ._context import Context, context
+from ._context import Context, Input, Origin, RunStep, context
 from ._errors import Fail, RequestError, ResultExpired, Retry, TaskdError, TaskFailed
 from ._graph import Group, Step, chain, group
 from ._handle import Handle, Status
+from ._job import Job
 from ._task import Task
 from ._testing import Testing
 
@@ -16,9 +17,13 @@ __all__ = [
     "Fail",
     "Group",
     "Handle",
+    "Input",
+    "Job",
+    "Origin",
     "RequestError",
     "ResultExpired",
     "Retry",
+    "RunStep",
     "Status",
     "Step",
     "Task",

@@ -16,6 +16,7 @@ from ._duration import Duration, seconds
 from ._endpoints import Settings
 from ._graph import Step
 from ._handle import Handle, deadline_after, wait_for_all
+from ._job import Job
 from ._options import Options
 from ._submit import Call
 from ._task import Task
@@ -139,6 +140,10 @@ class App:
         body = f'{policy[:-1]},"task":{{{call.members(None)}}}}}'.encode()
         if self._schedules.setdefault(full_name, body) != body:
             raise ValueError(f"schedule {full_name} is already declared")
+
+    def job(self, name: str) -> Job:
+        """Returns a reference to a job of the cluster configuration, without contacting the cluster."""
+        return Job(self, name)
 
     def handle(self, id: str) -> Handle[Any]:
         """Returns a handle for an existing task, without contacting the cluster."""

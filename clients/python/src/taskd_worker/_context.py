@@ -5,15 +5,51 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
+from dataclasses import dataclass
+from datetime import datetime, timezone
 from typing import Any
 
 from . import _json
+from ._errors import Fail, TaskFailed, failure_of
 
 # The cluster's limits.
 _CHECKPOINT_BYTES_MAX = 4096
 _MESSAGE_BYTES_MAX = 512
 
 Report = Callable[["Context", dict[str, Any]], None]
+
+
+@dataclass(frozen=True)
+class Origin:
+    """The schedule that created a task or its run."""
+
+    schedule: str
+    tick: datetime
+    """The time at which the schedule was due or was triggered, in UTC."""
+    triggered: bool
+    """True if the schedule was triggered manually."""
+
+
+@dataclass(frozen=True)
+class RunStep:
+    """The step of a job that a task belongs to."""
+
+    run: str
+    """The ID of the run."""
+    job: str
+    name: str
+    index: int | None
+    """The position of the item in `for_each`, starting at 0."""
+
+
+@dataclass(frozen=True)
+class Input:
+    """The outcome of a dependency. A skipped step has the state `cancelled`."""
+
+    state: str
+    result: Any
+    error: TaskFailed | None
+    """The error, unless the dependency succeeded."""
 
 
 class Context:
@@ -46,6 +82,25 @@ class Context:
         return self._cancelled
 
     @property
+    def origin(self) -> Origin | None:
+        """The schedule that created the task or its run, or None."""
+        if not (origin := self._start.get("origin")):
+            return None
+        tick = datetime.fromtimestamp(origin["tick_ms"] / 1000, timezone.utc)
+        return Origin(origin["schedule"], tick, origin.get("triggered", False))
+
+    @property
+    def step(self) -> RunStep | None:
+        """The step of a job that the task belongs to, or None."""
+        step = self._start.get("step")
+        return RunStep(step["run"], step["job"], step["step"], step.get("index")) if step else None
+
+    @property
+    def inputs(self) -> list[Input]:
+        """The outcomes of the task's dependencies. Raises `Fail` if a result cannot be read."""
+        return [_input(task) for task in self._start.get("inputs", ())]
+
+    @property
     def checkpoint(self) -> Any:
         """The last saved checkpoint of this or an earlier attempt, or None."""
         return json.loads(self._checkpoint) if self._checkpoint else None
@@ -62,6 +117,17 @@ class Context:
         if message is not None:
             message = " ".join(_json.truncated(message, _MESSAGE_BYTES_MAX).splitlines())
         self._report(self, {"percent": None if percent is None else int(percent), "message": message})
+
+
+def _input(task: Mapping[str, Any]) -> Input:
+    if reason := task.get("unavailable"):
+        raise Fail(f"the result of the dependency {task['id']} is not available ({reason})")
+    if task["state"] != "succeeded":
+        return Input(task["state"], None, failure_of(task))
+    try:
+        return Input(task["state"], json.loads(task.get("result") or "null"), None)
+    except (ValueError, RecursionError):
+        raise Fail(f"the result of the dependency {task['id']} is not JSON") from None
 
 
 current: ContextVar[Context | None] = ContextVar("taskd_worker.context", default=None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ._duration import Duration, seconds
@@ -84,3 +84,10 @@ class TaskFailed(TaskdError):
         outcome = _OUTCOMES.get(self.state, f"finished in state {self.state}")
         summary = ": ".join(filter(None, [f"task {self.id} {outcome}", self.type, self.message]))
         return f"{summary}\n\nOn the worker:\n{self.traceback.rstrip()}" if self.traceback else summary
+
+
+def failure_of(outcome: Mapping[str, Any]) -> TaskFailed:
+    """Converts the outcome of a task that did not succeed."""
+    error = outcome.get("error") or {}
+    details = error.get("type", ""), error.get("message", ""), error.get("traceback")
+    return TaskFailed(outcome["id"], outcome["state"], *details)

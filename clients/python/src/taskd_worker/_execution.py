@@ -98,20 +98,11 @@ def _arguments(context: Context) -> tuple[list[Any], dict[str, Any]]:
     if _trace.is_valid(traceparent := payload.get("traceparent")):
         context.traceparent = traceparent
     if passing := payload.get("pass"):
-        results = [_input(task) for task in context._start.get("inputs", ())]
+        results = [dependency.result for dependency in context.inputs]
         if passing != "results" and (passing != "result" or len(results) != 1):
             raise Fail(f'invalid payload: "pass" is {passing!r:.40}, and the task has {len(results)} inputs')
         args.insert(0, results if passing == "results" else results[0])
     return args, kwargs
-
-
-def _input(task: dict[str, Any]) -> Any:
-    if reason := task.get("unavailable"):
-        raise Fail(f"the result of the dependency {task['id']} is not available ({reason})")
-    try:
-        return json.loads(task.get("result") or "null")
-    except (ValueError, RecursionError):
-        raise Fail(f"the result of the dependency {task['id']} is not JSON") from None
 
 
 def _success(context: Context, value: object) -> End:

@@ -11,7 +11,7 @@ from typing import Any, Generic, TypeVar
 
 from . import _waiting
 from ._duration import Duration, seconds
-from ._errors import RequestError, ResultExpired, TaskFailed
+from ._errors import RequestError, ResultExpired, failure_of
 from ._transport import Operation, Request, Transport
 
 R_co = TypeVar("R_co", covariant=True)
@@ -126,14 +126,7 @@ class Handle(Generic[R_co]):
         if unavailable == "forbidden":
             raise RequestError(f"cannot read the result of task {self.id}: it belongs to another owner", 403)
         if outcome["state"] != "succeeded":
-            error = outcome.get("error") or {}
-            raise TaskFailed(
-                self.id,
-                outcome["state"],
-                error.get("type", ""),
-                error.get("message", ""),
-                error.get("traceback"),
-            )
+            raise failure_of(outcome)
         if unavailable:
             raise ResultExpired(self.id)
         value: R_co = json.loads(outcome.get("result") or "null")

@@ -22,8 +22,11 @@ class Options(TypedDict, total=False):
     timeout: Duration | None
     progress_timeout: Duration | None
     queue_timeout: Duration | None
+    stop_grace: Duration | None
+    warn_after: Duration | None
     priority: int | None
     delay: Duration | None
+    jitter: Duration | None
     at: datetime | None
     key: str | None
     rate: str | None
@@ -45,7 +48,10 @@ _DURATIONS = {
     "timeout",
     "progress_timeout",
     "queue_timeout",
+    "stop_grace",
+    "warn_after",
     "delay",
+    "jitter",
     "debounce",
     "debounce_max",
 }

@@ -1,7 +1,7 @@
 import type { Backend } from "../backend.js";
 import { RequestError, ResultExpired } from "../errors.js";
 import type { Status } from "../handle.js";
-import type { Submission, TaskResult } from "../protocol.js";
+import type { NewRun, Submission, TaskResult } from "../protocol.js";
 import { Connection } from "./connection.js";
 import type { Settings } from "./settings.js";
 import { Submitter } from "./submitter.js";
@@ -28,6 +28,16 @@ export class Cluster implements Backend {
   async submit(tasks: Submission[]): Promise<(string | RequestError)[]> {
     const [first] = tasks;
     return first && tasks.length === 1 ? [await this.#submitter.one(first)] : this.#submitter.many(tasks);
+  }
+
+  async startRun(job: string, run: NewRun): Promise<string> {
+    const { id } = await this.#connection.call<{ id?: string }>({
+      method: "POST",
+      path: `/v1/jobs/${job}/runs`,
+      body: JSON.stringify(run),
+    });
+    if (!id) throw new RequestError("the response to a submission is not from a taskd node");
+    return id;
   }
 
   watch(id: string, listener: (outcome: TaskResult | Error) => void): () => void {

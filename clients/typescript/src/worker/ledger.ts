@@ -6,6 +6,10 @@ import { type AttemptId, attemptKey, type End, type Report } from "../protocol.j
 const ENTRIES_MAX = 256;
 /** The protocol's limit on results, applied to whole serialized ends so that the request also stays below its own limit. */
 const ENDS_BYTES_MAX = 2 * 1024 * 1024;
+/** If a proxy rejects a single end that is larger than this, the end can never be delivered and is replaced. */
+const REPLACEABLE_END_BYTES = 1024;
+const REJECTED_RESULT =
+  "a proxy rejected the result with status 413: raise its limit for request bodies to 8 MiB";
 
 interface Running {
   attempt: AttemptId;
@@ -69,11 +73,21 @@ export class Ledger {
    * Records that a request timed out or was rejected for its size. The next statement has no ends, so that it renews the
    * lease, and later ones have fewer ends and reports.
    */
-  shrink({ ends, reports }: Statement): void {
+  shrink({ ends, reports }: Statement, isTooLarge: boolean): void {
     if (ends.length + reports.length > 0) this.#shrinks++;
     this.#withholdsEnds = ends.length > 0;
-    // An end that is too large by itself must not block the others.
-    if (ends.length === 1) for (const [key] of ends) this.#postpone(key);
+    const [key = ""] = ends[0] ?? [];
+    const end = this.#ends.get(key);
+    if (!end || ends.length > 1) return;
+    if (isTooLarge && reports.length <= 1 && end.size > REPLACEABLE_END_BYTES)
+      this.end({
+        attempt: end.attempt,
+        outcome: "failed",
+        permanent: true,
+        error: { message: REJECTED_RESULT },
+      });
+    // A single oversized end must not block the others.
+    this.#postpone(key);
   }
 
   statement(): Statement {

@@ -46,6 +46,8 @@ interface Attempt {
   startedMs?: number;
   checkpoint?: string;
   stop?: StopReason;
+  /** The end of the grace period, according to `performance.now`. */
+  killAt?: number;
   /** Functions that cancel the attempt's timers. */
   timers: { run?: () => void; progress?: () => void; kill?: () => void };
 }
@@ -108,16 +110,25 @@ export class HandlerProcess {
   /** Aborts the attempt's signal, and kills the process if the attempt has not ended after the grace period. */
   stop(key: string, reason: StopReason): void {
     const attempt = this.#attempts.get(key);
-    if (!attempt || attempt.stop || this.#state === "ending") return;
-    attempt.stop = reason;
-    this.#stopping++;
-    this.#send({ type: "abort", key, reason });
-    attempt.timers.kill = startTimer(this.#killGraceMs, () => {
+    if (!attempt || this.#state === "ending") return;
+    if (!attempt.stop) {
+      attempt.stop = reason;
+      this.#stopping++;
+      this.#send({ type: "abort", key, reason });
+    }
+    // A shutdown has its own deadline, so it also shortens a grace period that has already begun.
+    const isWorkerStopping = reason === "released" || reason === "lost";
+    const graceMs = (isWorkerStopping ? undefined : attempt.start.stop_grace_ms) ?? this.#killGraceMs;
+    const killAt = performance.now() + graceMs;
+    if (killAt >= (attempt.killAt ?? Infinity)) return;
+    attempt.killAt = killAt;
+    attempt.timers.kill?.();
+    attempt.timers.kill = startTimer(graceMs, () => {
       // Logging can block, so it must not precede the kill.
       this.kill({ outcome: "released" });
       log(
         "warning",
-        `killed handler process ${this.#child.pid}: ${attempt.start.kind} ${key} or a subprocess did not stop in time (${reason})`,
+        `killed handler process ${this.#child.pid}: ${attempt.start.kind} ${key} or a subprocess did not stop in time (${attempt.stop})`,
       );
     });
   }

@@ -157,7 +157,8 @@ export class Session implements PoolListener {
     if (response instanceof RequestError) {
       // Rule 8, which also applies if a proxy limits the size of requests. Timers and the lease clock are not exact.
       const isLate = leaseClockMs() - sentAt > 0.9 * timeoutMs;
-      if (isLate || [408, 413, 504].includes(response.status ?? 0)) this.#ledger.shrink(statement);
+      if (isLate || [408, 413, 504].includes(response.status ?? 0))
+        this.#ledger.shrink(statement, response.status === 413);
       return this.#retry(response);
     }
     if (!isSyncResponse(response))

@@ -30,6 +30,7 @@ class _Attempt:
         self.progress_timeout: float = (start.get("progress_timeout_ms") or math.inf) / 1000
         self.progress_deadline = now + self.progress_timeout
         self.run_deadline: float = now + (start.get("run_timeout_ms") or math.inf) / 1000
+        self.stop_grace_ms: int | None = start.get("stop_grace_ms")
         self.kill_at = math.inf
         self.outcome: str | None = None
         """The outcome that replaces the handler's own, because the handler was asked to stop."""
@@ -76,10 +77,17 @@ class Attempts:
     def stop(self, key: Key, outcome: str, now: float) -> None:
         """Asks a handler to stop, and kills its process after the grace period."""
         attempt = self._running.get(key)
-        if attempt and not attempt.outcome and not attempt.process.killed:
+        if attempt is None or attempt.process.killed:
+            return
+        # A shutdown has its own deadline, so it also shortens a grace period that has already begun.
+        grace = self._kill_grace
+        if attempt.stop_grace_ms is not None and outcome != "released":
+            grace = attempt.stop_grace_ms / 1000
+        attempt.kill_at = min(attempt.kill_at, now + grace)
+        self._next_check = min(self._next_check, attempt.kill_at)
+        if not attempt.outcome:
             log.info("stopping %s because %s", attempt, _REASONS[outcome])
-            attempt.outcome, attempt.kill_at = outcome, now + self._kill_grace
-            self._next_check = min(self._next_check, attempt.kill_at)
+            attempt.outcome = outcome
             attempt.process.stopping += 1
             attempt.process.send("stop", key)
 

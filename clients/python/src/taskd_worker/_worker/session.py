@@ -33,8 +33,11 @@ _LINGER_SECONDS = 0.002
 # The time for which requests stay smaller after one has timed out or has been rejected as too large.
 _SHRUNK_SECONDS = 60.0
 
-# If a proxy rejects a single end that is larger than this, the end can never be delivered and is replaced.
+# A request waits for work only if its ends are at most this large, because an interruption repeats them.
 _SMALL_END_BYTES = 16 * 1024
+
+# If a proxy rejects a single end that is larger than this, the end can never be delivered and is replaced.
+_REPLACEABLE_END_BYTES = 1024
 _REJECTED_RESULT = (
     b'"outcome":"failed","permanent":true,"error":{"message":'
     b'"a proxy rejected the result with status 413: raise its limit for request bodies to 8 MiB"}'
@@ -170,9 +173,9 @@ class Session:
         # A slow link or a proxy may not pass a request of this size. The next request only renews the lease,
         # and the following ones are smaller.
         self._renew_only = True
-        if too_large and self._divisor == _ENTRIES_MAX and sent.ends:
+        if too_large and len(sent.ends) == 1 and len(sent.reports) <= 1:
             key = sent.ends[0]
-            if len(self.ends[key]) > _SMALL_END_BYTES:
+            if len(self.ends[key]) > _REPLACEABLE_END_BYTES:
                 self.end(key, _REJECTED_RESULT)
         self._divisor = min(4 * self._divisor, _ENTRIES_MAX)
         self._shrunk_until = now + _SHRUNK_SECONDS
