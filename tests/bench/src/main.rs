@@ -14,6 +14,7 @@
 //! **Invariant**: a task counts as done only when the competitor has stored its end, as far as the competitor says so.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -22,7 +23,7 @@ use harness::Interrupt;
 use tooling::local::ClusterArgs;
 use tooling::workspace::{Profile, Workspace};
 
-use crate::cluster::{competitors, failover, growth, idle, recovery, scale, tasks};
+use crate::cluster::{competitors, failover, growth, idle, jobs, recovery, scale, tasks};
 use crate::options::Options;
 
 mod cluster;
@@ -80,6 +81,17 @@ enum What {
         /// Number of rounds, each on a cluster of its own
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
         rounds: u32,
+    },
+    /// The cost of a step in runs of up to 10,000 steps, relative to runs with a tenth of the steps
+    Jobs {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Number of rounds, each on a new cluster
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+        rounds: u32,
+        /// Measure this binary instead of building one
+        #[arg(long, value_name = "FILE")]
+        taskd: Option<PathBuf>,
     },
     /// A leader change with a million tasks in the queue, and the memory that they take
     Recovery {
@@ -146,6 +158,7 @@ fn run(what: &What) -> Result<()> {
         What::Tasks { cluster, tasks, rounds } => tasks::run(workspace, cluster, *tasks, *rounds),
         What::Failover { cluster, rounds } => failover::run(workspace, cluster, *rounds),
         What::Growth { cluster, rounds } => growth::run(workspace, cluster, *rounds),
+        What::Jobs { cluster, rounds, taskd } => jobs::run(workspace, cluster, *rounds, taskd.clone()),
         What::Recovery { cluster, tasks, rounds } => recovery::run(workspace, cluster, *tasks, *rounds),
         What::Scale { sizes } => scale::run(workspace, sizes),
         What::Peers { cluster, options } => peers(workspace, cluster, options),
@@ -192,6 +205,7 @@ mod tests {
             "bench scale --sizes 3,5",
             "bench commands --rounds 2 --only true,bulk --peers xargs",
             "bench growth --rounds 2",
+            "bench jobs --rounds 1 --taskd taskd",
             "bench vip --rounds 2",
         ] {
             assert!(What::try_parse_from(line.split(' ')).is_ok(), "{line}");

@@ -1,6 +1,7 @@
 //! A cluster on loopback, as `cargo xtask run`, the acceptance tests and the benchmarks start it.
 
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -39,6 +40,7 @@ impl ClusterArgs {
             base_port: self.base_port,
             coordination: self.zookeeper.clone().unwrap_or(Choice::Own(Kind::Keeper)),
             profile,
+            program: None,
             slots: 4,
             log_bytes_budget: None,
             is_encrypted: false,
@@ -57,6 +59,8 @@ pub struct Plan {
     pub coordination: Choice,
     /// The profile that taskd is built with.
     pub profile: Profile,
+    /// An existing binary to run instead of building one.
+    pub program: Option<PathBuf>,
     /// Attempts that a node runs at a time.
     pub slots: u32,
     /// Bytes that the live task log may take, where the default is not enough.
@@ -89,7 +93,10 @@ impl Plan {
         if self.coordination == Choice::Own(Kind::ZooKeeper) {
             install::zookeeper()?;
         }
-        let built = workspace.build_taskd(self.profile);
+        let built = match &self.program {
+            Some(program) => std::path::absolute(program).map_err(Into::into),
+            None => workspace.build_taskd(self.profile),
+        };
         // Ctrl-C ends cargo too, which is not what the person wants to read about.
         interrupt.check()?;
         let program = built?;

@@ -7,6 +7,7 @@ pub(crate) mod competitors;
 pub(crate) mod failover;
 pub(crate) mod growth;
 pub(crate) mod idle;
+pub(crate) mod jobs;
 pub(crate) mod recovery;
 pub(crate) mod scale;
 pub(crate) mod tasks;
