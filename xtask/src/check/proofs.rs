@@ -55,6 +55,11 @@ const PROOFS: &[Proof] = &[
         "10,000 tasks under faults, retaining only ten",
         "cargo xtask faults --parts tasks --tasks 10000 --retention 10",
     ),
+    proof(
+        "Scheduled pipelines and notifications under faults",
+        "cargo xtask faults --parts jobs --runs 500 --retention 10",
+    ),
+    proof("Cost of a step in large runs", "cargo xtask bench jobs"),
     proof("Progress during each partial failure", "cargo xtask faults --parts progress"),
     proof(
         "Progress sample with each progress mechanism disabled",

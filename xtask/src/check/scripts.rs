@@ -9,8 +9,13 @@ use crate::workspace::Workspace;
 use crate::{install, sdks, shell};
 
 /// The directories that ruff checks. Add every new directory that contains Python.
-const PYTHON: &[&str] =
-    &["clients/python", "examples/orders", "tests/conformance/interop/python", "tests/workers"];
+const PYTHON: &[&str] = &[
+    "clients/python",
+    "examples/orders",
+    "tests/conformance/cron",
+    "tests/conformance/interop/python",
+    "tests/workers",
+];
 /// The projects that mypy checks in strict mode. Their `pyproject.toml` selects the files.
 const TYPED_PYTHON: &[&str] = &["clients/python", "tests/workers"];
 /// The directories that ESLint checks. Add every new directory that contains JavaScript or TypeScript.
