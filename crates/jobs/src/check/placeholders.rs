@@ -123,7 +123,8 @@ impl Scope<'_> {
                 None => false,
             };
             arguments.push(Argument { index, text, is_data: source.is_some(), may_be_option });
-            follows_dashes |= text == "--";
+            // At run time, a leading hyphen is accepted only if nothing but placeholders separates the value from `--`.
+            follows_dashes = text == "--" || follows_dashes && source.is_some();
         }
         if let Err((index, error)) = commands::check(&arguments) {
             report.add_item("command", Some(index), error);
