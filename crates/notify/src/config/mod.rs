@@ -59,17 +59,24 @@ pub fn take(root: &mut Section<'_, '_>, problems: &mut Problems<'_>) -> BTreeMap
 fn target(section: &mut Section<'_, '_>, name: &Range<usize>, problems: &mut Problems<'_>) -> Option<Target> {
     let method = method::take(section, name, problems);
     let events = section.take("events").map(|field| events(&field, problems));
-    let [schedules, jobs, kinds] = ["schedules", "jobs", "kinds"]
-        .map(|key| section.take(key).map(|field| patterns(&field, problems)).unwrap_or_default());
+    let lists =
+        ["schedules", "jobs", "kinds"].map(|key| section.take(key).map(|field| patterns(&field, problems)));
+    let has_patterns = lists.iter().any(Option::is_some);
+    let [schedules, jobs, kinds] = lists.map(Option::unwrap_or_default);
     let late_after = section.duration(problems, "late_after", LATE_AFTER, SECOND..=7 * DAY);
-    let output = section.flag(problems, "output", false);
+    let lists_output = events.as_ref().is_some_and(|events| events.contains(&Event::Output));
+    let output = section.flag(problems, "output", lists_output);
     let interval = section.duration(problems, "interval", INTERVAL, Duration::ZERO..=DAY);
     let link = section.take("link").and_then(|field| field.parsed(problems, "the URL of the web UI", link));
     let ca = section.take("ca").and_then(|field| field.parsed(problems, "the path of a PEM file", ca));
 
     let method = method?;
     let is_ping = matches!(method, Method::Ping(_));
-    let has_patterns = !(schedules.is_empty() && jobs.is_empty() && kinds.is_empty());
+    if is_ping && !has_patterns {
+        let what =
+            "a ping requires schedules, jobs or kinds; otherwise any run would satisfy the dead man's switch";
+        problems.add(name, section.key.clone(), what);
+    }
     let events = events.unwrap_or_else(|| match (is_ping, has_patterns) {
         (true, _) => [Event::Succeeded].into(),
         (false, true) => RUN_EVENTS.into(),

@@ -20,8 +20,21 @@ fn default_events_depend_on_the_method_and_the_patterns() {
     assert_eq!(events(HOOK), "failed recovered missed late overlong node_lost node_returned vip_moved");
     assert_eq!(events(&format!("{HOOK}jobs = ['db-*']")), "failed recovered missed late overlong");
     assert_eq!(events(&format!("{HOOK}events = ['output', 'failed']")), "failed output");
-    assert_eq!(events("ping = { secret = 'url' }"), "failed succeeded");
-    assert_eq!(target("ping = { secret = 'url' }").events, [Event::Succeeded].into());
+    let ping = "ping = { secret = 'url' }\nschedules = ['nightly']";
+    assert_eq!(events(ping), "failed succeeded");
+    assert_eq!(target(ping).events, [Event::Succeeded].into());
+}
+
+#[test]
+fn the_output_event_includes_the_output_by_default() {
+    for (keys, expected) in [
+        ("", false),
+        ("events = ['failed']", false),
+        ("events = ['failed', 'output']", true),
+        ("events = ['output']\noutput = false", false),
+    ] {
+        assert_eq!(target(&format!("{HOOK}{keys}")).route.output, expected, "{keys}");
+    }
 }
 
 #[test]
@@ -54,6 +67,7 @@ fn errors_name_the_key_and_never_quote_a_credential() {
         ("", "webhook = 'https://example.com/hunter2 x'", "invalid URL"),
         ("", "webhook = 'https://example.com:99999/hunter2'", "invalid"),
         ("", "slack = { secret = '../hunter2' }", "slack.secret: invalid secret name"),
+        ("", "ping = 'https://example.com/hunter2'", "line 1: notify.ops: a ping requires schedules"),
         ("", "slack = {}", "slack: expected { secret"),
         (HOOK, "token = 'hunter2'", "token: found a string, expected { secret"),
         (HOOK, "from = 'a@example.com'", "from: cannot be used with webhook"),

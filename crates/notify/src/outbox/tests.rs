@@ -89,7 +89,9 @@ fn a_ping_skips_stale_and_superseded_successes() {
         ("['succeeded', 'failed']", vec![notice(1, Succeeded), notice(2, Failed)], 3, "skip [1]"),
         ("['failed']", vec![notice(1, Failed)], 9999, "send [1]"),
     ] {
-        let mut outbox = Outbox::new(&target(&format!("ping = 'http://127.0.0.1:1'\nevents = {events}")));
+        let mut outbox = Outbox::new(&target(&format!(
+            "ping = 'http://127.0.0.1:1'\nschedules = ['*']\nevents = {events}"
+        )));
         let action = match outbox.next(notices, at(0), WallMs(second * 1000)) {
             Next::Send(batch) => format!("send {:?}", ids(&batch.notices)),
             Next::Skip(notices) => format!("skip {:?}", ids(&notices)),

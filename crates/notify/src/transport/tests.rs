@@ -64,8 +64,11 @@ async fn http_responses_are_classified_without_quoting_credentials() {
         );
     }
     // The body of a success is not awaited.
-    let (result, request) =
-        exchange("ping = 'http://ADDRESS'", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n").await;
+    let (result, request) = exchange(
+        "ping = 'http://ADDRESS'\njobs = ['backup']",
+        "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n",
+    )
+    .await;
     assert_eq!((result.unwrap().response.as_str(), &request[..6]), ("HTTP 200 OK", "GET / "));
 }
 
