@@ -294,3 +294,24 @@ tests:
         description: The tasks wait until a worker for this kind connects. taskd worker list shows the connected workers.
         runbook: docs/guides/monitoring.md#taskdnoworkers
   - {eval_time: 16m, alertname: TaskdNoWorkers, exp_alerts: []}
+
+# ops fails for 20 minutes, chat fails briefly, and busy always has waiting events but never fails.
+- interval: 1m
+  input_series:
+  - {series: 'taskd_notify_failures_total{job="taskd",instance="n1",target="ops"}', values: '0+1x20 20x5'}
+  - {series: 'taskd_notify_pending{job="taskd",instance="n1",target="ops"}', values: '2x20 0x5'}
+  - {series: 'taskd_notify_failures_total{job="taskd",instance="n1",target="chat"}', values: '0 3x25'}
+  - {series: 'taskd_notify_pending{job="taskd",instance="n1",target="chat"}', values: '1x2 0x23'}
+  - {series: 'taskd_notify_failures_total{job="taskd",instance="n1",target="busy"}', values: '0x26'}
+  - {series: 'taskd_notify_pending{job="taskd",instance="n1",target="busy"}', values: '5x26'}
+  alert_rule_test:
+  - {eval_time: 14m, alertname: TaskdNotifyFails, exp_alerts: []}
+  - eval_time: 17m
+    alertname: TaskdNotifyFails
+    exp_alerts:
+    - exp_labels: {job: taskd, target: ops, severity: warning}
+      exp_annotations:
+        summary: Notification target ops in cluster taskd keeps failing
+        description: Its events are not being delivered. taskd notify list shows the latest error.
+        runbook: docs/guides/monitoring.md#taskdnotifyfails
+  - {eval_time: 22m, alertname: TaskdNotifyFails, exp_alerts: []}

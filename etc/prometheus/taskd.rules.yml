@@ -134,6 +134,18 @@ groups:
         taskd schedule show {{ $labels.schedule }} prints the details.
       runbook: docs/guides/monitoring.md#taskdschedulestalled
 
+  - alert: TaskdNotifyFails
+    # A rejected event is retried only every 15 minutes.
+    expr: >-
+      sum by (job, target) (increase(taskd_notify_failures_total[20m])) > 0
+      and max by (job, target) (taskd_notify_pending) > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: Notification target {{ $labels.target }} in cluster {{ $labels.job }} keeps failing
+      description: Its events are not being delivered. taskd notify list shows the latest error.
+      runbook: docs/guides/monitoring.md#taskdnotifyfails
+
   - alert: TaskdVipNotOnOne
     expr: sum by (job, service) (taskd_vip_held) != 1
     for: 15s
