@@ -75,7 +75,8 @@ pub(crate) const HELP: &str = "\
 Exit codes:
     0  success
     1  failure; `task wait`, `task submit --batch --wait`: a task did not
-       succeed; `config diff`: the file differs from the current configuration
+       succeed; `config diff`: the file differs from the current configuration;
+       `import`: a line was not imported
     2  invalid command line or request; `config diff`: the current
        configuration cannot be read
     3  `cluster status`: the cluster is not healthy; `doctor`: problems were

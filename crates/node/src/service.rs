@@ -31,8 +31,8 @@ pub trait Service: Send + Sync + 'static {
     /// [permanent](TaskError::permanent).
     ///
     /// # Cancel safety
-    /// When the attempt is cancelled, the future has `tasks.kill_grace` to return. After that, it may be dropped at any await
-    /// point.
+    /// When the attempt is cancelled, the future must return within the task's stop grace (`stop_grace`, or else the node's
+    /// `tasks.kill_grace`). After that, it may be dropped at any await point.
     fn run(
         &self,
         context: Context,
