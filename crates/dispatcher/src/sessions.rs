@@ -52,7 +52,7 @@ struct Usage {
     kinds: usize,
 }
 
-/// One worker's session.
+/// The session of one worker.
 #[derive(Debug)]
 pub(crate) struct Worker {
     pub(crate) incarnation: Incarnation,

@@ -1,6 +1,6 @@
 //! The context of a command that belongs to a run or a schedule: its variables, and the files for its inputs and its result.
 //!
-//! The daemon creates the files, and the shim reads the result once the process tree is gone. The result is part of the recorded
+//! The daemon creates the inputs, and the shim reads the result once the process tree is gone. The result is part of the recorded
 //! outcome, so it is as durable as the exit code.
 //!
 //! **Invariant** the files are in a directory that only the task's user can enter. The task can put anything into that directory,
@@ -67,16 +67,15 @@ pub(crate) struct ContextFiles {
 }
 
 impl ContextFiles {
-    /// Creates the directory and the files. `owner` has the task's user and group IDs if they are not the daemon's. Blocking.
+    /// Creates the directory and the inputs. The task creates the result file, so that an empty list differs from no result.
+    /// `owner` has the task's user and group IDs if they are not the daemon's. Blocking.
     pub(crate) fn create(&self, inputs: Option<&str>, owner: Option<(u32, u32)>) -> io::Result<()> {
         let (user, group) = owner.unzip();
         DirBuilder::new().mode(0o700).create(&self.dir)?;
-        let result = self.wants_result.then_some("");
-        for (name, content, mode) in [(INPUTS_FILE, inputs, 0o400), (RESULT_FILE, result, 0o600)] {
-            let Some(content) = content else { continue };
-            let mut file = store::create(&self.dir.join(name))?;
-            file.write_all(content.as_bytes())?;
-            file.set_permissions(Permissions::from_mode(mode))?;
+        if let Some(inputs) = inputs {
+            let mut file = store::create(&self.dir.join(INPUTS_FILE))?;
+            file.write_all(inputs.as_bytes())?;
+            file.set_permissions(Permissions::from_mode(0o400))?;
             fchown(&file, user, group)?;
         }
         // The owner changes last, so that the task's user cannot interfere with the steps above.

@@ -12,6 +12,8 @@ import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
 const SCHEDULES_SHOWN = 3; // in a row of the list
+const RECENT_MAX = 10;
+const PAGES_MAX = 5; // that are searched for the caller's own runs
 
 /** Reads a resource. An error that repeating the request cannot fix, such as a feature level that is too low, is returned. */
 const read = (path) => get(path).catch((failure) => ([400, 403, 404, 409].includes(failure.status) ? { failure } : Promise.reject(failure)));
@@ -21,9 +23,22 @@ reads("jobs", async () => {
   if (s.view === "jobs") want("schedules");
 });
 
+/** Returns a delegated caller's latest runs. The job lists only those that are among the latest runs of all callers. */
+async function ownRuns(name) {
+  const found = [];
+  let after = "";
+  for (let page = 0; page < PAGES_MAX && after !== null && found.length < RECENT_MAX; page += 1) {
+    const { tasks, next } = await get(`tasks?job=${part(name)}&limit=100${after && `&cursor=${part(after)}`}`);
+    found.push(...tasks.map((task) => ({ ...task, owner: task.spec.owner, started_ms: task.run_started_ms })));
+    after = next ?? null;
+  }
+  return found.slice(0, RECENT_MAX);
+}
+
 reads("job", async () => {
   const name = s.filter.name ?? "";
   const found = await read(`jobs/${part(name)}`);
+  if (delegated() && !found.failure && found.recent.length < RECENT_MAX) found.recent = await ownRuns(name);
   if (s.view === "job" && (s.filter.name ?? "") === name) s.job = found;
 });
 

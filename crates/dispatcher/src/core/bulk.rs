@@ -146,6 +146,11 @@ impl Core {
     }
 
     fn apply(&mut self, now: Now, bulk: &mut Bulk, id: TaskId) {
+        // A run is cancelled before its steps. Otherwise it would take their cancellation for a failure.
+        let run = self.db.get(id).and_then(|task| self.db.run_of(task));
+        if let Some(run) = run.filter(|run| bulk.found.contains_key(&run.order())) {
+            self.stop_run(now, run.id(), false);
+        }
         let result = match bulk.order.action {
             // Once more would declare that nothing of it runs.
             BulkAction::Cancel if self.db.get(id).is_some_and(|it| it.state == TaskState::Cancelling) => {

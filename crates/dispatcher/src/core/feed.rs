@@ -10,7 +10,7 @@ use super::Core;
 use crate::changes::{Entry, News};
 
 pub(super) use self::nodes::NodesSeen;
-pub(super) use self::words::by;
+pub(super) use self::words::{by, label};
 
 /// Number of tasks that failed, and of others, with which the feed of a new leader begins.
 const ENDED_SHOWN: usize = 50;

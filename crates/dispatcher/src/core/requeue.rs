@@ -241,7 +241,7 @@ impl Core {
 
     /// Makes a finished task wait again: for its unfinished dependencies, then for `start_ms`, then for a slot.
     fn reopen(&mut self, now: Now, id: TaskId, start_ms: Option<u64>) {
-        self.next_round(id);
+        self.next_round(now, id);
         self.db.remove_entry(Owner::Task(id), TAIL);
         let Some(task) = self.db.get(id) else { return };
         let open = |it: &&Dependency| self.db.get(it.task).is_some_and(|task| !task.state.is_final());

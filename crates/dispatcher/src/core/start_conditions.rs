@@ -239,6 +239,11 @@ impl Core {
         let timeout = Duration::from_millis(task.spec.rules().queue_timeout_ms.unwrap_or(0));
         let note = match self.unavailability(now, task) {
             Some((reason, _)) => format!("queue timeout exceeded: {reason}"),
+            None if self.db.settings().paused().is_some() => {
+                format!(
+                    "queue timeout exceeded: the cluster is paused, and the task could not start within {timeout:?}"
+                )
+            }
             None if task.run.is_some() => {
                 format!("queue timeout exceeded: the run could not start within {timeout:?}")
             }

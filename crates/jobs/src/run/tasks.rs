@@ -123,7 +123,10 @@ impl Run {
             let mut command: ExecPayload = serde_json::from_slice(&task.payload).map_err(encoded)?;
             let mut has_options = true;
             for text in &mut command.argv {
-                has_options &= text != "--";
+                // An earlier "--" may belong to a launcher, as in `env -- ls {item}`.
+                if Placeholder::parse(text).is_none() {
+                    has_options = text != "--";
+                }
                 *text = match Placeholder::parse(text) {
                     // A parameter was validated when the run was submitted.
                     Some(Placeholder { source: Source::Param(name), .. }) => {
@@ -132,7 +135,7 @@ impl Run {
                     Some(placeholder) => match argument(text, &value(text, placeholder)?)? {
                         filled if has_options && filled.starts_with('-') => {
                             return Err(format!(
-                                "the value of {text} starts with \"-\", so the command could interpret it as an option: put a \"--\" argument before it"
+                                "the value of {text} starts with \"-\", so the command could interpret it as an option: put a \"--\" argument directly before it"
                             ));
                         }
                         filled => filled,

@@ -94,8 +94,10 @@ fn values_fill_whole_arguments_and_are_never_expanded_again() {
         Ok(json!(["p", "7", "{level}; rm", "{level}", "{}"]))
     );
     assert_eq!(argv(&["p", "--", "{steps.a}"], "-rf"), Ok(json!(["p", "--", "-rf"])));
+    assert_eq!(argv(&["p", "{steps.a}"], "1.10"), Ok(json!(["p", "1.10"])));
     for (arguments, result, error) in [
-        (&["p", "{steps.a}"][..], "-rf", "starts with \"-\""),
+        (&["env", "--", "p", "{steps.a}"][..], "-rf", "starts with \"-\""),
+        (&["p", "{steps.a}"], "-rf", "starts with \"-\""),
         (&["p", "{steps.a}", "{steps.a}"], "--", "starts with \"-\""),
         (&["p", "{steps.a.y}"], "{}", "does not exist"),
         (&["p", "{steps.a}"], "null", "has no value"),
@@ -111,4 +113,20 @@ fn a_payload_receives_typed_values() {
     let task =
         TaskSpec::new("shop.check", br#"{"args": ["{level}", "{steps.a}", "level {level}"]}"#.to_vec());
     assert_eq!(filled(task, "[true]"), Ok(json!({"args": [7, [true], "level {level}"]})));
+}
+
+#[test]
+fn a_list_is_an_array_or_lines_and_must_have_been_returned() {
+    let items = |result: Option<&str>| {
+        let each =
+            JobStep { for_each: Some("\"{steps.a}\"".to_owned()), ..step("b", &[("a", Condition::Success)]) };
+        let mut run = Run::new(Job { steps: vec![step("a", &[]), each], ..Job::default() }, BTreeMap::new());
+        run.restore([(0, None, TaskId::from_u128(1), TaskState::Succeeded)]);
+        let prepared = run.prepare(1, None, &|_| Ok(result.map(str::to_owned)));
+        prepared.map(|()| Value::from_iter((0..).map_while(|index| run.item(1, index).cloned()))).ok()
+    };
+    assert_eq!(items(Some(r#""a\r\n\r\nb\r""#)), Some(json!(["a", "b"])));
+    assert_eq!(items(Some("1.10")), Some(json!(["1.10"])));
+    assert_eq!(items(Some(r#""""#)), Some(json!([])));
+    assert_eq!((items(None), items(Some("{}"))), (None, None));
 }

@@ -47,7 +47,7 @@ impl Run {
             let result = match parsed.entry(step) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => {
-                    let value = serde_json::from_str::<Value>(&self.result(step, results)?);
+                    let value = parse(self.result(step, results)?);
                     new.insert(
                         value.map_err(|error| format!("cannot use the result of step {name}: {error}"))?,
                     )
@@ -210,6 +210,14 @@ fn object<K: Into<Value>>(fields: impl IntoIterator<Item = (K, String)>) -> Stri
     format!("{{{}}}", fields.join(","))
 }
 
+/// Parses a result. A text such as `1.10` or `1e3` may be a version or a hash, so it is not rewritten as a number would be.
+fn parse(json: String) -> Result<Value, serde_json::Error> {
+    Ok(match serde_json::from_str(&json)? {
+        Value::Number(number) if number.to_string() != json => Value::String(json),
+        value => value,
+    })
+}
+
 /// Returns a result as JSON. The worker protocol allows any text.
 fn as_json(result: String) -> String {
     if serde_json::from_str::<&RawValue>(&result).is_ok() { result } else { Value::from(result).to_string() }
@@ -225,9 +233,19 @@ fn too_large() -> String {
 fn items(list: Value) -> Result<Vec<Value>, String> {
     let items: Vec<Value> = match list {
         Value::Array(items) => items,
-        Value::String(text) => text.lines().filter(|line| !line.trim().is_empty()).map(Value::from).collect(),
-        // A command that prints no lines returns nothing, and a single line can happen to be JSON.
-        Value::Null => Vec::new(),
+        Value::String(text) => text
+            .lines()
+            .map(|line| line.trim_end_matches('\r'))
+            .filter(|line| !line.trim().is_empty())
+            .map(Value::from)
+            .collect(),
+        Value::Null => {
+            return Err(
+                "for_each has no list: a command must write it to $TASKD_RESULT_FILE, not to its output"
+                    .to_owned(),
+            );
+        }
+        // A single line can happen to be JSON.
         Value::Number(_) | Value::Bool(_) => vec![list],
         Value::Object(_) => {
             return Err("for_each requires an array or lines of text, but got an object".to_owned());

@@ -42,7 +42,7 @@ impl From<io::Error> for ResultError {
     }
 }
 
-/// Returns the result in the file at `path`, or `None` if the file is empty or missing. If `user` is set, the file must belong to
+/// Returns the result in the file at `path`, or `None` if the file is missing. If `user` is set, the file must belong to
 /// that user, because this process can read files that the task can only link or rename.
 pub(super) fn read(path: &Path, user: Option<u32>) -> Result<Option<Box<str>>, ResultError> {
     let file = match store::open(path) {
@@ -59,9 +59,6 @@ pub(super) fn read(path: &Path, user: Option<u32>) -> Result<Option<Box<str>>, R
 }
 
 fn encode(bytes: &[u8]) -> Result<Option<Box<str>>, ResultError> {
-    if bytes.is_empty() {
-        return Ok(None);
-    }
     if bytes.len() > FILE_BYTES_MAX {
         return Err(ResultError::TooLarge);
     }
@@ -95,7 +92,7 @@ mod tests {
     #[test]
     fn json_is_compacted_and_other_text_is_quoted() {
         let rows = [
-            ("", None),
+            ("", Some(r#""""#)),
             ("\n", Some(r#""""#)),
             ("42\n", Some("42")),
             ("007\n", Some(r#""007""#)),

@@ -43,7 +43,7 @@ async fn a_command_reads_its_inputs_and_returns_only_a_valid_result() {
         let rows = [
             ("cat $I > $R", Ok(Some(r#"{"list":[1]}"#))),
             ("echo $TASKD_STEP $TASKD_NODE $(ls -A) > $R", Ok(Some(r#""copy n1""#))),
-            ("stat -Lc %a ${R%/*} $I $R > $R", Ok(Some(r#""700\n400\n600""#))),
+            ("stat -Lc %a ${R%/*} $I > $R", Ok(Some(r#""700\n400""#))),
             ("echo 1.10 > $R.new; mv $R.new $R", Ok(Some("1.10"))),
             ("true", Ok(None)),
             ("rm $R", Ok(None)),

@@ -110,7 +110,7 @@ impl Core {
 }
 
 /// Returns the name by which people know a task: its own, that of its schedule or of its program, or its kind.
-fn label(task: &Task) -> String {
+pub(in crate::core) fn label(task: &Task) -> String {
     let spec = &task.spec;
     // A schedule names its tasks after itself and their time, which stands beside the sentence anyway.
     if let Some(schedule) = spec.origin.as_ref().map(|origin| origin.schedule.as_str())

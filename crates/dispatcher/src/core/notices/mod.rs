@@ -20,6 +20,7 @@ use task_store::{Owner, Task};
 use self::deadlines::Deadlines;
 use self::outbox::Outbox;
 use super::Core;
+use super::feed::label;
 use super::operations::stamp;
 use super::runs::TAIL;
 use crate::effect::Now;
@@ -162,7 +163,7 @@ impl Core {
     }
 
     fn task_notice(&self, event: Event, task: &Task, scope: &Scope, reason: &str) -> Notice {
-        let name = || format!("task {}", task.spec.name.as_deref().unwrap_or(&task.spec.kind));
+        let name = || format!("task {}", label(task));
         Notice {
             task: Some(task.id()),
             schedule: scope.schedule.clone(),

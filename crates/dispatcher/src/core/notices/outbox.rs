@@ -9,11 +9,15 @@ use task_store::{Database, Owner};
 const TARGET_MAX: usize = 256;
 
 /// Number of waiting notices of all targets from which further events are merged. Notices can use the log's reserve, so they are
-/// limited to a few MiB.
+/// limited to about 15 MiB.
 const TOTAL_MAX: usize = 4_096;
 
 /// Number of waiting notices of all targets from which further ones omit the output.
 const WITH_OUTPUT_MAX: usize = 512;
+
+/// Number of waiting notices below which a target is exempt from the limits of all targets, so that unreachable targets do not
+/// affect it.
+const EXEMPT_MAX: usize = 8;
 
 /// The subject of a notice that represents events of different subjects.
 const VARIOUS: &str = "multiple subjects";
@@ -43,8 +47,9 @@ impl Outbox {
     /// Adds a notice. If too many are waiting, it is counted in the newest one with the same event, preferably of the same subject.
     pub(super) fn push(&mut self, db: &mut Database, target: &str, mut notice: Notice) {
         let waiting = self.targets.entry(target.to_owned()).or_default();
-        notice.output.take_if(|_| self.len >= WITH_OUTPUT_MAX);
-        let is_full = waiting.len() >= TARGET_MAX || self.len >= TOTAL_MAX;
+        let total = if waiting.len() < EXEMPT_MAX { 0 } else { self.len };
+        notice.output.take_if(|_| total >= WITH_OUTPUT_MAX);
+        let is_full = waiting.len() >= TARGET_MAX || total >= TOTAL_MAX;
         let with_subject = |subject: &str| {
             waiting.values().rev().find(|it| it.event == notice.event && it.subject == subject)
         };

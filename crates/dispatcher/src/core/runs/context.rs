@@ -103,7 +103,7 @@ impl Core {
             Some(Returned::Result(text)) => Ok(Some(text.to_string())),
             Some(Returned::Entry) => Ok(self.db.entry(Owner::Task(id), RESULT)),
             Some(Returned::Discarded | Returned::Body(_)) => {
-                Err("the task log had no room for it".to_owned())
+                Err("the task log had no room for it; a retry of the run repeats that step".to_owned())
             }
             Some(Returned::Error(_)) | None => Ok(None),
         }
@@ -133,10 +133,12 @@ impl Core {
     /// Handles the end of the output of the attempt that has just finished a task.
     pub(in crate::core) fn store_tail(&mut self, id: TaskId, tail: &str) {
         let tail = &tail[tail.ceil_char_boundary(tail.len().saturating_sub(TAIL_BYTES_MAX))..];
+        // A step is cancelled when its run times out, and its output then explains that.
+        let is_step = self.db.get(id).is_some_and(|task| task.step_of().is_some() && task.state.is_final());
         match self.db.state_of(id) {
             Some(TaskState::Succeeded) => self.notice_output(id, tail),
             Some(state)
-                if state.is_failure()
+                if (state.is_failure() || is_step)
                     && self.settings.levels.borrow().cluster >= level::THIRD
                     && !self.is_over_budget() =>
             {

@@ -28,7 +28,7 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::job::{Job, JobName};
 use proto::task::{Limit, TaskState};
 use proto::{AttemptId, TaskId};
-use task_store::{Owner, Task};
+use task_store::{Owner, Returned, Task};
 
 pub(super) use self::context::TAIL;
 use self::definitions::{DEFINITION, Definition};
@@ -36,9 +36,13 @@ use self::nodes::Roster;
 use super::Core;
 use super::schedules::schedule_lock_key;
 use crate::effect::{Now, Timer};
+use crate::queue::Place;
 
 /// Number of tasks that all runs together create in one turn, and number of runs that it advances, so that other requests do not wait for long.
 const WORK_MAX: usize = 1_000;
+
+/// Number of a run's unfinished tasks that stall detection examines.
+const EXAMINED_MAX: usize = 16;
 
 /// Interval between checks of absent nodes, of boots, and of runs that could not create a task.
 const SCAN_PAUSE: Duration = Duration::from_secs(1);
@@ -59,7 +63,7 @@ pub(super) struct Runs {
     /// Tasks of steps whose outcomes have not been passed on to their runs.
     ended: Vec<TaskId>,
     /// Queued runs, by the key of the lock that they wait for.
-    parked: BTreeMap<String, BTreeSet<Position>>,
+    parked: BTreeMap<String, BTreeSet<(Place, Position)>>,
     /// Keys in `parked` that have been released.
     released: BTreeSet<String>,
     roster: Roster,
@@ -147,9 +151,9 @@ impl Core {
         self.runs.due.range((after.map_or(Unbounded, Excluded), Unbounded)).next().copied()
     }
 
-    /// Starts the runs that wait for a lock, oldest first, until one has to wait for it again.
+    /// Starts the runs that wait for a lock, in the order of the queue, until one has to wait for it again.
     fn start_parked(&mut self, now: Now, key: &str) {
-        while let Some(position) = self.runs.parked.get_mut(key).and_then(BTreeSet::pop_first) {
+        while let Some((_, position)) = self.runs.parked.get_mut(key).and_then(BTreeSet::pop_first) {
             if self.try_start(now, position).is_some_and(|awaited| awaited == key) {
                 return;
             }
@@ -161,6 +165,11 @@ impl Core {
     fn try_start(&mut self, now: Now, position: Position) -> Option<String> {
         let id = position.1;
         let task = self.db.get(id).filter(|task| task.state == TaskState::Queued)?;
+        if self.db.settings().paused().is_some() {
+            // The run's timeout must not begin while no step can start.
+            self.runs.postponed.insert(position);
+            return None;
+        }
         if self.is_released_by_old_result(task) {
             self.check_dependencies_again(now, id);
             return None;
@@ -169,7 +178,8 @@ impl Core {
         let keys = self.run_keys(task);
         let contended = || keys.into_iter().find(|key| self.runs.released.contains(key));
         if let Some(key) = self.run_lock(task).map(|lock| lock.key).or_else(contended) {
-            self.runs.parked.entry(key.clone()).or_default().insert(position);
+            let place = self.place(task);
+            self.runs.parked.entry(key.clone()).or_default().insert((place, position));
             return Some(key);
         }
         self.clear_queue_deadline(id);
@@ -234,6 +244,14 @@ impl Core {
         task.spec.rules().warn_after_ms.or_else(of_job)
     }
 
+    /// Returns some of the unfinished tasks of an active run that are not bound to one node.
+    pub(super) fn open_steps(&self, run: TaskId) -> impl Iterator<Item = &Task> {
+        let open =
+            self.runs.active.get(&run).into_iter().flat_map(|active| active.run.open().take(EXAMINED_MAX));
+        open.filter_map(|(id, _)| self.db.get(id))
+            .filter(|task| task.step_of().is_some_and(|of| of.node.is_none()))
+    }
+
     /// Stops a running run. It finishes once all of its tasks have finished.
     pub(super) fn stop_run(&mut self, now: Now, id: TaskId, is_timed_out: bool) {
         let Some(task) = self.db.get(id).filter(|task| task.state == TaskState::Running) else { return };
@@ -268,11 +286,14 @@ impl Core {
 
     /// Begins the next round of a finished run that is being retried. The unsuccessful tasks no longer count, and neither does
     /// anything downstream of them. Has no effect on other tasks.
-    pub(super) fn next_round(&mut self, id: TaskId) {
+    pub(super) fn next_round(&mut self, now: Now, id: TaskId) {
         let Some(task) = self.db.get(id) else { return };
         let Some(mut record) = task.run.as_deref().cloned() else { return };
         if let Some(Definition { job, .. }) = self.db.entry(Owner::Task(id), DEFINITION) {
-            let failed = self.db.steps_of(task).filter(|step| step.first_outcome() != TaskState::Succeeded);
+            let failed = self
+                .db
+                .steps_of(task)
+                .filter(|step| step.first_outcome() != TaskState::Succeeded || lacks_result(step));
             let failed = failed.filter_map(Task::step_of).filter(|step| step.round == record.round);
             let names: BTreeSet<&str> = failed.map(|step| step.step.as_str()).collect();
             let failed = (0..)
@@ -285,6 +306,7 @@ impl Core {
             }
         }
         (record.round, record.started_ms, record.is_timed_out) = (record.round + 1, None, false);
+        self.prune_nodes(now, id);
         self.db.change(id, |task| task.run = Some(Box::new(record)));
     }
 
@@ -296,6 +318,11 @@ impl Core {
             None => format!("run {}", holder.task),
         }
     }
+}
+
+/// Returns true if the log had no room for the result of a step's task. A retry repeats the task if another step depends on it.
+fn lacks_result(task: &Task) -> bool {
+    task.returned.as_deref() == Some(&Returned::Discarded)
 }
 
 /// Returns the key under which the runs of a job are counted. It contains a control character, so no lock has it.

@@ -22,6 +22,9 @@ const UNAVAILABLE_MS: u64 = 30_000;
 /// Time after which a node that is not responding counts as lost, or as removed if the cluster has no record of it, in milliseconds.
 const MISSING_MS: u64 = 15_000;
 
+/// The beginning of the names of a run's entries that list nodes.
+const NODES_PREFIX: &str = "nodes/";
+
 /// The labels and the task kinds of a node, as the log stores them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Profile {
@@ -50,6 +53,8 @@ pub(super) struct Roster {
     profiles: BTreeMap<NodeId, Profile>,
     /// The time at which this leader first missed each node that is not responding, in Unix milliseconds.
     missing_since_ms: BTreeMap<NodeId, u64>,
+    /// The nodes that the cluster listed as absent at the last scan.
+    listed: BTreeSet<NodeId>,
     /// The unfinished tasks of steps on all nodes, each with the time since which its node has been unavailable.
     pinned: BTreeMap<TaskId, Option<u64>>,
 }
@@ -72,7 +77,7 @@ impl Roster {
 
 /// Returns the name of the run's entry that lists the nodes of a step. A step that is resumed keeps its list.
 pub(super) fn nodes_entry(record: &RunRecord, step: StepId) -> String {
-    format!("nodes/{step}/{}", record.valid_from(step))
+    format!("{NODES_PREFIX}{step}/{}", record.valid_from(step))
 }
 
 impl Core {
@@ -90,7 +95,7 @@ impl Core {
             return Err("the leader has just been elected, and is waiting for the list of nodes".to_owned());
         }
         let mut nodes = Vec::new();
-        for node in all {
+        for node in all.into_iter().filter(|node| !self.is_removed(now, node)) {
             let runner = self.fleet.get(&node);
             let is_new = roster
                 .missing_since_ms
@@ -108,6 +113,33 @@ impl Core {
         }
         nodes.sort_by_cached_key(|node| self.node_state(now, node, self.fleet.get(node)) != NodeState::Ready);
         Ok(nodes)
+    }
+
+    /// Returns true if the cluster no longer has a record of a node, because an operator has removed it or it left long ago.
+    fn is_removed(&self, now: Now, node: &NodeId) -> bool {
+        let roster = &self.runs.roster;
+        // A node that has just left is neither a member nor listed as absent for a moment.
+        let is_settled = roster.listed.contains(node)
+            || !roster.profiles.contains_key(node)
+            || roster
+                .missing_since_ms
+                .get(node)
+                .is_some_and(|ms| now.wall_ms.saturating_sub(*ms) >= MISSING_MS);
+        is_settled
+            && self.fleet.get(node).is_none_or(|runner| runner.member.is_none())
+            && !self.settings.absent.borrow().iter().any(|it| it.node == *node)
+    }
+
+    /// Removes the nodes that the cluster no longer has from the lists of a run that is being resumed, so that it can succeed.
+    pub(super) fn prune_nodes(&mut self, now: Now, run: TaskId) {
+        let names = self.db.entry_names(Owner::Task(run)).filter(|name| name.starts_with(NODES_PREFIX));
+        for name in names.map(str::to_owned).collect::<Vec<_>>() {
+            let nodes: Vec<NodeId> = self.db.entry(Owner::Task(run), &name).unwrap_or_default();
+            let kept: Vec<_> = nodes.iter().filter(|node| !self.is_removed(now, node)).collect();
+            if kept.len() < nodes.len() {
+                self.db.put_entry(Owner::Task(run), &name, &kept);
+            }
+        }
     }
 
     /// Updates the stored profiles, reports lost nodes, and fails the tasks whose nodes remain unavailable.
@@ -129,12 +161,18 @@ impl Core {
         for node in all {
             self.scan_node(now, &node);
         }
+        self.runs.roster.listed = self.settings.absent.borrow().iter().map(|it| it.node.clone()).collect();
         for (id, since_ms) in std::mem::take(&mut self.runs.roster.pinned) {
             self.scan_pinned(now, id, since_ms);
         }
     }
 
     fn scan_node(&mut self, now: Now, node: &NodeId) {
+        if self.is_removed(now, node) {
+            self.runs.roster.profiles.remove(node);
+            self.db.remove_entry(Owner::Nodes, node.as_str());
+            return;
+        }
         let member = self.fleet.get(node).filter(|runner| runner.member.is_some());
         if member.and_then(|runner| runner.answered).is_some_and(|at| now.at.since(at) <= self.fleet.fresh) {
             self.runs.roster.missing_since_ms.remove(node);
@@ -147,12 +185,7 @@ impl Core {
         let was_stopped =
             self.settings.absent.borrow().iter().find(|it| it.node == *node).map(|it| it.stopped);
         match (member.is_some(), was_stopped) {
-            // An operator has removed the node from the cluster's records.
-            (false, None) => {
-                self.runs.roster.profiles.remove(node);
-                self.db.remove_entry(Owner::Nodes, node.as_str());
-            }
-            (false, Some(true)) => {}
+            (false, None | Some(true)) => {}
             _ if self.db.settings().drain(node).is_some() => {}
             (true, _) => {
                 self.notice_node(node, Some("the node is a cluster member but is not sending heartbeats"))

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jobs::{Run, StepId};
-use proto::TaskId;
 use proto::job::ITEMS_MAX;
 use proto::progress::Progress;
 use proto::task::{TaskSpec, TaskState};
+use proto::{NodeId, TaskId};
 use rand::RngExt;
 use task_store::{Owner, RunRecord, Task, record_bytes};
 
 use super::definitions::{DEFINITION, Definition};
 use super::nodes::nodes_entry;
-use super::{Active, Position, TAIL, timeout_ms};
+use super::{Active, Position, TAIL, lacks_result, timeout_ms};
 use crate::core::Core;
 use crate::effect::Now;
 use crate::outcome::why_ended;
@@ -46,19 +46,31 @@ impl Core {
             Run::on_all_nodes(&task.spec)
         };
         let record = task.run.as_deref().cloned().unwrap_or_default();
+        let needed: BTreeSet<_> =
+            run.job().steps.iter().flat_map(|step| &step.after).map(|it| &it.step).collect();
+        let lists = (0..run.job().steps.len())
+            .map(|step| self.db.entry(Owner::Task(task.id()), &nodes_entry(&record, step)));
+        let lists: Vec<Option<Vec<NodeId>>> = lists.collect();
         let tasks = self.db.steps_of(task).filter_map(|child| {
             let of = child.step_of()?;
             let step = run.step_id(&of.step)?;
             let state = if of.round == record.round { child.first_outcome() } else { child.state };
-            let is_kept = state == TaskState::Succeeded && of.round >= record.valid_from(step);
-            (of.round == record.round || is_kept).then_some((step, of.index, child.id(), state))
+            let is_kept = state == TaskState::Succeeded
+                && of.round >= record.valid_from(step)
+                && !(lacks_result(child) && needed.contains(&of.step));
+            // Nodes may have been removed from the list since an earlier round.
+            let index = match &of.node {
+                Some(node) => Some(lists[step].as_ref()?.iter().position(|it| it == node)? as u32),
+                None => of.index,
+            };
+            (of.round == record.round || is_kept).then_some((step, index, child.id(), state))
         });
         run.restore(tasks.collect::<Vec<_>>());
         // A step that cannot be prepared from the log remains ready.
         let (mut tried, mut from) = (BTreeSet::new(), 0);
         while let Some(step) = run.next_ready(from) {
             from = step + 1;
-            let nodes = self.db.entry(Owner::Task(task.id()), &nodes_entry(&record, step));
+            let nodes = lists[step].clone();
             if tried.insert(step)
                 && nodes.is_some() == jobs::outline(&run.job().steps[step]).all_nodes
                 && run.prepare(step, nodes, &|id| self.step_result(id)).is_ok()
@@ -253,9 +265,12 @@ impl Core {
             (Some(true), _) => (TaskState::Succeeded, None),
             (_, TaskState::Cancelling) if task.run.as_ref().is_some_and(|run| run.is_timed_out) => {
                 let timeout = Duration::from_millis(timeout_ms(task, run.job()).unwrap_or(0));
+                let step = failure
+                    .and_then(Task::step_of)
+                    .map_or_else(String::new, |of| format!(" at step {}", of.step));
                 (
                     TaskState::TimedOut,
-                    Some(format!("the run exceeded its timeout of {}", text::seconds(timeout))),
+                    Some(format!("the run exceeded its timeout of {}{step}", text::seconds(timeout))),
                 )
             }
             (_, TaskState::Cancelling) => (TaskState::Cancelled, None),

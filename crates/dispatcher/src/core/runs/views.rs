@@ -101,25 +101,31 @@ impl Core {
                 Some(_) => Vec::new(),
                 None => sample(run, step, (TASKS_MAX / steps.len()).clamp(1, SAMPLE_MAX)),
             };
-            self.step_view(run, step, is_stopped, tasks)
+            self.step_view(run, step, (record.round, is_stopped), tasks)
         });
-        Ok(RunView {
-            task: task.view(false),
-            params: run.params().clone(),
-            round: record.round,
-            steps: steps.collect(),
-        })
+        let mut view = task.view(false);
+        let current = task.spec.rules().job.as_ref().and_then(|name| self.runs.jobs.get(name));
+        if let Some(note) = view.note.as_mut().filter(|_| current.is_some_and(|(job, _)| job != run.job())) {
+            note.push_str(
+                "; the job has changed since this run began, and only a new run uses the new definition",
+            );
+        }
+        Ok(RunView { task: view, params: run.params().clone(), round: record.round, steps: steps.collect() })
     }
 
     fn step_view(
         &self,
         run: &Run,
         step: StepId,
-        is_stopped: bool,
+        (round, is_stopped): (u32, bool),
         listed: Vec<(u32, TaskId, Option<TaskState>)>,
     ) -> StepView {
         let (state, counts) = (run.state(step, is_stopped), run.counts(step));
         let all = run.tasks(step, 0).filter_map(|(_, id, _)| self.db.get(id));
+        // The times of a resumed step cover its latest round, as those of the run do.
+        let is_current = move |task: &&Task| task.step_of().is_some_and(|of| of.round == round);
+        let is_resumed = all.clone().any(|task| is_current(&task));
+        let all = all.filter(move |task| !is_resumed || is_current(task));
         let tasks = listed.into_iter().filter_map(|(index, id, end)| {
             let task = self.db.get(id)?;
             let pinned = task.step_of().and_then(|of| of.node.clone());
@@ -157,7 +163,7 @@ impl Core {
 
     /// Explains the state of a run that is queued or has started.
     pub(in crate::core) fn why_run(&self, now: Now, task: &Task, suspended: bool) -> Reason {
-        let Some(active) = self.runs.active.get(&task.id()) else { return self.why_run_waits(task) };
+        let Some(active) = self.runs.active.get(&task.id()) else { return self.why_run_waits(now, task) };
         let open = || active.run.open().filter_map(|(id, _)| self.db.get(id));
         let Some(step) = open().min_by_key(|step| step.order()) else {
             return match &active.obstacle {
@@ -169,9 +175,9 @@ impl Core {
             };
         };
         let name = step.spec.name.as_deref().unwrap_or_default();
-        // The message of a failed attempt is not for every reader.
-        let why = if step.state == TaskState::Retrying {
-            "waiting for a retry".to_owned()
+        // Neither the message of a failed attempt nor the queue keys are for every reader.
+        let why = if step.state == TaskState::Retrying || step.spec.rules().keys.is_some() {
+            format!("task {} is {}", step.id(), step.state)
         } else {
             self.why(now, step, suspended).reason
         };
@@ -183,7 +189,10 @@ impl Core {
         (format!("{lead}; {name}: {why}"), Some(format!("taskd job status {}", task.id())))
     }
 
-    fn why_run_waits(&self, task: &Task) -> Reason {
+    fn why_run_waits(&self, now: Now, task: &Task) -> Reason {
+        if self.db.settings().paused().is_some() {
+            return self.why_unassigned(now, &task.spec, None);
+        }
         let lock = self.run_lock(task);
         let Some((lock, holder)) =
             lock.as_ref().and_then(|lock| Some((lock, self.waiting.holders(&lock.key).next()?)))

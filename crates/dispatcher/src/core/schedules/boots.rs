@@ -5,6 +5,7 @@
 
 use proto::placing::NODE_LABEL;
 use proto::runner::Boot;
+use proto::schedule::{Tick, TickEnd};
 use proto::{Incarnation, NodeId, ScheduleId};
 use task_store::{Owner, Schedule, boot_task};
 
@@ -43,6 +44,10 @@ impl Core {
             {
                 *room = left;
                 self.create(now, id, spec, None);
+                self.db.change_schedule(key, |schedule| {
+                    schedule.progress.last = Some(Tick { at_ms: boot.at_ms, end: TickEnd::Task(id) });
+                    schedule.progress.counts.tasks += 1;
+                });
                 // The next scan may come after the task has finished.
                 self.db.hold(id, task_store::WAITER);
             }

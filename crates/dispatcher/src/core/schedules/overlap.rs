@@ -37,7 +37,9 @@ impl Core {
     /// Returns the lock for which the task has to wait, because its schedule forbids overlaps and another run has an open attempt.
     pub(in crate::core) fn overlap_lock(&self, task: &Task) -> Option<Limit> {
         let schedule = self.db.schedule(&task.spec.origin.as_deref()?.schedule)?;
-        if schedule.spec.overlap != Overlap::Forbid || is_fresh_trigger(task) {
+        // The runs of a `@reboot` schedule are on different nodes.
+        let is_reboot = || self.schedules.loaded.get(&schedule.key()).is_some_and(|it| it.ticks.is_reboot());
+        if schedule.spec.overlap != Overlap::Forbid || is_fresh_trigger(task) || is_reboot() {
             return None;
         }
         let key = schedule_lock_key(task)?;

@@ -17,6 +17,14 @@ impl Core {
         let (cause, run) = self.stall(now, schedule)?;
         let name = schedule.name();
         let (problem, remedy) = match (cause, run) {
+            (StallCause::NoNode, Some(task)) if let Some(of) = task.step_of() => {
+                let (reason, remedy) = self.why_no_node(now, &task.spec);
+                let change = format!(
+                    "if the requirements are wrong, correct the job and run taskd task cancel {}",
+                    of.run
+                );
+                (format!("step {}: {reason}", of.step), format!("{remedy}; {change}"))
+            }
             (StallCause::NoNode, run) => {
                 let spec = run.map_or_else(|| run_spec(schedule), |run| run.spec.clone());
                 let (reason, remedy) = self.why_no_node(now, &spec);

@@ -156,6 +156,10 @@ impl Core {
         if let Some(run) = blocker.filter(|run| self.is_waiting(run) && has_no_node(&run.spec)) {
             return Some((StallCause::NoNode, Some(run)));
         }
+        let steps = self.db.unfinished_runs(name).take(1).flat_map(|run| self.open_steps(run.id()));
+        if let Some(step) = steps.filter(|step| self.is_waiting(step)).find(|step| has_no_node(&step.spec)) {
+            return Some((StallCause::NoNode, Some(step)));
+        }
         let dropped =
             self.db.last_runs(name).next().filter(|run| run.state.is_failure() && run.has_not_run());
         let is_latest = |run: &Task| run.finished_ms > Some(self.last_start_ms(name));

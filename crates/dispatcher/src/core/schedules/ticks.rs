@@ -333,6 +333,15 @@ impl Core {
             budget.tasks = budget.tasks.saturating_sub(1);
             self.create(now, id, spec, None);
         }
+        if let Some(run) = running.filter(|run| self.db.get(*run).is_some_and(|run| !run.state.is_final())) {
+            self.notice_ticks(
+                key,
+                Event::Missed,
+                1,
+                Some(run),
+                "a run was cancelled because it had not finished when the next one was due",
+            );
+        }
         // Repeated if an earlier leader has created the task, since its order to cancel the other may be lost.
         if let Some(running) = running
             && let Err(error) = self.cancel(now, &running.to_string())

@@ -54,7 +54,7 @@ pub(crate) struct WorkerSync {
     pub(crate) rejected: BTreeSet<AttemptId>,
 }
 
-/// What the log can take at the moment.
+/// The capacity of the log for further changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogState {
     Writable,

@@ -7,6 +7,7 @@ use proto::{AttemptId, NodeId};
 use task_store::{INPUTS_MAX, Task};
 
 use super::LogState;
+use super::results::result_bytes;
 use crate::attempt::Sent;
 use crate::bodies::{InStart, Incomplete};
 use crate::core::Core;
@@ -115,7 +116,7 @@ impl Core {
         let too_many = || format!("the task has more than {INPUTS_MAX} dependencies");
         let mut bodies: Vec<_> = task.body.iter().map(|body| (None, body.clone())).collect();
         let mut inputs = self.worker_step_inputs(task);
-        let mut bytes = inputs.iter().filter_map(|input| input.result.as_ref()).map(String::len).sum();
+        let mut bytes = inputs.iter().map(result_bytes).sum();
         for (index, input) in self.db.inputs(task).ok_or_else(too_many)?.into_iter().enumerate() {
             let is_own = self.db.get(input).is_some_and(|input| input.spec.owner == task.spec.owner);
             let found = self.result_of(input, if is_own { &ResultAccess::All } else { &ResultAccess::None });

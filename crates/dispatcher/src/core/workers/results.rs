@@ -66,12 +66,7 @@ impl Core {
                 Some(Returned::Error(_)) | None => {}
             },
         }
-        let error = result
-            .error
-            .as_ref()
-            .map_or(0, |it| it.message.len() + it.traceback.as_ref().map_or(0, String::len));
-        let stored = body.as_ref().map_or(0, |body| body.bytes() as usize);
-        let bytes = RESULT_BYTES + result.result.as_ref().map_or(0, String::len) + stored + error;
+        let bytes = result_bytes(&result) + body.as_ref().map_or(0, |body| body.bytes() as usize);
         Found { result, body, bytes }
     }
 
@@ -104,6 +99,13 @@ impl Core {
         }
         Ok(Incomplete { response, bodies: payload.into_iter().chain(result).collect() })
     }
+}
+
+/// Returns the size of a result in a response, in bytes.
+pub(super) fn result_bytes(result: &TaskResult) -> usize {
+    let error =
+        result.error.as_ref().map_or(0, |it| it.message.len() + it.traceback.as_ref().map_or(0, String::len));
+    RESULT_BYTES + result.result.as_ref().map_or(0, String::len) + error
 }
 
 fn may_read(access: &ResultAccess, task: &Task) -> bool {

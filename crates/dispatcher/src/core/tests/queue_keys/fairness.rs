@@ -1,4 +1,4 @@
-//! One key's backlog delays another key's task by at most one round of slots, whatever the backlog waits for.
+//! Tests that the backlog of one fairness key delays a task with another key by at most one round of slots.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! Runs of jobs and tasks on all nodes.
 
 mod fixture;
+mod interactions;
 mod nodes;
 mod notices;
 mod prefixes;
@@ -92,6 +93,10 @@ fn a_timeout_holds_the_concurrency_limit_until_the_steps_have_stopped_and_starts
     leader.report(leader.running()["list"], AttemptEnd::Cancelled, None);
     leader.settle();
     assert_eq!(leader.states(first), (TaskState::TimedOut, ["cancelled"; 5].join(" ")));
+    assert_eq!(
+        leader.task(first).note.as_deref(),
+        Some("the run exceeded its timeout of 5.0 s at step list")
+    );
     assert_eq!((leader.task(second).state, leader.names()), (TaskState::Running, "list".to_owned()));
 }
 

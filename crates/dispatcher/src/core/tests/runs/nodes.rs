@@ -86,8 +86,29 @@ fn a_reboot_runs_once_on_its_node_even_after_its_task_is_purged() {
     assert_eq!(leader.cluster.core.db.iter().count(), 1);
     assert_eq!(leader.task(leader.running()["up"].task).attempts[0].node.as_str(), "n1");
     leader.exit("up", 0, None);
+    assert_eq!(leader.cluster.core.db.schedules_after(None).next().unwrap().progress.counts.tasks, 1);
     leader.pass(35_000);
     leader.fail_over();
     leader.pass(3_000);
     assert_eq!(leader.cluster.core.db.iter().count(), 0);
+}
+
+#[test]
+fn a_removed_node_is_dropped_from_new_runs_and_from_resumed_ones() {
+    let mut leader = Leader::new(Workload::default());
+    leader.pass(2_000);
+    let run = leader.submit(on_all_nodes(Some(1)));
+    set_absent(&mut leader, 0, true);
+    leader.exit("t@n0", 1, None);
+    leader.pass(2_000);
+    leader.core().settings.absent = tokio::sync::watch::channel(Arc::default()).1;
+    leader.retry(run);
+    leader.exit("t@n1", 0, None);
+    leader.fail_over();
+    leader.settle();
+    leader.exit("t@n2", 0, None);
+    assert_eq!(leader.task(run).state, TaskState::Succeeded);
+    leader.pass(20_000);
+    leader.submit(on_all_nodes(None));
+    assert_eq!((leader.names(), leader.cluster.core.db.open_len()), ("t@n1 t@n2".to_owned(), 3));
 }

@@ -98,3 +98,13 @@ fn a_storm_is_counted_in_a_bounded_number_of_notices() {
     }
     assert_eq!(Vec::from_iter(leader.core().notices_of("ops").iter().map(|it| it.count)), [1]);
 }
+
+#[test]
+fn a_run_that_is_replaced_before_it_finishes_is_missed() {
+    let spec =
+        ScheduleSpec { overlap: Overlap::Replace, ..ScheduleSpec::new("*/5 * * * * *", command(&["true"])) };
+    let schedules = [("s".parse().unwrap(), PlannedSchedule { spec, paused: None })].into();
+    let mut leader = Leader::new(notifying(Workload { schedules, ..Workload::default() }));
+    leader.pass(9_500);
+    assert_eq!(deliver(&mut leader), ["missed schedule s"]);
+}

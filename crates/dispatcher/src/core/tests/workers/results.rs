@@ -37,7 +37,7 @@ fn inputs_outlive_retention_and_a_leader_change() {
     let mut worker = Worker::new("w", 8);
     let members = [(); 3].map(|()| leader.submit(task(&[])));
     let foreign = leader.submit(TaskSpec { owner: Some("user:ada".into()), ..task(&[]) });
-    // No node runs this join, so a worker stands in for it.
+    // No node runs this join, so a worker runs it instead.
     let name = Some(format!("{JOIN_PREFIX}last"));
     let join = leader.submit(TaskSpec { kind: "noop".to_owned(), name, ..task(&members[..2]) });
     let last = leader.submit(task(&[join, members[2], foreign]));
