@@ -16,7 +16,7 @@ const SNAPSHOT: &str = "xtask/depgraph.txt";
 /// Components side by side: data flows between them as values through `node`, never as imports.
 const SIBLINGS: [&str; 4] = ["quorum", "runner", "dispatcher", "vip"];
 /// Crates that every other crate may use, and that use none.
-const LEAVES: [&str; 4] = ["clock", "cron", "proto", "typestate-derive"];
+const LEAVES: [&str; 4] = ["clock", "proto", "text", "typestate-derive"];
 /// Examples that users would write: they may depend on taskd.
 const EXAMPLES: [&str; 2] = ["hello-tasks", "storage-maintenance"];
 /// Start of the names of programs that users of a release wrote; the tests run them with today's library.

@@ -46,12 +46,12 @@ async fn a_command_reads_its_inputs_and_returns_only_a_valid_result() {
             ("stat -Lc %a ${R%/*} $I > $R", Ok(Some(r#""700\n400""#))),
             ("echo 1.10 > $R.new; mv $R.new $R", Ok(Some("1.10"))),
             ("true", Ok(None)),
-            ("rm $R", Ok(None)),
+            (": > $R", Ok(Some(r#""""#))),
             ("printf '\\377' > $R", Err("not valid UTF-8")),
             ("truncate -s 1G $R", Err("too large")),
             ("ln -sf $I $R", Err("regular file")),
             ("ln -f $I $R", Err("regular file")),
-            ("rm $R; mkfifo $R", Err("regular file")),
+            ("mkfifo $R", Err("regular file")),
         ];
         for (n, (script, _)) in (1..).zip(rows) {
             start(&node, n, &format!("set -e; I=$TASKD_INPUTS_FILE R=$TASKD_RESULT_FILE; {script}")).await;
