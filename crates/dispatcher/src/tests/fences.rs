@@ -81,6 +81,8 @@ async fn no_heartbeat_is_answered_before_the_withdrawal_has_committed() {
 async fn an_outage_of_the_leader_revokes_nothing() {
     let (log, clock, runners) = (MemoryLog::new(), TokioClock::start(), [FakeRunner::new("n1", 1)]);
     let (term, _) = running(&log, clock, &runners, task(1, "wait")).await;
+    // The leader first records the node's labels.
+    sleep(Duration::from_secs(2)).await;
     term.lease.0.store(false, Ordering::SeqCst);
     sleep(Duration::from_secs(15)).await;
     log.hold(true);

@@ -159,7 +159,11 @@ async fn give_up_boots(left: Left, way: Way) {
                 Some(Err(BootFailure::Cancelled)) => cancelled += 1,
                 Some(Err(failure)) => panic!("{when}: {failure}"),
                 // Its last access to the disk goes on, but holds the directory until it is over.
-                None => eventually("a free directory", || is_free(dir.path()).then_some(())).await,
+                None => {
+                    // That access may still be queued, and the blocking pool starts its work in order.
+                    tokio::task::spawn_blocking(|| ()).await.unwrap();
+                    eventually("a free directory", || is_free(dir.path()).then_some(())).await;
+                }
             }
             assert!(is_free(dir.path()), "{when}: the directory is held");
             no_temporary_file(dir.path(), &when);

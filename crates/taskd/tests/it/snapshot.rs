@@ -86,7 +86,10 @@ async fn a_cluster_comes_back_from_its_snapshot() {
     let kinds = serde_json::json!({
         "final-states": 1, "key": 1, "meta": 1, "node": 1, "pause": 1, "quota": 1, "schedule": 1, "task": 3,
     });
-    assert_eq!((&saved["records"], &saved["bodies"]), (&kinds, &1.into()), "{saved:#}");
+    // The leader records the labels of each node about a second after it has joined.
+    let mut records = saved["records"].clone();
+    records.as_object_mut().unwrap().remove("entry");
+    assert_eq!((&records, &saved["bodies"]), (&kinds, &1.into()), "{saved:#}");
     assert_eq!(run(&["snapshot", "inspect", late, "-o", "json"]).await.json(), saved);
     let mut damaged = std::fs::read(late).unwrap();
     let middle = damaged.len() / 2;

@@ -119,7 +119,9 @@ fn json_forms() {
     let check = json(&["config", "check", file]);
     assert_eq!(
         check,
-        serde_json::json!({ "services": 1, "addresses": 1, "schedules": 0, "quotas": 0, "warnings": [] })
+        serde_json::json!({
+            "services": 1, "addresses": 1, "schedules": 0, "quotas": 0, "jobs": 0, "notification_targets": 0, "warnings": [],
+        })
     );
     let applied = json(&["config", "apply", file]);
     assert_eq!((&applied["revision"], &applied["changes"][0]), (&1.into(), &"service iscsi: new".into()));

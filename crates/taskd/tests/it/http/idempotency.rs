@@ -50,8 +50,8 @@ async fn a_reused_key_is_reported_by_a_follower_and_after_the_task_is_purged() {
         assert_eq!(ran.stderr.contains("warning"), differs, "{}", ran.stderr);
     }
     let batch = cluster.dir.path().join("batch.jsonl");
-    let line = |key: &str| json!({ "kind": "noop", "idempotency_key": key });
-    std::fs::write(&batch, format!("{}\n{}\n", line("graph/ref:a"), line("graph/3"))).unwrap();
+    let line = |key: &str, name: &str| json!({ "kind": "noop", "idempotency_key": key, "ref": name });
+    std::fs::write(&batch, format!("{}\n{}\n", line("graph/ref:a", "a"), line("graph/3", "c"))).unwrap();
     let ran = cluster.cli(&["task", "submit", "-o", "json", "--batch", batch.to_str().unwrap()]).await;
     assert_eq!([0, 1].map(|index| ran.json()["tasks"][index]["differs"].clone()), [false, true]);
     assert!(ran.stderr.contains("warning: line 2") && !ran.stderr.contains("line 1"), "{}", ran.stderr);

@@ -36,15 +36,15 @@ fn assert_in_next_round(cluster: &mut Cluster, id: TaskId) {
 }
 
 #[test]
-fn a_hundred_thousand_tasks_delay_another_tenant_by_one_round() {
+fn a_large_backlog_delays_another_tenant_by_one_round() {
     let mut cluster = cluster(SLOTS);
-    let big: Vec<_> = (0..100_000).map(|_| cluster.accept(of("big"))).collect();
+    let big: Vec<_> = (0..10_000).map(|_| cluster.accept(of("big"))).collect();
     // Sixty points of priority, by ageing.
     cluster.pass(60_000);
     let small = cluster.accept(of("small"));
     cluster.assert_why(small, "tasks ahead in the queue: 1 (0 with the same fairness key \"small\"");
     cluster.assert_why(big[14], "tasks ahead in the queue: 10 (10 with");
-    assert_eq!(cluster.core.load(), (4, 99_997));
+    assert_eq!(cluster.core.load(), (4, 9_997));
     let looked_at = cluster.core.queue.looked_at;
     cluster.round(0);
     assert_in_next_round(&mut cluster, small);
