@@ -80,7 +80,7 @@ pub(super) async fn run(
         let exit = report(output, &items, &answers, &differs)?;
         return Ok(if wait && is_interrupted { Exit::Interrupted } else { exit });
     }
-    // IDs are printed at once, but the JSON document includes the final states.
+    // IDs are printed immediately, but the JSON document includes the final states.
     let (rows, mut batch) = (ordered(&items, &answers), Batch::new(&items, &answers));
     if !output.is_json() {
         print(output, &rows, &differs, None)?;
