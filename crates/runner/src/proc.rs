@@ -214,11 +214,14 @@ fn parse(pid: i32, stat: &str) -> Option<Row> {
     })
 }
 
-/// Returns true if the process runs and the end of its environment is not set (fields 3 and 51): the kernel is loading a new
+/// Returns true if the process runs and its code or its environment is not set (fields 3, 26 and 51): the kernel is loading a new
 /// program for it.
 fn is_between_programs(stat: &str) -> bool {
     let mut fields = stat[stat.rfind(')').map_or(0, |end| end + 1)..].split_ascii_whitespace();
-    fields.next().is_some_and(|state| !matches!(state, "Z" | "X")) && fields.nth(47) == Some("0")
+    let is_alive = fields.next().is_some_and(|state| !matches!(state, "Z" | "X"));
+    // The kernel sets the end of the environment twice, first to its start. It sets the start of the code only after that.
+    let (code_start, environment_end) = (fields.nth(22), fields.nth(24));
+    is_alive && (code_start == Some("0") || environment_end == Some("0"))
 }
 
 #[cfg(test)]
@@ -287,6 +290,9 @@ mod tests {
             fs::write(process.join("stat"), format!("7 (a b) {state} {until_49} 0 {end} 0")).unwrap();
             assert_eq!(environment_in(proc.path(), 7).unwrap(), shown, "{state} {end}");
         }
+        let (until_25, until_49) = (["1"; 22].join(" "), ["1"; 23].join(" "));
+        fs::write(process.join("stat"), format!("7 (a) R {until_25} 0 {until_49} 9 9 0")).unwrap();
+        assert_eq!(environment_in(proc.path(), 7).unwrap(), None, "the program is still being loaded");
         fs::write(process.join("task/8/environ"), "A=1\0").unwrap();
         assert_eq!(environment_in(proc.path(), 7).unwrap(), Some(b"A=1\0".to_vec()));
     }
