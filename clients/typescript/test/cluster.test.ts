@@ -116,7 +116,7 @@ describe("a worker with a development node", { timeout: 120_000 }, () => {
         // Rejecting the first end regardless of its size lets the others accumulate.
         if (body.length > 10_000 || (rejections === 0 && body.includes("succeeded"))) {
           rejections++;
-          return outgoing.writeHead(413).end("<html>");
+          return outgoing.writeHead(rejections === 1 ? 504 : 413).end("<html>");
         }
         return request({ socketPath, path, method, headers }, (response) =>
           response.pipe(outgoing.writeHead(response.statusCode ?? 502)),
