@@ -326,6 +326,7 @@ impl Runner {
                 checkpoint: None,
                 node_failed: false,
                 leftovers: None,
+                usage: None,
                 result: None,
                 tail: None,
             });

@@ -191,6 +191,7 @@ mod tests {
                 checkpoint: None,
                 node_failed,
                 leftovers: None,
+                usage: None,
                 result: None,
                 tail: None,
             };

@@ -317,6 +317,7 @@ impl Core {
                 ended_ms: None,
                 end: None,
                 leftovers: None,
+                usage: None,
             };
             task.state = TaskState::Running;
             if !task.has_not_run() {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::archive::{TrendQuery, Trends};
 use crate::audit::{AuditFilter, AuditPage};
 use crate::bulk::{BulkDone, BulkOrder};
 use crate::change::Changes;
@@ -21,7 +22,7 @@ use crate::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPag
 use crate::worker::{
     ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
 };
-use crate::{Incarnation, NodeId, TaskId};
+use crate::{ClusterId, Incarnation, NodeId, TaskId};
 
 /// RPC service for clients and peers, served by every node.
 #[tarpc::service]
@@ -206,6 +207,14 @@ pub trait Api {
     /// Has the leader send a test message to a notification target, and returns a description of the receiver's response.
     /// Releases before 0.3.0 do not support this call and close the connection.
     async fn notify_test(via: Via, target: String) -> Result<String, ApiError>;
+
+    /// Returns the success rates and durations of archived tasks. Fails with [`ApiErrorKind::Conflict`] if the leader has no
+    /// archive. Requires feature level 3.
+    async fn trends(via: Via, query: TrendQuery) -> Result<Trends, ApiError>;
+
+    /// Adopts the archived files of an earlier cluster: this cluster reads them, and deletes them under its own limits. Repeating
+    /// the call is safe. Requires feature level 3.
+    async fn adopt_archive(via: Via, cluster: ClusterId) -> Result<(), ApiError>;
 }
 
 /// Origin of a call: a client, or a peer that forwards it. A forwarded call is not forwarded again.
@@ -287,6 +296,10 @@ pub struct ListFilter {
     /// Matches only tasks that have not been acknowledged.
     #[serde(default)]
     pub unacknowledged: bool,
+    /// Lists only finished tasks, sorted by finish time, and includes those in the archive. Requires feature level 3, and is
+    /// rejected in bulk operations.
+    #[serde(default)]
+    pub history: bool,
     /// Matches tasks accepted at or after this time, in Unix milliseconds.
     #[serde(default)]
     pub since_ms: Option<u64>,

@@ -62,6 +62,9 @@ pub const QUEUE_KEYS_ARE: &str = "rate limits, fairness keys and unique tasks";
 /// Description of [jobs](crate::job), which require [`THIRD`], as an argument for [`Levels::require`].
 pub const JOBS_ARE: &str = "jobs";
 
+/// Name of the archive's features in messages.
+pub const HISTORY_ARE: &str = "history and trends";
+
 /// Description of [notifications](crate::notify), which require [`THIRD`], as an argument for [`Levels::require`].
 pub const NOTIFICATIONS_ARE: &str = "notifications and acknowledgments";
 

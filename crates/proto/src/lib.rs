@@ -12,6 +12,7 @@
 //! | [`Api`](api::Api) | clients and peers → any node | submit, query, wait, operate |
 
 pub mod api;
+pub mod archive;
 pub mod audit;
 pub mod bulk;
 pub mod change;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::progress::Checkpoint;
-use crate::task::{AttemptEnd, Leftovers, TaskSpec};
+use crate::task::{AttemptEnd, Leftovers, TaskSpec, Usage};
 use crate::{AttemptId, Epoch, FencingToken, Grant, Incarnation, NodeId};
 
 /// Text of the [`Refusal::Failed`] with which a runner of any release rejects a read of output while it is overloaded. Other nodes
@@ -185,6 +185,9 @@ pub struct Outcome {
     /// Processes that outlived the command's main process and were killed. Older releases ignore this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leftovers: Option<Box<Leftovers>>,
+    /// The resources that the command used. Older releases ignore this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<Box<Usage>>,
     /// The result of a successful attempt as JSON, if [`StartContext::wants_result`] was set and the command returned one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<Box<str>>,

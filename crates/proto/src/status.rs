@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::archive::ArchiveStatus;
 use crate::finding::{Finding, StalledWork};
 use crate::operate::{Drain, Said};
 use crate::runner::NodeFault;
@@ -81,6 +82,9 @@ pub struct ClusterStatus {
     /// The failures that prevent the leader from making progress. Not set if there are none or the leader did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stalls: Option<Stalls>,
+    /// The state of the archive. Omitted if no archive is configured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<Box<ArchiveStatus>>,
 }
 
 /// Failures that prevent the leader from making progress even though it holds its lease. Each has persisted for several seconds.

@@ -9,6 +9,7 @@ mod leftovers;
 mod rules;
 mod runs;
 pub mod secret;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,6 +24,7 @@ pub use self::keys::{QueueKeys, Rate, check_keys};
 pub use self::leftovers::{Leftovers, leftovers};
 pub use self::rules::{Condition, Dependency, Limit, Rules};
 pub use self::runs::check_run_options;
+pub use self::usage::Usage;
 use crate::history::Steps;
 use crate::operate::Said;
 use crate::progress::{Checkpoint, Progress};
@@ -388,6 +390,9 @@ pub struct Attempt {
     /// The processes that outlived the command's main process and were killed. Omitted if there were none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leftovers: Option<Box<Leftovers>>,
+    /// The resources that the command used. Omitted for other kinds of tasks, and if the node was lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<Box<Usage>>,
 }
 
 /// A task with its current state and attempts. The JSON representation is stable.
@@ -443,6 +448,9 @@ pub struct TaskView {
     /// The author, reason and time of the acknowledgment of the task's failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<Box<Said>>,
+    /// Whether the task exists only in the archive, so that it can no longer be retried or acknowledged. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub archived: bool,
 }
 
 impl TaskView {

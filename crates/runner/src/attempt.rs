@@ -132,6 +132,7 @@ impl Ended {
             checkpoint: None,
             node_failed: false,
             leftovers: None,
+            usage: None,
             result: None,
             tail: None,
         };

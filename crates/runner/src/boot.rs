@@ -318,6 +318,7 @@ fn lost(attempt: AttemptId, now_ms: u64) -> Outcome {
         checkpoint: None,
         node_failed: false,
         leftovers: None,
+        usage: None,
         result: None,
         tail: None,
     }

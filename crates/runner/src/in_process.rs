@@ -184,6 +184,7 @@ impl InProcessAttempt {
             checkpoint: None,
             node_failed: false,
             leftovers: None,
+            usage: None,
             result: None,
             tail: None,
         };

@@ -316,6 +316,7 @@ mod tests {
             checkpoint: None,
             node_failed: false,
             leftovers: None,
+            usage: None,
             result: None,
             tail: None,
         }

@@ -288,6 +288,7 @@ mod tests {
             ended_ms: end.map(|(at, _)| at),
             end: end.map(|(_, code)| AttemptEnd::Exited { code }),
             leftovers: None,
+            usage: None,
         }
     }
 

@@ -158,6 +158,7 @@ fn leader() -> Vec<LeaderRpcRequest> {
         checkpoint: None,
         node_failed: false,
         leftovers: None,
+        usage: None,
         result: None,
         tail: None,
     };

@@ -108,6 +108,7 @@ impl FakeRunner {
                 checkpoint: None,
                 node_failed: false,
                 leftovers: None,
+                usage: None,
                 result: None,
                 tail: None,
             };
@@ -229,6 +230,7 @@ impl RunnerRpc for FakeRunner {
                         checkpoint: None,
                         node_failed: true,
                         leftovers: None,
+                        usage: None,
                         result: None,
                         tail: None,
                     };
@@ -244,6 +246,7 @@ impl RunnerRpc for FakeRunner {
                         checkpoint: None,
                         node_failed: false,
                         leftovers: None,
+                        usage: None,
                         result: None,
                         tail: None,
                     };

@@ -25,6 +25,7 @@ fn earlier(number: u32) -> Outcome {
         checkpoint: None,
         node_failed: false,
         leftovers: None,
+        usage: None,
         result: None,
         tail: None,
     }

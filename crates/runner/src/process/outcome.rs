@@ -115,6 +115,7 @@ async fn record_replacement(store: &Store, attempt: AttemptId, shim_end: ShimEnd
                 checkpoint: None,
                 node_failed: true,
                 leftovers: None,
+                usage: None,
                 result: None,
                 tail: None,
             }
@@ -148,6 +149,7 @@ impl ShimEnd {
             checkpoint: None,
             node_failed,
             leftovers: None,
+            usage: None,
             result: None,
             tail: tail::recover(dir),
         }

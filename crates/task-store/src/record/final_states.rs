@@ -54,5 +54,6 @@ pub(crate) fn purged_view(id: TaskId, state: TaskState) -> TaskView {
         error: None,
         run_started_ms: None,
         acknowledged: None,
+        archived: false,
     }
 }

@@ -140,6 +140,7 @@ fn attempts_that_have_ended_leave_no_timer() {
         checkpoint: None,
         node_failed: false,
         leftovers: None,
+        usage: None,
         result: None,
         tail: None,
     };

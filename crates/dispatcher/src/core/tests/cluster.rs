@@ -159,6 +159,7 @@ impl Cluster {
             checkpoint: None,
             node_failed: false,
             leftovers: None,
+            usage: None,
             result: None,
             tail: None,
         };

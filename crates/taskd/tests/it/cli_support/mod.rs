@@ -157,6 +157,7 @@ impl Api for Fake {
                     ended_ms: end.as_ref().map(|_| 1_700_000_001_500),
                     end,
                     leftovers: None,
+                    usage: None,
                 };
                 let view = TaskView {
                     id,
@@ -177,6 +178,7 @@ impl Api for Fake {
                     error: None,
                     run_started_ms: None,
                     acknowledged: None,
+                    archived: false,
                 };
                 known.insert(id, view);
                 Submitted::Accepted { id }

@@ -193,6 +193,7 @@ impl Leader {
             checkpoint: None,
             node_failed: false,
             leftovers: None,
+            usage: None,
             result,
             tail,
         };

@@ -172,6 +172,7 @@ impl Machine {
                 checkpoint: None,
                 node_failed: false,
                 leftovers: None,
+                usage: None,
                 result: None,
                 tail: None,
             };

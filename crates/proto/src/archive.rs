@@ -1,0 +1,171 @@
+//! The archive of finished tasks, their output and the audit log: its status, its trends, and the data that flows into it.
+
+mod transfer;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::transfer::{Backlog, Batch, BatchId, FinishedTask, OutputBacklog, OutputPiece};
+use crate::ClusterId;
+
+/// The maximum number of series in [`Trends`].
+pub const SERIES_MAX: usize = 500;
+/// The maximum number of points in a [`Series`].
+pub const POINTS_MAX: usize = 200;
+
+/// The state of one node's access to the archive.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct ArchiveStatus {
+    /// The location of the archive, without credentials.
+    pub url: String,
+    /// A random ID that is stored in the archive. Nodes that report different IDs do not share their storage. Not set until the
+    /// node has read it.
+    pub id: Option<String>,
+    /// The latest error of the storage, unless the failed operation has succeeded since.
+    pub error: Option<String>,
+    /// The time at which the errors began, in Unix milliseconds.
+    pub failing_since_ms: Option<u64>,
+    /// The number of archived task records that the node has indexed.
+    pub records: u64,
+    /// The total size of the indexed files, in bytes.
+    pub bytes: u64,
+    /// The time at which the oldest indexed task finished, in Unix milliseconds.
+    pub oldest_ms: Option<u64>,
+    /// The number of files that the node has yet to index.
+    pub unindexed_files: u64,
+    /// The names of up to 20 files that are skipped because they are corrupt.
+    pub corrupt_files: Vec<String>,
+    /// The number of finished tasks that have yet to be archived. Only the leader reports it.
+    pub backlog_tasks: u64,
+    /// The size of these tasks in the task log, in bytes.
+    pub backlog_bytes: u64,
+    /// The size of the backlog beyond which tasks are purged without being archived, in bytes.
+    pub backlog_bytes_max: u64,
+    /// The number of attempts on the node whose output has yet to be archived completely.
+    pub backlog_outputs: u64,
+    /// The 20 most recent gaps, oldest first.
+    pub gaps: Vec<Gap>,
+    /// The clusters from which this one was restored. Their history is readable.
+    pub predecessors: Vec<Predecessor>,
+}
+
+/// A period in which data was deleted before it could be archived.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct Gap {
+    /// The number of missing tasks.
+    pub tasks: u64,
+    /// The number of attempts whose output is missing or incomplete.
+    pub outputs: u64,
+    /// The time at which the first of them finished, in Unix milliseconds.
+    pub from_ms: u64,
+    /// The time at which the last of them finished, in Unix milliseconds.
+    pub until_ms: u64,
+}
+
+impl Gap {
+    /// Returns the gap that covers this one and `other`.
+    #[must_use]
+    pub fn merge(self, other: Option<Self>) -> Self {
+        other.map_or(self, |other| Self {
+            tasks: self.tasks.saturating_add(other.tasks),
+            outputs: self.outputs.saturating_add(other.outputs),
+            from_ms: self.from_ms.min(other.from_ms),
+            until_ms: self.until_ms.max(other.until_ms),
+        })
+    }
+}
+
+/// An earlier cluster whose history this cluster reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Predecessor {
+    /// The ID of the earlier cluster.
+    pub cluster: ClusterId,
+    /// Whether an operator has adopted its files, so that this cluster's age and size limits apply to them.
+    pub is_adopted: bool,
+}
+
+/// The property by which tasks are grouped in [`Trends`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Grouping {
+    /// The runs of each job.
+    Job,
+    /// The tasks and runs that each schedule has created.
+    Schedule,
+    /// The tasks of each kind, including the steps of runs but not the runs themselves.
+    Kind,
+}
+
+/// A request for [`Trends`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TrendQuery {
+    /// The grouping to return. All three are returned if it is not set.
+    pub by: Option<Grouping>,
+    /// The only job, schedule or kind to return. Its series includes [`Series::points`].
+    pub name: Option<String>,
+    /// The start of the period, in Unix milliseconds. It is rounded down to the hour, and defaults to 7 days before the end.
+    pub since_ms: Option<u64>,
+    /// The end of the period, in Unix milliseconds. It is rounded up to the hour, and defaults to the present.
+    pub until_ms: Option<u64>,
+}
+
+/// The success rates and durations of archived tasks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct Trends {
+    /// The start of the period, in Unix milliseconds.
+    pub since_ms: u64,
+    /// The end of the period, in Unix milliseconds.
+    pub until_ms: u64,
+    /// The time that each point covers, in milliseconds. It is a whole number of hours.
+    pub step_ms: u64,
+    /// The series, sorted by grouping and name. At most 500 are returned.
+    pub series: Vec<Series>,
+    /// The reasons why the figures are incomplete, if any, each as a phrase.
+    pub notes: Vec<String>,
+}
+
+/// The figures of one job, schedule or kind.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Series {
+    /// The grouping that `name` belongs to.
+    pub by: Grouping,
+    /// The name of the job, schedule or kind.
+    pub name: String,
+    /// The figures of the whole period.
+    pub total: Figures,
+    /// The figures of up to 200 steps, oldest first. Steps without tasks are omitted. Empty unless the query has a name.
+    #[serde(default)]
+    pub points: Vec<Figures>,
+}
+
+/// The outcomes of the tasks that finished in one period. A task that was retried counts once, with its latest outcome.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct Figures {
+    /// The start of the period, in Unix milliseconds.
+    pub at_ms: u64,
+    /// The number of successful tasks.
+    pub succeeded: u64,
+    /// The number of tasks that are failed, timed out, lost or dead.
+    pub failed: u64,
+    /// The number of cancelled tasks. They do not count toward the success rate.
+    pub cancelled: u64,
+    /// The median duration of the successful tasks, in milliseconds, to within 2%.
+    pub p50_ms: Option<u64>,
+    /// The 95th percentile of the same durations.
+    pub p95_ms: Option<u64>,
+    /// The mean CPU time of the commands, in milliseconds.
+    pub cpu_mean_ms: Option<u64>,
+    /// The highest peak memory of any command, in bytes.
+    pub peak_memory_bytes: Option<u64>,
+}
