@@ -78,7 +78,8 @@ impl JobCalls for Client {
 }
 
 /// Returns the oldest release that applies `filter` correctly, or `otherwise` if that is not restricted. An older node would ignore
-/// `job` and `run`, and match all tasks. It may ignore the other new conditions, because its cluster has no steps or acknowledgments.
+/// `job`, `run` and `history`, and match all tasks. It may ignore the other new conditions, because its cluster has no steps or
+/// acknowledgments.
 pub(crate) fn release_for_filter(filter: &ListFilter, otherwise: &'static str) -> &'static str {
-    if filter.job.is_some() || filter.run.is_some() { SINCE } else { otherwise }
+    if filter.job.is_some() || filter.run.is_some() || filter.history { SINCE } else { otherwise }
 }

@@ -6,6 +6,7 @@ pub mod compare;
 pub mod net;
 pub mod workers;
 
+mod archive;
 mod audit;
 mod changes;
 mod command;
@@ -33,6 +34,7 @@ use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tokio::time::Instant;
 
+pub use archive::ArchiveCalls;
 pub use command::Command;
 pub use handle::{Handle, ResultError, SubmitError};
 pub use jobs::JobCalls;

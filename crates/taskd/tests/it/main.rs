@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails where it stands, in its helpers too")]
 
 mod access;
+mod archive;
 mod audit;
 mod bad_input;
 mod changes;

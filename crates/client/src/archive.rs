@@ -1,0 +1,38 @@
+//! Trends, and the administration of the archive.
+
+use proto::ClusterId;
+use proto::api::Via;
+use proto::archive::{TrendQuery, Trends};
+
+use super::{CallError, Client, Repeat, TimeLimits};
+
+/// The first release that supports these calls.
+const SINCE: &str = "0.3.0";
+
+/// The calls for the archive. They are not methods of [`Client`], which would make their types public API.
+///
+/// Each call fails if the leader has no archive, or if the cluster is below feature level 3. See [`CallError`] for other errors.
+pub trait ArchiveCalls {
+    /// Returns the success rates and durations of archived tasks.
+    fn trends(&self, query: TrendQuery) -> impl Future<Output = Result<Trends, CallError>>;
+
+    /// Adopts the archived files of an earlier cluster, so that this cluster reads them and deletes them under its own limits.
+    fn adopt_archive(&self, cluster: ClusterId) -> impl Future<Output = Result<(), CallError>>;
+}
+
+impl ArchiveCalls for Client {
+    async fn trends(&self, query: TrendQuery) -> Result<Trends, CallError> {
+        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| {
+            let query = query.clone();
+            async move { api.trends(context, Via::Client, query).await }
+        })
+        .await
+    }
+
+    async fn adopt_archive(&self, cluster: ClusterId) -> Result<(), CallError> {
+        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| async move {
+            api.adopt_archive(context, Via::Client, cluster).await
+        })
+        .await
+    }
+}
