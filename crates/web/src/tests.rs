@@ -71,6 +71,7 @@ fn answer(request: &ApiRequest) -> ApiResponse {
         ApiRequest::Why { .. } => ApiResponse::Why(Err(ApiError::forbidden("not for you"))),
         ApiRequest::Cancel { .. } => ApiResponse::Cancel(Ok(task())),
         ApiRequest::List { .. } => ApiResponse::List(Err(unknown())),
+        ApiRequest::Trends { .. } => ApiResponse::Trends(Ok(Default::default())),
         ApiRequest::Output { offset, .. } => {
             let rest = b"a\nb\nc\n".get(usize::try_from(*offset).unwrap()..).unwrap_or_default();
             ApiResponse::Output(Ok(OutputChunk { offset: *offset, bytes: rest.to_vec(), complete: true }))
@@ -232,6 +233,18 @@ async fn requests_become_calls() {
             json!({ "List": { "filter": { "states": ["failed", "dead"], "name": "a b", "limit": 5 } } }),
         ),
         (
+            "GET /v1/tasks?history=true&job=backup&ended_until_ms=9",
+            "",
+            503,
+            json!({ "List": { "filter": { "history": true, "job": "backup", "ended_until_ms": 9 } } }),
+        ),
+        (
+            "GET /v1/trends?by=kind&name=shop.charge&since_ms=3&until_ms=9",
+            "",
+            200,
+            json!({ "Trends": { "query": { "by": "kind", "name": "shop.charge", "since_ms": 3, "until_ms": 9 } } }),
+        ),
+        (
             "POST /v1/workers/0123456789abcdef0123456789abcdef/sync",
             r#"{"seq":3,"name":"w","kinds":["a"],"slots":1,"added_later":{}}"#,
             200,
@@ -329,6 +342,7 @@ async fn errors_say_what_to_do() {
         ("GET /v1/tasks?stat=failed".to_owned(), "", 400, "did you mean `state`?"),
         ("GET /v1/tasks?state=broken".to_owned(), "", 400, "invalid task state \"broken\""),
         ("GET /v1/tasks?limit=many".to_owned(), "", 400, "limit"),
+        ("GET /v1/trends?by=node".to_owned(), "", 400, "`job`, `schedule`, `kind`"),
         ("GET /v1/tasks/zzzz".to_owned(), "", 404, "no such task"),
         ("GET /v1/tasks/zzzz/why".to_owned(), "", 403, "not for you"),
         ("GET /v1/nothing".to_owned(), "", 404, "/openapi.json lists the API endpoints"),

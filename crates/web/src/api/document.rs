@@ -9,7 +9,8 @@ use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
 use super::{
-    audit, cluster, config, events, jobs, login, nodes, output, schedules, submit, tasks, vips, workers,
+    audit, cluster, config, events, jobs, login, nodes, output, schedules, submit, tasks, trends, vips,
+    workers,
 };
 use crate::problem::Problem;
 
@@ -60,6 +61,7 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
         tasks::show,
         tasks::timeline,
         tasks::why,
+        trends::trends,
         vips::change,
         vips::list,
         vips::release,

@@ -15,6 +15,7 @@ pub(crate) mod parse;
 mod schedules;
 mod submit;
 mod tasks;
+mod trends;
 mod vips;
 mod workers;
 
@@ -50,6 +51,7 @@ pub(crate) fn routes() -> Router {
         .merge(output::routes())
         .merge(schedules::routes())
         .merge(tasks::routes())
+        .merge(trends::routes())
         .merge(vips::routes())
         .merge(workers::routes())
         .layer(middleware::map_response(uncached))

@@ -69,6 +69,10 @@ struct Conditions {
     #[cfg_attr(test, param(value_type = Option<bool>), schema(value_type = bool))]
     #[serde(default)]
     unacknowledged: Flag,
+    /// Only finished tasks, including those in the archive, sorted by finish time. Not valid in a bulk operation.
+    #[cfg_attr(test, param(value_type = Option<bool>), schema(value_type = bool))]
+    #[serde(default)]
+    history: Flag,
     /// Only tasks accepted at or after this Unix time, in milliseconds.
     since_ms: Option<u64>,
     /// Only tasks accepted before this Unix time, in milliseconds.
@@ -98,6 +102,7 @@ impl From<Conditions> for ListFilter {
             run: conditions.run,
             without_steps: conditions.without_steps.0,
             unacknowledged: conditions.unacknowledged.0,
+            history: conditions.history.0,
             since_ms: conditions.since_ms,
             until_ms: conditions.until_ms,
             ended_since_ms: conditions.ended_since_ms,
@@ -109,6 +114,8 @@ impl From<Conditions> for ListFilter {
 }
 
 /// Lists tasks, newest first, without payloads.
+///
+/// A page can be empty even if more pages follow. The last page has no `next` cursor.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/tasks",

@@ -1,0 +1,48 @@
+//! `/v1/trends`: success rates and durations of archived tasks.
+
+use axum::Router;
+use axum::routing::get;
+use proto::api::Via;
+use proto::archive::{Grouping, TrendQuery};
+use serde::Deserialize;
+
+use super::{READ_WITHIN, Shown};
+use crate::problem::Answer;
+use crate::read::Asked;
+use crate::visitor::Visitor;
+
+pub(super) fn routes() -> Router {
+    Router::new().route("/v1/trends", get(trends))
+}
+
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+struct Query {
+    /// Only this grouping. By default, all three are returned.
+    by: Option<Grouping>,
+    /// Only the job, schedule or kind with this name. Its series includes `points`.
+    name: Option<String>,
+    /// Start of the period in Unix milliseconds, rounded down to the hour. Defaults to 7 days before the end.
+    since_ms: Option<u64>,
+    /// End of the period in Unix milliseconds, rounded up to the hour. Defaults to the present.
+    until_ms: Option<u64>,
+}
+
+/// Returns the success rate, duration and resource usage of each job, schedule and kind.
+///
+/// Fails with status 409 if the cluster has no archive.
+#[cfg_attr(test, utoipa::path(
+    get,
+    path = "/v1/trends",
+    params(Query),
+    responses((status = 200, description = "The trends", body = proto::archive::Trends)),
+))]
+async fn trends(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<Shown> {
+    let Query { by, name, since_ms, until_ms } = query;
+    let query = TrendQuery { by, name, since_ms, until_ms };
+    let trends = visitor
+        .ask(READ_WITHIN, |api, context| async move { api.trends(context, Via::Client, query).await })
+        .await?;
+    Ok(Shown::new(&trends))
+}
