@@ -193,10 +193,11 @@ mod tests {
     #[test]
     fn each_change_needs_a_reload_or_a_restart() {
         let dir = tempfile::tempdir().unwrap();
-        let rows: [(&str, &str, &[&str]); 10] = [
+        let rows: [(&str, &str, &[&str]); 11] = [
             ("", "# comment\nstop.deadline = '5000ms'", &[]),
             ("coordination.hosts = 'a,b'", "coordination.hosts = 'a:2181,b:2181'", &[]),
             ("coordination.hosts = 'a,b'", "coordination.hosts = 'a'", &["restart coordination.hosts"]),
+            ("", "archive.url = '/mnt/archive'", &["restart archive.url"]),
             ("", "node.id = 'n2'", &["restart node.id"]),
             ("tls.peers = 'dial'", "node.slots = 2", &["restart node.slots", "reload tls.peers"]),
             ("", "vip.scripts = true\nnode.labels.a = 'b'", &["restart node.labels.a", "reload vip.scripts"]),

@@ -197,6 +197,7 @@ impl Config {
                 tasks.kill_grace + Duration::from_secs(1)
             ),
         );
+        crate::archive::check(&self.archive, &mut unless);
         crate::vip::check(&self.vip, &mut unless);
         if let Err(error) = directives(&self.log.level) {
             unless(false, "log.level", error);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use proto::{DEFAULT_PORT, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::{Access, Coordination, Http, Log, LogFormat, Node, Tls, Vip, VipBackend};
+use crate::{Access, Archive, Coordination, Http, Log, LogFormat, Node, Tls, Vip, VipBackend};
 
 /// Data directory of a system service.
 pub(crate) const DATA_DIR: &str = "/var/lib/taskd";
@@ -32,6 +32,9 @@ pub struct Config {
     pub exec: Exec,
     /// Task execution and storage settings.
     pub tasks: Tasks,
+    /// Settings of the archive of finished tasks, their output and the audit log.
+    #[serde(default)]
+    pub archive: Archive,
     /// Virtual IP settings.
     pub vip: Vip,
     /// Shutdown settings.
@@ -267,6 +270,7 @@ impl Config {
                 log_bytes_budget: 256 << 20,
                 log_bytes_reserve: 32 << 20,
             },
+            archive: Archive::default(),
             vip: Vip::new(VipBackend::Off),
             stop: Stop { deadline: Duration::from_secs(5) },
             log: Log { format: LogFormat::Human, level: "info".to_owned() },

@@ -261,12 +261,19 @@ fn expand(config: &mut Config, home: Option<&Path>) -> Vec<Problem> {
         ("node.socket", &mut config.node.socket),
         ("coordination.auth_file", &mut config.coordination.auth_file),
         ("exec.secrets", &mut config.exec.secrets),
+        ("archive.credentials_file", &mut config.archive.credentials_file),
+        ("archive.ca_file", &mut config.archive.ca_file),
         ("vip.on_take", &mut config.vip.on_take),
         ("vip.on_release", &mut config.vip.on_release),
     ] {
         if let Some(path) = path {
             expand(key, path);
         }
+    }
+    if let Some(url) = config.archive.url.as_mut().filter(|url| url.starts_with('~')) {
+        let mut path = PathBuf::from(url.as_str());
+        expand("archive.url", &mut path);
+        *url = path.display().to_string();
     }
     problems
 }

@@ -14,7 +14,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `config` | [`Config`], its defaults, and the sections that are only data |
-//! | `node`, `access`, `tls`, `http`, `coordination`, `vip`, `log` | one section each, and the values derived from it |
+//! | `node`, `access`, `tls`, `http`, `coordination`, `archive`, `vip`, `log` | one section each, and the values derived from it |
 //! | `load` | [`load()`] and [`Flags`]: combines the sources |
 //! | `file` | parses the TOML file within size limits |
 //! | `layers` | the precedence of the sources, and the source of each value |
@@ -26,6 +26,7 @@
 
 mod access;
 mod applied;
+mod archive;
 mod check;
 mod config;
 mod coordination;
@@ -48,6 +49,7 @@ mod vip;
 
 pub use self::access::Access;
 pub use self::applied::{Accepted, Applied, Change};
+pub use self::archive::{Archive, EffectiveArchive, is_eligible_for_default_archive};
 pub use self::check::exposed_ports;
 pub use self::config::{Config, Election, Exec, OnStop, PidNamespace, Stop, Tasks};
 pub use self::coordination::{Acl, COORDINATION_PORT, Coordination, protection};

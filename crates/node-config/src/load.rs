@@ -60,6 +60,7 @@ pub fn load_for_coordination(
     extract_ignoring(&layers(file, flags, exec_user)?, std::env::home_dir().as_deref(), |config, key| {
         key.starts_with("http.")
             || key.starts_with("access.")
+            || key.starts_with("archive.")
             || (key.starts_with("tls.") && !config.coordination.tls)
     })
 }

@@ -99,6 +99,15 @@ fn full() -> Config {
     config.exec.user = Some("taskd-task".to_owned());
     config.exec.secrets = Some("/etc/taskd/secrets".into());
     config.tasks.on_failure = Some("mail -s \"$FAILED_TASK_NAME failed\" root".to_owned());
+    config.archive = Archive {
+        url: Some("s3://bucket/taskd".to_owned()),
+        endpoint: Some("https://s3.example.org".to_owned()),
+        region: Some("us-east-1".to_owned()),
+        credentials_file: Some("/etc/taskd/archive.credentials".into()),
+        ca_file: Some("/etc/taskd/archive-ca.pem".into()),
+        retention_bytes: Some(10 << 30),
+        ..Archive::default()
+    };
     config.vip.on_take = Some("/etc/taskd/vip-taken".into());
     config.vip.on_release = Some("/etc/taskd/vip-released".into());
     config
@@ -406,6 +415,8 @@ fn numbers_in_the_environment_are_text_where_text_is_wanted() {
         jail.set_env("TASKD_NODE__SLOTS", "3");
         jail.set_env("TASKD_NODE__DATA_DIR", "~/taskd");
         jail.set_env("TASKD_NODE__SOCKET", "");
+        jail.set_env("TASKD_ARCHIVE__URL", "~/history");
+        jail.set_env("TASKD_ARCHIVE__RETENTION_BYTES", "4096");
         jail.set_env("TASKD_COORDINATION__HOSTS", "zk:2181");
         let config = load(None, &Flags::default()).unwrap();
         assert_eq!((config.node.id.as_str(), config.node.slots), ("007", Some(3)));
@@ -416,6 +427,10 @@ fn numbers_in_the_environment_are_text_where_text_is_wanted() {
             Some(Path::new("")),
             "empty says none, and is not the default"
         );
+        assert_eq!(config.archive.url.as_deref(), Some("/home/u/history"));
+        assert_eq!(config.archive.retention_bytes, Some(4096));
+        jail.set_env("TASKD_ARCHIVE__URL", "");
+        assert_eq!(load(None, &Flags::default()).unwrap().archive.url.as_deref(), Some(""));
         jail.set_env("TASKD_NODE__DATA_DIR", "~root/taskd");
         let error = load(None, &Flags::default()).unwrap_err().to_string();
         assert!(

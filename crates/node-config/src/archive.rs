@@ -1,0 +1,311 @@
+//! `[archive]`: where finished tasks, their output and the audit log are stored, and for how long.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Config;
+
+/// Name of the default archive in the data directory.
+const DEFAULT_DIRECTORY: &str = "archive";
+
+/// Default size limit of a configured archive, in bytes.
+const RETENTION_BYTES: u64 = 10 << 30;
+
+/// Default size limit of the default archive, which shares a disk with the keeper, in bytes.
+const DEFAULT_DIRECTORY_BYTES: u64 = 1 << 30;
+
+/// Upper bound on `retention_age`, which keeps arithmetic on times from overflowing.
+const RETENTION_AGE_MAX: Duration = Duration::from_secs(36_525 * 24 * 60 * 60);
+
+/// Settings of the archive, which stores finished tasks, their output and the audit log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Archive {
+    /// Location of the archive: `/DIRECTORY`, `file:///DIRECTORY` or `s3://BUCKET/PREFIX`. An empty string disables the archive.
+    /// If `None`, a new node with an embedded coordination service uses `archive` in its data directory, and other nodes have no
+    /// archive.
+    pub url: Option<String>,
+    /// URL of an S3-compatible server. Defaults to Amazon S3.
+    pub endpoint: Option<String>,
+    /// Region of the S3 bucket.
+    pub region: Option<String>,
+    /// File that contains the S3 credentials. If `None`, they are read from `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`.
+    pub credentials_file: Option<PathBuf>,
+    /// Whether to obtain S3 credentials from the cloud provider's metadata service or with a web identity token.
+    pub instance_credentials: bool,
+    /// File that contains the CA certificates for `endpoint`. Defaults to the system's certificates.
+    pub ca_file: Option<PathBuf>,
+    /// How long archived data is retained.
+    #[serde(with = "crate::duration")]
+    pub retention_age: Duration,
+    /// Maximum size of the cluster's files in the archive, in bytes. Defaults to 10 GiB, or to 1 GiB if `url` is `None`.
+    pub retention_bytes: Option<u64>,
+    /// Maximum size of the finished tasks that stay in the task log until they are archived, in bytes. Capped at a quarter of
+    /// `tasks.log_bytes_budget`.
+    pub backlog_bytes: u64,
+    /// Maximum time that a node collects data before writing it to the archive.
+    #[serde(with = "crate::duration")]
+    pub flush_interval: Duration,
+}
+
+impl Default for Archive {
+    fn default() -> Self {
+        Self {
+            url: None,
+            endpoint: None,
+            region: None,
+            credentials_file: None,
+            instance_credentials: false,
+            ca_file: None,
+            retention_age: Duration::from_secs(30 * 24 * 60 * 60),
+            retention_bytes: None,
+            backlog_bytes: 64 << 20,
+            flush_interval: Duration::from_secs(30),
+        }
+    }
+}
+
+/// The archive that a node uses, with the defaults and caps applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EffectiveArchive {
+    /// The location. It is never empty.
+    pub url: String,
+    /// Whether the location is the default directory inside the data directory.
+    pub is_default: bool,
+    /// The size limit, in bytes.
+    pub retention_bytes: u64,
+    /// The bound on the leader's backlog, in bytes.
+    pub backlog_bytes: u64,
+}
+
+impl EffectiveArchive {
+    /// Returns the archive of a node, or `None` if it has none. `is_eligible` is the result of [`is_eligible_for_default_archive`].
+    pub fn of(config: &Config, is_eligible: bool) -> Option<Self> {
+        let archive = &config.archive;
+        let (url, retention_bytes) = match archive.url.as_deref() {
+            Some("") => return None,
+            Some(url) => (url.to_owned(), RETENTION_BYTES),
+            None if config.coordination.embedded && is_eligible => {
+                let directory = std::path::absolute(config.node.data_dir.join(DEFAULT_DIRECTORY)).ok()?;
+                (directory.into_os_string().into_string().ok()?, DEFAULT_DIRECTORY_BYTES)
+            }
+            None => return None,
+        };
+        Some(Self {
+            url,
+            is_default: archive.url.is_none(),
+            retention_bytes: archive.retention_bytes.unwrap_or(retention_bytes),
+            backlog_bytes: archive.backlog_bytes.min(config.tasks.log_bytes_budget / 4),
+        })
+    }
+
+    /// Returns the directory, or `None` if the archive is in S3.
+    pub fn directory(&self) -> Option<&Path> {
+        let path = self.url.strip_prefix("file://").unwrap_or(&self.url);
+        path.starts_with('/').then(|| Path::new(path))
+    }
+}
+
+/// Returns true if `data_dir` has no keeper data yet, or already contains the default archive.
+///
+/// A node must call this, and create the default archive's directory, before it starts the keeper. Otherwise its next start would
+/// take it for an existing installation.
+pub fn is_eligible_for_default_archive(data_dir: &Path) -> bool {
+    let is_new = match std::fs::read_dir(data_dir.join("keeper")) {
+        // The directory may be a mount point.
+        Ok(entries) => entries.flatten().all(|entry| entry.file_name() == "lost+found"),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    };
+    is_new || data_dir.join(DEFAULT_DIRECTORY).symlink_metadata().is_ok()
+}
+
+/// Checks the section. Files are not read, because an archive that cannot be opened must not prevent a node from starting.
+pub(crate) fn check(archive: &Archive, unless: &mut impl FnMut(bool, &str, String)) {
+    let url = archive.url.as_deref();
+    if let Some(Err(message)) = url.map(check_url) {
+        unless(false, "archive.url", message);
+    } else if url.is_none_or(|url| !url.is_empty() && !url.starts_with("s3://")) {
+        for (key, is_set) in [
+            ("archive.endpoint", archive.endpoint.is_some()),
+            ("archive.region", archive.region.is_some()),
+            ("archive.credentials_file", archive.credentials_file.is_some()),
+            ("archive.instance_credentials", archive.instance_credentials),
+            ("archive.ca_file", archive.ca_file.is_some()),
+        ] {
+            let message = "applies only to S3: set archive.url to s3://BUCKET/PREFIX, or remove this key";
+            unless(!is_set, key, message.to_owned());
+        }
+    }
+    if let Some(Err(message)) = archive.endpoint.as_deref().map(check_endpoint) {
+        unless(false, "archive.endpoint", message);
+    }
+    if let Some(region) = &archive.region {
+        unless(
+            is_name(region),
+            "archive.region",
+            format!("invalid region {region:?}: use a name such as \"us-east-1\""),
+        );
+    }
+    unless(
+        !(archive.instance_credentials && archive.credentials_file.is_some()),
+        "archive.instance_credentials",
+        "cannot be combined with archive.credentials_file: remove one of them".to_owned(),
+    );
+    unless(
+        (Duration::from_secs(1)..=RETENTION_AGE_MAX).contains(&archive.retention_age),
+        "archive.retention_age",
+        format!("{:?} is out of range: use 1s to 100years", archive.retention_age),
+    );
+    unless(
+        archive.retention_bytes != Some(0),
+        "archive.retention_bytes",
+        "must be at least 1: to disable the archive, set archive.url = \"\"".to_owned(),
+    );
+    unless(
+        (Duration::from_millis(10)..=Duration::from_secs(3_600)).contains(&archive.flush_interval),
+        "archive.flush_interval",
+        format!("{:?} is out of range: use 10ms to 1h", archive.flush_interval),
+    );
+}
+
+fn check_url(url: &str) -> Result<(), String> {
+    check_no_credentials(url)?;
+    let invalid = |hint: &str| Err(format!("invalid URL {url:?}: {hint}"));
+    if url.contains(char::is_control) {
+        return invalid("remove the control characters");
+    }
+    match url.split_once("://") {
+        _ if url.is_empty() || url.starts_with('/') => Ok(()),
+        Some(("file", path)) if path.contains(['%', '?', '#']) => {
+            invalid("specify a directory whose name contains %, ? or # as a plain path, without file://")
+        }
+        Some(("file", path)) if path.starts_with('/') => Ok(()),
+        Some(("file", _)) => invalid("use an absolute path, as in file:///var/lib/taskd-archive"),
+        Some(("s3", rest)) => {
+            let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+            if !is_name(bucket) {
+                invalid("use s3://BUCKET/PREFIX, and specify the server in archive.endpoint")
+            } else if prefix.contains(['?', '#'])
+                || prefix.split_terminator('/').any(|part| matches!(part, "" | "." | ".."))
+            {
+                invalid("the prefix must not contain ?, #, or an empty, . or .. segment")
+            } else {
+                Ok(())
+            }
+        }
+        Some(("http" | "https", _)) => {
+            invalid("use s3://BUCKET/PREFIX, and specify the server in archive.endpoint")
+        }
+        _ => invalid("use an absolute path, file:///DIRECTORY or s3://BUCKET/PREFIX"),
+    }
+}
+
+fn check_endpoint(endpoint: &str) -> Result<(), String> {
+    check_no_credentials(endpoint)?;
+    let is_valid = |rest: &str| {
+        !rest.is_empty()
+            && !rest.starts_with(['/', ':'])
+            && rest.chars().all(|c| c.is_ascii_graphic() && !matches!(c, '?' | '#'))
+    };
+    match endpoint.split_once("://") {
+        Some(("http" | "https", rest)) if is_valid(rest) => Ok(()),
+        _ => Err(format!("invalid endpoint {endpoint:?}: use https://HOST or https://HOST:PORT")),
+    }
+}
+
+/// Rejects a URL that contains `USER:PASSWORD@`, without quoting it. The password may contain slashes.
+fn check_no_credentials(url: &str) -> Result<(), String> {
+    let before = url.split_once("://").and_then(|(_, rest)| rest.split_once('@')).map(|(before, _)| before);
+    match before {
+        Some(user) if !user.starts_with('/') && (user.contains(':') || !user.contains('/')) => {
+            Err("must not contain credentials: put them in archive.credentials_file".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns true if `name` can be a bucket or a region.
+fn is_name(name: &str) -> bool {
+    (1..=255).contains(&name.len())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_settings_are_explained() {
+        let rows = [
+            ("", ""),
+            ("url = '/mnt/a b@c:d'", ""),
+            ("url = 'file:///mnt/a'", ""),
+            ("url = 's3://b'\nregion = 'auto'", ""),
+            ("url = 's3://b/team@x/'\nendpoint = 'http://127.0.0.1:8333'", ""),
+            ("url = ''\nendpoint = 'https://s3.example.org'", ""),
+            ("url = 'archive'", "archive.url: invalid URL \"archive\": use an absolute path"),
+            ("url = 'gs://b'", "archive.url: invalid URL \"gs://b\": use an absolute path"),
+            ("url = 'file://mnt/a'", "as in file:///"),
+            ("url = 'file:///a%20b'", "as a plain path"),
+            ("url = 's3://'", "use s3://BUCKET/PREFIX"),
+            ("url = 's3://host:9000/b'", "archive.endpoint"),
+            ("url = 'https://host/b'", "archive.endpoint"),
+            ("url = 's3://b/a/../c'", "the prefix must not"),
+            ("url = 's3://key:hunter2/x@b'", "archive.url: must not contain credentials"),
+            ("url = 's3://b'\nendpoint = 'https://k:hunter2@h'", "archive.endpoint: must not contain"),
+            ("url = 's3://b'\nendpoint = 'host:9000'", "archive.endpoint: invalid endpoint"),
+            ("url = 's3://b'\nregion = 'a/b'", "archive.region: invalid region"),
+            ("url = 's3://b'\ncredentials_file = '/c'\ninstance_credentials = true", "cannot be combined"),
+            ("ca_file = '/ca.pem'", "archive.ca_file: applies only to S3"),
+            ("retention_age = '0s'", "archive.retention_age"),
+            ("retention_age = '100years'", ""),
+            ("retention_age = '101years'", "archive.retention_age"),
+            ("retention_bytes = 0", "archive.retention_bytes"),
+            ("flush_interval = '2h'", "archive.flush_interval"),
+        ];
+        for (text, expected) in rows {
+            let mut problems = Vec::new();
+            check(&toml::from_str(text).unwrap(), &mut |is_valid: bool, key: &str, message: String| {
+                problems.extend((!is_valid).then(|| format!("{key}: {message}")));
+            });
+            assert_eq!(problems.len(), usize::from(!expected.is_empty()), "{text}: {problems:?}");
+            assert!(
+                problems.iter().all(|it| it.contains(expected) && !it.contains("hunter2")),
+                "{problems:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_new_embedded_nodes_get_the_default_archive() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = Config::embedded("n1".parse().unwrap());
+        config.node.data_dir = dir.path().to_owned();
+        let effective = |config: &Config| {
+            let archive = EffectiveArchive::of(config, is_eligible_for_default_archive(dir.path()))?;
+            Some((archive.directory().map(Path::to_owned), archive.retention_bytes >> 30))
+        };
+        let default = Some((Some(dir.path().join("archive")), 1));
+        assert_eq!(effective(&config), default);
+        std::fs::create_dir(dir.path().join("keeper")).unwrap();
+        std::fs::write(dir.path().join("keeper/log"), "").unwrap();
+        assert_eq!(effective(&config), None, "an existing installation stays as it is");
+        std::fs::create_dir(dir.path().join("archive")).unwrap();
+        assert_eq!(effective(&config), default);
+
+        for (url, expected) in
+            [("", None), ("file:///a", Some((Some("/a".into()), 10))), ("s3://b/p", Some((None, 10)))]
+        {
+            config.archive.url = Some(url.to_owned());
+            assert_eq!(effective(&config), expected, "{url}");
+        }
+        (config.archive.retention_bytes, config.tasks.log_bytes_budget) = (Some(7), 400);
+        let archive = EffectiveArchive::of(&config, false).unwrap();
+        assert_eq!((archive.retention_bytes, archive.backlog_bytes), (7, 100));
+        (config.archive.url, config.coordination.embedded) = (None, false);
+        assert_eq!(effective(&config), None);
+    }
+}
