@@ -10,7 +10,8 @@ use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
 
-use crate::describe::{Outcome, describe, describe_refused, describe_session, outcome, via};
+use crate::describe::{describe, describe_refused, describe_session, via};
+use crate::outcome::{Outcome, outcome};
 use crate::{Audit, Entry};
 
 /// The other end of a connection.

@@ -1,20 +1,17 @@
-//! Descriptions of requests and of their answers, in the words of the audit log. Both matches are exhaustive, so that no new RPC
-//! is forgotten.
+//! Descriptions of requests for the audit log. The matches are exhaustive, so that no new RPC is forgotten.
 
 use std::collections::BTreeSet;
 
-use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Submission, Submitted, Via};
-use proto::audit::AuditAnswer;
+use proto::api::{ApiRequest, Submission, Via};
 use proto::bulk::BulkOrder;
 use proto::operate::{OperateOrder, Quota, Said};
 use proto::schedule::ScheduleOrder;
-use proto::task::{TaskSpec, TaskView};
+use proto::task::TaskSpec;
 use proto::vip::VipOrder;
 use tarpc::RequestName as _;
-use text::and;
 
 /// Upper bound on the number of tasks that an entry names.
-const TASKS_MAX: usize = 20;
+pub(crate) const TASKS_MAX: usize = 20;
 
 /// Upper bound on the number of a worker's kinds that an entry names.
 const KINDS_MAX: usize = 8;
@@ -27,18 +24,6 @@ pub(crate) struct Description {
     /// Ids and names of the objects that the request names.
     pub(crate) on: Vec<String>,
     /// The order in a few words, without arguments, variables and payloads of tasks.
-    pub(crate) detail: Option<String>,
-}
-
-/// How a request was answered.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Outcome {
-    pub(crate) answer: AuditAnswer,
-    /// Text of the error, if there is one.
-    pub(crate) message: Option<String>,
-    /// Ids and names of objects that only the answer names in full.
-    pub(crate) on: Vec<String>,
-    /// Further words about what was done.
     pub(crate) detail: Option<String>,
 }
 
@@ -83,6 +68,10 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
         }
         ApiRequest::NotifyTest { target, .. } => {
             on.push(target.clone());
+            None
+        }
+        ApiRequest::AdoptArchive { cluster, .. } => {
+            on.push(cluster.to_string());
             None
         }
         ApiRequest::Handover { to, .. } => {
@@ -133,6 +122,7 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
         | ApiRequest::Jobs { .. }
         | ApiRequest::Run { .. }
         | ApiRequest::NotifyTargets { .. }
+        | ApiRequest::Trends { .. }
         | ApiRequest::Changes { .. } => return None,
     };
     Some(Description { call: name(request), on, detail })
@@ -167,6 +157,7 @@ pub(crate) fn describe_refused(request: &ApiRequest) -> Description {
             ApiRequest::Schedule { name, .. } => vec![name.to_string()],
             ApiRequest::Jobs { name: Some(name), .. } => vec![name.to_string()],
             ApiRequest::VipWhy { service, .. } => vec![service.to_string()],
+            ApiRequest::Trends { query, .. } => query.name.iter().cloned().collect(),
             _ => Vec::new(),
         };
         Description { call: name(request), on, detail: None }
@@ -218,137 +209,10 @@ pub fn via(request: &ApiRequest) -> Via {
         | ApiRequest::Acknowledge { via, .. }
         | ApiRequest::NotifyTargets { via, .. }
         | ApiRequest::NotifyTest { via, .. }
+        | ApiRequest::Trends { via, .. }
+        | ApiRequest::AdoptArchive { via, .. }
         | ApiRequest::Bulk { via, .. } => *via,
     }
-}
-
-/// Describes the answer to a request.
-pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
-    match response {
-        ApiResponse::Submit(answer) => answer.as_ref().map_or_else(failed, |tasks| submission(tasks)),
-        ApiResponse::Cancel(answer) | ApiResponse::Retry(answer) | ApiResponse::Acknowledge(answer) => {
-            of(answer, |task| (task_names(task), None))
-        }
-        ApiResponse::RetryWithDependents(answer) | ApiResponse::RetryIgnoringDependencies(answer) => {
-            of(answer, |tasks| {
-                let dependents = tasks.len().saturating_sub(1);
-                let on = tasks.iter().take(TASKS_MAX).map(ToString::to_string).collect();
-                (on, (dependents > 0).then(|| format!("including dependents: {dependents}")))
-            })
-        }
-        ApiResponse::ScheduleOrder(answer) => of(answer, |_| (Vec::new(), None)),
-        ApiResponse::Handover(answer) => of(answer, |leader| (vec![leader.to_string()], None)),
-        ApiResponse::ConfigApply(answer) | ApiResponse::ConfigChange(answer) => {
-            let mut outcome =
-                of(answer, |applied| (Vec::new(), Some(format!("revision {}", applied.revision))));
-            // The mistakes in a file follow in further lines, and may repeat arguments of commands.
-            if let Some((first, _)) = outcome.message.as_deref().and_then(|message| message.split_once('\n'))
-            {
-                outcome.message = Some(first.trim_end_matches(':').to_owned());
-            }
-            outcome
-        }
-        ApiResponse::FinishUpgrade(answer) => {
-            of(answer, |finished| (Vec::new(), Some(format!("level {}", finished.level))))
-        }
-        ApiResponse::AcceptRollback(answer) => of(answer, |accepted| {
-            (Vec::new(), Some(accepted.evidence.as_deref().unwrap_or("no rollback was pending").to_owned()))
-        }),
-        ApiResponse::ReleaseNode(answer) => {
-            of(answer, |released| (Vec::new(), Some(format!("attempts released: {}", released.attempts))))
-        }
-        ApiResponse::VipOrder(answer) | ApiResponse::NotifyTest(answer) => of(answer, |_| (Vec::new(), None)),
-        ApiResponse::Operate(answer) => of(answer, |_| (Vec::new(), None)),
-        ApiResponse::SetPriority(answer) | ApiResponse::ForgetNode(answer) => {
-            of(answer, |()| (Vec::new(), None))
-        }
-        ApiResponse::WorkerSync(answer) => of(answer, |synced| (vec![synced.worker.clone()], None)),
-        ApiResponse::Workers(answer) => read(answer),
-        ApiResponse::Wait(answer) => read(answer),
-        ApiResponse::Jobs(answer) => read(answer),
-        ApiResponse::Run(answer) => read(answer),
-        ApiResponse::NotifyTargets(answer) => read(answer),
-        ApiResponse::CompareTasks(answer) => read(answer),
-        ApiResponse::Show(answer) => read(answer),
-        ApiResponse::List(answer) => read(answer),
-        ApiResponse::Why(answer) => read(answer),
-        ApiResponse::Watch(answer) => read(answer),
-        ApiResponse::Schedule(answer) => read(answer),
-        ApiResponse::Schedules(answer) => read(answer),
-        ApiResponse::Output(answer) => read(answer),
-        ApiResponse::Status(answer) => read(answer),
-        ApiResponse::Vips(answer) => read(answer),
-        ApiResponse::VipWhy(answer) => read(answer),
-        ApiResponse::ConfigGet(answer) => read(answer),
-        ApiResponse::ConfigHistory(answer) => read(answer),
-        ApiResponse::Operations(answer) => read(answer),
-        ApiResponse::Incarnation(answer) => read(answer),
-        ApiResponse::Audit(answer) => read(answer),
-        ApiResponse::Changes(answer) => read(answer),
-        ApiResponse::Bulk(answer) | ApiResponse::BulkIgnoringDependencies(answer) => of(answer, |done| {
-            let refused = done.refused.len() as u64 + done.refused_more;
-            let refused = (refused > 0).then(|| format!(", {refused} rejected"));
-            (Vec::new(), Some(format!("{} tasks{}", done.done, refused.unwrap_or_default())))
-        }),
-    }
-}
-
-/// Describes an answer; `done` returns the objects and words that it adds to the request.
-fn of<T>(answer: &Result<T, ApiError>, done: impl FnOnce(&T) -> (Vec<String>, Option<String>)) -> Outcome {
-    answer.as_ref().map_or_else(failed, |answer| {
-        let (on, detail) = done(answer);
-        Outcome { answer: AuditAnswer::Done, message: None, on, detail }
-    })
-}
-
-fn read<T>(answer: &Result<T, ApiError>) -> Outcome {
-    of(answer, |_| (Vec::new(), None))
-}
-
-fn failed(error: &ApiError) -> Outcome {
-    let answer = match error.kind {
-        _ if error.is_forbidden() => AuditAnswer::Refused,
-        ApiErrorKind::Unknown => AuditAnswer::Unknown,
-        ApiErrorKind::Invalid
-        | ApiErrorKind::NotFound
-        | ApiErrorKind::Ambiguous
-        | ApiErrorKind::Conflict
-        | ApiErrorKind::Full
-        | ApiErrorKind::NoLeader
-        | ApiErrorKind::Internal => AuditAnswer::Failed,
-    };
-    Outcome { answer, message: Some(error.message.clone()), on: Vec::new(), detail: None }
-}
-
-/// Describes the answer to a submission, whose tasks are accepted or refused one by one.
-fn submission(tasks: &[Submitted]) -> Outcome {
-    let (mut on, mut existing, mut refused, mut message) = (Vec::new(), 0, 0, None);
-    for task in tasks {
-        match task {
-            Submitted::Accepted { .. } => {}
-            Submitted::Existing { id, .. } => {
-                existing += 1;
-                on.push(id.to_string());
-            }
-            Submitted::Refused(error) => {
-                refused += 1;
-                message.get_or_insert_with(|| error.message.clone());
-            }
-        }
-    }
-    on.truncate(TASKS_MAX);
-    let counted = |count, what| match (count, tasks.len()) {
-        (0, _) => None,
-        (_, 1) => Some(what),
-        _ => Some(format!("{count} {what}")),
-    };
-    let parts: Vec<_> =
-        [counted(existing, "already existed".to_owned()), counted(refused, "rejected".to_owned())]
-            .into_iter()
-            .flatten()
-            .collect();
-    let answer = if refused > 0 && refused == tasks.len() { AuditAnswer::Failed } else { AuditAnswer::Done };
-    Outcome { answer, message, on, detail: (!parts.is_empty()).then(|| and(&parts)) }
 }
 
 /// Returns the kind of a task, with the name of the job that it runs.
@@ -367,10 +231,6 @@ fn submitted(tasks: &[Submission]) -> Vec<String> {
         }
     }
     on
-}
-
-fn task_names(task: &TaskView) -> Vec<String> {
-    [Some(task.id.to_string()), task.spec.name.clone()].into_iter().flatten().collect()
 }
 
 fn vip_order(order: &VipOrder, on: &mut Vec<String>) -> String {
@@ -474,6 +334,7 @@ fn name(request: &ApiRequest) -> String {
 mod tests {
     use proto::TaskId;
     use proto::api::ListFilter;
+    use proto::archive::TrendQuery;
     use proto::bulk::BulkAction;
     use proto::schedule::ScheduleSpec;
     use proto::task::TaskState;
@@ -487,15 +348,6 @@ mod tests {
             Submission { id: TaskId::from_u128(id), spec }
         });
         ApiRequest::Submit { via: Via::Client, tasks: tasks.collect() }
-    }
-
-    #[test]
-    fn mistakes_in_a_configuration_are_counted_as_one_failure_without_its_text() {
-        let message = "the configuration cannot be applied:\nline 3: schedule.a.command: write [\"x\", \"--password=y\"]";
-        let refused = ApiResponse::ConfigChange(Err(ApiError::new(ApiErrorKind::Invalid, message)));
-        let Outcome { answer, message, .. } = outcome(&refused);
-        assert_eq!(answer, AuditAnswer::Failed);
-        assert_eq!(message.as_deref(), Some("the configuration cannot be applied"));
     }
 
     #[test]
@@ -584,6 +436,10 @@ mod tests {
             );
         }
         assert_eq!(describe(&ApiRequest::Status { via }), None);
+        assert_eq!(describe(&ApiRequest::Trends { via, query: TrendQuery::default() }), None);
+        let cluster = proto::ClusterId::from_u128(1);
+        let adoption = describe(&ApiRequest::AdoptArchive { via, cluster }).unwrap();
+        assert_eq!((adoption.call.as_str(), adoption.on), ("adopt_archive", vec![cluster.to_string()]));
     }
 
     #[test]
@@ -591,26 +447,5 @@ mod tests {
         let description = describe(&submission_of(1_000, Some("resize"))).unwrap();
         assert_eq!(description.on.len(), TASKS_MAX + 1, "20 ids, and the name that all of them have");
         assert_eq!(description.detail.as_deref(), Some("1000 tasks"));
-    }
-
-    #[test]
-    fn a_submission_is_done_if_any_task_was_accepted() {
-        let id = TaskId::from_u128(7);
-        let accepted = Submitted::Accepted { id };
-        let existing = Submitted::Existing { id, state: TaskState::Queued };
-        let refused = Submitted::Refused(ApiError::new(ApiErrorKind::Full, "the queue is full"));
-        let told = |tasks: &[&Submitted]| {
-            let tasks = tasks.iter().map(|task| (*task).clone()).collect();
-            let Outcome { answer, message, on, detail } = outcome(&ApiResponse::Submit(Ok(tasks)));
-            (answer, message.unwrap_or_default(), on.len(), detail.unwrap_or_default())
-        };
-        let full = || "the queue is full".to_owned();
-        assert_eq!(told(&[&accepted]), (AuditAnswer::Done, String::new(), 0, String::new()));
-        assert_eq!(told(&[&existing]), (AuditAnswer::Done, String::new(), 1, "already existed".to_owned()));
-        assert_eq!(told(&[&refused]), (AuditAnswer::Failed, full(), 0, "rejected".to_owned()));
-        assert_eq!(
-            told(&[&accepted, &refused, &existing]),
-            (AuditAnswer::Done, full(), 1, "1 already existed and 1 rejected".to_owned())
-        );
     }
 }

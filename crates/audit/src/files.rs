@@ -9,6 +9,9 @@ use std::path::{Path, PathBuf};
 /// Extension of the files: one JSON object on each line.
 const EXTENSION: &str = "jsonl";
 
+/// Upper bound on the length of a line, in bytes. Longer ones are no entries.
+pub(crate) const LINE_BYTES_MAX: usize = 1024 * 1024;
+
 /// Error of a change to the audit log's files.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to {action} {}: {source}", path.display())]
@@ -29,6 +32,8 @@ pub(crate) enum Series {
 }
 
 impl Series {
+    pub(crate) const ALL: [Self; 2] = [Self::Orders, Self::Submissions];
+
     const fn prefix(self) -> &'static str {
         match self {
             Self::Orders => "orders-",
@@ -146,6 +151,11 @@ pub(crate) fn list(directory: &Path, series: Series) -> io::Result<Vec<(u64, Pat
     }
     files.sort_unstable();
     Ok(files)
+}
+
+/// Returns the time of an entry, which is its first field.
+pub(crate) fn time(line: &str) -> Option<u64> {
+    line.strip_prefix("{\"at_ms\":")?.split(',').next()?.parse().ok()
 }
 
 #[cfg(test)]

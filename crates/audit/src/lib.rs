@@ -18,16 +18,19 @@
 //! |---|---|
 //! | `entry` | [`Entry`]: the input of the log |
 //! | `call` | [`Recorded`]: records the requests of one connection |
-//! | `describe` | the description of each request and response |
+//! | `describe`, `outcome` | the description of each request, and of each response |
 //! | `writer` | [`Writer`] owns the thread that writes; [`Audit`] is the handle to its queue |
 //! | `refusals` | the rate limit on entries about denied requests |
 //! | `files` | numbered files and their rotation |
-//! | `search` | reads the files backwards; [`Pages`] merges the results of several nodes |
+//! | `search` | reads the files backwards; [`Pages`] merges the results of several nodes and of the archive |
+//! | `cursor` | reads the files forward, for the archive |
 
 mod call;
+mod cursor;
 mod describe;
 mod entry;
 mod files;
+mod outcome;
 mod refusals;
 mod search;
 mod writer;
@@ -35,5 +38,5 @@ mod writer;
 pub use call::{Caller, Recorded};
 pub use describe::via;
 pub use entry::Entry;
-pub use search::Pages;
+pub use search::{Pages, matches};
 pub use writer::{Audit, Limits, Writer};

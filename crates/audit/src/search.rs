@@ -12,14 +12,11 @@ use proto::audit::{AuditAnswer, AuditEntry, AuditFilter, AuditGap, AuditPage, EN
 use tokio_util::sync::CancellationToken;
 
 use crate::Audit;
-use crate::files::{self, Series};
+use crate::files::{self, LINE_BYTES_MAX, Series, time};
 use crate::writer::date;
 
 /// Number of bytes that are read at a time.
 const BLOCK_BYTES: usize = 64 * 1024;
-
-/// Upper bound on the length of a line, in bytes. Longer ones are no entries.
-const LINE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Upper bound on the size of a page, in bytes. A node may hold the pages of many members at a time.
 const PAGE_BYTES_MAX: usize = 1024 * 1024;
@@ -82,7 +79,7 @@ fn search(
     give_up: &dyn Fn() -> bool,
 ) -> io::Result<(AuditPage, Option<u64>)> {
     let (mut pages, mut given_up) = (Pages::new(filter), None);
-    for series in [Series::Orders, Series::Submissions] {
+    for series in Series::ALL {
         let (page, back_to_ms) = search_series(directory, series, filter, give_up)?;
         given_up = given_up.max(back_to_ms);
         pages.add(page);
@@ -144,11 +141,6 @@ fn search_series(
     Ok((page, None))
 }
 
-/// Returns the time of an entry, which is its first field.
-fn time(line: &str) -> Option<u64> {
-    line.strip_prefix("{\"at_ms\":")?.split(',').next()?.parse().ok()
-}
-
 /// Returns texts that are in the line of every entry that matches `filter`. To look for them is five times as fast as to parse each
 /// line.
 fn parts(filter: &AuditFilter) -> Vec<String> {
@@ -161,7 +153,7 @@ fn parts(filter: &AuditFilter) -> Vec<String> {
 }
 
 /// Returns true if an entry meets all conditions of `filter`.
-fn matches(filter: &AuditFilter, entry: &AuditEntry) -> bool {
+pub fn matches(filter: &AuditFilter, entry: &AuditEntry) -> bool {
     let of = |who: &String| {
         entry.who == *who || entry.who.split_once(':').is_some_and(|(_, name)| name == who.as_str())
     };
@@ -192,6 +184,8 @@ fn is_hexadecimal(text: &str) -> bool {
 pub struct Pages {
     limit: usize,
     page: AuditPage,
+    /// The archive's entries, most of which are copies of the members' entries.
+    archived: Vec<AuditEntry>,
     /// Time of the oldest entry on the page that ends latest. Before it, entries are missing.
     complete_from_ms: u64,
 }
@@ -199,7 +193,7 @@ pub struct Pages {
 impl Pages {
     /// Creates an empty page for the entries that `filter` asks for.
     pub fn new(filter: &AuditFilter) -> Self {
-        Self { limit: limit(filter), page: AuditPage::default(), complete_from_ms: 0 }
+        Self { limit: limit(filter), page: AuditPage::default(), archived: Vec::new(), complete_from_ms: 0 }
     }
 
     /// Adds the entries of another log.
@@ -215,6 +209,17 @@ impl Pages {
         missing.extend(page.missing);
     }
 
+    /// Adds the archive's entries. Those that a member has returned too appear only once, regardless of the order of the calls.
+    /// Identical entries in one log are separate requests, and all of them are kept.
+    pub fn add_archived(&mut self, page: AuditPage) {
+        if let Some(last) = page.entries.last().filter(|_| page.more) {
+            self.complete_from_ms = self.complete_from_ms.max(last.at_ms);
+        }
+        self.page.more |= page.more;
+        self.page.missing.extend(page.missing);
+        self.archived.extend(page.entries);
+    }
+
     /// Adds a member whose entries are missing.
     pub fn miss(&mut self, node: NodeId, why: impl Into<String>) {
         self.page.missing.push(AuditGap { node, why: why.into() });
@@ -222,6 +227,13 @@ impl Pages {
 
     /// Returns the merged page, without entries that may have missing ones in between.
     pub fn finish(mut self) -> AuditPage {
+        let mut entries = std::mem::take(&mut self.archived);
+        for entry in &self.page.entries {
+            if let Some(copy) = entries.iter().position(|archived| archived == entry) {
+                entries.remove(copy);
+            }
+        }
+        self.add(AuditPage { entries, ..AuditPage::default() });
         self.page.entries.retain(|entry| entry.at_ms >= self.complete_from_ms);
         self.page.missing.sort_by(|one, other| one.node.cmp(&other.node));
         self.page.missing.dedup_by(|one, other| one.node == other.node);
@@ -397,5 +409,17 @@ mod tests {
         assert_eq!(merged(3, [page(&[6, 4], false), page(&[5, 3], false)]), (vec![6, 5, 4], true));
         // The second log ended its page early, and may have entries between 3 and 5.
         assert_eq!(merged(9, [page(&[6, 3], false), page(&[7, 5], true)]), (vec![7, 6, 5], true));
+
+        let with_archive = |limit, members, archived| {
+            let mut pages = Pages::new(&AuditFilter { limit: Some(limit), ..AuditFilter::default() });
+            pages.add_archived(archived);
+            pages.add(members);
+            let page = pages.finish();
+            (page.entries.iter().map(|entry| entry.at_ms).collect::<Vec<_>>(), page.more)
+        };
+        let (members, archived) = (page(&[7, 6, 6, 5], false), page(&[6, 5, 5, 4], false));
+        assert_eq!(with_archive(6, members.clone(), archived.clone()), (vec![7, 6, 6, 5, 5, 4], false));
+        assert_eq!(with_archive(5, members.clone(), archived), (vec![7, 6, 6, 5, 5], true));
+        assert_eq!(with_archive(9, members, page(&[6], true)), (vec![7, 6, 6], true));
     }
 }

@@ -1,0 +1,192 @@
+//! Descriptions of responses for the audit log. The match is exhaustive, so that no new RPC is forgotten.
+
+use proto::api::{ApiError, ApiErrorKind, ApiResponse, Submitted};
+use proto::audit::AuditAnswer;
+use proto::task::TaskView;
+use text::and;
+
+use crate::describe::TASKS_MAX;
+
+/// How a request was answered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Outcome {
+    pub(crate) answer: AuditAnswer,
+    /// Text of the error, if there is one.
+    pub(crate) message: Option<String>,
+    /// Ids and names of objects that only the answer names in full.
+    pub(crate) on: Vec<String>,
+    /// Further words about what was done.
+    pub(crate) detail: Option<String>,
+}
+
+/// Describes the answer to a request.
+pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
+    match response {
+        ApiResponse::Submit(answer) => answer.as_ref().map_or_else(failed, |tasks| submission(tasks)),
+        ApiResponse::Cancel(answer) | ApiResponse::Retry(answer) | ApiResponse::Acknowledge(answer) => {
+            of(answer, |task| (task_names(task), None))
+        }
+        ApiResponse::RetryWithDependents(answer) | ApiResponse::RetryIgnoringDependencies(answer) => {
+            of(answer, |tasks| {
+                let dependents = tasks.len().saturating_sub(1);
+                let on = tasks.iter().take(TASKS_MAX).map(ToString::to_string).collect();
+                (on, (dependents > 0).then(|| format!("including dependents: {dependents}")))
+            })
+        }
+        ApiResponse::ScheduleOrder(answer) => of(answer, |_| (Vec::new(), None)),
+        ApiResponse::Handover(answer) => of(answer, |leader| (vec![leader.to_string()], None)),
+        ApiResponse::ConfigApply(answer) | ApiResponse::ConfigChange(answer) => {
+            let mut outcome =
+                of(answer, |applied| (Vec::new(), Some(format!("revision {}", applied.revision))));
+            // The mistakes in a file follow in further lines, and may repeat arguments of commands.
+            if let Some((first, _)) = outcome.message.as_deref().and_then(|message| message.split_once('\n'))
+            {
+                outcome.message = Some(first.trim_end_matches(':').to_owned());
+            }
+            outcome
+        }
+        ApiResponse::FinishUpgrade(answer) => {
+            of(answer, |finished| (Vec::new(), Some(format!("level {}", finished.level))))
+        }
+        ApiResponse::AcceptRollback(answer) => of(answer, |accepted| {
+            (Vec::new(), Some(accepted.evidence.as_deref().unwrap_or("no rollback was pending").to_owned()))
+        }),
+        ApiResponse::ReleaseNode(answer) => {
+            of(answer, |released| (Vec::new(), Some(format!("attempts released: {}", released.attempts))))
+        }
+        ApiResponse::VipOrder(answer) | ApiResponse::NotifyTest(answer) => of(answer, |_| (Vec::new(), None)),
+        ApiResponse::Operate(answer) => of(answer, |_| (Vec::new(), None)),
+        ApiResponse::SetPriority(answer)
+        | ApiResponse::ForgetNode(answer)
+        | ApiResponse::AdoptArchive(answer) => of(answer, |()| (Vec::new(), None)),
+        ApiResponse::WorkerSync(answer) => of(answer, |synced| (vec![synced.worker.clone()], None)),
+        ApiResponse::Workers(answer) => read(answer),
+        ApiResponse::Wait(answer) => read(answer),
+        ApiResponse::Jobs(answer) => read(answer),
+        ApiResponse::Run(answer) => read(answer),
+        ApiResponse::NotifyTargets(answer) => read(answer),
+        ApiResponse::CompareTasks(answer) => read(answer),
+        ApiResponse::Show(answer) => read(answer),
+        ApiResponse::List(answer) => read(answer),
+        ApiResponse::Why(answer) => read(answer),
+        ApiResponse::Watch(answer) => read(answer),
+        ApiResponse::Schedule(answer) => read(answer),
+        ApiResponse::Schedules(answer) => read(answer),
+        ApiResponse::Output(answer) => read(answer),
+        ApiResponse::Status(answer) => read(answer),
+        ApiResponse::Vips(answer) => read(answer),
+        ApiResponse::VipWhy(answer) => read(answer),
+        ApiResponse::ConfigGet(answer) => read(answer),
+        ApiResponse::ConfigHistory(answer) => read(answer),
+        ApiResponse::Operations(answer) => read(answer),
+        ApiResponse::Incarnation(answer) => read(answer),
+        ApiResponse::Audit(answer) => read(answer),
+        ApiResponse::Trends(answer) => read(answer),
+        ApiResponse::Changes(answer) => read(answer),
+        ApiResponse::Bulk(answer) | ApiResponse::BulkIgnoringDependencies(answer) => of(answer, |done| {
+            let refused = done.refused.len() as u64 + done.refused_more;
+            let refused = (refused > 0).then(|| format!(", {refused} rejected"));
+            (Vec::new(), Some(format!("{} tasks{}", done.done, refused.unwrap_or_default())))
+        }),
+    }
+}
+
+/// Describes an answer; `done` returns the objects and words that it adds to the request.
+fn of<T>(answer: &Result<T, ApiError>, done: impl FnOnce(&T) -> (Vec<String>, Option<String>)) -> Outcome {
+    answer.as_ref().map_or_else(failed, |answer| {
+        let (on, detail) = done(answer);
+        Outcome { answer: AuditAnswer::Done, message: None, on, detail }
+    })
+}
+
+fn read<T>(answer: &Result<T, ApiError>) -> Outcome {
+    of(answer, |_| (Vec::new(), None))
+}
+
+fn failed(error: &ApiError) -> Outcome {
+    let answer = match error.kind {
+        _ if error.is_forbidden() => AuditAnswer::Refused,
+        ApiErrorKind::Unknown => AuditAnswer::Unknown,
+        ApiErrorKind::Invalid
+        | ApiErrorKind::NotFound
+        | ApiErrorKind::Ambiguous
+        | ApiErrorKind::Conflict
+        | ApiErrorKind::Full
+        | ApiErrorKind::NoLeader
+        | ApiErrorKind::Internal => AuditAnswer::Failed,
+    };
+    Outcome { answer, message: Some(error.message.clone()), on: Vec::new(), detail: None }
+}
+
+/// Describes the answer to a submission, whose tasks are accepted or refused one by one.
+fn submission(tasks: &[Submitted]) -> Outcome {
+    let (mut on, mut existing, mut refused, mut message) = (Vec::new(), 0, 0, None);
+    for task in tasks {
+        match task {
+            Submitted::Accepted { .. } => {}
+            Submitted::Existing { id, .. } => {
+                existing += 1;
+                on.push(id.to_string());
+            }
+            Submitted::Refused(error) => {
+                refused += 1;
+                message.get_or_insert_with(|| error.message.clone());
+            }
+        }
+    }
+    on.truncate(TASKS_MAX);
+    let counted = |count, what| match (count, tasks.len()) {
+        (0, _) => None,
+        (_, 1) => Some(what),
+        _ => Some(format!("{count} {what}")),
+    };
+    let parts: Vec<_> =
+        [counted(existing, "already existed".to_owned()), counted(refused, "rejected".to_owned())]
+            .into_iter()
+            .flatten()
+            .collect();
+    let answer = if refused > 0 && refused == tasks.len() { AuditAnswer::Failed } else { AuditAnswer::Done };
+    Outcome { answer, message, on, detail: (!parts.is_empty()).then(|| and(&parts)) }
+}
+
+fn task_names(task: &TaskView) -> Vec<String> {
+    [Some(task.id.to_string()), task.spec.name.clone()].into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::TaskId;
+    use proto::task::TaskState;
+
+    use super::*;
+
+    #[test]
+    fn mistakes_in_a_configuration_are_counted_as_one_failure_without_its_text() {
+        let message = "the configuration cannot be applied:\nline 3: schedule.a.command: write [\"x\", \"--password=y\"]";
+        let refused = ApiResponse::ConfigChange(Err(ApiError::new(ApiErrorKind::Invalid, message)));
+        let Outcome { answer, message, .. } = outcome(&refused);
+        assert_eq!(answer, AuditAnswer::Failed);
+        assert_eq!(message.as_deref(), Some("the configuration cannot be applied"));
+    }
+
+    #[test]
+    fn a_submission_is_done_if_any_task_was_accepted() {
+        let id = TaskId::from_u128(7);
+        let accepted = Submitted::Accepted { id };
+        let existing = Submitted::Existing { id, state: TaskState::Queued };
+        let refused = Submitted::Refused(ApiError::new(ApiErrorKind::Full, "the queue is full"));
+        let told = |tasks: &[&Submitted]| {
+            let tasks = tasks.iter().map(|task| (*task).clone()).collect();
+            let Outcome { answer, message, on, detail } = outcome(&ApiResponse::Submit(Ok(tasks)));
+            (answer, message.unwrap_or_default(), on.len(), detail.unwrap_or_default())
+        };
+        let full = || "the queue is full".to_owned();
+        assert_eq!(told(&[&accepted]), (AuditAnswer::Done, String::new(), 0, String::new()));
+        assert_eq!(told(&[&existing]), (AuditAnswer::Done, String::new(), 1, "already existed".to_owned()));
+        assert_eq!(told(&[&refused]), (AuditAnswer::Failed, full(), 0, "rejected".to_owned()));
+        assert_eq!(
+            told(&[&accepted, &refused, &existing]),
+            (AuditAnswer::Done, full(), 1, "1 already existed and 1 rejected".to_owned())
+        );
+    }
+}
