@@ -1,0 +1,52 @@
+//! The contents of data files: JSON Lines, compressed as a series of independent gzip members, called blocks.
+//!
+//! `docs/reference/archive-format.md` describes the rows. They are a permanent format: fields can be added, but never renamed
+//! or changed. Readers ignore unknown fields.
+
+mod decode;
+mod encode;
+mod output;
+mod task;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use proto::archive::{FinishedTask, Gap};
+use proto::audit::AuditEntry;
+
+pub(crate) use self::decode::{Corrupt, blocks, decode_block};
+pub(crate) use self::encode::Encoder;
+pub(crate) use self::output::{OutputRow, trim_partial_character};
+pub(crate) use self::task::{Columns, is_bulk};
+
+/// The maximum size of a file, in bytes. It is several times the size of the largest batch.
+pub(crate) const FILE_BYTES_MAX: u64 = 64 << 20;
+/// The maximum size of a decompressed block, in bytes. It leaves room for a run with 10,000 tasks and their results.
+const BLOCK_BYTES_MAX: usize = 64 << 20;
+
+/// The rows of a block or file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Rows {
+    Tasks(Vec<FinishedTask>),
+    Output(Vec<OutputRow>),
+    Audit(Vec<AuditEntry>),
+    Gaps(Vec<Gap>),
+}
+
+/// One gzip member of a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Block {
+    /// The position in the file, in bytes.
+    pub(crate) offset: u64,
+    /// The compressed size, in bytes.
+    pub(crate) length: u64,
+    pub(crate) rows: Rows,
+}
+
+/// A file that is ready to be uploaded.
+#[derive(Clone, Debug)]
+pub(crate) struct Encoded {
+    pub(crate) bytes: Bytes,
+    /// The blocks, with the same rows that decoding them returns.
+    pub(crate) blocks: Vec<Block>,
+}
