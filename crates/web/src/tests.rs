@@ -49,6 +49,9 @@ impl Permits for Role {
     }
 }
 
+/// The ID of a task that never finishes.
+const RUNNING: &str = "ffffffffffffffffffffffffffffffff";
+
 fn task() -> TaskView {
     let attempt = json!({
         "number": 2, "node": "n1", "incarnation": TASK, "token": { "cluster": TASK, "epoch": 1 }, "grant": 1, "assigned_ms": 1,
@@ -65,6 +68,12 @@ fn answer(request: &ApiRequest) -> ApiResponse {
     let unknown = || ApiError::new(ApiErrorKind::NoLeader, "nobody leads");
     match request {
         ApiRequest::Show { id, .. } if id == TASK => ApiResponse::Show(Ok(task())),
+        ApiRequest::Show { id, .. } if id == RUNNING => {
+            let mut task =
+                TaskView { id: id.parse().unwrap(), state: proto::task::TaskState::Running, ..task() };
+            task.attempts[0].end = None;
+            ApiResponse::Show(Ok(task))
+        }
         ApiRequest::Show { .. } => {
             ApiResponse::Show(Err(ApiError::new(ApiErrorKind::NotFound, "no such task")))
         }

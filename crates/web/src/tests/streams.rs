@@ -21,7 +21,7 @@ async fn silent_streams_outlast_the_timeouts_of_proxies() {
     let mut scene = Scene::new();
     scene.node.output =
         Some(Arc::new(|| Some(Ok(OutputChunk { offset: 0, bytes: Vec::new(), complete: false }))));
-    let paths = ["/v1/events".to_owned(), format!("/v1/tasks/{TASK}/output?follow=1")];
+    let paths = ["/v1/events".to_owned(), format!("/v1/tasks/{RUNNING}/output?follow=1")];
     for path in paths {
         let mut client = scene.send(&format!("GET {path}\n{EVENTS}"), "").await;
         assert!(hear(&mut client, "\r\n\r\n").await.contains("x-accel-buffering: no"), "{path}");
@@ -31,6 +31,20 @@ async fn silent_streams_outlast_the_timeouts_of_proxies() {
             hear(&mut client, ": keep-alive\n\n").await;
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_incomplete_output_of_a_lost_node_ends() {
+    let mut scene = Scene::new();
+    scene.node.output =
+        Some(Arc::new(|| Some(Ok(OutputChunk { offset: 0, bytes: Vec::new(), complete: false }))));
+    let mut client = scene.send(&format!("GET /v1/tasks/{TASK}/output?follow=1\n{EVENTS}"), "").await;
+    let mut response = String::new();
+    tokio::time::timeout(Duration::from_secs(60), client.read_to_string(&mut response))
+        .await
+        .unwrap()
+        .unwrap();
+    assert!(response.contains("event: end"), "{response}");
 }
 
 #[tokio::test]

@@ -40,6 +40,10 @@ pub(super) struct Reader {
     complete: bool,
     pause: Duration,
     failures: Failures,
+    /// The time of the last output, or of the last check whether a silent attempt has ended.
+    checked_at: Instant,
+    /// True if the attempt had ended at that time.
+    has_ended: bool,
 }
 
 /// What is known about the attempt after a failed read.
@@ -100,12 +104,15 @@ impl Reader {
             id: task.id.to_string(),
             attempt,
             offset: 0,
-            follow,
+            follow: follow && !task.archived,
             begun: false,
             complete: false,
             pause: PAUSE_FIRST,
             failures: Failures::default(),
+            checked_at: Instant::now(),
+            has_ended: false,
         };
+        reader.has_ended = reader.is_over(&task);
         match reader.chunk(0, 1).await {
             Ok(_) => reader.begun = true,
             Err(problem) if follow && problem.kind == "not_found" && !reader.is_over(&task) => {}
@@ -153,18 +160,48 @@ impl Reader {
         let (mut found, mut at_end) = (0, true);
         let mut begin = first;
         for number in (first / size..=last).rev().take(TAIL_CHUNKS_MAX) {
-            let chunk = self.chunk(number * size, CHUNK_BYTES).await?;
-            begin = chunk.offset;
-            for (at, byte) in chunk.bytes.iter().enumerate().rev() {
-                // The line break at the very end belongs to the last line.
-                found += u64::from(*byte == b'\n' && !at_end);
-                at_end = false;
-                if found >= lines {
-                    return Ok(chunk.offset + at as u64 + 1);
+            for chunk in self.range(number * size, (number + 1) * size).await?.iter().rev() {
+                begin = chunk.offset;
+                for (at, byte) in chunk.bytes.iter().enumerate().rev() {
+                    // The line break at the very end belongs to the last line.
+                    found += u64::from(*byte == b'\n' && !at_end);
+                    at_end = false;
+                    if found >= lines {
+                        return Ok(chunk.offset + at as u64 + 1);
+                    }
                 }
             }
         }
         Ok(begin)
+    }
+
+    /// Reads the output between two offsets. The archive can return it in several chunks, with gaps between them.
+    async fn range(&self, mut offset: u64, end: u64) -> Answer<Vec<OutputChunk>> {
+        let mut chunks = Vec::new();
+        while offset < end {
+            let mut chunk = self.chunk(offset, u32::try_from(end - offset).unwrap_or(CHUNK_BYTES)).await?;
+            chunk.bytes.truncate(usize::try_from(end.saturating_sub(chunk.offset)).unwrap_or(usize::MAX));
+            if chunk.bytes.is_empty() {
+                break;
+            }
+            offset = if chunk.complete { end } else { chunk.offset + chunk.bytes.len() as u64 };
+            chunks.push(chunk);
+        }
+        Ok(chunks)
+    }
+
+    /// Returns true if an attempt that has ended has had no new output for [`REST_WITHIN`]. The archived output of a lost node
+    /// never becomes complete.
+    async fn is_abandoned(&mut self) -> bool {
+        if self.checked_at.elapsed() < REST_WITHIN {
+            return false;
+        }
+        if self.has_ended {
+            return true;
+        }
+        let task = tasks::task(&self.visitor, self.id.clone()).await;
+        (self.has_ended, self.checked_at) = (task.is_ok_and(|task| self.is_over(&task)), Instant::now());
+        false
     }
 
     /// Returns the next piece. None if the attempt has ended, or if there is nothing further and the reader does not follow. An error
@@ -182,10 +219,10 @@ impl Reader {
                     (self.begun, self.complete, self.failures) = (true, chunk.complete, Failures::default());
                     self.offset = chunk.offset + chunk.bytes.len() as u64;
                     if !chunk.bytes.is_empty() {
-                        self.pause = PAUSE_FIRST;
+                        (self.pause, self.checked_at) = (PAUSE_FIRST, Instant::now());
                         return Some(Ok(chunk.bytes.into()));
                     }
-                    self.complete |= !self.follow;
+                    self.complete = self.complete || !self.follow || self.is_abandoned().await;
                 }
                 Err(problem) if problem.is_forbidden() || !(self.follow || problem.is_full()) => {
                     return broken(&problem.detail);
