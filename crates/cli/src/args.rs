@@ -1,5 +1,6 @@
 //! Grammar of the command line, and its help texts.
 
+mod archive;
 mod audit;
 mod cert;
 mod cluster;
@@ -25,6 +26,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use client::Addresses;
 
+pub(super) use self::archive::{AdoptArgs, ArchiveArgs, ArchiveCommand, TrendsArgs};
 pub(super) use self::audit::AuditArgs;
 pub(super) use self::cert::{
     CaArgs, CertArgs, CertCommand, ClientCertArgs, MakeArgs, NodeCertArgs, ShowCertArgs,
@@ -63,6 +65,7 @@ Examples:
   taskd coordination setup --members 10.0.0.1,10.0.0.2,10.0.0.3
   taskd task submit --wait -- sha256sum /etc/os-release
   taskd task list --state failed
+  taskd task list --history --since 2026-12-22 --until 2026-12-23
   taskd schedule add nightly --cron '30 3 * * *' -- backup
   taskd job run backup --param volume=v2 --wait
   taskd task logs -f 3f2a
@@ -144,6 +147,10 @@ acknowledged writes.")]
     Schedule(ScheduleArgs),
     /// Run jobs and inspect their runs
     Job(JobArgs),
+    /// Show success rates, durations and resource usage of jobs, schedules and kinds
+    Trends(TrendsArgs),
+    /// Inspect and manage the archive of finished tasks, their output and the audit log
+    Archive(ArchiveArgs),
     /// Show cluster status, transfer leadership, and pause or resume the cluster
     Cluster(ClusterArgs),
     /// Check this machine and its cluster for configuration problems

@@ -41,27 +41,37 @@ pub(super) async fn run(
         return Ok(Exit::Ok);
     }
     if !args.yes {
-        if !(io::stdin().is_terminal() && output::progress_is_seen()) {
-            let typed: Vec<_> =
-                std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
-            let line = super::hint::command(&typed, Some("--yes"), &[]);
-            return Err(Failure::new(
-                Exit::Usage,
-                format!(
-                    "cannot prompt for confirmation without a terminal; no changes were made\nhint: \
-                     to {action} {matching}, run {line}"
-                ),
-            ));
-        }
-        if !output::ask(&format!("{action} {matching}?"))? {
-            return Err(Failure::new(Exit::Failure, "no changes were made"));
-        }
+        confirm(&format!("{action} {matching}"))?;
     }
     (order.expect, order.as_of_ms) = (Some(counted.matched), Some(counted.as_of_ms));
     let done = carry_out(client, order, ignore_dependencies).await?;
     output.either(|| json(&done), || summary(action, &done))?;
     let refused = done.refused.len() as u64 + done.refused_more;
     Ok(if refused == 0 { Exit::Ok } else { Exit::Failure })
+}
+
+/// Prompts for confirmation of `action`, which starts with a verb.
+///
+/// # Errors
+/// The user declines, or there is no terminal.
+pub(super) fn confirm(action: &str) -> Result<(), Failure> {
+    if !(io::stdin().is_terminal() && output::progress_is_seen()) {
+        let typed: Vec<_> =
+            std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
+        let line = super::hint::command(&typed, Some("--yes"), &[]);
+        return Err(Failure::new(
+            Exit::Usage,
+            format!(
+                "cannot prompt for confirmation without a terminal; no changes were made\nhint: \
+                 to {action}, run {line}"
+            ),
+        ));
+    }
+    if output::ask(&format!("{action}?"))? {
+        Ok(())
+    } else {
+        Err(Failure::new(Exit::Failure, "no changes were made"))
+    }
 }
 
 /// Gives the order, and gives it again if the leader was lost before it answered. No task is changed twice.

@@ -81,6 +81,7 @@ fn describe(status: &ClusterStatus) -> String {
             ),
         ));
     }
+    rows.extend(status.archive.as_deref().map(|archive| ("archive", super::archive::summary(archive))));
     let tasks: Vec<_> = status
         .tasks
         .iter()

@@ -44,6 +44,18 @@ impl Failure {
         self
     }
 
+    /// Appends a hint to the message.
+    pub(super) fn with_hint(mut self, hint: &str) -> Self {
+        self.message.push_str(&format!("\nhint: {hint}"));
+        self
+    }
+
+    /// Returns true if no task has the requested ID.
+    pub(super) fn is_unknown_task(&self) -> bool {
+        let is_missing = [" not found", " was purged"].iter().any(|words| self.message.contains(words));
+        self.exit == Exit::NotFound && self.message.starts_with("task ") && is_missing
+    }
+
     /// Returns true if the reader of stdout has closed the pipe.
     pub(super) fn is_broken_pipe(&self) -> bool {
         self.exit == Exit::BrokenPipe

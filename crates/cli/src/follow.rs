@@ -73,8 +73,10 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
     let id = &args.task.id;
     let from = args.attempt.map_or(From::NewestAttempt, From::Only);
     let shown = client.show(id).await;
+    // An archived task cannot produce more output, so a failed read is reported instead of repeated.
+    let is_following = args.follow && !shown.as_ref().is_ok_and(|task| task.archived);
     if let Some(run) = shown.as_ref().ok().filter(|task| is_run(&task.spec)) {
-        let exit = super::run::logs::print(client, run.id, &Selection::default(), from, args.follow).await?;
+        let exit = super::run::logs::print(client, run.id, &Selection::default(), from, is_following).await?;
         return exit.ok_or_else(|| {
             let message = format!("run {0} has not started any task\nhint: see taskd task why {0}", run.id);
             Failure::new(Exit::NotFound, message)
@@ -82,12 +84,12 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
     }
     if let Some(task) = shown.as_ref().ok().filter(|task| task.spec.rules().worker) {
         output::say(WORKER_LOGS);
-        if !args.follow {
+        if !is_following {
             worker::print_outcome(client, task, "").await?;
             return Ok(Exit::Ok);
         }
     }
-    if args.follow {
+    if is_following {
         let ended = follow(client, shown?.id, from, &mut Prefix::default()).await?;
         if ended.spec.rules().worker {
             worker::print_outcome(client, &ended, "").await?;
@@ -96,23 +98,27 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
         return Ok(if ended.is_purged() { Exit::NotFound } else { Exit::Ok });
     }
     // The request for output explains a missing task in more detail.
-    if let Some(error) = shown.err().filter(|error| error.kind() != Some(ApiErrorKind::NotFound)) {
-        return Err(error.into());
+    let before = match shown {
+        Err(error) if error.kind() != Some(ApiErrorKind::NotFound) => return Err(error.into()),
+        shown => shown.ok(),
+    };
+    let is_complete = print_stored(client, id, args.attempt.unwrap_or(0), &mut Prefix::default()).await?;
+    if let Some(task) = before.filter(|_| !is_complete) {
+        warn_if_truncated(&task, args.attempt, &Prefix::default());
     }
-    print_stored(client, id, args.attempt.unwrap_or(0), &mut Prefix::default()).await?;
     if let Ok(task) = client.show(id).await {
         warn_of_leftovers(&task, args.attempt);
     }
     Ok(Exit::Ok)
 }
 
-/// Prints the output that an attempt has written so far. Attempt 0 is the latest one.
+/// Prints the output that an attempt has written so far. Attempt 0 is the latest one. Returns true if the output is complete.
 pub(super) async fn print_stored(
     client: &Client,
     id: &str,
     attempt: u32,
     prefix: &mut Prefix,
-) -> Result<(), Failure> {
+) -> Result<bool, Failure> {
     let mut offset = 0;
     loop {
         let chunk = client.output(id, attempt, offset, CHUNK_BYTES).await?;
@@ -121,9 +127,32 @@ pub(super) async fn print_stored(
         let last = chunk.complete || chunk.bytes.is_empty();
         print(client, id, attempt, prefix.apply(chunk.bytes)).await?;
         if last {
-            return print(client, id, attempt, prefix.flush()).await;
+            print(client, id, attempt, prefix.flush()).await?;
+            return Ok(chunk.complete);
         }
     }
+}
+
+/// Warns about incomplete output if the attempt had already ended in `before`, a view that precedes the read. The archive has only
+/// what a lost node has uploaded. `number` selects the attempt, by default the latest.
+pub(super) fn warn_if_truncated(before: &TaskView, number: Option<u32>, prefix: &Prefix) {
+    let number = number.unwrap_or(before.attempt_count);
+    if has_ended(before, number) {
+        note_unread_rest(before, number, prefix);
+    }
+}
+
+fn has_ended(view: &TaskView, number: u32) -> bool {
+    let attempt = view.attempts.iter().find(|attempt| attempt.number == number);
+    attempt.map_or(number < view.attempt_count, |attempt| attempt.end.is_some())
+}
+
+fn note_unread_rest(view: &TaskView, attempt: u32, prefix: &Prefix) {
+    let node = node_of(view, attempt).map(|node| format!(" from {node}")).unwrap_or_default();
+    output::say(&format!(
+        "taskd: {}cannot read the remaining output of attempt {attempt}{node}",
+        prefix.text()
+    ));
 }
 
 /// Returns the end of the output of a task's latest attempt.
@@ -180,7 +209,7 @@ pub(super) async fn follow(
     let mut outage = Outage::new(is_labeled);
     let mut printed = Printed { attempt: 0, offset: 0, complete: false };
     let (mut revision, mut pause) = (0, PAUSE_FIRST);
-    let mut final_since = None;
+    let mut ended_since = None;
     let mut said = None;
     let mut waits = Waits::default();
     loop {
@@ -192,7 +221,7 @@ pub(super) async fn follow(
             }
         };
         if outage.end() {
-            final_since = None;
+            ended_since = None;
         }
         if is_run(&view.spec) {
             return Ok(view);
@@ -234,30 +263,28 @@ pub(super) async fn follow(
         let wrote = printed.attempt > 0 && print_more(client, &view, &mut printed, prefix).await?;
         if wrote {
             // The time that a slow reader takes does not count.
-            final_since = None;
+            ended_since = None;
         }
         let last = matches!(from, From::Only(_)) || printed.attempt >= view.attempt_count;
+        // The output of an attempt whose node was lost never becomes complete, and must not hold up that of the next attempt.
+        let is_over = view.state.is_final() || (!last && has_ended(&view, printed.attempt));
+        if is_over && printed.attempt > 0 && !printed.complete {
+            if ended_since.get_or_insert_with(Instant::now).elapsed() > TAIL_WITHIN {
+                print(client, &task.to_string(), printed.attempt, prefix.flush()).await?;
+                note_unread_rest(&view, printed.attempt, prefix);
+                printed.complete = true;
+            } else if view.state.is_final() {
+                // For an ended task, the next answer comes at once.
+                tokio::time::sleep(pause).await;
+            }
+        }
         if printed.complete && !last {
-            printed = Printed { attempt: printed.attempt + 1, offset: 0, complete: false };
+            (printed, ended_since) =
+                (Printed { attempt: printed.attempt + 1, offset: 0, complete: false }, None);
             continue;
         }
-        if view.state.is_final() {
-            let since = *final_since.get_or_insert_with(Instant::now);
-            if printed.attempt == 0 || printed.complete {
-                return Ok(view);
-            }
-            if since.elapsed() > TAIL_WITHIN {
-                print(client, &task.to_string(), printed.attempt, prefix.flush()).await?;
-                let node = node_of(&view, printed.attempt).map(|node| format!(" from {node}"));
-                output::say(&format!(
-                    "taskd: cannot read the remaining output of attempt {}{}",
-                    printed.attempt,
-                    node.unwrap_or_default()
-                ));
-                return Ok(view);
-            }
-            // For an ended task, the next answer comes at once.
-            tokio::time::sleep(pause).await;
+        if view.state.is_final() && (printed.attempt == 0 || printed.complete) {
+            return Ok(view);
         }
         pause = if wrote { PAUSE_FIRST } else { (pause * 2).min(PAUSE_MAX) };
     }

@@ -7,7 +7,7 @@ use super::args::Cli;
 
 /// Commands of other tools that users type by mistake: the group of taskd's commands where the word is typed (empty if it is the
 /// first word), the word, and the equivalent command of taskd.
-const ELSEWHERE: [(&str, &str, &str); 37] = [
+const ELSEWHERE: [(&str, &str, &str); 40] = [
     ("", "run", "task submit"),
     ("", "exec", "task submit"),
     ("", "ps", "task list"),
@@ -22,12 +22,14 @@ const ELSEWHERE: [(&str, &str, &str); 37] = [
     ("", "health", "cluster status"),
     ("", "leader", "cluster status"),
     ("", "start", "serve"),
+    ("", "history", "task list --history"),
     ("task", "run", "task submit"),
     ("task", "add", "task submit"),
     ("task", "create", "task submit"),
     ("task", "status", "task show"),
     ("task", "info", "task show"),
     ("task", "ls", "task list"),
+    ("task", "history", "task list --history"),
     ("task", "kill", "task cancel"),
     ("task", "stop", "task cancel"),
     ("task", "rm", "task cancel"),
@@ -39,6 +41,7 @@ const ELSEWHERE: [(&str, &str, &str); 37] = [
     ("vip", "status", "vip list"),
     ("config", "show", "config history"),
     ("job", "start", "job run"),
+    ("job", "history", "job runs --history"),
     ("job", "cancel", "task cancel"),
     ("job", "retry", "task retry"),
     ("job", "resume", "task retry"),

@@ -18,7 +18,7 @@ use super::follow::{self, From};
 use super::outage::retrying;
 use super::output::{self, Output, json};
 use super::run::logs::Selection;
-use super::{list, run, submit};
+use super::{archive, list, run, submit};
 use crate::exit::Exit;
 
 /// Time for which a new run is submitted again while no leader responds. The same as the default of `task submit`.
@@ -111,14 +111,14 @@ fn spec(args: &RunArgs) -> Result<TaskSpec, String> {
 
 async fn runs(client: &Client, output: Output, args: &RunsArgs) -> Result<Exit, Failure> {
     let kind = args.job.is_none().then(|| job::KIND.to_owned());
-    let filter = ListFilter { job: args.job.clone(), kind, ..ListFilter::default() };
+    let filter = ListFilter { job: args.job.clone(), kind, ..period(args) };
     let (runs, has_more) = match list::pages(client, filter, args.limit).await {
         Ok(page) => (page.tasks.iter().filter_map(summary).collect(), page.next.is_some()),
         // A caller with only the `run` grant cannot list the tasks of all jobs.
         Err(CallError::Api(error)) if error.is_forbidden() => granted_runs(client, args).await?,
         Err(error) => return Err(error.into()),
     };
-    if runs.is_empty() && args.job.is_some() {
+    if runs.is_empty() && args.job.is_some() && !args.history {
         // Reports a misspelled name. The runs of a removed job can still be listed.
         client.jobs(args.job.clone()).await?;
     }
@@ -130,11 +130,19 @@ async fn runs(client: &Client, output: Output, args: &RunsArgs) -> Result<Exit, 
         });
         json!({ "runs": runs.collect::<Vec<_>>() })
     };
-    output.either(structured, || describe::runs(runs.iter().map(|(job, run)| (job, run))))?;
+    output.either(structured, || describe::runs(runs.iter().map(|(job, run)| (job, run)), args.history))?;
     if has_more && !output.is_json() {
         output::say(&format!("showing the latest {} runs; increase --limit for more", runs.len()));
+    } else if !output.is_json() {
+        archive::explain_list(client, args.history).await;
     }
     Ok(Exit::Ok)
+}
+
+/// Returns the filter for the period that `taskd job runs` lists.
+fn period(args: &RunsArgs) -> ListFilter {
+    let filter = ListFilter { since_ms: args.since, until_ms: args.until, ..ListFilter::default() };
+    if args.history { list::history(filter) } else { filter }
 }
 
 /// Lists the runs of each job that the caller can see. Also returns whether there are more than the limit.
@@ -144,11 +152,13 @@ async fn granted_runs(
 ) -> Result<(Vec<(JobName, RunSummary)>, bool), CallError> {
     let (mut runs, mut has_more) = (Vec::new(), false);
     for job in client.jobs(args.job.clone()).await?.jobs {
-        let filter = ListFilter { job: Some(job.name), ..ListFilter::default() };
+        let filter = ListFilter { job: Some(job.name), ..period(args) };
         let page = list::pages(client, filter, args.limit).await?;
         has_more |= page.next.is_some();
         runs.extend(page.tasks.iter().filter_map(summary));
-        runs.sort_by_key(|(_, run)| Reverse(run.submitted_ms));
+        runs.sort_by_key(|(_, run)| {
+            Reverse(run.finished_ms.filter(|_| args.history).unwrap_or(run.submitted_ms))
+        });
         has_more |= runs.len() > args.limit as usize;
         runs.truncate(args.limit as usize);
     }
@@ -198,7 +208,8 @@ async fn logs(client: &Client, output: Output, args: &StepLogsArgs) -> Result<Ex
     run::check_step(&first, &args.step)?;
     let (id, name) = (first.task.id, &args.step);
     let selection = Selection { step: Some(name), item: args.item, node: args.node.as_ref() };
-    if let Some(exit) = run::logs::print(client, id, &selection, From::NewestAttempt, args.follow).await? {
+    let is_following = args.follow && !first.task.archived;
+    if let Some(exit) = run::logs::print(client, id, &selection, From::NewestAttempt, is_following).await? {
         return Ok(exit);
     }
     let what = match (args.item, &args.node) {

@@ -3,6 +3,7 @@
 //! Results go to stdout; hints, progress and errors go to stderr.
 
 mod applied;
+mod archive;
 mod args;
 mod audit;
 mod batch;
@@ -48,6 +49,7 @@ mod submit;
 mod task;
 mod timeline;
 mod token;
+mod trends;
 mod vip;
 mod wait;
 mod worker;
@@ -100,6 +102,12 @@ pub fn main() -> Exit {
         }),
         Command::Job(args) => {
             on_client(&args.common, async |client, output| job::main(client, output, &args.command).await)
+        }
+        Command::Trends(args) => {
+            on_client(&args.common, async |client, output| trends::run(client, output, &args).await)
+        }
+        Command::Archive(args) => {
+            on_client(&args.common, async |client, output| archive::run(client, output, &args.command).await)
         }
         Command::Events(args) => {
             on_client(&args.common, async |client, output| events::run(client, output, &args).await)
@@ -204,7 +212,10 @@ fn on_client(
             None => Addresses::of_this_machine().await,
         };
         let client = own_certificate::client(addresses)?;
-        let done = action(&client, common.output.into()).await;
+        let done = match action(&client, common.output.into()).await {
+            Err(failure) => Err(Box::pin(archive::explain_missing(&client, failure)).await),
+            done => done,
+        };
         client.close().await;
         done
     })

@@ -6,19 +6,30 @@ use client::{CallError, Client};
 use proto::api::{ListFilter, TaskPage};
 use proto::task::TaskView;
 
+use super::archive;
 use super::args::ListArgs;
 use super::failure::Failure;
-use super::output::{self, Output, Tone, ago, json, table, title};
+use super::output::{self, Output, Tone, ago, date_in_seconds, json, table, title};
 use crate::exit::Exit;
 
 /// New columns go at the end, because scripts select columns by position.
 const HEADER: [&str; 6] = ["ID", "STATE", "NODE", "AGE", "TASK", "DURATION"];
+/// Position of the column that shows the finish time instead of the age with `--history`.
+const TIME_COLUMN: usize = 3;
 /// Position of the column that is shortened to fit.
 const TITLE_COLUMN: usize = 4;
 /// Number of tasks that one request asks for.
 const PAGE: u32 = 1_000;
 
 pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Result<Exit, Failure> {
+    let states = &args.filter.states;
+    let only_unfinished = !states.is_empty() && !states.iter().any(|state| state.is_final());
+    if args.history && only_unfinished {
+        return Err(Failure::new(
+            Exit::Usage,
+            "--history lists only finished tasks: omit it, or change --state",
+        ));
+    }
     let run = match &args.run {
         Some(id) => Some(client.show(id).await?.id),
         None => None,
@@ -31,11 +42,17 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
         after: args.after.clone(),
         ..args.filter.filter()
     };
+    let filter = if args.history { history(filter) } else { filter };
+    let has_period =
+        filter.since_ms.or(filter.until_ms).or(filter.ended_since_ms).or(filter.ended_until_ms).is_some();
     let TaskPage { tasks, total, next } = pages(client, filter, args.limit).await?;
     let text = || {
         // On a terminal, short IDs make room for the duration. Scripts get whole IDs and titles of unchanged length.
         let is_terminal = std::io::stdout().is_terminal();
         let mut rows: Vec<_> = tasks.iter().map(|task| row(task, is_terminal)).collect();
+        if args.history {
+            return history_table(&tasks, rows);
+        }
         fit(&mut rows, if is_terminal { HEADER.len() } else { TITLE_COLUMN });
         table(&HEADER, &rows)
     };
@@ -48,10 +65,35 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
         };
         output::say(&format!("showing {shown}; increase --limit, or use --after {next} for the next page"));
     }
+    if !output.is_json() && next.is_none() && !only_unfinished && (tasks.is_empty() || has_period) {
+        archive::explain_list(client, args.history).await;
+    }
     Ok(Exit::Ok)
 }
 
-/// Lists up to `limit` tasks.
+/// Converts a filter for `--history`, which applies `--since` and `--until` to the finish time.
+pub(super) fn history(filter: ListFilter) -> ListFilter {
+    ListFilter {
+        history: true,
+        since_ms: None,
+        until_ms: None,
+        ended_since_ms: filter.since_ms.max(filter.ended_since_ms),
+        ended_until_ms: filter.until_ms.into_iter().chain(filter.ended_until_ms).min(),
+        ..filter
+    }
+}
+
+/// Formats the `rows` of `tasks` with their finish times instead of their ages.
+fn history_table(tasks: &[TaskView], mut rows: Vec<(Tone, Vec<String>)>) -> String {
+    let mut header = HEADER;
+    header[TIME_COLUMN] = "FINISHED";
+    for (task, (_, cells)) in tasks.iter().zip(&mut rows) {
+        cells[TIME_COLUMN] = task.finished_ms.map_or_else(|| "-".to_owned(), date_in_seconds);
+    }
+    table(&header, &rows)
+}
+
+/// Lists up to `limit` tasks. Continues after empty pages, because a node scans a limited number of tasks for each page.
 pub(super) async fn pages(
     client: &Client,
     mut filter: ListFilter,

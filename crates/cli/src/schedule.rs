@@ -192,6 +192,13 @@ fn became(schedule: &ScheduleView) -> String {
 pub(super) async fn show(client: &Client, output: Output, name: &ScheduleName) -> Result<Exit, Failure> {
     let schedule = client.schedule(name).await?;
     output.either(|| json(&schedule), || describe(&schedule))?;
+    if !output.is_json() && schedule.counts.tasks > schedule.runs.len() as u64 {
+        super::archive::hint(
+            client,
+            &format!("for earlier runs: taskd task list --history --schedule {name}"),
+        )
+        .await;
+    }
     Ok(Exit::Ok)
 }
 

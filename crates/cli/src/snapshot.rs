@@ -68,6 +68,8 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
                 true => "start the node",
                 false => "start the nodes with empty data directories",
             };
+            let default_archive =
+                config.coordination.embedded.then(|| config.node.data_dir.join(embedded::ARCHIVE));
             let restored = on_store(config, Purpose::Restore, async |link, layout| {
                 restore::restore(link, layout, &snapshot, over).await
             })?;
@@ -81,9 +83,27 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
                 },
                 || format!("restored cluster {old} with the new ID {}; {next}", restored.cluster),
             )?;
+            if !output.is_json() {
+                explain_archive(old, default_archive.as_deref());
+            }
             Ok(Exit::Ok)
         }
     }
+}
+
+/// Explains what happens to the archive of the cluster `old`. `default_archive` is set for an embedded node.
+fn explain_archive(old: ClusterId, default_archive: Option<&Path>) {
+    if let Some(path) = default_archive.filter(|path| !path.exists()) {
+        output::say(&format!(
+            "hint: unless archive.url is set, the node archives only if {} exists; before you start the node, \
+             move the old data directory's archive there, or create the directory",
+            path.display()
+        ));
+    }
+    output::say(&format!(
+        "hint: if the old cluster had an archive, its files stay readable; to apply the archive's limits to \
+         them, run taskd archive adopt {old}"
+    ));
 }
 
 /// Reads everything that belongs into a snapshot of the cluster. The task log is read as of one moment; the rest changes only

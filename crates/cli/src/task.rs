@@ -90,6 +90,8 @@ fn describe(task: &TaskView) -> String {
             format!("{} (after {})", date(ms), span(ms.saturating_sub(task.submitted_ms))),
         ));
     }
+    rows.extend(archived(task));
+    rows.extend(usage(task));
     rows.extend(awaited(task));
     rows.extend(options(spec));
     if let Some(note) = &task.note {
@@ -111,6 +113,24 @@ fn describe(task: &TaskView) -> String {
     }
     text.extend(worker::traceback(task).map(|traceback| format!("\n\n{traceback}")));
     text
+}
+
+/// Returns the row that marks a task or run that exists only in the archive.
+pub(super) fn archived(task: &TaskView) -> Option<(&'static str, String)> {
+    task.archived
+        .then(|| ("archived", "yes (read-only; environment values and stdin are not kept)".to_owned()))
+}
+
+/// Lists the resources that the latest measured attempt has used.
+fn usage(task: &TaskView) -> Vec<(&'static str, String)> {
+    let latest =
+        task.attempts.iter().rev().find_map(|attempt| Some((attempt.number, attempt.usage.as_ref()?)));
+    let Some((number, usage)) = latest else { return Vec::new() };
+    let attempt = if task.attempt_count > 1 { format!(" (attempt {number})") } else { String::new() };
+    vec![
+        ("CPU time", span(usage.cpu_ms) + &attempt),
+        ("peak memory", output::bytes(usage.peak_memory_bytes) + &attempt),
+    ]
 }
 
 /// Returns the heading of the column that shows where the attempts of a task ran.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use client::{CALL_DEADLINE, CallError, Client};
 use indicatif::{ProgressBar, ProgressStyle};
 use proto::TaskId;
-use proto::api::ApiErrorKind;
+use proto::api::{ApiError, ApiErrorKind};
 use proto::job::is_run;
 use proto::task::{TaskState, TaskView};
 use tokio::time::Instant;
@@ -99,7 +99,10 @@ async fn with_result(client: &Client, task: TaskView) -> TaskView {
 /// Returns the task with this id or prefix. Of a purged task, which only its whole id finds, returns the final state.
 pub(super) async fn find(client: &Client, id: &str) -> Result<TaskView, CallError> {
     let missing = match client.show(id).await {
-        Err(error) if error.kind() == Some(ApiErrorKind::NotFound) => error,
+        // The final state is also available while the archive is not.
+        Err(
+            error @ CallError::Api(ApiError { kind: ApiErrorKind::NotFound | ApiErrorKind::Unknown, .. }),
+        ) => error,
         shown => return shown,
     };
     let Ok(id) = id.parse() else { return Err(missing) };

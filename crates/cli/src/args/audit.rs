@@ -18,8 +18,8 @@ Examples:
 Reading the audit log requires the operator role. Each node records the client
 requests it receives in DATA_DIR/audit/. It retains the most recent 128 MiB of
 commands and denied requests, and another 128 MiB of submissions. Read-only
-requests are recorded only if they are denied. If a node is down, its entries
-are omitted and the command reports the node.
+requests are recorded only if they are denied. If a node is down, the command
+reports the node and shows only those of its entries that are in the archive.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   {\"entries\": [ENTRY…] (newest first), \"more\": true if older entries match,

@@ -28,6 +28,10 @@ pub(crate) struct ListArgs {
     /// Include the tasks that runs have created for their steps and nodes
     #[arg(long, conflicts_with = "job")]
     pub(crate) steps: bool,
+    /// List only finished tasks, including those in the archive, sorted by finish time; --since and --until then select by finish
+    /// time
+    #[arg(long)]
+    pub(crate) history: bool,
     /// Continue a previous listing from its `next` cursor; use the same filters
     #[arg(long, value_name = "CURSOR")]
     pub(crate) after: Option<String>,
@@ -62,7 +66,7 @@ pub(crate) struct FilterArgs {
     /// Select tasks created by this schedule
     #[arg(long, value_name = "NAME")]
     pub(crate) schedule: Option<ScheduleName>,
-    /// Select tasks submitted at or after this time, given as a timestamp or an age such as 7d
+    /// Select tasks submitted at or after this time, given as a date or timestamp (UTC by default), or an age such as 7d
     #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
     pub(crate) since: Option<u64>,
     /// Select tasks submitted before this time
@@ -212,8 +216,8 @@ pub(crate) struct DumpArgs {
 /// Save the cluster state to a file, or restore it.
 ///
 /// A snapshot contains the task log (tasks, schedules and operator settings), large payloads, priorities, and the virtual IP
-/// configuration. It does not contain cluster membership, the current leader, or task output, which is stored on the nodes'
-/// disks.
+/// configuration. It does not contain cluster membership, the current leader, task output, which is stored on the nodes'
+/// disks, or the archive.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -239,6 +243,10 @@ this period. With a different root path, wait that long before you restore.
 To restore a node that uses coordination.embedded, stop the node, move DATA_DIR
 aside, and run `taskd keeper --data-dir DATA_DIR/keeper` as the node's user.
 Restore into that keeper, stop it, and start the node. See docs/guides/backup.md.
+
+The restored cluster reads the old cluster's files in the archive, and deletes
+them only after `taskd archive adopt`. If the archive is in the old DATA_DIR,
+move archive/ into the new one before you start the node.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   save, inspect  {\"file\", \"bytes\", \"format\", \"saved_ms\", \"by\", \"root\",

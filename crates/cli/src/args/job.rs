@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use proto::NodeId;
 use proto::job::JobName;
 
+use super::history::parse_when;
 use super::values::duration;
 use super::{Common, parse_pair, parse_prefix};
 
@@ -68,6 +69,12 @@ To set other options, such as a start time or a lock, use
 `taskd task submit --job NAME`.")]
     Run(RunArgs),
     /// List the runs of one job or of all jobs, newest first
+    #[command(after_help = "\
+Examples:
+  taskd job runs backup
+  taskd job runs backup --history --since 2026-12-22 --until 2026-12-23
+
+`taskd job status` and `taskd job logs` also accept the IDs of archived runs.")]
     Runs(RunsArgs),
     /// Show a run and the states of its steps
     #[command(after_help = "\
@@ -125,6 +132,16 @@ pub(crate) struct RunsArgs {
     /// Name of the job [default: all jobs]
     #[arg(value_name = "NAME")]
     pub(crate) job: Option<JobName>,
+    /// List only finished runs, including those in the archive, sorted by finish time; --since and --until then select by finish
+    /// time
+    #[arg(long)]
+    pub(crate) history: bool,
+    /// Select runs submitted at or after this time, given as a date or timestamp (UTC by default), or an age such as 7d
+    #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
+    pub(crate) since: Option<u64>,
+    /// Select runs submitted before this time
+    #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
+    pub(crate) until: Option<u64>,
     /// Maximum number of runs to list
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) limit: u32,

@@ -75,6 +75,9 @@ cluster can have up to 10,000 schedules.")]
     /// List schedules, sorted by name
     List,
     /// Show a schedule, its upcoming runs and the result of its last run
+    #[command(after_help = "\
+To list earlier runs, use `taskd task list --history --schedule NAME`. To compare
+their durations, use `taskd trends --schedule NAME`.")]
     Show(Name),
     /// Pause a schedule; running tasks are not affected
     Pause(Name),

@@ -45,7 +45,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
             \"note\": why the task finished, if no attempt explains it,
             \"progress\": {\"percent\", \"message\"} while running, or null,
             \"checkpoint\" (text; show only), \"run_started_ms\" (runs only),
-            \"acknowledged\": {\"by\", \"reason\", \"at_ms\"} if set}
+            \"acknowledged\": {\"by\", \"reason\", \"at_ms\"} if set,
+            \"archived\": true if the task exists only in the archive}
   SPEC     {\"kind\", \"payload\" (text), \"name\", \"priority\", \"labels\",
             \"retries\": {\"max\", \"backoff_ms\", \"backoff_ms_max\"},
             \"run_timeout_ms\", \"on_lost\", \"idempotency_key\",
@@ -66,7 +67,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   ATTEMPT  {\"number\", \"node\", \"incarnation\", \"token\": {\"cluster\", \"epoch\"},
             \"grant\", \"assigned_ms\", \"started_ms\" (by the node's clock),
             \"ended_ms\", \"end\"; and if leftover processes were killed:
-            \"leftovers\": {\"count\", \"names\"}}
+            \"leftovers\": {\"count\", \"names\"}; and for a finished command:
+            \"usage\": {\"cpu_ms\", \"peak_memory_bytes\", \"output_bytes\"}}
   EVENT    {\"at_ms\", \"clock\": \"leader\"|\"node\", \"what\": \"submitted\"|
             \"scheduled\"|\"blocked\"|\"queued\"|\"assigned\"|\"started\"|
             \"attempt_ended\"|\"backing_off\"|\"cancel_asked\"|\"ended\",
@@ -130,6 +132,7 @@ Examples:
   taskd task list --ended-since 2026-12-01T03:00:00Z --node n2
   taskd task list --schedule nightly --limit 10
   taskd task list --job backup
+  taskd task list --history --schedule nightly --since 2026-12-22 --until 2026-12-23
   taskd task list --run 3f2a --state failed
   taskd task list --name-prefix copy- --label zone=a -o json
 
@@ -139,7 +142,10 @@ same filters. The cursor remains valid when tasks are added or purged, and
 across leader changes.
 
 A run of a job, or a task on all nodes, is listed as one task. Use --run or
---steps to list the tasks that it has created.")]
+--steps to list the tasks that it has created.
+
+Finished tasks are purged after their retention period. If the cluster has an
+archive, --history still lists them, and show, logs and wait accept their IDs.")]
     List(Box<ListArgs>),
     /// Show a task and its attempts or steps, or its events with --timeline
     Show(ShowArgs),

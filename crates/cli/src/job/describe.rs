@@ -3,7 +3,7 @@
 use proto::job::{JobName, JobView, Param, ParamType, RunSummary, StepOutline};
 use proto::task::Condition;
 
-use crate::output::{self, Tone, ago, elapsed, fields, span, table};
+use crate::output::{self, Tone, ago, date_in_seconds, elapsed, fields, span, table};
 
 /// Length to which a description is shortened in the list of jobs.
 const DESCRIPTION_CHARS_MAX: usize = 60;
@@ -42,17 +42,25 @@ pub(super) fn job(job: &JobView) -> String {
     }
     let steps: Vec<_> = job.steps.iter().map(step).collect();
     parts.push(table(&["STEP", "KIND", "RUNS", "AFTER"], &steps));
-    parts.push(runs(job.recent.iter().map(|run| (&job.name, run))));
+    parts.push(runs(job.recent.iter().map(|run| (&job.name, run)), false));
     parts.join("\n\n")
 }
 
-pub(super) fn runs<'a>(runs: impl Iterator<Item = (&'a JobName, &'a RunSummary)>) -> String {
+/// Formats a table of runs. With `is_history`, it shows their finish times instead of their ages.
+pub(super) fn runs<'a>(
+    runs: impl Iterator<Item = (&'a JobName, &'a RunSummary)>,
+    is_history: bool,
+) -> String {
     let row = |(job, run): (&JobName, &RunSummary)| {
         let cells = vec![
             run.id.to_string(),
             job.to_string(),
             run.state.to_string(),
-            ago(run.submitted_ms),
+            if is_history {
+                run.finished_ms.map_or_else(none, date_in_seconds)
+            } else {
+                ago(run.submitted_ms)
+            },
             elapsed(run.started_ms, run.finished_ms),
             run.owner.clone().unwrap_or_else(none),
         ];
@@ -62,7 +70,7 @@ pub(super) fn runs<'a>(runs: impl Iterator<Item = (&'a JobName, &'a RunSummary)>
     if rows.is_empty() {
         return "no runs found".to_owned();
     }
-    table(&["RUN", "JOB", "STATE", "AGE", "DURATION", "OWNER"], &rows)
+    table(&["RUN", "JOB", "STATE", if is_history { "FINISHED" } else { "AGE" }, "DURATION", "OWNER"], &rows)
 }
 
 fn param(param: &Param) -> Row {

@@ -28,6 +28,7 @@ pub(crate) fn run(run: &RunView, all_items: bool) -> String {
     rows.extend(task.spec.owner.as_ref().map(|owner| ("owner", owner.to_string())));
     rows.push(("submitted", format!("{} ({} ago)", date(task.submitted_ms), ago(task.submitted_ms))));
     rows.push(("duration", output::duration(task)));
+    rows.extend(crate::task::archived(task));
     rows.extend((run.round > 0).then(|| ("retries", run.round.to_string())));
     rows.extend(task.acknowledged.as_ref().map(|said| ("acknowledged", crate::node::words(said))));
     format!("{}\n\n{}", fields(&rows), steps(run, all_items))

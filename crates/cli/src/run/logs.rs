@@ -101,7 +101,9 @@ async fn print_task(
             ));
             return Ok(());
         }
-        follow::print_stored(client, &id, from.only().unwrap_or(0), prefix).await?;
+        if !follow::print_stored(client, &id, from.only().unwrap_or(0), prefix).await? {
+            follow::warn_if_truncated(&task, from.only(), prefix);
+        }
     }
     crate::task::warn_of_leftovers(&task, from.only());
     Ok(())

@@ -83,10 +83,10 @@ pub(crate) async fn conclude(client: &Client, run: &RunView, with_output: bool) 
         }
     }
     let reason = run.task.note.as_ref().map(|note| format!(": {}", output::clean(note)));
-    output::say(&format!(
-        "\ntaskd: run {id} {state}{}\nhint: to resume it, run taskd task retry {id}",
-        reason.unwrap_or_default()
-    ));
+    output::say(&format!("\ntaskd: run {id} {state}{}", reason.unwrap_or_default()));
+    if !run.task.archived {
+        output::say(&format!("hint: to resume it, run taskd task retry {id}"));
+    }
     exit
 }
 

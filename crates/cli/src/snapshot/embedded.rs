@@ -19,6 +19,9 @@ use crate::store;
 /// Subdirectory of a node's data directory that contains the keeper's data.
 const KEEPER: &str = "keeper";
 
+/// Subdirectory of a node's data directory that contains the default archive. A restored cluster can continue to use it.
+pub(super) const ARCHIVE: &str = "archive";
+
 /// Time for which the keeper's port must refuse connections before the node counts as stopped. It may be restarting.
 const STOPPED_AFTER: Duration = Duration::from_secs(1);
 
@@ -91,12 +94,14 @@ fn check(data_dir: &Path, purpose: Purpose) -> Result<(), Failure> {
             format!("the node is not running, and {path} contains no cluster"),
         )),
         // The node would refuse to join the restored cluster, and emptying the directory then would delete that cluster.
-        Purpose::Restore if names.any(|name| name != KEEPER && name != "lost+found") => Err(Failure::new(
-            Exit::Failure,
-            format!(
-                "{path} contains the data of the previous cluster: move it aside, and run this command again"
-            ),
-        )),
+        Purpose::Restore if names.any(|name| name != KEEPER && name != ARCHIVE && name != "lost+found") => {
+            Err(Failure::new(
+                Exit::Failure,
+                format!(
+                    "{path} contains the data of the previous cluster: move it aside, and run this command again"
+                ),
+            ))
+        }
         Purpose::Save | Purpose::Restore => Ok(()),
     }
 }

@@ -1,0 +1,212 @@
+//! `taskd archive`, and the hints that point to the archive.
+
+use std::time::Duration;
+
+use client::{ArchiveCalls as _, Client};
+use proto::archive::{ArchiveStatus, Gap, Predecessor};
+use proto::status::ClusterStatus;
+use serde_json::json;
+use text::count;
+
+use super::args::{AdoptArgs, ArchiveCommand};
+use super::bulk;
+use super::failure::Failure;
+use super::output::{self, Output, ago, bytes, date_in_seconds, fields, json};
+use crate::exit::Exit;
+
+/// The time limit for reading the cluster status, which a hint must not delay for long.
+const HINT_WITHIN: Duration = Duration::from_secs(1);
+
+const HOW_TO_ENABLE: &str = "set archive.url on every node; see docs/guides/history.md";
+
+pub(super) async fn run(client: &Client, output: Output, command: &ArchiveCommand) -> Result<Exit, Failure> {
+    let status = client.status().await?;
+    let Some(archive) = status.archive.as_deref() else {
+        return Err(Failure::new(Exit::Failure, format!("no archive is configured\nhint: {HOW_TO_ENABLE}")));
+    };
+    match command {
+        ArchiveCommand::Status => {
+            output.either(|| json(archive), || describe(archive) + &advice(&status, archive))?;
+            Ok(if archive.error.is_some() { Exit::Unhealthy } else { Exit::Ok })
+        }
+        ArchiveCommand::Adopt(args) => adopt(client, output, archive, args).await,
+    }
+}
+
+async fn adopt(
+    client: &Client,
+    output: Output,
+    archive: &ArchiveStatus,
+    args: &AdoptArgs,
+) -> Result<Exit, Failure> {
+    let cluster = args.cluster;
+    if !args.yes {
+        output::say(&format!(
+            "taskd: after adoption, this cluster permanently deletes the files of cluster {cluster} in {} when \
+             they exceed archive.retention_age or archive.retention_bytes. Make sure that no other cluster \
+             needs them.",
+            output::clean(&archive.url)
+        ));
+        bulk::confirm(&format!("adopt the files of cluster {cluster}"))?;
+    }
+    client.adopt_archive(cluster).await.map_err(|error| Failure::from(error).look("taskd archive status"))?;
+    output.either(|| json!({ "adopted": cluster }), || format!("adopted the files of cluster {cluster}"))?;
+    Ok(Exit::Ok)
+}
+
+/// Formats the archive's line in `taskd cluster status`.
+pub(super) fn summary(archive: &ArchiveStatus) -> String {
+    let mut text = format!("{}, {}", archive.url, size(archive));
+    if archive.backlog_tasks > 0 {
+        text.push_str(&format!(", {} in the backlog", output::tasks(archive.backlog_tasks)));
+    }
+    if archive.error.is_some() {
+        text.push_str("; failing (see taskd archive status)");
+    }
+    text
+}
+
+fn size(archive: &ArchiveStatus) -> String {
+    format!("{} in {}", counted(archive.records, "record"), bytes(archive.bytes))
+}
+
+fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
+fn describe(archive: &ArchiveStatus) -> String {
+    let state = match (&archive.error, archive.failing_since_ms) {
+        (Some(error), Some(ms)) => format!("failing for {}: {error}", ago(ms)),
+        (Some(error), None) => format!("failing: {error}"),
+        (None, _) if archive.unindexed_files > 0 => {
+            format!("indexing, {} left", counted(archive.unindexed_files, "file"))
+        }
+        (None, _) => "ok".to_owned(),
+    };
+    let mut rows = vec![("url", archive.url.clone()), ("state", state), ("size", size(archive))];
+    rows.extend(archive.oldest_ms.map(|ms| ("oldest task", date_in_seconds(ms))));
+    let backlog = format!(
+        "{} ({} of {}), {}",
+        output::tasks(archive.backlog_tasks),
+        bytes(archive.backlog_bytes),
+        bytes(archive.backlog_bytes_max),
+        counted(archive.backlog_outputs, "output"),
+    );
+    rows.push(("backlog", backlog));
+    rows.extend(archive.gaps.iter().map(|missing| ("gap", gap(missing))));
+    rows.extend(archive.corrupt_files.iter().map(|name| ("corrupt file", name.clone())));
+    for Predecessor { cluster, is_adopted } in &archive.predecessors {
+        rows.push((
+            "predecessor",
+            format!("{cluster} ({})", if *is_adopted { "adopted" } else { "read-only" }),
+        ));
+    }
+    fields(&rows)
+}
+
+fn gap(gap: &Gap) -> String {
+    let missing =
+        [(gap.tasks, "task"), (gap.outputs, "output")].into_iter().filter(|(number, _)| *number > 0);
+    let missing: Vec<_> = missing.map(|(number, noun)| counted(number, noun)).collect();
+    format!(
+        "{} from {} to {}",
+        missing.join(" and "),
+        date_in_seconds(gap.from_ms),
+        date_in_seconds(gap.until_ms)
+    )
+}
+
+/// Returns the lines that follow the fields of `taskd archive status`.
+fn advice(status: &ClusterStatus, archive: &ArchiveStatus) -> String {
+    let mut text = String::new();
+    if status.leader.is_none() {
+        text.push_str(&format!("\nnote: there is no leader; this is the state on {}", status.answered_by));
+    }
+    if status.level.is_some_and(|level| level < proto::level::THIRD) {
+        text.push_str("\nhint: tasks are archived only after taskd cluster finish-upgrade");
+    }
+    for Predecessor { cluster, .. } in archive.predecessors.iter().filter(|earlier| !earlier.is_adopted) {
+        text.push_str(&format!(
+            "\nhint: to let this cluster's limits delete the predecessor's files: taskd archive adopt {cluster}"
+        ));
+    }
+    text
+}
+
+/// Returns whether the cluster has an archive. Returns `None` if that is unknown, or if no person would see a hint.
+async fn exists_for_hint(client: &Client) -> Option<bool> {
+    if !output::progress_is_seen() {
+        return None;
+    }
+    let status = tokio::time::timeout(HINT_WITHIN, client.status()).await.ok()?.ok()?;
+    Some(status.archive.is_some())
+}
+
+/// Prints `hint` on a terminal if the cluster has an archive.
+pub(super) async fn hint(client: &Client, hint: &str) {
+    if exists_for_hint(client).await == Some(true) {
+        output::say(&format!("hint: {hint}"));
+    }
+}
+
+/// Points out on a terminal that a list lacks purged tasks: because `--history` was not given, or because there is no archive.
+pub(super) async fn explain_list(client: &Client, is_history: bool) {
+    match (exists_for_hint(client).await, is_history) {
+        (Some(true), false) => {
+            output::say("hint: add --history to include finished tasks that have been purged")
+        }
+        (Some(false), true) => output::say(&format!("hint: to keep purged tasks, {HOW_TO_ENABLE}")),
+        _ => {}
+    }
+}
+
+/// Adds a hint on a terminal if `failure` reports an unknown task, which retention may have purged.
+pub(super) async fn explain_missing(client: &Client, failure: Failure) -> Failure {
+    if !failure.is_unknown_task() {
+        return failure;
+    }
+    match exists_for_hint(client).await {
+        Some(true) => failure.with_hint("to search by time or name, run taskd task list --history"),
+        Some(false) => failure.with_hint(&format!("to keep purged tasks, {HOW_TO_ENABLE}")),
+        None => failure,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::ClusterId;
+
+    use super::*;
+
+    #[test]
+    fn the_status_shows_every_problem() {
+        let archive = ArchiveStatus {
+            url: "s3://b/p".to_owned(),
+            error: Some("connection\nrefused".to_owned()),
+            records: 12_000,
+            bytes: 1 << 20,
+            oldest_ms: Some(1_000),
+            corrupt_files: vec!["tasks/a.jsonl.gz".to_owned()],
+            backlog_tasks: 1,
+            backlog_bytes: 300,
+            backlog_bytes_max: 64 << 20,
+            gaps: vec![Gap { tasks: 0, outputs: 2, from_ms: 2_000, until_ms: 3_000 }],
+            predecessors: vec![Predecessor { cluster: ClusterId::from_u128(7), is_adopted: false }],
+            ..ArchiveStatus::default()
+        };
+        let expected = "\
+url           s3://b/p
+state         failing: connection refused
+size          12,000 records in 1.0 MiB
+oldest task   1970-01-01T00:00:01Z
+backlog       1 task (300 B of 64.0 MiB), 0 outputs
+gap           2 outputs from 1970-01-01T00:00:02Z to 1970-01-01T00:00:03Z
+corrupt file  tasks/a.jsonl.gz
+predecessor   00000000000000000000000000000007 (read-only)";
+        assert_eq!(describe(&archive), expected);
+        assert_eq!(
+            summary(&archive),
+            "s3://b/p, 12,000 records in 1.0 MiB, 1 task in the backlog; failing (see taskd archive status)"
+        );
+    }
+}

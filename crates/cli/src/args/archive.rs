@@ -1,0 +1,113 @@
+//! Grammar of `taskd archive` and `taskd trends`.
+
+use clap::{Args, Subcommand};
+use proto::ClusterId;
+use proto::archive::{Grouping, TrendQuery};
+use proto::job::JobName;
+use proto::schedule::ScheduleName;
+
+use super::Common;
+use super::history::parse_when;
+
+#[derive(Debug, Args)]
+#[command(subcommand_required = true, arg_required_else_help = true)]
+pub(crate) struct ArchiveArgs {
+    #[command(flatten)]
+    pub(crate) common: Common,
+    #[command(subcommand)]
+    pub(crate) command: ArchiveCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ArchiveCommand {
+    /// Show the location, size, backlog and gaps of the archive
+    #[command(after_help = "\
+The state is the leader's, or the responding node's if there is no leader. The
+exit code is 3 while the storage is failing, and 1 if no archive is configured.
+See docs/guides/history.md.
+
+With -o json (stable: fields may be added, but are never renamed or removed):
+  {\"url\", \"id\", \"error\": text or null, \"failing_since_ms\", \"records\", \"bytes\",
+   \"oldest_ms\", \"unindexed_files\", \"corrupt_files\": [NAME…], \"backlog_tasks\",
+   \"backlog_bytes\", \"backlog_bytes_max\", \"backlog_outputs\",
+   \"gaps\": [{\"tasks\", \"outputs\", \"from_ms\", \"until_ms\"}…],
+   \"predecessors\": [{\"cluster\", \"is_adopted\": bool}…]}")]
+    Status,
+    /// Take over the archived files of an earlier cluster, so that this cluster's limits delete them
+    #[command(after_help = "\
+Examples:
+  taskd archive status          # lists the predecessors
+  taskd archive adopt 5d0c1f7e8a3b4c2d9e6f70819a2b3c4d
+
+A restored cluster reads the files of its predecessor, but does not delete them.
+After adoption, archive.retention_age and archive.retention_bytes apply to these
+files too. Adoption cannot be undone. Do not adopt a cluster that still runs.
+
+The command requires the operator role and prompts for confirmation; without a
+terminal, --yes is required.
+
+With -o json (stable: fields may be added, but are never renamed or removed):
+  {\"adopted\": CLUSTER_ID}")]
+    Adopt(AdoptArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AdoptArgs {
+    /// ID of the earlier cluster
+    #[arg(value_name = "CLUSTER_ID")]
+    pub(crate) cluster: ClusterId,
+    /// Skip the confirmation prompt
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  taskd trends
+  taskd trends --job backup --since 30d
+  taskd trends --kind shop.charge --since 2026-12-22 --until 2026-12-23
+
+Without a name, the table has one row for each job, schedule and kind. With a
+name, it has one row for each period. The figures come from the archive.
+
+SUCCESS excludes cancelled tasks. P50 and P95 are the median and the 95th
+percentile of the durations of successful tasks. CPU time and peak memory are
+recorded only for commands.
+
+With -o json (stable: fields may be added, but are never renamed or removed):
+  {\"since_ms\", \"until_ms\", \"step_ms\", \"series\": [SERIES…], \"notes\": [TEXT…]}
+  SERIES   {\"by\": \"job\"|\"schedule\"|\"kind\", \"name\", \"total\": FIGURES,
+            \"points\": [FIGURES…] (only with a name; oldest first)}
+  FIGURES  {\"at_ms\", \"succeeded\", \"failed\", \"cancelled\", \"p50_ms\", \"p95_ms\",
+            \"cpu_mean_ms\", \"peak_memory_bytes\"}; unknown values are null")]
+pub(crate) struct TrendsArgs {
+    #[command(flatten)]
+    pub(crate) common: Common,
+    /// Show the runs of this job over time
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["schedule", "kind"])]
+    job: Option<JobName>,
+    /// Show the tasks of this schedule over time
+    #[arg(long, value_name = "NAME", conflicts_with = "kind")]
+    schedule: Option<ScheduleName>,
+    /// Show the tasks of this kind over time
+    #[arg(long)]
+    kind: Option<String>,
+    /// Start of the period, given as a date, a timestamp or an age such as 30d; rounded down to the hour [default: 7 days before
+    /// the end]
+    #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
+    since: Option<u64>,
+    /// End of the period; rounded up to the hour [default: now]
+    #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
+    until: Option<u64>,
+}
+
+impl TrendsArgs {
+    pub(crate) fn query(&self) -> TrendQuery {
+        let job = self.job.as_ref().map(|job| (Grouping::Job, job.to_string()));
+        let schedule = self.schedule.as_ref().map(|schedule| (Grouping::Schedule, schedule.to_string()));
+        let kind = self.kind.clone().map(|kind| (Grouping::Kind, kind));
+        let (by, name) = job.or(schedule).or(kind).unzip();
+        TrendQuery { by, name, since_ms: self.since, until_ms: self.until }
+    }
+}

@@ -1,0 +1,111 @@
+//! `taskd trends`.
+
+use client::{ArchiveCalls as _, Client};
+use proto::archive::{Figures, Grouping, Series, Trends};
+
+use super::args::TrendsArgs;
+use super::failure::Failure;
+use super::output::{self, Output, Tone, bytes, date_in_seconds, json, span, table};
+use crate::exit::Exit;
+
+/// The headings of the columns that [`row`] appends.
+const FIGURES: [&str; 7] = ["RUNS", "FAILED", "SUCCESS", "P50", "P95", "MEAN CPU", "PEAK MEMORY"];
+
+pub(super) async fn run(client: &Client, output: Output, args: &TrendsArgs) -> Result<Exit, Failure> {
+    let query = args.query();
+    let is_named = query.name.is_some();
+    let trends = client.trends(query).await?;
+    output.either(|| json(&trends), || describe(&trends, is_named))?;
+    if !output.is_json() {
+        for note in &trends.notes {
+            output::say(&format!("note: {}", output::clean(note)));
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn describe(trends: &Trends, is_named: bool) -> String {
+    let period = format!("from {} to {}", date_in_seconds(trends.since_ms), date_in_seconds(trends.until_ms));
+    match trends.series.as_slice() {
+        [] => format!("no matching task finished {period}"),
+        [series] if is_named => {
+            let (by, name, step) = (grouping(series), output::clean(&series.name), span(trends.step_ms));
+            let points = series.points.iter().map(|point| row(vec![date_in_seconds(point.at_ms)], point));
+            let rows: Vec<_> = points.chain([row(vec!["total".to_owned()], &series.total)]).collect();
+            let table = table(&[&["PERIOD"][..], &FIGURES].concat(), &rows);
+            format!("{by} {name} {period}, in periods of {step}\n\n{table}")
+        }
+        all => {
+            let total =
+                |series: &Series| row(vec![grouping(series).into(), series.name.clone()], &series.total);
+            let rows: Vec<_> = all.iter().map(total).collect();
+            format!(
+                "tasks that finished {period}\n\n{}",
+                table(&[&["BY", "NAME"][..], &FIGURES].concat(), &rows)
+            )
+        }
+    }
+}
+
+fn grouping(series: &Series) -> &'static str {
+    match series.by {
+        Grouping::Job => "job",
+        Grouping::Schedule => "schedule",
+        Grouping::Kind => "kind",
+    }
+}
+
+/// Appends the figures to the leading `cells` of a row.
+fn row(mut cells: Vec<String>, figures: &Figures) -> (Tone, Vec<String>) {
+    let completed = figures.succeeded.saturating_add(figures.failed);
+    // Rounded down, so that 100% means that no task failed.
+    let permille = figures.succeeded.saturating_mul(1_000).checked_div(completed);
+    let values = [
+        Some(completed.saturating_add(figures.cancelled).to_string()),
+        Some(figures.failed.to_string()),
+        permille.map(|permille| format!("{}.{}%", permille / 10, permille % 10)),
+        figures.p50_ms.map(span),
+        figures.p95_ms.map(span),
+        figures.cpu_mean_ms.map(span),
+        figures.peak_memory_bytes.map(bytes),
+    ];
+    cells.extend(values.map(|value| value.unwrap_or_else(|| "-".to_owned())));
+    (if figures.failed > 0 { Tone::Bad } else { Tone::Plain }, cells)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_selects_one_row_for_each_period() {
+        const HOUR_MS: u64 = 3_600_000;
+        let total = Figures {
+            succeeded: 9_999,
+            failed: 1,
+            cancelled: 2,
+            p50_ms: Some(1_500),
+            p95_ms: Some(61_000),
+            cpu_mean_ms: Some(20),
+            peak_memory_bytes: Some(8 << 20),
+            ..Figures::default()
+        };
+        let points = vec![Figures { at_ms: HOUR_MS, cancelled: 2, ..Figures::default() }];
+        let series = vec![Series { by: Grouping::Kind, name: "a\x1b[2J\nb".to_owned(), total, points }];
+        let trends = Trends { until_ms: 2 * HOUR_MS, step_ms: HOUR_MS, series, ..Trends::default() };
+        let text = |is_named| anstream::adapter::strip_str(&describe(&trends, is_named)).to_string();
+        let overview = "\
+tasks that finished from 1970-01-01T00:00:00Z to 1970-01-01T02:00:00Z
+
+BY    NAME  RUNS   FAILED  SUCCESS  P50   P95    MEAN CPU  PEAK MEMORY
+kind  a b   10002  1       99.9%    1.5s  1m01s  20ms      8.0 MiB";
+        assert_eq!(text(false), overview);
+        let periods = "\
+kind a b from 1970-01-01T00:00:00Z to 1970-01-01T02:00:00Z, in periods of 1h00m
+
+PERIOD                RUNS   FAILED  SUCCESS  P50   P95    MEAN CPU  PEAK MEMORY
+1970-01-01T01:00:00Z  2      0       -        -     -      -         -
+total                 10002  1       99.9%    1.5s  1m01s  20ms      8.0 MiB";
+        assert_eq!(text(true), periods);
+    }
+}
