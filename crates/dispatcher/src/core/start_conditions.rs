@@ -236,19 +236,19 @@ impl Core {
     /// Ends a task that has waited for a slot longer than its queue timeout allows.
     pub(super) fn end_queue_wait(&mut self, now: Now, id: TaskId) {
         let Some(task) = self.db.get(id).filter(|task| task.state == TaskState::Queued) else { return };
+        // The scan of unavailable nodes has the same deadline, so both must lead to the same outcome.
+        if let Some((reason, _)) = self.unavailability(now, task) {
+            return self.end_waiting(now, id, TaskState::Failed, &reason);
+        }
         let timeout = Duration::from_millis(task.spec.rules().queue_timeout_ms.unwrap_or(0));
-        let note = match self.unavailability(now, task) {
-            Some((reason, _)) => format!("queue timeout exceeded: {reason}"),
-            None if self.db.settings().paused().is_some() => {
-                format!(
-                    "queue timeout exceeded: the cluster is paused, and the task could not start within {timeout:?}"
-                )
-            }
-            None if task.run.is_some() => {
-                format!("queue timeout exceeded: the run could not start within {timeout:?}")
-            }
-            None => format!("queue timeout exceeded: no slot became available within {timeout:?}"),
+        let reason = if self.db.settings().paused().is_some() {
+            "the cluster is paused, and the task could not start"
+        } else if task.run.is_some() {
+            "the run could not start"
+        } else {
+            "no slot became available"
         };
+        let note = format!("queue timeout exceeded: {reason} within {timeout:?}");
         self.stop_waiting(id);
         self.db.change(id, |task| {
             task.finish(TaskState::TimedOut, now.wall_ms);

@@ -129,7 +129,7 @@ impl Core {
     }
 
     /// Finishes a task that has no open attempt, for the reason in `note`.
-    pub(super) fn end_waiting(&mut self, now: Now, id: TaskId, state: TaskState, note: &str) {
+    pub(in crate::core) fn end_waiting(&mut self, now: Now, id: TaskId, state: TaskState, note: &str) {
         self.stop_waiting(id);
         self.db.change(id, |task| {
             task.finish(state, now.wall_ms);

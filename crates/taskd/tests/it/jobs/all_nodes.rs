@@ -24,5 +24,5 @@ async fn every_node_has_a_result_even_if_it_is_absent_or_left_out() {
     cluster.healthy_without(absent, 2).await;
     let ran = cluster.cli(&[&submit[..], &["--queue-timeout", "1s", "--", "echo", "here"]].concat()).await;
     assert_eq!((ran.code, ran.stdout.lines().count()), (125, 2), "{ran:?}");
-    assert_eq!([row(&ran.stderr, &leader)[1], row(&ran.stderr, absent)[1]], ["succeeded", "timed_out"]);
+    assert_eq!([row(&ran.stderr, &leader)[1], row(&ran.stderr, absent)[1]], ["succeeded", "failed"]);
 }
