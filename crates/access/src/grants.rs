@@ -103,10 +103,7 @@ impl Patterns {
     }
 
     fn covers(&self, name: &str) -> bool {
-        self.iter().any(|pattern| match pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => name == pattern,
-        })
+        self.iter().any(|pattern| text::matches_pattern(pattern, name))
     }
 
     /// Returns the patterns in alphabetical order.

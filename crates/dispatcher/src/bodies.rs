@@ -8,6 +8,7 @@ use coord::log::BodyRef;
 use futures::{StreamExt, stream};
 use proto::AttemptId;
 use proto::api::{ApiError, ApiErrorKind};
+use proto::archive::Batch;
 use proto::task::TaskView;
 use proto::worker::{SyncResponse, TaskResult, Unavailable, WaitResponse};
 use tokio::time::{Instant, timeout_at};
@@ -19,6 +20,8 @@ pub(crate) const CONCURRENCY: usize = 16;
 
 /// Time limit for reading the bodies of one response. It is short because the response may renew a lease.
 const READ_WITHIN: Duration = Duration::from_secs(3);
+/// Time limit for reading the bodies of one batch for the archive.
+const BATCH_READ_WITHIN: Duration = Duration::from_secs(20);
 
 /// A response, and the bodies that belong at the positions `P` in it.
 #[derive(Debug, Default)]
@@ -29,6 +32,9 @@ pub(crate) struct Incomplete<T, P> {
 
 /// A position in a [`SyncResponse`]: the index of a start, and the index of an input or `None` for the payload.
 pub(crate) type InStart = (usize, Option<usize>);
+
+/// A position in a [`Batch`]: the index of a task, and the position in its view.
+pub(crate) type InBatch = (usize, InView);
 
 /// A position in a [`TaskView`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +48,7 @@ impl Incomplete<SyncResponse, InStart> {
     /// the attempts whose payloads are permanently missing.
     pub(crate) async fn read(self, log: &Weak<dyn Log>) -> (SyncResponse, Vec<AttemptId>) {
         let (mut response, mut omitted, mut missing) = (self.response, Vec::new(), Vec::new());
-        for ((start, input), read) in read(log, self.bodies).await {
+        for ((start, input), read) in read(log, self.bodies, READ_WITHIN).await {
             let Some(start) = response.starts.get_mut(start) else { continue };
             match (input.and_then(|input| start.inputs.get_mut(input)), read) {
                 (Some(input), read) => omitted.extend(fill(input, read).err().map(|_| start.attempt)),
@@ -65,7 +71,7 @@ impl Incomplete<WaitResponse, usize> {
     /// A result cannot be read now.
     pub(crate) async fn read(self, log: &Weak<dyn Log>) -> Result<WaitResponse, ApiError> {
         let mut response = self.response;
-        for (index, read) in read(log, self.bodies).await {
+        for (index, read) in read(log, self.bodies, READ_WITHIN).await {
             let Some(task) = response.tasks.get_mut(index) else { continue };
             fill(task, read).map_err(|failure| {
                 let message = format!("cannot read the result of task {}: {failure}; try again", task.id);
@@ -83,19 +89,44 @@ impl Incomplete<TaskView, InView> {
     /// The payload or the result cannot be read now.
     pub(crate) async fn read(self, log: &Weak<dyn Log>) -> Result<TaskView, ApiError> {
         let mut view = self.response;
-        for (position, read) in read(log, self.bodies).await {
-            match (position, read) {
-                (InView::Payload, Ok(payload)) => view.spec.payload = payload.to_vec(),
-                (InView::Result, Ok(result)) => view.result = Some(text(&result)),
-                (_, Err(BodyFailure::Missing)) => {}
-                (_, Err(failure)) => {
-                    let message = format!("cannot read the data of task {}: {failure}; try again", view.id);
-                    return Err(ApiError::new(ApiErrorKind::NoLeader, message));
-                }
-            }
+        for (position, read) in read(log, self.bodies, READ_WITHIN).await {
+            fill_view(&mut view, position, read)?;
         }
         Ok(view)
     }
+}
+
+impl Incomplete<Batch, InBatch> {
+    /// Completes the batch.
+    ///
+    /// # Errors
+    /// A payload or a result cannot be read now.
+    pub(crate) async fn read(self, log: &Weak<dyn Log>) -> Result<Batch, ApiError> {
+        let mut batch = self.response;
+        for ((index, position), read) in read(log, self.bodies, BATCH_READ_WITHIN).await {
+            let Some(finished) = batch.tasks.get_mut(index) else { continue };
+            finished.is_result_lost |= position == InView::Result && read == Err(BodyFailure::Missing);
+            fill_view(&mut finished.task, position, read)?;
+        }
+        Ok(batch)
+    }
+}
+
+fn fill_view(
+    view: &mut TaskView,
+    position: InView,
+    read: Result<Bytes, BodyFailure>,
+) -> Result<(), ApiError> {
+    match (position, read) {
+        (InView::Payload, Ok(payload)) => view.spec.payload = payload.to_vec(),
+        (InView::Result, Ok(result)) => view.result = Some(text(&result)),
+        (_, Err(BodyFailure::Missing)) => {}
+        (_, Err(failure)) => {
+            let message = format!("cannot read the data of task {}: {failure}; try again", view.id);
+            return Err(ApiError::new(ApiErrorKind::NoLeader, message));
+        }
+    }
+    Ok(())
 }
 
 fn fill(task: &mut TaskResult, read: Result<Bytes, BodyFailure>) -> Result<(), BodyFailure> {
@@ -111,11 +142,15 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-async fn read<P>(log: &Weak<dyn Log>, bodies: Vec<(P, BodyRef)>) -> Vec<(P, Result<Bytes, BodyFailure>)> {
+async fn read<P>(
+    log: &Weak<dyn Log>,
+    bodies: Vec<(P, BodyRef)>,
+    within: Duration,
+) -> Vec<(P, Result<Bytes, BodyFailure>)> {
     if bodies.is_empty() {
         return Vec::new();
     }
-    let deadline = Instant::now() + READ_WITHIN;
+    let deadline = Instant::now() + within;
     let broken = |why: &str| Err(BodyFailure::Broken(why.to_owned()));
     let (positions, bodies): (Vec<_>, Vec<_>) = bodies.into_iter().unzip();
     let reads: Vec<_> = bodies.into_iter().map(|body| log.upgrade().map(|log| log.get_body(body))).collect();

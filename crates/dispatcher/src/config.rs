@@ -45,6 +45,8 @@ pub struct Options {
     pub heartbeat: Duration,
     /// Limits for keeping finished tasks.
     pub retention: Retention,
+    /// Size in bytes up to which finished tasks are retained until they are archived. `None` if the node has no archive.
+    pub archive_backlog_bytes: Option<u64>,
     /// Upper bound on the number of tasks that wait or run at the same time.
     pub queue_tasks_max: usize,
     /// Size in bytes up to which a payload is stored inside its task's record. Larger payloads are stored separately. If the
@@ -83,6 +85,7 @@ pub(crate) struct Config {
     pub(crate) drift: Duration,
     pub(crate) heartbeat: Duration,
     pub(crate) retention: Retention,
+    pub(crate) archive_backlog_bytes: Option<u64>,
     pub(crate) queue_tasks_max: usize,
     pub(crate) payload_inline_max: usize,
     pub(crate) priority_ageing: Duration,
@@ -117,6 +120,7 @@ impl Options {
             drift: self.drift,
             heartbeat: self.heartbeat,
             retention: self.retention,
+            archive_backlog_bytes: self.archive_backlog_bytes,
             queue_tasks_max: self.queue_tasks_max,
             // The record, with everything else that a task may have, must fit into an append.
             payload_inline_max: self.payload_inline_max.min(append_bytes_max / 4),

@@ -15,6 +15,7 @@
 //! Log messages in submodules name their target, such as `dispatcher::heartbeats`, because `log.level` filters refer to it.
 
 mod adoption;
+mod archive;
 mod bulk;
 mod configure;
 mod dispatch;
@@ -27,6 +28,7 @@ mod heartbeats;
 mod hook_dispatch;
 mod hook_environment;
 mod hooks;
+mod log_space;
 mod notices;
 mod operations;
 mod rate_limits;
@@ -90,10 +92,11 @@ pub(crate) use self::bulk::Bulk;
 pub(crate) use self::configure::Step;
 pub use self::configure::{Configuration, Examined};
 pub use self::gauges::{Gauges, NodeGauge, RunnerSeen};
+pub(crate) use self::log_space::LogState;
 pub(crate) use self::requests::Located;
 pub(crate) use self::requeue::Unmet;
 pub use self::schedules::stalls::StallCause;
-pub(crate) use self::workers::{LogState, WorkerSync, superseded};
+pub(crate) use self::workers::{WorkerSync, superseded};
 
 /// Number of heartbeat intervals after its last answered heartbeat for which a runner counts as present.
 pub(crate) const FRESH_HEARTBEATS: u32 = 3;
@@ -104,6 +107,7 @@ pub(crate) struct Settings {
     pub(crate) token: FencingToken,
     pub(crate) fence_after: Duration,
     pub(crate) retention: Retention,
+    pub(crate) archive_backlog_bytes: Option<u64>,
     pub(crate) queue_tasks_max: usize,
     pub(crate) payload_inline_max: usize,
     pub(crate) priority_ageing: Duration,
@@ -187,6 +191,7 @@ impl Core {
         core.recover_fences();
         core.db.begin(core.settings.token.epoch);
         core.db.begin_holds(now.wall_ms);
+        core.enable_archive();
         core.db.set_hook_for_all(core.settings.on_failure.command.is_some());
         core.recover_jobs();
         core.recover_notices();

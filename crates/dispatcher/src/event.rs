@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Why};
+use proto::archive::{Backlog, Batch, BatchId};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::Workload;
@@ -18,7 +19,7 @@ use proto::worker::{ResultAccess, SyncResponse, WaitResponse, WorkerList};
 use proto::{AttemptId, NodeId, TaskId};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::bodies::{InStart, InView, Incomplete};
+use crate::bodies::{InBatch, InStart, InView, Incomplete};
 use crate::core::{Configuration, Examined, Gauges, Located, RunnerSeen, Step, Unmet, WorkerSync};
 
 pub(crate) type Reply<T> = oneshot::Sender<T>;
@@ -57,9 +58,9 @@ pub(crate) enum Event {
     Operate(Box<OperateOrder>, Reply<Result<OperateDone, ApiError>>),
     /// Gives up the attempts on a node that an operator has powered off.
     ReleaseNode(NodeId, Reply<Result<NodeReleased, ApiError>>),
-    /// Compares schedules and quotas of a configuration with what exists.
+    /// Compares the workload of a configuration with what exists.
     Examine(Box<Workload>, Reply<Result<Examined, ApiError>>),
-    /// Brings schedules and quotas in line with a revision of the configuration.
+    /// Brings the workload in line with a revision of the configuration.
     Configure(Box<Configuration>, Reply<Result<Step, ApiError>>),
     Operations(Reply<Result<Operations, ApiError>>),
     Locate(String, u32, Reply<Result<Located, ApiError>>),
@@ -79,6 +80,10 @@ pub(crate) enum Event {
     Delivered(String, Vec<(u64, u64)>, Reply<Result<(), ApiError>>),
     /// Records the holder of a virtual IP: the service, the holder, and the reason.
     VipObserved(Box<(String, Option<NodeId>, String)>, Reply<Result<(), ApiError>>),
+    ArchiveBacklog(Reply<Result<Backlog, ApiError>>),
+    ArchiveBatch(Reply<Result<Option<Incomplete<Batch, InBatch>>, ApiError>>),
+    BatchArchived(BatchId, Reply<Result<(), ApiError>>),
+    Retained(Vec<TaskId>, Reply<Result<Vec<bool>, ApiError>>),
     Stats(Reply<(LogStatus, Vec<(TaskState, u64)>)>),
     Capacities(Reply<Vec<RunnerSeen>>),
     Fences(Reply<Vec<FenceStatus>>),

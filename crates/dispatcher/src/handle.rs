@@ -1,5 +1,6 @@
 //! The dispatcher's API: a cheap clone whose calls go to the owner loop, each with a deadline.
 
+mod archive;
 mod jobs;
 mod workers;
 
@@ -325,7 +326,7 @@ impl Handle {
         self.ask(CALL_DEADLINE, |reply| Event::ReleaseNode(node, reply)).await
     }
 
-    /// Compares schedules and quotas of a configuration with what exists, and checks whether they can be applied.
+    /// Compares the workload of a configuration with what exists, and checks whether it can be applied.
     ///
     /// # Errors
     /// The cluster's feature level is too low, or this node is not the leader.
@@ -333,7 +334,7 @@ impl Handle {
         self.ask(CALL_DEADLINE, |reply| Event::Examine(Box::new(workload), reply)).await
     }
 
-    /// Brings schedules and quotas in line with a revision of the cluster's configuration. Returns what could not be done yet, one
+    /// Brings the workload in line with a revision of the cluster's configuration. Returns what could not be done yet, one
     /// line each, once everything else is stored durably. Repeating an order is safe, unless it reverts changes by hand.
     ///
     /// # Errors

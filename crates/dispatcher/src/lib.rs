@@ -13,9 +13,9 @@
 //!
 //! One value is one term of leadership: [`Dispatcher::new`] takes the term, [`Dispatcher::recover`] makes it serve, and a
 //! [`Handle`] sends requests to it. The driver alone touches the core, hands it the time, and never awaits a call or a commit
-//! inline. The core's state has six owners with private fields: the task database ([`task_store`]), the queue, open attempts,
-//! waiting tasks, the fleet of runners and the sessions of workers. Each sequence that touches several of them is a method of the core, in a file of its own
-//! under `core/`. No code outside of that module can modify them.
+//! inline. The core's state has several owners with private fields: the task database ([`task_store`]), the queue, open attempts,
+//! waiting tasks, the fleet of runners, the sessions of workers, schedules, runs and notices. Each sequence that touches several of
+//! them is a method of the core, in a file of its own under `core/`. No code outside of that module can modify them.
 //!
 //! **Invariant:** nothing is acknowledged, sent or shown before the changes that it depends on have committed. The
 //! core is ahead of the log, so the driver holds replies and calls back until the commit of the turn that decided them.
@@ -51,6 +51,9 @@
 //!
 //! **Invariant:** retention changes no outcome. The final state of a purged task is written in front of its tombstone, and a task
 //! that reuses an expired id never takes an outcome or output that a node has retained under that id.
+//!
+//! **Invariant:** the ID and the range of a batch are committed before the archive receives it, so every leader writes a batch under
+//! the same name (`core::archive`).
 //!
 //! **Choice:** a lost attempt counts as an attempt. A task may lose up to `max(retries, 3)` before it is dead, so that
 //! one without retries survives a lost node, and one that takes its nodes down comes to an end. Starts that no runner began do

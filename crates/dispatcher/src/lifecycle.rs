@@ -155,6 +155,7 @@ async fn begin(
         token,
         fence_after: config.fence_after,
         retention: config.retention,
+        archive_backlog_bytes: config.archive_backlog_bytes,
         queue_tasks_max: config.queue_tasks_max,
         payload_inline_max: config.payload_inline_max,
         priority_ageing: config.priority_ageing,

@@ -17,6 +17,7 @@ mod settings;
 mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
+mod unarchived;
 mod unique;
 mod usage;
 mod worker_tasks;
@@ -35,6 +36,7 @@ use self::finished::Finished;
 use self::purged::Purged;
 use self::runs::Runs;
 use self::schedules::UnfinishedRuns;
+use self::unarchived::Unarchived;
 use self::unique::UniqueTasks;
 use self::usage::Usage;
 use self::worker_tasks::WorkerTasks;
@@ -45,6 +47,7 @@ use crate::tally::Tally;
 pub use self::holds::{FRESH, READER, WAITER};
 pub use self::listing::Cursor;
 pub use self::settings::Settings;
+pub use self::unarchived::Selection;
 pub use self::usage::Used;
 pub use self::worker_tasks::{Backlog, INPUTS_MAX};
 
@@ -109,6 +112,8 @@ pub struct Database {
     unique_tasks: UniqueTasks,
     runs: Box<Runs>,
     entries: Box<Entries>,
+    /// The finished tasks that wait for the archive. `None` unless a leader with an archive owns the database.
+    unarchived: Option<Box<Unarchived>>,
     meta: Meta,
     meta_dirty: bool,
     /// Counts of the changes since the last [`take_tally`](Self::take_tally).

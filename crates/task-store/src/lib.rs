@@ -20,6 +20,7 @@
 //!   and the final state and idempotency key of a purged task precede its tombstone.
 //! - Retention never purges a task with an attempt that may still run, a cancelled dependent before its prerequisites, or the
 //!   task of a step before its run.
+//! - With an archive, a finished task is purged only after it is archived, or else counted in a gap that precedes its tombstone.
 //! - Every record of an earlier release is read without loss, and derived keys never change. A record of an unknown format or
 //!   kind is rejected as [`Unreadable`].
 //!
@@ -41,7 +42,7 @@ pub use record::{
 };
 
 mod database;
-pub use database::{Backlog, Cursor, Database, FRESH, INPUTS_MAX, READER, Settings, Used, WAITER};
+pub use database::{Backlog, Cursor, Database, FRESH, INPUTS_MAX, READER, Selection, Settings, Used, WAITER};
 
 mod retention;
 pub use retention::Retention;

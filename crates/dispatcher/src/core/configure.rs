@@ -30,26 +30,26 @@ const CHANGED_MAX: usize = 200;
 /// Number of schedules that could not be added or changed after which a turn gives up.
 const PROBLEMS_MAX: usize = 100;
 
-/// Schedules and quotas of a revision of the cluster's configuration.
+/// The workload of a revision of the cluster's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configuration {
     /// The revision that they belong to.
     pub revision: ConfigRevision,
     /// The caller to whom the schedules' tasks belong; none if unknown.
     pub owner: Option<Box<str>>,
-    /// The schedules and quotas.
+    /// The schedules, quotas, jobs and notification routes.
     pub workload: Workload,
     /// True if everything is compared again although it was already in line with this revision once. This reverts what was changed
     /// by hand since.
     pub again: bool,
 }
 
-/// The state of the cluster, compared with schedules and quotas that are to be applied.
+/// The state of the cluster, compared with a workload that is to be applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Examined {
     /// What exists now.
     pub present: PresentWorkload,
-    /// Reasons why this leader would refuse the schedules and quotas, one line each.
+    /// Reasons why this leader would refuse the workload, one line each.
     pub refusals: Vec<String>,
     /// What is allowed and perhaps not intended, one line each.
     pub notes: Vec<String>,
@@ -65,7 +65,8 @@ pub(crate) struct Step {
 }
 
 impl Core {
-    /// Compares schedules and quotas with what exists. Their cron expressions are valid already. `room` is the number of bytes that the log can still take.
+    /// Compares a workload with what exists. Its cron expressions are valid already.
+    /// `room` is the number of bytes that the log can still take.
     ///
     /// # Errors
     /// The cluster's feature level does not allow a configuration with schedules or quotas.
@@ -174,7 +175,7 @@ impl Core {
         refusals
     }
 
-    /// Brings schedules and quotas in line with a revision of the configuration, or comes closer to it. What could not be done is
+    /// Brings the workload in line with a revision of the configuration, or comes closer to it. What could not be done is
     /// to be tried again. `room` is the number of bytes that new records may still occupy in the log.
     ///
     /// # Errors

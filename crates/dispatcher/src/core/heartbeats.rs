@@ -148,6 +148,9 @@ impl Core {
         if let Some(leftovers) = &outcome.leftovers {
             self.db.note_leftovers(attempt, leftovers);
         }
+        if let Some(usage) = outcome.usage.as_deref() {
+            self.db.note_usage(attempt, *usage);
+        }
         let budget = Budget::of(&outcome);
         if matches!(budget, Budget::NodeFailed { .. }) {
             self.hold_unfit(now, node);

@@ -126,6 +126,7 @@ impl Core {
     /// Forgets finished tasks that need not be kept any longer, and has their payloads and output deleted.
     fn forget_tasks(&mut self, now: Now) {
         self.db.store_final_states(self.settings.levels.borrow().cluster >= level::THIRD);
+        self.enable_archive();
         let retention = self.measured.map_or(self.settings.retention, |(_, retention)| retention);
         let mut outputs = Vec::new();
         for task in self.db.expire(&retention, now.wall_ms, EXPIRE_MAX) {

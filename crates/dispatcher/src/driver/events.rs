@@ -91,6 +91,7 @@ impl Driver {
             | Event::ReleaseNode(..)
             | Event::Configure(..)
             | Event::Acknowledge(..)
+            | Event::ArchiveBatch(..)
             | Event::Notices(..)
             | Event::VipObserved(..)
             | Event::Bulk(..)
@@ -250,6 +251,20 @@ impl Driver {
                 let (service, holder, reason) = *observed;
                 self.core.observe_vip(service, holder, &reason);
                 drop(reply.send(Ok(())));
+            }
+            Event::ArchiveBacklog(reply) => drop(reply.send(self.core.archive_backlog())),
+            Event::ArchiveBatch(reply) => {
+                let batch = self.core.archive_batch();
+                self.acknowledge(reply, batch);
+            }
+            // If this change is lost, the next leader repeats the batch.
+            Event::BatchArchived(id, reply) => {
+                self.core.batch_archived(id);
+                drop(reply.send(Ok(())));
+            }
+            Event::Retained(ids, reply) => {
+                let retained = ids.into_iter().map(|id| self.core.db().get(id).is_some()).collect();
+                self.tell(reply, Ok(retained));
             }
             Event::Stats(reply) => {
                 let _ =
@@ -427,6 +442,7 @@ fn refuse_change(limit: LogLimit, event: Event, metrics: &Metrics) -> Option<Eve
         Event::Operate(_, reply) => drop(reply.send(Err(error()))),
         Event::ReleaseNode(_, reply) => drop(reply.send(Err(error()))),
         Event::Configure(_, reply) => drop(reply.send(Err(error()))),
+        Event::ArchiveBatch(reply) => drop(reply.send(Err(error()))),
         Event::Bulk(.., reply) => drop(reply.send(Err(error()))),
         other => return Some(other),
     }
@@ -447,7 +463,12 @@ pub(super) fn refuse(node: &NodeId, event: Event) {
         Event::Run(.., reply) => drop(reply.send(Err(error))),
         Event::PendingNotices(reply) => drop(reply.send(Err(error))),
         Event::Notices(_, reply) => drop(reply.send(Err(error))),
-        Event::Delivered(.., reply) | Event::VipObserved(_, reply) => drop(reply.send(Err(error))),
+        Event::Delivered(.., reply) | Event::VipObserved(_, reply) | Event::BatchArchived(_, reply) => {
+            drop(reply.send(Err(error)))
+        }
+        Event::ArchiveBacklog(reply) => drop(reply.send(Err(error))),
+        Event::ArchiveBatch(reply) => drop(reply.send(Err(error))),
+        Event::Retained(_, reply) => drop(reply.send(Err(error))),
         Event::Requeue { reply, .. } => drop(reply.send(Err(error))),
         Event::Compare(_, reply) => drop(reply.send(Err(error))),
         Event::List(_, reply) => drop(reply.send(Err(error))),

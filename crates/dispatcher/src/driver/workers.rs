@@ -20,13 +20,6 @@ use crate::effect::{Effect, Now};
 use crate::event::{SyncReply, WaitReply, not_leading};
 use crate::storage::BodyFailure;
 
-/// Divisor of the log's budget for the space that retained results may occupy beyond it. Submissions stop at the budget, so this
-/// lets a full queue drain.
-const OVERDRAFT: u64 = 64;
-
-/// Divisor of the log's budget for the space that the tracebacks of unfinished tasks leave free.
-const HEADROOM: u64 = 8;
-
 /// The open request of each worker.
 pub(super) type Syncs = BTreeMap<NodeId, SyncReply>;
 
@@ -147,16 +140,7 @@ impl Driver {
     }
 
     fn log_state(&self, now: Now) -> LogState {
-        if self.is_stalled(now) {
-            return LogState::Stalled;
-        }
-        let log = self.parts.log.status();
-        match log.budget_bytes {
-            0 => LogState::Writable,
-            budget if log.live_bytes > budget + budget / OVERDRAFT => LogState::OverBudget,
-            budget if log.live_bytes > budget - budget / HEADROOM => LogState::Tight,
-            _ => LogState::Writable,
-        }
+        if self.is_stalled(now) { LogState::Stalled } else { LogState::of(&self.parts.log.status()) }
     }
 
     /// Returns false if the task has finished, but that cannot be committed at the moment.

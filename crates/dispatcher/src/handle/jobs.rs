@@ -40,7 +40,7 @@ impl Handle {
     /// Returns the number of undelivered notices of each target that has any.
     ///
     /// # Errors
-    /// This node is not the leader.
+    /// Fails if this node is not the leader.
     pub async fn pending_notices(&self) -> Result<BTreeMap<String, u64>, ApiError> {
         self.ask(CALL_DEADLINE, Event::PendingNotices).await
     }
@@ -48,7 +48,7 @@ impl Handle {
     /// Returns the undelivered notices of a target, oldest first. They have committed, unless ZooKeeper is rejecting writes.
     ///
     /// # Errors
-    /// This node is not the leader.
+    /// Fails if this node is not the leader.
     pub async fn notices(&self, target: String) -> Result<Vec<Notice>, ApiError> {
         self.ask(CALL_DEADLINE, |reply| Event::Notices(target, reply)).await
     }
@@ -56,7 +56,7 @@ impl Handle {
     /// Deletes notices that a target has accepted, each given by its ID and its count. Repeating the call is safe.
     ///
     /// # Errors
-    /// This node is not the leader.
+    /// Fails if this node is not the leader.
     pub async fn notices_delivered(
         &self,
         target: String,
@@ -68,7 +68,7 @@ impl Handle {
     /// Records the holder of a virtual IP, and raises a notice if it has changed. Repeating the call is safe.
     ///
     /// # Errors
-    /// This node is not the leader.
+    /// Fails if this node is not the leader.
     pub async fn observe_vip(
         &self,
         service: String,

@@ -1,5 +1,6 @@
 //! The whole dispatcher over a log in memory and runners behind real tarpc channels, under paused time.
 
+mod archive;
 mod batching;
 mod bulk;
 mod changes;
@@ -83,6 +84,7 @@ async fn lead_with(
         drift: Duration::from_millis(500),
         heartbeat: Duration::from_secs(1),
         retention: Retention { count: 100, age: Duration::from_secs(1_000), ..Retention::default() },
+        archive_backlog_bytes: None,
         queue_tasks_max: 50,
         payload_inline_max: 64,
         priority_ageing: Duration::from_secs(60),

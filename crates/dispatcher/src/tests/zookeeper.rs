@@ -53,6 +53,7 @@ pub(super) fn options(hosts: String) -> Options {
         drift: Duration::from_millis(500),
         heartbeat: Duration::from_secs(1),
         retention: Retention::default(),
+        archive_backlog_bytes: None,
         queue_tasks_max: 100_000,
         payload_inline_max: 4_096,
         priority_ageing: Duration::from_secs(60),

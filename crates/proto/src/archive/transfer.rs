@@ -28,7 +28,7 @@ pub struct Backlog {
 /// The identity of a [`Batch`], from which the names of its files are derived. It is committed before the batch is returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchId {
-    /// The time at which the batch was formed, in Unix milliseconds. It increases with every batch.
+    /// The time at which the batch was formed, in Unix milliseconds. It increases with every batch of one leader.
     pub at_ms: u64,
     /// The epoch of the leader that formed the batch.
     pub epoch: Epoch,

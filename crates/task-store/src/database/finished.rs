@@ -12,7 +12,7 @@
 //! task's record tells its group.
 //!
 //! A task that exceeds the limits and has a [`Hold`] leaves the others until the hold ends. It then counts towards the limit of
-//! bytes only, or with [`Hold::Pending`] towards no limit.
+//! bytes only, or with [`Hold::Pending`] or [`Hold::Archive`] towards no limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{RangeBounds, RangeInclusive};
@@ -59,7 +59,12 @@ struct Entry {
 impl Entry {
     /// Returns the bytes that count towards the limit of bytes.
     fn counted_bytes(&self) -> u64 {
-        if matches!(self.group, Group::Held(Hold::Pending(_))) { 0 } else { self.bytes }
+        if self.is_pending() { 0 } else { self.bytes }
+    }
+
+    /// Returns true if no limit of retention can purge the task.
+    const fn is_pending(&self) -> bool {
+        matches!(self.group, Group::Held(Hold::Pending(_) | Hold::Archive))
     }
 }
 
@@ -98,13 +103,18 @@ impl Finished {
     }
 
     /// Returns the number of bytes that finished tasks occupy in the log, including large payloads. Tasks with
-    /// [`Hold::Pending`] are left out.
+    /// [`Hold::Pending`] or [`Hold::Archive`] are left out.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     pub(super) fn range(&self, range: impl RangeBounds<End>) -> impl DoubleEndedIterator<Item = End> {
         self.all.range(range).map(|(end, _)| *end)
+    }
+
+    /// Returns all finished tasks with the bytes that they occupy in the log.
+    pub(super) fn sizes(&self) -> impl Iterator<Item = (End, u64)> {
+        self.all.iter().map(|(end, entry)| (*end, entry.bytes))
     }
 
     /// Returns the newest runs of a schedule, which are kept for longer than other tasks, oldest first.
@@ -145,7 +155,7 @@ impl Finished {
             Group::Run { .. } | Group::Failure => &mut self.outliving_bytes,
             Group::Held(Hold::With(_)) => &mut self.attached_bytes,
             Group::Other if entry.is_for_worker => &mut self.result_bytes,
-            Group::Other | Group::Held(Hold::Until(_) | Hold::Pending(_)) => return,
+            Group::Other | Group::Held(Hold::Until(_) | Hold::Pending(_) | Hold::Archive) => return,
         };
         *share = share.saturating_sub(before) + bytes;
     }
@@ -160,7 +170,20 @@ impl Finished {
     /// Exempts a task from the limits of count and age until its hold ends.
     pub(super) fn hold(&mut self, end: End, hold: Hold) {
         if let Some(entry) = self.take(end) {
-            self.put(end, Entry { group: Group::Held(hold), ..entry });
+            let entry = Entry { group: Group::Held(hold), ..entry };
+            if entry.is_pending() {
+                // The tasks that are pending on this one would be examined in vain, again and again.
+                self.resolved.remove(&end.1);
+            }
+            self.put(end, entry);
+        }
+    }
+
+    /// Ends a task's [`Hold::Archive`], if it has one.
+    pub(super) fn archived(&mut self, end: End) {
+        if self.all.get(&end).is_some_and(|entry| entry.group == Group::Held(Hold::Archive)) {
+            self.pass_on(end);
+            self.resolve(end.1);
         }
     }
 
@@ -172,9 +195,9 @@ impl Finished {
         self.resolve(owner);
     }
 
-    /// Returns true if the task has [`Hold::Pending`].
+    /// Returns true if the task has [`Hold::Pending`] or [`Hold::Archive`].
     pub(super) fn is_pending(&self, end: End) -> bool {
-        self.all.get(&end).is_some_and(|entry| matches!(entry.group, Group::Held(Hold::Pending(_))))
+        self.all.get(&end).is_some_and(Entry::is_pending)
     }
 
     /// Makes [`next_resolved`](Self::next_resolved) return the tasks that are pending on `prerequisite`.
@@ -323,6 +346,7 @@ impl Finished {
                 self.attached_to.insert((*owner, end));
             }
             Group::Held(Hold::Pending(on)) => _ = self.pending_on.insert((*on, end)),
+            Group::Held(Hold::Archive) => {}
         }
         self.all.insert(end, entry);
     }
@@ -357,6 +381,7 @@ impl Finished {
                 self.attached_to.remove(&(*owner, end));
             }
             Group::Held(Hold::Pending(on)) => _ = self.pending_on.remove(&(*on, end)),
+            Group::Held(Hold::Archive) => {}
         }
         Some(entry)
     }

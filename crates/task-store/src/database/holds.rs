@@ -1,5 +1,5 @@
 //! Holds: reasons to retain a finished task beyond the limits of count and age. The limit of bytes overrides them, except for
-//! [`Hold::Pending`].
+//! [`Hold::Pending`] and [`Hold::Archive`].
 //!
 //! | task | is retained |
 //! |---|---|
@@ -12,6 +12,7 @@
 //! | a hook | as long as the failure that it follows |
 //! | the task of a step | as long as its run |
 //! | a failure | until its hook has finished |
+//! | one that is not archived yet | until it is, unless the backlog of the archive exceeds its limit |
 //!
 //! **Invariant:** a task that was cancelled because of a prerequisite is purged only after all of its prerequisites, under every
 //! limit. A retry of a retained task therefore finds all of its cancelled dependents.
@@ -44,6 +45,8 @@ pub(super) enum Hold {
     /// The task belongs to this other task, which cannot be purged: it may still run, or has this hold itself. The task is treated
     /// like the blocked task that it would otherwise be, so only the budget of the log limits it.
     Pending(TaskId),
+    /// The task waits for the archive, whose backlog has a limit of its own.
+    Archive,
 }
 
 /// One step of retention.

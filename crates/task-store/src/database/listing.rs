@@ -70,7 +70,7 @@ impl Database {
     }
 
     fn listed(&self, filter: &ListFilter) -> Result<Listed, ApiError> {
-        let by_end = filter.ended_since_ms.is_some() || filter.ended_until_ms.is_some();
+        let by_end = is_by_end(filter);
         let after = filter.after.as_deref().map(|text| cursor(text, by_end)).transpose()?;
         let states: BTreeSet<TaskState> = filter.state.iter().chain(&filter.states).copied().collect();
         let limit = filter.limit.map_or(PAGE_MAX, |limit| (limit as usize).clamp(1, PAGE_MAX));
@@ -113,7 +113,7 @@ impl Database {
         after: Option<Cursor>,
         mut found: impl FnMut(&Task),
     ) -> Option<Cursor> {
-        let by_end = filter.ended_since_ms.is_some() || filter.ended_until_ms.is_some();
+        let by_end = is_by_end(filter);
         let too_old = filter.since_ms.map(|since| since.saturating_sub(self.disorder_ms));
         let mut last = after;
         for (visited, (place, id)) in self.walk(filter, states, after, by_end).enumerate() {
@@ -197,6 +197,11 @@ impl Database {
             heads.get_mut(newest)?.next().map(|(order, id)| (Cursor::Order(*order), *id))
         }))
     }
+}
+
+/// Returns true if the filter lists only finished tasks, sorted by the times at which they finished.
+const fn is_by_end(filter: &ListFilter) -> bool {
+    filter.history || filter.ended_since_ms.is_some() || filter.ended_until_ms.is_some()
 }
 
 fn cursor(text: &str, by_end: bool) -> Result<Cursor, ApiError> {

@@ -10,7 +10,7 @@ use proto::task::TaskState;
 
 use super::Database;
 use super::finished::End;
-use super::holds::Step;
+use super::holds::{Hold, Step};
 use crate::record::{self, Fingerprint, Key, Owner, Task, key_key};
 use crate::retention::Retention;
 
@@ -112,10 +112,12 @@ impl Database {
                 }
             };
             match step {
+                Step::Purge(end) if self.awaits_archive(end.1) => self.finished.hold(end, Hold::Archive),
                 Step::Purge(end) => purged.extend(self.purge(end, retention, now_ms)),
                 Step::Hold(end, hold) => self.finished.hold(end, hold),
             }
         }
+        self.save_gap();
         self.purged.expire(retention.state_count, now_ms.saturating_sub(millis(retention.state_age)), limit);
         let key_before_ms = now_ms.saturating_sub(millis(retention.idempotency_age));
         for _ in 0..limit {
@@ -128,9 +130,14 @@ impl Database {
         purged
     }
 
+    fn awaits_archive(&mut self, id: TaskId) -> bool {
+        self.unarchived.as_mut().zip(self.tasks.get(id.as_u128())).is_some_and(|(it, task)| it.holds(task))
+    }
+
     /// Replaces the record of a finished task by its final state and its idempotency key, as far as these have not expired.
     fn purge(&mut self, (at, id): End, retention: &Retention, now_ms: u64) -> Option<Task> {
         let task = self.take_out(id)?;
+        self.unarchived.iter_mut().for_each(|backlog| backlog.purged(&task, at));
         self.finished.release(id);
         self.dirty.remove(&id);
         self.entries.remove_all(Owner::Task(id));
@@ -197,6 +204,7 @@ impl Database {
         let Some(at) = task.finished_ms else { return };
         let bytes =
             bytes + task.bodies().map(BodyRef::bytes).sum::<u64>() + self.entries.bytes(Owner::Task(id));
+        self.unarchived.iter_mut().for_each(|backlog| backlog.weigh(task, bytes));
         self.finished.weigh((at, id), bytes);
     }
 }

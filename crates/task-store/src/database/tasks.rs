@@ -20,6 +20,7 @@ impl Database {
         }
         self.record_prerequisites(&task);
         self.dirty.insert(task.id);
+        self.unarchived.iter_mut().for_each(|backlog| backlog.add(&mut task));
         self.tally.count_accepted(&task);
         self.moved.push((self.wall_ms(), Moved::of(&task, None)));
         let id = task.id;
@@ -65,6 +66,7 @@ impl Database {
     pub fn change<R>(&mut self, id: TaskId, change: impl FnOnce(&mut Task) -> R) -> Option<R> {
         let task = self.tasks.get_mut(id.as_u128())?;
         let (state, finished) = (task.state, task.finished_ms);
+        let was_acknowledged = task.acknowledged.is_some();
         let used = self.usage.before(task);
         let result = change(task);
         self.usage.reweigh(task, used);
@@ -104,9 +106,15 @@ impl Database {
             }
         }
         // The last attempt can end after its task.
-        if retention::purgeable(task).is_some() {
+        if retention::purgeable(task).is_some_and(|end| !self.finished.is_pending(end)) {
             self.finished.resolve(id);
         }
+        if (task.state, task.finished_ms, task.acknowledged.is_some()) != (state, finished, was_acknowledged)
+        {
+            self.unarchived.iter_mut().for_each(|backlog| _ = backlog.remove(task));
+            task.archive = 0;
+        }
+        self.unarchived.iter_mut().for_each(|backlog| backlog.add(task));
         self.dirty.insert(id);
         if state.is_final() && !task.state.is_final() {
             self.retain_inputs(id);
@@ -142,6 +150,13 @@ impl Database {
     pub fn note_returned(&mut self, id: TaskId, returned: Option<Returned>) {
         if let Some(task) = self.tasks.get_mut(id.as_u128()) {
             task.returned = returned.map(Box::new);
+        }
+    }
+
+    /// Stores the resources that an attempt has used. They are committed with the end of the attempt.
+    pub fn note_usage(&mut self, attempt: AttemptId, usage: proto::task::Usage) {
+        if let Some(task) = self.tasks.get_mut(attempt.task.as_u128()) {
+            task.note_usage(attempt.number, usage);
         }
     }
 

@@ -1,5 +1,6 @@
 //! Tests of the database as a whole, and fixtures for the tests of its parts.
 
+mod archiving;
 mod eviction;
 mod sizes;
 

@@ -1,7 +1,7 @@
 //! Compact encoding of wire types in the log: fields with default values are left out, and readers fill them in.
 
 use proto::history::Steps;
-use proto::task::{Attempt, AttemptEnd, Leftovers};
+use proto::task::{Attempt, AttemptEnd, Leftovers, Usage};
 use proto::{ClusterId, Epoch, FencingToken, Grant, Incarnation, NodeId};
 use serde::{Serialize, Serializer};
 
@@ -33,6 +33,8 @@ struct Try<'a> {
     end: &'a Option<AttemptEnd>,
     #[serde(skip_serializing_if = "Option::is_none")]
     leftovers: &'a Option<Box<Leftovers>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    usage: &'a Option<Box<Usage>>,
 }
 
 /// An attempt as a list, in the order of [`Attempt`]'s fields.
@@ -56,7 +58,7 @@ enum Tried<'a> {
 }
 
 /// Encodes each attempt as a list without field names, which would be a third of most records. Every release reads both forms.
-/// JSON keeps the names. So does an attempt with leftovers: older releases skip an unknown field, but reject a longer list.
+/// JSON keeps the names. So does an attempt with leftovers or usage: older releases skip an unknown field, but reject a longer list.
 pub(super) fn attempts<S: Serializer>(attempts: &[Attempt], to: S) -> Result<S::Ok, S::Error> {
     let names = to.is_human_readable();
     to.collect_seq(attempts.iter().map(|attempt| {
@@ -71,8 +73,9 @@ pub(super) fn attempts<S: Serializer>(attempts: &[Attempt], to: S) -> Result<S::
             ended_ms,
             end,
             leftovers,
+            usage,
         } = attempt;
-        if names || leftovers.is_some() {
+        if names || leftovers.is_some() || usage.is_some() {
             Tried::Named(Try {
                 number: *number,
                 node,
@@ -84,6 +87,7 @@ pub(super) fn attempts<S: Serializer>(attempts: &[Attempt], to: S) -> Result<S::
                 ended_ms: *ended_ms,
                 end,
                 leftovers,
+                usage,
             })
         } else {
             let token = (token.cluster, token.epoch);

@@ -26,6 +26,8 @@ pub enum Owner {
     Boots,
     /// The holders of virtual IPs that were last reported.
     Vips,
+    /// The progress of archiving.
+    Archive,
 }
 
 /// One part of an entry, as it is stored in the log. A part is written once. Releases before 0.3.0 reject this kind of record.

@@ -1,7 +1,7 @@
 //! The history of a task: steps that the rest of its record does not tell.
 
 use proto::history::Step;
-use proto::task::{Leftovers, TaskState};
+use proto::task::{Leftovers, TaskState, Usage};
 
 use super::Task;
 
@@ -43,6 +43,13 @@ impl Task {
         if let Some(attempt) = self.attempts.iter_mut().find(|attempt| attempt.number == number) {
             attempt.leftovers =
                 Some(Box::new(proto::task::leftovers(leftovers.count, leftovers.names.iter().cloned())));
+        }
+    }
+
+    /// Stores the resources that an attempt has used.
+    pub(crate) fn note_usage(&mut self, number: u32, usage: Usage) {
+        if let Some(attempt) = self.attempts.iter_mut().find(|attempt| attempt.number == number) {
+            attempt.usage = Some(Box::new(usage));
         }
     }
 

@@ -36,6 +36,7 @@ impl Page {
         for attempt in &task.attempts {
             bytes += ATTEMPT + attempt.node.as_str().len();
             bytes += LEFTOVERS * usize::from(attempt.leftovers.is_some());
+            bytes += USAGE * usize::from(attempt.usage.is_some());
             if let Some(
                 AttemptEnd::Lost { reason: text }
                 | AttemptEnd::Failed { message: text }
@@ -80,6 +81,8 @@ const PROGRESS: usize = 300;
 
 /// Bytes that the description of an attempt's leftover processes needs.
 const LEFTOVERS: usize = 120;
+/// Bytes that an attempt's resource usage needs.
+const USAGE: usize = 80;
 
 /// Bytes that one dependency on another task needs in a record.
 const DEPENDENCY: usize = 80;

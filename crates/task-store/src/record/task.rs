@@ -84,6 +84,9 @@ pub struct Task {
     /// True if the task has failed and the command that runs after a failure has yet to be created.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub(crate) hook_due: bool,
+    /// Position of the task's outcome in the order of archiving. Zero until a leader with an archive has seen that outcome.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub(crate) archive: u64,
     /// Progress that the running attempt has reported. It is kept in memory only.
     #[serde(skip)]
     pub(crate) progress: Option<Box<progress::Progress>>,
@@ -122,6 +125,7 @@ impl Task {
             acknowledged: None,
             left: None,
             hook_due: false,
+            archive: 0,
             progress: None,
             held_until_ms: 0,
             history: None,
@@ -242,6 +246,7 @@ impl Task {
             error,
             run_started_ms: self.run.as_ref().and_then(|run| run.started_ms),
             acknowledged: self.acknowledged.clone(),
+            archived: false,
             progress: self.progress.as_deref().cloned(),
             checkpoint: self.checkpoint.as_deref().filter(|_| payload).cloned(),
         }

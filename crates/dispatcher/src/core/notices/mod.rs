@@ -59,10 +59,7 @@ impl Scope {
 
     fn is_in(&self, route: &Route) -> bool {
         let any = |patterns: &[String], name: Option<&str>| {
-            let matches = |pattern: &str, name: &str| {
-                pattern.strip_suffix('*').map_or(name == pattern, |it| name.starts_with(it))
-            };
-            name.is_some_and(|name| patterns.iter().any(|pattern| matches(pattern, name)))
+            name.is_some_and(|name| patterns.iter().any(|pattern| text::matches_pattern(pattern, name)))
         };
         let Route { schedules, jobs, kinds, .. } = route;
         if schedules.is_empty() && jobs.is_empty() && kinds.is_empty() {

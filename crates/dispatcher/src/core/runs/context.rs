@@ -12,18 +12,13 @@ use serde_json::Value;
 use task_store::{Owner, Returned, Task};
 
 use crate::core::Core;
+use crate::core::log_space::{LogState, NEGLIGIBLE_BYTES};
 
 /// The name of a task's entry that contains its result, if that is too large for the record.
 const RESULT: &str = "result";
 
 /// The name of a failed task's entry that contains the end of its output.
 pub(in crate::core) const TAIL: &str = "tail";
-
-/// Size of a result that is stored even in a full log, in bytes. It is less than the rest of an attempt's record.
-const NEGLIGIBLE_BYTES: usize = 64;
-
-/// Divisor of the log's budget for the space that results may occupy beyond it.
-const OVERDRAFT: u64 = 64;
 
 impl Core {
     /// Returns the schedule and the tick that created a task or its run.
@@ -126,8 +121,7 @@ impl Core {
     }
 
     fn is_over_budget(&self) -> bool {
-        let log = self.measured.map(|(log, _)| log).filter(|log| log.budget_bytes > 0);
-        log.is_some_and(|log| log.live_bytes > log.budget_bytes + log.budget_bytes / OVERDRAFT)
+        self.measured.is_some_and(|(log, _)| LogState::of(&log) == LogState::OverBudget)
     }
 
     /// Handles the end of the output of the attempt that has just finished a task.

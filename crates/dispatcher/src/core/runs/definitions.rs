@@ -10,15 +10,12 @@ use serde::{Deserialize, Serialize};
 use task_store::{Database, Owner, record_bytes};
 
 use super::concurrency_key;
-use crate::core::Core;
 use crate::core::requests::check_record_size;
 use crate::core::schedules::invalid;
+use crate::core::{Core, log_space};
 
 /// The name of a run's entry that contains its [`Definition`].
 pub(super) const DEFINITION: &str = "definition";
-
-/// Divisor of the log's budget for the space that new runs leave free, so that existing runs can create their steps.
-const HEADROOM: u64 = 8;
 
 /// The values of parameters, by name.
 type Params = BTreeMap<String, String>;
@@ -145,7 +142,7 @@ impl Core {
             return Some(left);
         }
         let job = spec.rules().job.as_ref().and_then(|name| self.runs.jobs.get(name));
-        let headroom = self.measured.map_or(0, |(log, _)| log.budget_bytes / HEADROOM);
+        let headroom = self.measured.map_or(0, |(log, _)| log_space::headroom(&log));
         left.checked_sub(job.map_or(0, |(_, bytes)| bytes + payload_bytes as u64))
             .filter(|left| *left >= headroom)
     }

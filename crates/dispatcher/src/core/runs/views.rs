@@ -26,6 +26,8 @@ const SCHEDULES_MAX: usize = 20;
 const SAMPLE_MAX: usize = 20;
 /// Number of tasks in one view, which keeps it within a frame.
 const TASKS_MAX: usize = 1_000;
+/// Number of tasks that the archived record of a run lists. Further steps list a sample.
+const ARCHIVED_TASKS_MAX: usize = 10_000;
 /// Number of remaining nodes that a step lists.
 const NODES_MAX: usize = 100;
 /// Maximum length of an item in a view, in bytes.
@@ -93,15 +95,13 @@ impl Core {
             })
         });
         let selected = selected.transpose()?;
-        let is_stopped =
-            matches!(task.state, TaskState::Cancelling | TaskState::Cancelled | TaskState::TimedOut);
         let steps = (0..steps.len()).map(|step| {
             let tasks = match selected {
                 Some(selected) if selected == step => run.tasks(step, query.offset).take(TASKS_MAX).collect(),
                 Some(_) => Vec::new(),
-                None => sample(run, step, (TASKS_MAX / steps.len()).clamp(1, SAMPLE_MAX)),
+                None => sample(run, step, sample_max(steps.len())),
             };
-            self.step_view(run, step, (record.round, is_stopped), tasks)
+            self.step_view(run, step, (record.round, is_stopped(task)), tasks)
         });
         let mut view = task.view(false);
         let current = task.spec.rules().job.as_ref().and_then(|name| self.runs.jobs.get(name));
@@ -111,6 +111,23 @@ impl Core {
             );
         }
         Ok(RunView { task: view, params: run.params().clone(), round: record.round, steps: steps.collect() })
+    }
+
+    /// Returns a finished run with as many of its steps' tasks as the archive stores.
+    pub(in crate::core) fn archived_run(&self, task: &Task) -> RunView {
+        let (run, round) = (self.load_run(task), task.run.as_ref().map_or(0, |record| record.round));
+        let count = run.job().steps.len();
+        let mut left = ARCHIVED_TASKS_MAX;
+        let steps = (0..count).map(|step| {
+            let mut tasks: Vec<_> = run.tasks(step, 0).take(left + 1).collect();
+            if tasks.len() > left {
+                tasks = sample(&run, step, left.max(sample_max(count)));
+                tasks.sort_unstable_by_key(|(index, ..)| *index);
+            }
+            left = left.saturating_sub(tasks.len());
+            self.step_view(&run, step, (round, is_stopped(task)), tasks)
+        });
+        RunView { task: task.view(false), params: run.params().clone(), round, steps: steps.collect() }
     }
 
     fn step_view(
@@ -213,6 +230,15 @@ impl Core {
         };
         (reason, Some(format!("taskd task why {}", holder.task)))
     }
+}
+
+const fn is_stopped(run: &Task) -> bool {
+    matches!(run.state, TaskState::Cancelling | TaskState::Cancelled | TaskState::TimedOut)
+}
+
+/// Returns the number of tasks that each step lists in the view of a run with this many steps.
+fn sample_max(steps: usize) -> usize {
+    (TASKS_MAX / steps.max(1)).clamp(1, SAMPLE_MAX)
 }
 
 /// Returns up to `max` tasks of a step: the unsuccessful ones, then the unfinished ones, then the others.

@@ -29,6 +29,7 @@ pub(super) fn settings() -> Settings {
         token: FencingToken { cluster: ClusterId::from_u128(1), epoch: Epoch(1) },
         fence_after: Duration::from_secs(30),
         retention: Retention { count: 1_000, age: Duration::from_secs(1_000), ..Retention::default() },
+        archive_backlog_bytes: None,
         queue_tasks_max: 100_000,
         payload_inline_max: 64,
         priority_ageing: Duration::from_secs(60),

@@ -126,6 +126,7 @@ fn lead(log: &BTreeMap<u128, (u64, Option<bytes::Bytes>)>, epoch: u64, now: Now,
             age: Duration::from_secs(1_000_000),
             ..crate::Retention::default()
         },
+        archive_backlog_bytes: None,
         queue_tasks_max: 100_000,
         payload_inline_max: 64,
         priority_ageing: Duration::from_secs(60),

@@ -28,6 +28,7 @@ fn core() -> Core {
             age: Duration::from_secs(1_000_000),
             ..crate::Retention::default()
         },
+        archive_backlog_bytes: None,
         queue_tasks_max: 100_000,
         payload_inline_max: 64,
         priority_ageing: Duration::ZERO,

@@ -11,11 +11,9 @@ use task_store::{Returned, Task};
 use super::{LOST_BY_WORKER, LogState, WorkerSync};
 use crate::attempt::{Budget, Sent};
 use crate::core::Core;
+use crate::core::log_space::NEGLIGIBLE_BYTES;
 use crate::effect::Now;
 use crate::sessions::WorkerId;
-
-/// Size of a result or an error message that is stored even in a full log, in bytes. It is less than the rest of an attempt's record.
-const NEGLIGIBLE_BYTES: usize = 64;
 
 /// Time for which a worker gets no attempt after it has declined one, so that the two do not spin.
 const DECLINED_PAUSE: Duration = Duration::from_millis(100);

@@ -30,7 +30,7 @@ use proto::task::TaskSpec;
 use proto::worker::{SYNC_WAIT_MS_MAX, SyncRequest, WorkerReport};
 use proto::{AttemptId, NodeId, level};
 
-use super::Core;
+use super::{Core, LogState};
 use crate::attempt::Sent;
 use crate::effect::{Effect, Now};
 use crate::fleet::Seat;
@@ -52,18 +52,6 @@ pub(crate) struct WorkerSync {
     pub(crate) bodies: BTreeMap<AttemptId, BodyRef>,
     /// The attempts whose large results the log has rejected.
     pub(crate) rejected: BTreeSet<AttemptId>,
-}
-
-/// The capacity of the log for further changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LogState {
-    Writable,
-    /// The log is nearly full, so the records of unfinished tasks must not grow by more than is necessary.
-    Tight,
-    /// The log is over its budget, so results that retention could not purge have to wait.
-    OverBudget,
-    /// Nothing commits. Leases are renewed, and everything else waits.
-    Stalled,
 }
 
 impl Core {

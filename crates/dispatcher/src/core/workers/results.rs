@@ -80,6 +80,11 @@ impl Core {
         error
     }
 
+    /// Returns the error of an unsuccessful task as its owner receives it.
+    pub(in crate::core) fn failure_of(&self, task: &Task) -> TaskError {
+        self.root_error(task, &ResultAccess::All)
+    }
+
     /// Returns the error of an unsuccessful step.
     pub(in crate::core) fn error_of_step(&self, id: TaskId) -> Option<TaskError> {
         self.db.get(id).map(error_of)
@@ -90,14 +95,18 @@ impl Core {
     /// # Errors
     /// No task or several tasks match `prefix`.
     pub(crate) fn show(&self, prefix: &str) -> Result<Incomplete<TaskView, InView>, ApiError> {
-        let task = self.db.find(prefix)?;
+        self.db.find(prefix).map(|task| self.full_view(task))
+    }
+
+    /// Returns a task with its payload and result.
+    pub(in crate::core) fn full_view(&self, task: &Task) -> Incomplete<TaskView, InView> {
         let payload = task.body.clone().filter(|_| task.is_for_worker()).map(|body| (InView::Payload, body));
         let result = task.result_body().map(|body| (InView::Result, body.clone()));
         let mut response = task.view(true);
         if task.returned.as_deref() == Some(&Returned::Entry) {
             response.result = self.step_result(task.id()).ok().flatten();
         }
-        Ok(Incomplete { response, bodies: payload.into_iter().chain(result).collect() })
+        Incomplete { response, bodies: payload.into_iter().chain(result).collect() }
     }
 }
 

@@ -57,6 +57,7 @@ fn stuffed(n: u64) -> Task {
         left: None,
         run: None,
         acknowledged: None,
+        archive: u64::MAX,
         hook_due: true,
         progress: None,
         held_until_ms: 0,
@@ -84,6 +85,7 @@ fn stuffed(n: u64) -> Task {
             started_ms: Some(u64::MAX),
             ended_ms: None,
             end: None,
+            usage: Some(Box::default()),
             leftovers: Some(Box::new(proto::task::leftovers(
                 u32::MAX,
                 (0..9).map(|n| n.to_string().repeat(99)),

@@ -1,0 +1,46 @@
+//! The calls of the archive.
+
+use proto::TaskId;
+use proto::api::ApiError;
+use proto::archive::{Backlog, Batch, BatchId};
+
+use super::{CALL_DEADLINE, Handle};
+use crate::event::Event;
+
+impl Handle {
+    /// Returns the size of the backlog of finished tasks that wait for the archive.
+    ///
+    /// # Errors
+    /// Fails if this node is not the leader or has no archive, or if the cluster's feature level is below 3.
+    pub async fn archive_backlog(&self) -> Result<Backlog, ApiError> {
+        self.ask(CALL_DEADLINE, Event::ArchiveBacklog).await
+    }
+
+    /// Returns the batch to archive next, or `None` if the backlog is empty. This and later leaders return the same batch until
+    /// it is [confirmed](Self::batch_archived).
+    ///
+    /// # Errors
+    /// Fails if the task log is unavailable, and for the reasons of [`archive_backlog`](Self::archive_backlog).
+    pub async fn archive_batch(&self) -> Result<Option<Batch>, ApiError> {
+        match self.ask(CALL_DEADLINE, Event::ArchiveBatch).await? {
+            Some(batch) => batch.read(&self.log).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Confirms that all files of a batch are stored durably. Repeating the call is safe.
+    ///
+    /// # Errors
+    /// Fails if this node is not the leader.
+    pub async fn batch_archived(&self, id: BatchId) -> Result<(), ApiError> {
+        self.ask(CALL_DEADLINE, |reply| Event::BatchArchived(id, reply)).await
+    }
+
+    /// Returns whether the task log has a record of each of these tasks.
+    ///
+    /// # Errors
+    /// Fails if this node is not the leader.
+    pub async fn retained(&self, ids: Vec<TaskId>) -> Result<Vec<bool>, ApiError> {
+        self.ask(CALL_DEADLINE, |reply| Event::Retained(ids, reply)).await
+    }
+}

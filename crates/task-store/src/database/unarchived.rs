@@ -1,0 +1,261 @@
+//! The finished tasks that wait for the archive.
+//!
+//! A task gets the next *archive number* when it finishes, and a new one whenever its outcome changes. One entry stores the number
+//! through which tasks are archived, so archiving a task does not rewrite its record. The same entry stores the range and the ID of
+//! the open batch, so the next leader repeats that batch under the same name instead of forming another one.
+//!
+//! Tasks that finished under a leader without an archive have the number 0. They are numbered a few at a time.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use proto::archive::{Backlog, BatchId, Gap};
+use proto::{ClusterId, Epoch, TaskId};
+use serde::{Deserialize, Serialize};
+
+use super::Database;
+use super::retention::purgeable;
+use crate::record::{Owner, Task};
+
+/// The maximum number of tasks in a batch.
+const BATCH_TASKS_MAX: usize = 10_000;
+/// The size in the log from which no further task is added to a batch, in bytes.
+const BATCH_BYTES_MAX: u64 = 4 << 20;
+/// The size in the log of the tasks that are rewritten with a number for one batch, in bytes.
+const RENUMBERED_BYTES_MAX: u64 = 1 << 20;
+/// The minimum time between two batches that are formed early because retention is waiting, in milliseconds.
+const HELD_INTERVAL_MS: u64 = 1_000;
+/// The number of predecessors that are stored. The archive itself records the predecessors of each of them.
+const PREDECESSORS_MAX: usize = 16;
+/// The name of the entry.
+const ENTRY: &str = "progress";
+
+/// The stored progress of archiving.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Progress {
+    /// The cluster that wrote the entry. It differs from the present one after the restore of a snapshot.
+    cluster: Option<ClusterId>,
+    predecessors: Vec<ClusterId>,
+    /// The position in the order of submission before which tasks come from a snapshot.
+    restored_before: u64,
+    /// The number through which tasks are archived.
+    through: u64,
+    open: Option<OpenBatch>,
+    /// The purged tasks that no batch has reported yet.
+    gap: Option<Gap>,
+}
+
+/// A batch that has been formed and not yet confirmed.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct OpenBatch {
+    id: BatchId,
+    /// The highest number in the batch.
+    last: u64,
+    gap: Option<Gap>,
+}
+
+/// The tasks of the open batch.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Selection {
+    /// The identity of the batch.
+    pub id: BatchId,
+    /// Whether the batch was already open.
+    pub is_repeated: bool,
+    /// The tasks, in the order of their numbers.
+    pub tasks: Vec<TaskId>,
+    /// The tasks that were purged before they could be archived.
+    pub gap: Option<Gap>,
+}
+
+/// The backlog of a leader that has an archive.
+#[derive(Debug)]
+pub(super) struct Unarchived {
+    bytes_max: u64,
+    /// The size of each task in the log, by its number and ID.
+    tasks: BTreeMap<(u64, TaskId), u64>,
+    bytes: u64,
+    next: u64,
+    progress: Progress,
+    /// The time of the latest batch of this term, in Unix milliseconds.
+    batch_ms: u64,
+    /// Whether retention has held a task since the latest batch was formed.
+    is_holding: bool,
+    is_gap_unsaved: bool,
+}
+
+impl Unarchived {
+    /// Numbers and adds a task, unless it has a number or may still run.
+    pub(super) fn add(&mut self, task: &mut Task) {
+        if task.archive == 0 && purgeable(task).is_some() {
+            self.remove(task);
+            task.archive = self.next;
+            self.next += 1;
+            self.tasks.insert((task.archive, task.id), 0);
+        }
+    }
+
+    /// Removes a task. Returns true if it was waiting.
+    pub(super) fn remove(&mut self, task: &Task) -> bool {
+        self.tasks.remove(&(task.archive, task.id)).map(|bytes| self.bytes -= bytes).is_some()
+    }
+
+    /// Sets the size of a task in the log, if the task is waiting.
+    pub(super) fn weigh(&mut self, task: &Task, bytes: u64) {
+        if let Some(known) = self.tasks.get_mut(&(task.archive, task.id)) {
+            self.bytes = self.bytes - *known + bytes;
+            *known = bytes;
+        }
+    }
+
+    /// Returns true if retention has to wait until the task is archived.
+    pub(super) fn holds(&mut self, task: &Task) -> bool {
+        let holds = self.bytes <= self.bytes_max && self.tasks.contains_key(&(task.archive, task.id));
+        self.is_holding |= holds;
+        holds
+    }
+
+    /// Counts a purged task in the gap, if it was waiting.
+    pub(super) fn purged(&mut self, task: &Task, finished_ms: u64) {
+        if self.remove(task) {
+            let gap = Gap { tasks: 1, outputs: 0, from_ms: finished_ms, until_ms: finished_ms };
+            self.progress.gap = Some(gap.merge(self.progress.gap));
+            self.is_gap_unsaved = true;
+        }
+    }
+
+    fn numbered(&self, numbers: RangeInclusive<u64>) -> impl Iterator<Item = ((u64, TaskId), u64)> {
+        let tasks = self.tasks.range((*numbers.start(), TaskId::from_u128(0))..);
+        tasks.map(|(key, bytes)| (*key, *bytes)).take_while(move |((number, _), _)| number <= numbers.end())
+    }
+
+    /// Returns the first tasks with these numbers that fit into a batch of `bytes_max`, and at least one if there is any.
+    fn first(&self, numbers: RangeInclusive<u64>, bytes_max: u64) -> impl Iterator<Item = (u64, TaskId)> {
+        self.numbered(numbers).take(BATCH_TASKS_MAX).scan(0, move |total, (key, bytes)| {
+            let has_room = *total < bytes_max;
+            *total += bytes;
+            has_room.then_some(key)
+        })
+    }
+}
+
+impl Database {
+    /// Makes retention wait for the archive while the backlog is at most `bytes_max`. Requires level 3, and does nothing if it was
+    /// called before.
+    pub fn enable_archive(&mut self, cluster: ClusterId, bytes_max: u64) {
+        if self.unarchived.is_some() {
+            return;
+        }
+        let mut progress: Progress = self.entry(Owner::Archive, ENTRY).unwrap_or_default();
+        let previous = progress.cluster.replace(cluster);
+        if let Some(previous) = previous.filter(|previous| *previous != cluster) {
+            progress.predecessors.push(previous);
+            progress.predecessors.drain(..progress.predecessors.len().saturating_sub(PREDECESSORS_MAX));
+            progress.restored_before = self.order_next;
+        }
+        let finished = self.finished.sizes().filter_map(|((_, id), bytes)| Some((self.get(id)?, bytes)));
+        let tasks: BTreeMap<_, _> = finished
+            .filter(|(task, _)| {
+                task.archive > progress.through || task.archive == 0 && purgeable(task).is_some()
+            })
+            .map(|(task, bytes)| ((task.archive, task.id), bytes))
+            .collect();
+        let highest = tasks.last_key_value().map_or(0, |((number, _), _)| *number);
+        self.unarchived = Some(Box::new(Unarchived {
+            bytes_max,
+            bytes: tasks.values().sum(),
+            tasks,
+            next: highest.max(progress.open.map_or(progress.through, |open| open.last)) + 1,
+            progress,
+            batch_ms: 0,
+            is_holding: false,
+            is_gap_unsaved: false,
+        }));
+        if previous != Some(cluster) {
+            self.save_progress();
+        }
+    }
+
+    /// Returns the backlog, or `None` if the archive is not enabled.
+    pub fn archive_backlog(&self) -> Option<Backlog> {
+        let backlog = self.unarchived.as_deref()?;
+        let Progress { open, gap, predecessors, .. } = &backlog.progress;
+        let is_full = backlog.tasks.len() >= BATCH_TASKS_MAX
+            || backlog.bytes >= BATCH_BYTES_MAX.min(backlog.bytes_max / 4).max(1);
+        let is_awaited = backlog.is_holding && self.wall_ms.abs_diff(backlog.batch_ms) >= HELD_INTERVAL_MS;
+        let reported = open.and_then(|open| open.gap);
+        Some(Backlog {
+            tasks: backlog.tasks.len() as u64,
+            bytes: backlog.bytes,
+            bytes_max: backlog.bytes_max,
+            is_urgent: open.is_some() || is_full || is_awaited || backlog.numbered(0..=0).next().is_some(),
+            gap: gap.map(|gap| gap.merge(reported)).or(reported),
+            predecessors: predecessors.clone(),
+        })
+    }
+
+    /// Returns the open batch, and forms one first if there is none. Returns `None` if nothing waits for the archive. The caller
+    /// must not release the batch before the changes have committed.
+    pub fn open_batch(&mut self, epoch: Epoch) -> Option<Selection> {
+        let is_repeated = self.unarchived.as_deref()?.progress.open.is_some();
+        if !is_repeated {
+            self.form_batch(epoch)?;
+        }
+        let backlog = self.unarchived.as_deref()?;
+        let OpenBatch { id, last, gap } = backlog.progress.open?;
+        let tasks = backlog.numbered(1..=last).map(|((_, id), _)| id).collect();
+        Some(Selection { id, is_repeated, tasks, gap })
+    }
+
+    fn form_batch(&mut self, epoch: Epoch) -> Option<()> {
+        let unnumbered: Vec<_> = self.unarchived.as_deref()?.first(0..=0, RENUMBERED_BYTES_MAX).collect();
+        for (_, id) in unnumbered {
+            self.change(id, |_| ());
+        }
+        let backlog = self.unarchived.as_deref_mut()?;
+        let last = backlog.first(1..=u64::MAX, BATCH_BYTES_MAX).last().map(|(number, _)| number);
+        let last = last.or(backlog.progress.gap.map(|_| backlog.progress.through))?;
+        backlog.batch_ms = self.wall_ms.max(backlog.batch_ms + 1);
+        backlog.is_holding = backlog.is_holding && backlog.numbered(last + 1..=u64::MAX).next().is_some();
+        let id = BatchId { at_ms: backlog.batch_ms, epoch };
+        backlog.progress.open = Some(OpenBatch { id, last, gap: backlog.progress.gap.take() });
+        self.save_progress();
+        Some(())
+    }
+
+    /// Records that a batch is in the archive, so that retention can purge its tasks. Does nothing unless it is the open batch.
+    pub fn confirm_batch(&mut self, id: BatchId) {
+        let Some(backlog) = self.unarchived.as_deref_mut() else { return };
+        let Some(open) = backlog.progress.open.take_if(|open| open.id == id) else { return };
+        backlog.progress.through = open.last;
+        let numbers = (1, TaskId::from_u128(0))..(open.last + 1, TaskId::from_u128(0));
+        for ((_, id), bytes) in backlog.tasks.extract_if(numbers, |_, _| true) {
+            backlog.bytes -= bytes;
+            if let Some(end) = self.tasks.get(id.as_u128()).and_then(|task| purgeable(task)) {
+                self.finished.archived(end);
+            }
+        }
+        self.save_progress();
+    }
+
+    /// Returns true if the archive may have another record of this task.
+    pub fn is_revised(&self, task: &Task) -> bool {
+        let restored_before = self.unarchived.as_deref().map_or(0, |it| it.progress.restored_before);
+        task.was_retried() || task.acknowledged.is_some() || task.order < restored_before
+    }
+
+    /// Stores the gap if it has grown. Entries precede tombstones in the log, so no task disappears without being counted.
+    pub(super) fn save_gap(&mut self) {
+        if self.unarchived.as_deref().is_some_and(|backlog| backlog.is_gap_unsaved) {
+            self.save_progress();
+        }
+    }
+
+    fn save_progress(&mut self) {
+        if let Some(mut backlog) = self.unarchived.take() {
+            self.put_entry(Owner::Archive, ENTRY, &backlog.progress);
+            backlog.is_gap_unsaved = false;
+            self.unarchived = Some(backlog);
+        }
+    }
+}
