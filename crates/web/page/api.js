@@ -52,9 +52,10 @@ export async function post(path, body = {}) {
   return response.status === 204 ? null : response.json();
 }
 
-/** The output of an attempt as a stream of text. An interrupted connection is resumed at the last position received. */
-export async function stream(path, query, signal) {
-  const chunks = resuming(`${path}?${new URLSearchParams(query)}`, signal);
+/** The output of an attempt as a stream of text. An interrupted connection is resumed at the last position received. `onStart` is
+ * called with the offset of the first byte. */
+export async function stream(path, query, signal, onStart) {
+  const chunks = resuming(`${path}?${new URLSearchParams(query)}`, signal, onStart);
   return new ReadableStream({
     async pull(controller) {
       const { done, value } = await chunks.next();
@@ -64,11 +65,11 @@ export async function stream(path, query, signal) {
   });
 }
 
-async function* resuming(path, signal) {
+async function* resuming(path, signal, onStart) {
   let last = ""; // ID of the last event
   for (let failures = 0; ; failures++) {
     try {
-      for await (const { event, id, data } of serverEvents(path, last, signal)) {
+      for await (const { event, id, data } of serverEvents(path, last, signal, onStart)) {
         if (event === "end") return;
         if (event !== "output") continue;
         [last, failures] = [id, 0];
@@ -87,13 +88,14 @@ async function* resuming(path, signal) {
 }
 
 /** The server-sent events of one connection. Unlike EventSource, this reports why a request was rejected. */
-async function* serverEvents(path, last, signal) {
+async function* serverEvents(path, last, signal, onStart) {
   const connection = new AbortController();
   const watchdog = () => setTimeout(() => connection.abort(new Error("the connection timed out")), SILENCE_MAX);
   let timer = watchdog();
   try {
     const headers = { Accept: "text/event-stream", ...(last && { "Last-Event-ID": last }) };
     const response = await ask(path, { headers, signal: AbortSignal.any([signal, connection.signal]) });
+    if (!last) onStart(Number(response.headers.get("Taskd-Offset")));
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let rest = "";
     for (let { done, value } = await reader.read(); !done; { done, value } = await reader.read()) {

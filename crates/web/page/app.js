@@ -1,5 +1,6 @@
 // Begins: what the address asks for, what the stream tells, and how both are drawn.
 import { get, now } from "./api.js";
+import { showCharts } from "./chart.js";
 import { OVERVIEW, changed, readOne, reads, seek, want } from "./cluster.js";
 import { notice, status, top } from "./frame.js";
 import { job, jobs } from "./jobs.js";
@@ -14,14 +15,16 @@ import { isFinal } from "./states.js";
 import { delegated, draw, drawNow, led, painter, s } from "./store.js";
 import { showOutput, task } from "./task.js";
 import { tasks } from "./tasks.js";
+import { currentTrends, trends } from "./trends.js";
 import { vip } from "./vip.js";
 import { workers } from "./workers.js";
 import { render } from "./vendor/lit-html.js";
 
 const REFRESH = 10_000; // what no change names, such as when a node was heard
+const ARCHIVE_REFRESH = 60_000; // reading the archive is expensive, and its content rarely changes
 
 const $ = (id) => document.getElementById(id);
-const views = { tasks, task, schedule, vip, workers, jobs, job };
+const views = { tasks, task, schedule, vip, workers, jobs, job, trends };
 const DELEGATED_VIEWS = ["jobs", "job", "task"];
 
 painter(() => {
@@ -31,6 +34,7 @@ painter(() => {
   render(notice(), $("notice"));
   $("main").className = s.lost ? "stale" : led() ? "" : "leaderless";
   showOutput();
+  showCharts(currentTrends());
   revealStep();
   say($("sentence")?.textContent.trim() ?? "");
 });
@@ -50,12 +54,13 @@ function route() {
   const [view, query] = location.hash.slice(1).split("?");
   const filter = Object.fromEntries(new URLSearchParams(query));
   const other = view !== s.view || filter.id !== s.filter.id || filter.name !== s.filter.name;
-  if (other) Object.assign(s, { task: null, schedule: null, vip: null, job: null, form: null, run: null, step: null });
+  if (other) Object.assign(s, { task: null, schedule: null, vip: null, job: null, form: null, run: null, step: null, trends: null, outputQuery: "" });
   if (other || filter.step !== s.filter.step || filter.item !== s.filter.item) s.try = 0;
   Object.assign(s, { view: view in views ? view : "", filter });
   if (s.view === "tasks") search();
   if (other) seek(...(s.view === "" ? OVERVIEW : ["nodes", "schedules", ...(s.view === "tasks" ? [] : [s.view])]));
   else if (s.run) seek("step");
+  else if (s.view === "trends") seek("trends");
   return other;
 }
 
@@ -138,6 +143,7 @@ reads("me", async () => {
 /** Returns the time between two refreshes of the current view. A delegated caller has no event stream and relies on these. */
 function refreshInterval() {
   const state = s.view === "task" ? s.task?.view.state : undefined;
+  if (s.view === "trends" ? !s.trends?.failure : s.task?.view.archived && led()) return ARCHIVE_REFRESH;
   if (delegated()) return !led() || (state && !isFinal(state)) ? 1_000 : 3_000;
   return ["workers", "job"].includes(s.view) || state === "running" ? 3_000 : REFRESH;
 }

@@ -1,7 +1,9 @@
 // The attempts of a task on a time scale, with their output and the task's result.
 import { Decoder } from "./ansi.js";
 import { now } from "./api.js";
-import { clock, end, span, succeeded } from "./format.js";
+import { searchField } from "./find.js";
+import { bytes, clock, end, precise, span, succeeded } from "./format.js";
+import { partialRemark } from "./output.js";
 import { bar, head, last, named } from "./parts.js";
 import { s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
@@ -22,9 +24,11 @@ export function tries({ submitted_ms, finished_ms, attempts, spec }) {
   const till = finished_ms ?? now();
   const from = Math.min(submitted_ms, attempts[0].assigned_ms);
   const at = (ms) => Math.min(100, Math.max(0, (100 * (ms - from)) / Math.max(1, till - from)));
-  return html`<table class="bars">
-    ${head(["Attempt"], [onWorker ? "Worker" : "Node"], ["Result"], ["Duration", "number"], [html`<span>${clock(from)}</span><span>${clock(till)}</span>`, "bar"])}
-    <tbody>${attempts.map(({ number, node, assigned_ms, started_ms, ended_ms, end: how, leftovers }, index) => {
+  const measured = attempts.some(({ usage }) => usage);
+  const resources = measured ? [["CPU time", "number"], ["Peak memory", "number"]] : [];
+  return html`<table class="bars ${measured ? "measured" : ""}">
+    ${head(["Attempt"], [onWorker ? "Worker" : "Node"], ["Result"], ["Duration", "number"], ...resources, [html`<span>${clock(from)}</span><span>${clock(till)}</span>`, "bar"])}
+    <tbody>${attempts.map(({ number, node, assigned_ms, started_ms, ended_ms, end: how, leftovers, usage }, index) => {
       const began = started_ms ?? assigned_ms;
       const ended = ended_ms ?? till;
       const bad = how && !succeeded(how);
@@ -33,6 +37,7 @@ export function tries({ submitted_ms, finished_ms, attempts, spec }) {
         <td>${node}</td>
         <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${!how ? "running" : onWorker && !bad ? "succeeded" : named(end(how))}${killed(leftovers)}</td>
         <td class="number">${span(ended - began)}</td>
+        ${measured ? html`<td class="number">${usage ? precise(usage.cpu_ms) : "–"}</td><td class="number">${usage ? bytes(usage.peak_memory_bytes) : "–"}</td>` : nothing}
         <td class="bar">${bar(at(began), at(ended), bad, at(attempts[index - 1]?.ended_ms ?? from))}</td>
       </tr>`;
     })}</tbody>
@@ -43,6 +48,7 @@ const output = ({ id, attempts }) => html`<section>
   <h2>Output ${attempts.slice(-9).map(({ number }) => html`<button class="quiet" data-do="try" value=${number}
     aria-pressed=${number === chosen(attempts) ? "true" : "false"}>attempt ${number}</button>`)}
     <a class="raw" href="v1/tasks/${id}/output?attempt=${chosen(attempts)}" target="_blank">View raw output</a></h2>
+  <div class="find">${searchField()} ${partialRemark()}</div>
   <pre id="output" tabindex="0" role="region" aria-label="Output of attempt ${chosen(attempts)}"></pre>
 </section>`;
 

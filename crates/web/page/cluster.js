@@ -84,7 +84,7 @@ function read() {
 const WITHOUT_LEADER = ["me", "status", "vips", "vip"];
 
 const DELEGATED = ["me", "jobs", "job", "task", "run", "step"];
-const FROM_URL = ["job", "task", "schedule", "vip"]; // these read the object that the URL names
+const FROM_URL = ["job", "task", "schedule", "vip", "trends"]; // these read the object that the URL names
 
 /** Reads one list now. Never fails. */
 export async function readOne(name) {

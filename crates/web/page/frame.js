@@ -17,6 +17,7 @@ export const top = () => html`
     ${delegated() ? tab("#jobs", "Jobs", true) : s.me || s.status || s.lost || s.refused ? html`${tab("#", "Overview", !s.view)}
     ${tab("#jobs", "Jobs", inJobs())}
     ${tab("#tasks", "Tasks", s.view.startsWith("task") && !inJobs())}
+    ${tab("#trends", "Trends", s.view === "trends")}
     ${tab("#workers", "Workers", s.view === "workers")}` : nothing}
   </nav>
   ${s.status ? html`<span class="wide">served by ${s.status.answered_by}</span>` : nothing}

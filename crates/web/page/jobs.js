@@ -4,7 +4,7 @@ import { reads, want } from "./cluster.js";
 import { runForm } from "./form.js";
 import { count, duration, plural, span, when } from "./format.js";
 import { fanOut, graph } from "./graph.js";
-import { bar, factList, head, loading, named, nothing as empty, some, toJob, toSchedule, toTask, toTasks } from "./parts.js";
+import { archiveLinks, bar, factList, head, loading, named, nothing as empty, some, toJob, toSchedule, toTask, toTasks } from "./parts.js";
 import { history, schedules } from "./schedules.js";
 import { BAD, state } from "./states.js";
 import { delegated, s } from "./store.js";
@@ -96,7 +96,7 @@ export function job() {
   if (s.job.failure) return empty(named(s.job.failure.message), html`<a href="#jobs">All jobs</a>`);
   const { name, description, steps, timeout_ms, schedules: names, recent } = s.job;
   return html`<article>
-    <header><h1 tabindex="-1"><small>Job</small> ${name}</h1></header>
+    <header><h1 tabindex="-1"><small>Job</small> ${name}</h1> ${delegated() ? nothing : html`<span class="acts">${archiveLinks("job", name)}</span>`}</header>
     ${description ? html`<p class="why outcome">${named(description)}</p>` : nothing}
     <div class="columns job">
       <section>${runForm(s.job)}</section>

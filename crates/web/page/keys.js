@@ -1,6 +1,7 @@
 // Keys, and what is typed. Rows are walked by moving the real focus from link to link, so Enter needs no code.
+import { step as stepMatch } from "./find.js";
 import { orders } from "./orders.js";
-import { toTasks } from "./parts.js";
+import { toView } from "./parts.js";
 import { found } from "./rows.js";
 import { delegated, drawNow, s } from "./store.js";
 
@@ -11,17 +12,19 @@ let typing = 0;
 /** Puts a field of the filters into the address, from where it is read. */
 function apply({ name, value }) {
   clearTimeout(typing);
-  if (s.view !== "tasks" || (s.filter[name] ?? "") === value) return;
-  history.replaceState(null, "", toTasks({ ...s.filter, [name]: value }));
+  if (!["tasks", "trends"].includes(s.view) || (s.filter[name] ?? "") === value) return;
+  history.replaceState(null, "", toView(s.view, { ...s.filter, [name]: value }));
   dispatchEvent(new Event("hashchange"));
 }
 
 document.addEventListener("input", ({ target }) => {
+  // A date is invalid while it is being typed.
+  if (target.form?.matches(".dates") && target.validity.valid) return apply(target);
   if (!target.form?.matches(".filters")) return;
   clearTimeout(typing);
   typing = setTimeout(apply, target.type === "search" ? TYPING : 0, target);
 });
-document.addEventListener("submit", (event) => event.target.matches(".filters") && event.preventDefault());
+document.addEventListener("submit", (event) => event.target.matches(".filters, .dates") && event.preventDefault());
 
 /** From the search to the first of what it finds, once that is there. */
 async function arrive(field) {
@@ -59,9 +62,9 @@ function search() {
 function leave() {
   if (s.notice) return orders.close();
   if (found.marked.size > 0 || found.every) return orders.none();
-  if (["", "jobs", "tasks", "workers"].includes(s.view)) return;
+  if (["", "jobs", "tasks", "workers"].includes(s.view) || (s.view === "trends" && !s.filter.name)) return;
   if (s.walked) history.back();
-  else location.hash = { task: "#tasks", job: "#jobs" }[s.view] ?? "#";
+  else location.hash = { task: "#tasks", job: "#jobs", trends: "#trends" }[s.view] ?? "#";
 }
 
 const onRow = (what) => () => {
@@ -76,6 +79,9 @@ const keys = {
   x: () => s.view === "tasks" && here() && orders.mark(here()),
   r: onRow("retry"),
   c: onRow("cancel"),
+  f: () => document.getElementById("find")?.select(),
+  n: () => stepMatch(1),
+  N: () => stepMatch(-1),
   "?": () => orders.keys(),
   Escape: leave,
 };

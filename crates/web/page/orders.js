@@ -3,7 +3,7 @@ import { get, part, post } from "./api.js";
 import { OVERVIEW, seek } from "./cluster.js";
 import { count, isRun, plural, title } from "./format.js";
 import { named, toJob, toTask } from "./parts.js";
-import { able, filter, found, mark, renew, unmark } from "./rows.js";
+import { able, filter, found, mark, renew, searchFurther, unmark } from "./rows.js";
 import { CAN } from "./states.js";
 import { delegated, draw, drawNow, may, s } from "./store.js";
 import { html, nothing, render } from "./vendor/lit-html.js";
@@ -105,6 +105,7 @@ function dependenciesLast(tasks) {
 
 async function one(what, id, options = {}) {
   const known = copies(id);
+  if (known[0]?.archived) return tell(`Cannot ${what} this task: it exists only in the archive`);
   if (known[0] && !CAN[what].includes(known[0].state)) return tell(`Cannot ${what} this task: its state is ${known[0].state.replace("_", " ")}`);
   if (what === "cancel" && !(await (known[0]?.spec && isRun(known[0].spec) ? sureOfRun() : sure(what, "this task")))) return;
   let changed;
@@ -257,6 +258,8 @@ export const orders = {
     found.every = Object.fromEntries(await Promise.all(["retry", "cancel"].map(number)));
   },
   none: unmark,
+  refresh: () => renew(true),
+  searchFurther,
   hold: () => (s.held = s.held ? null : s.changes),
   whole: (name) => s.whole.add(name),
   try: (number) => (s.try = Number(number)),

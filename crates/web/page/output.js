@@ -1,17 +1,24 @@
 // The output of one try, as it is written. Memory is bounded, and the end is followed unless the reader has scrolled up.
 import { Decoder } from "./ansi.js";
 import { stream } from "./api.js";
+import { searchIn } from "./find.js";
+import { draw } from "./store.js";
+import { html, nothing } from "./vendor/lit-html.js";
 
 const TAIL = 1_000; // lines to begin with
 const KEPT_MAX = 400_000; // characters
+const EXPANDED_MAX = 4_000_000; // characters, after the user has asked for earlier output
 const SPAN_SIZE = 40; // characters that a styled span counts as, which bounds the number of elements
 const LINE_MAX = 100_000; // characters after which a line is broken
 const BLOCK = 8_000; // characters that are laid out together
 const PACE = 60; // ms between two writes
+const SLICE_MS = 20; // of decoding, after which the browser can handle input again
 
 let shown = ""; // task and try
 let running = null; // aborts the stream
 let box = null;
+let expanded = ""; // the task and try whose earlier output was requested
+let partial = false; // true if the pane lacks the beginning of the output
 
 /** Shows the output of a try in `element`; does nothing while it is shown already. */
 export function show(element, id, attempt) {
@@ -19,16 +26,43 @@ export function show(element, id, attempt) {
   if (key === shown && element === box) return;
   running?.abort();
   [shown, box, running] = [key, element, null];
+  if (expanded !== key) expanded = "";
+  setPartial(false);
   element?.replaceChildren();
+  searchIn(element, []);
   if (element) read(element, id, attempt, (running = new AbortController()).signal);
 }
 
+function setPartial(value) {
+  if (value !== partial) draw();
+  partial = value;
+}
+
+/** Reads the output again from its beginning, with the higher limit. */
+function expand() {
+  [expanded, shown] = [shown, ""];
+  document.getElementById("find")?.focus();
+  draw();
+}
+
+/** A remark that the pane, and therefore the search, covers only a part of the output. */
+export const partialRemark = () => (!partial ? nothing : html`<span class="partial dim">Only the end of the output is loaded and searched.
+  ${expanded ? nothing : html`<button class="quiet" @click=${expand}>Load earlier output</button>`}</span>`);
+
 async function read(element, id, attempt, signal) {
-  const writer = new Writer(element);
+  const writer = new Writer(element, expanded ? EXPANDED_MAX : KEPT_MAX, signal);
+  element.classList.toggle("expanded", Boolean(expanded));
   try {
-    const text = await stream(`tasks/${id}/output`, { attempt, tail: TAIL, follow: 1 }, signal);
+    const query = { attempt, follow: 1, ...(!expanded && { tail: TAIL }) };
+    const text = await stream(`tasks/${id}/output`, query, signal, (offset) => setPartial(offset > 0));
     const reader = text.getReader();
-    for (let { done, value } = await reader.read(); !done; { done, value } = await reader.read()) writer.add(value);
+    let busy = 0;
+    for (let { done, value } = await reader.read(); !done && !signal.aborted; { done, value } = await reader.read()) {
+      const began = performance.now();
+      writer.add(value);
+      busy += performance.now() - began;
+      if (busy > SLICE_MS) busy = await new Promise((resolve) => setTimeout(resolve, 0, 0));
+    }
     writer.end(writer.any ? "" : "No output.");
   } catch (error) {
     if (!signal.aborted) writer.end(`${writer.any ? "The output stream was interrupted" : "Cannot read the output"}: ${error.message}`);
@@ -54,9 +88,11 @@ class Writer {
   #returned = false; // true after a carriage return
   #blocks = [];
   #timer = 0;
+  #writes = 0;
+  #dropped = false; // true once the limit has been exceeded
 
-  constructor(element) {
-    this.element = element;
+  constructor(element, limit, signal) {
+    Object.assign(this, { element, limit, signal });
     this.last = element.appendChild(document.createElement("div"));
   }
 
@@ -65,7 +101,7 @@ class Writer {
     for (const { text, style } of this.#decoder.decode(chunk)) {
       for (const [token] of text.matchAll(/[^\r\n]{1,8000}|[\r\n]/g)) this.#put(token, style);
     }
-    dropOldest(this.#complete);
+    this.#dropOldest(this.#complete);
     this.#timer ||= setTimeout(() => this.#write(), PACE);
   }
 
@@ -73,7 +109,7 @@ class Writer {
   end(remark) {
     clearTimeout(this.#timer);
     this.#write();
-    if (remark) this.element.append(Object.assign(document.createElement("div"), { className: "dim", textContent: remark }));
+    if (remark && !this.signal.aborted) this.element.append(Object.assign(document.createElement("div"), { className: "dim", textContent: remark }));
   }
 
   #put(text, style) {
@@ -95,25 +131,32 @@ class Writer {
 
   #write() {
     const { element } = this;
+    if (this.signal.aborted) return;
+    const version = ++this.#writes;
     const follows = element.scrollHeight - element.scrollTop - element.clientHeight < 30;
     this.#timer = 0;
     for (const { pieces, size } of this.#complete.splice(0)) {
-      if (!(this.#blocks.at(-1)?.size < BLOCK)) this.#blocks.push({ node: element.insertBefore(document.createElement("div"), this.last), size: 0 });
+      if (!(this.#blocks.at(-1)?.size < BLOCK)) this.#blocks.push({ node: element.insertBefore(document.createElement("div"), this.last), size: 0, lines: 0 });
       const block = this.#blocks.at(-1);
       for (const piece of pieces) {
         if (!piece.style && block.node.lastChild instanceof Text) block.node.lastChild.appendData(piece.text);
         else block.node.append(toNode(piece));
       }
-      block.size += size;
+      Object.assign(block, { size: block.size + size, lines: block.lines + 1, version });
     }
+    for (const { node, lines } of this.#blocks.filter((block) => block.version === version)) node.style.setProperty("--lines", lines);
     this.last.replaceChildren(...this.#line.pieces.map(toNode));
-    for (const { node } of dropOldest(this.#blocks)) node.remove();
+    for (const { node } of this.#dropOldest(this.#blocks)) node.remove();
     if (follows) element.scrollTop = element.scrollHeight;
+    if (this.#dropped) setPartial(true);
+    searchIn(element, [...this.#blocks, { node: this.last, version }]);
   }
-}
 
-/** Removes and returns the first lines or blocks of a list, so that the total size of the others is within the limit. */
-function dropOldest(list) {
-  let size = 0;
-  return list.splice(0, list.findLastIndex((one) => (size += one.size) > KEPT_MAX) + 1);
+  /** Removes and returns the first lines or blocks of a list, so that the total size of the others is within the limit. */
+  #dropOldest(list) {
+    let size = 0;
+    const dropped = list.splice(0, list.findLastIndex((one) => (size += one.size) > this.limit) + 1);
+    this.#dropped ||= dropped.length > 0;
+    return dropped;
+  }
 }

@@ -58,11 +58,11 @@ const troubles = () => [
 /** Tasks that failed lately. Those whose schedule has succeeded since need nobody. */
 const failures = () => {
   const since = now() - RECENT;
-  const mended = ({ spec }) => {
+  const hasRecovered = ({ spec }) => {
     const schedule = s.schedules?.find(({ name }) => name === spec.origin?.schedule);
     return schedule && !BAD.includes(became(schedule));
   };
-  const open = (s.failed ?? []).filter((task) => task.finished_ms > since && !task.acknowledged && !mended(task));
+  const open = (s.failed ?? []).filter((task) => task.finished_ms > since && !task.acknowledged && !hasRecovered(task));
   return open.map((task, at) => ({
     id: task.id,
     task: task.id,

@@ -6,7 +6,10 @@ import { html, nothing as none, svg } from "./vendor/lit-html.js";
 export const last = (list) => list[list.length - 1];
 
 export const toTask = (id) => `#task?id=${id.slice(0, 12)}`;
-export const toTasks = (filter) => `#tasks?${new URLSearchParams(Object.entries(filter).filter(([, value]) => value))}`;
+export const toView = (view, filter) => `#${view}?${new URLSearchParams(Object.entries(filter).filter(([, value]) => value))}`;
+export const toTasks = (filter) => toView("tasks", filter);
+export const toHistory = (filter) => toTasks({ history: "1", ...filter });
+export const toTrends = (filter) => toView("trends", filter);
 export const toJob = (name) => `#job?${new URLSearchParams({ name })}`;
 export const toStep = ({ run, step, index }) => `${toTask(run)}&${new URLSearchParams({ step, item: index ?? 0 })}`;
 export const toVip = (name) => `#vip?${new URLSearchParams({ name })}`;
@@ -27,6 +30,12 @@ export function order(what, value, name, owner, job) {
 
 /** A button that retries a task, or resumes a run. */
 export const retry = ({ id, spec }) => order("retry", id, isRun(spec) ? "Resume" : "Retry", spec.owner, spec.rules?.job);
+
+/** Links to the history and the trend of a job or a schedule. */
+export const archiveLinks = (by, name) => html`<a class="button" href=${toHistory({ [by]: name })}>History</a> <a class="button" href=${toTrends({ by, name })}>Trend</a>`;
+
+/** The label of a task that exists only in the archive. */
+export const archivedTag = html`<span class="tag">archived</span>`;
 
 /** A list of `[name, value]` pairs, without those that have no value. */
 export const factList = (all) => html`<dl class="facts">${all.map(([name, fact]) => (fact ? html`<dt>${name}</dt><dd>${fact}</dd>` : none))}</dl>`;

@@ -3,7 +3,7 @@ import { get, now, part } from "./api.js";
 import { reads } from "./cluster.js";
 import { command, quote } from "./command.js";
 import { count, plural, span, when } from "./format.js";
-import { bar, head, loading, named, nothing as empty, order, some, toJob, toSchedule, toTask, toTasks } from "./parts.js";
+import { archiveLinks, bar, head, loading, named, nothing as empty, order, some, toJob, toSchedule, toTask, toTasks } from "./parts.js";
 import { BAD, state, tone } from "./states.js";
 import { s } from "./store.js";
 import { html, nothing, svg } from "./vendor/lit-html.js";
@@ -82,7 +82,7 @@ export function schedule() {
   return html`<article>
     <header>
       <h1 tabindex="-1"><small>Schedule</small> ${name}</h1> ${stands(s.schedule)}
-      <span class="acts">${order("trigger", name, "Run now", spec.task.owner)} ${order(paused ? "start" : "pause", name, paused ? "Resume" : "Pause", spec.task.owner)}</span>
+      <span class="acts">${archiveLinks("schedule", name)} ${order("trigger", name, "Run now", spec.task.owner)} ${order(paused ? "start" : "pause", name, paused ? "Resume" : "Pause", spec.task.owner)}</span>
     </header>
     <p class="why">${trouble ? named(trouble) : next_ms[0] ? `Next run: ${when(next_ms[0], now())} (in ${span(next_ms[0] - now())})` : paused ? "This schedule will not run until it is resumed" : /^\s*@reboot/i.test(spec.cron) ? "Runs on each matching node after its machine boots" : "No further runs are scheduled"}</p>
     <div class="columns">

@@ -18,12 +18,14 @@ export const s = {
   schedule: null,
   vip: null,
   workers: null,
+  trends: null, // the latest response, with the key of its request
   jobs: null,
   job: null,
   form: null, // the state of the job's run form
   draft: null, // the job and the parameters with which the next run form is filled
   run: null, // the steps of the task, if it is a run
   step: null, // the page of items and the task that are shown for the selected step
+  outputQuery: "", // the text that is searched for in the output
   unavailable: null, // why the last poll failed, for a caller without the event stream
   whole: new Set(), // lists that are shown to their end
   notice: null, // what became of an order
@@ -38,7 +40,7 @@ export const delegated = () => s.me?.role === "denied" && s.me.run?.length > 0;
 /** True if the caller's `run` grant covers the job. */
 const granted = (job) => (s.me?.run ?? []).some((pattern) => (pattern.endsWith("*") ? job.startsWith(pattern.slice(0, -1)) : job === pattern));
 
-const BY_LEADER = ["nodes", "schedules", "failed", "tasks", "task", "schedule", "workers", "jobs", "job"];
+const BY_LEADER = ["nodes", "schedules", "failed", "tasks", "task", "schedule", "workers", "jobs", "job", "trends"];
 
 /** Since when what is shown may be old: when its oldest part was answered; 0 while all of it is fresh. */
 export function staleSince() {

@@ -5,7 +5,7 @@ import { reads, seek } from "./cluster.js";
 import { again, command, quote } from "./command.js";
 import { clock, duration, isRun, plural, span, title, when } from "./format.js";
 import { show } from "./output.js";
-import { advice, copy, factList, loading, named, nothing as empty, order, progress, retry, toJob, toSchedule, toStep, toTask, toTasks } from "./parts.js";
+import { advice, archivedTag, copy, factList, loading, named, nothing as empty, order, progress, retry, toHistory, toJob, toSchedule, toStep, toTask, toTasks } from "./parts.js";
 import { parameters, steps } from "./run.js";
 import { BAD, CAN, state } from "./states.js";
 import { stepPanel, stepTask } from "./step.js";
@@ -32,11 +32,12 @@ export function task() {
   const redundant = run && /^taskd (job status|task retry) \w+$/.test(why.remedy ?? "");
   return html`<article data-id=${id}>
     <header>
-      <h1 tabindex="-1"><small>${run ? "Run" : spec.rules?.step ? "Step" : "Task"}</small> ${named(called(view))}</h1> ${state(view.state)}
+      <h1 tabindex="-1"><small>${run ? "Run" : spec.rules?.step ? "Step" : "Task"}</small> ${named(called(view))}</h1> ${state(view.state)} ${view.archived ? archivedTag : nothing}
       <span class="acts">${actions(view)}</span>
     </header>
     ${why.reason ? html`<p class="why">${advice(why.reason, redundant ? null : why.remedy)}</p>` : nothing}
     ${acknowledgment(view)}
+    ${view.archived ? html`<p class="acknowledged dim">This ${run ? "run" : "task"} exists only in the archive and can no longer be changed.</p>` : nothing}
     ${run ? steps() : nothing}
     <div class="columns">
       <div>${run ? html`${stepPanel()} ${result(view, "Run result")}` : attempts(view)}</div>
@@ -48,12 +49,14 @@ export function task() {
 function actions(view) {
   const { id, spec } = view;
   const { job, step } = spec.rules ?? {};
-  const submit = again(spec);
+  const live = !view.archived;
+  // The archive omits standard input and the values of environment variables, so the command would not be the same.
+  const submit = live && again(spec);
   return html`
     ${step ? html`<a class="button" href=${toStep(step)}>View run</a>` : nothing}
-    ${CAN.retry.includes(view.state) && !step ? retry(view) : nothing}
-    ${CAN.cancel.includes(view.state) && !(step && delegated()) ? order("cancel", id, "Cancel", spec.owner, job) : nothing}
-    ${BAD.includes(view.state) && !view.acknowledged && !step ? order("acknowledge", id, "Acknowledge", spec.owner, job) : nothing}
+    ${live && CAN.retry.includes(view.state) && !step ? retry(view) : nothing}
+    ${live && CAN.cancel.includes(view.state) && !(step && delegated()) ? order("cancel", id, "Cancel", spec.owner, job) : nothing}
+    ${live && BAD.includes(view.state) && !view.acknowledged && !step ? order("acknowledge", id, "Acknowledge", spec.owner, job) : nothing}
     ${job && view.finished_ms && canStart(job) ? html`<button data-do="runAgain" value=${job}>Run again…</button>` : nothing}
     ${submit ? copy(submit, "Copy as command") : nothing}`;
 }
@@ -83,7 +86,7 @@ export function showOutput() {
   show(document.getElementById("output"), view?.id, chosen(view?.attempts ?? []));
 }
 
-function facts({ id, spec, submitted_ms, not_before_ms, waits_for, state: now_, run_started_ms, finished_ms }) {
+function facts({ id, spec, submitted_ms, not_before_ms, waits_for, state: now_, run_started_ms, finished_ms, archived }) {
   const run = command(spec);
   const { retries, origin, labels, rules } = spec;
   const { job, step } = rules ?? {};
@@ -100,12 +103,12 @@ function facts({ id, spec, submitted_ms, not_before_ms, waits_for, state: now_, 
     ["Submitted", html`${when(submitted_ms, now())}, ${span(now() - submitted_ms)} ago${spec.owner ? html` by ${named(spec.owner)}` : nothing}`],
     ["Duration", duration({ started_ms: run_started_ms, finished_ms }, now())],
     ["Resumed", s.run?.round > 0 && plural(s.run.round, "time")],
-    ["Tasks", isRun(spec) && !delegated() && html`<a href=${toTasks({ run: id })}>All tasks of this run</a>`],
+    ["Tasks", isRun(spec) && !delegated() && html`<a href=${(finished_ms && s.status?.archive ? toHistory : toTasks)({ run: id })}>All tasks of this run</a>`],
     ["Not before", ["scheduled", "retrying"].includes(now_) && not_before_ms && `${clock(not_before_ms)}, in ${span(not_before_ms - now())}`],
     ["Waiting for", waits_for.length > 0 && waits_for.slice(0, 20).map(({ task }) => html`<a href=${toTask(task)}><code>${task.slice(0, 12)}</code></a> `)],
     [rules?.worker ? "Worker labels" : "Node labels", Object.keys(labels).length > 0 && named(Object.entries(labels).map((pair) => pair.join("=")).join(" "))],
     ["Limits", rest.filter(Boolean).join(", ")],
-    ["Environment", run && Object.keys(run.env ?? {}).length > 0 && html`<code>${quote(Object.entries(run.env).map((pair) => pair.join("=")))}</code>`],
+    ["Environment", run && Object.keys(run.env ?? {}).length > 0 && html`<code>${quote(archived ? Object.keys(run.env) : Object.entries(run.env).map((pair) => pair.join("=")))}</code>${archived ? " (values are not archived)" : ""}`],
     ["ID", html`<code>${id}</code>`],
   ]);
 }

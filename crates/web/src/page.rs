@@ -29,9 +29,12 @@ files![
     "api.js",
     "app.js",
     "attempts.js",
+    "chart.js",
     "cluster.js",
     "command.js",
+    "dates.js",
     "events.js",
+    "find.js",
     "form.js",
     "format.js",
     "frame.js",
@@ -53,6 +56,7 @@ files![
     "store.js",
     "task.js",
     "tasks.js",
+    "trends.js",
     "vip.js",
     "workers.js",
     "vendor/LICENSE",
@@ -60,6 +64,9 @@ files![
     "vendor/directive.js",
     "vendor/directives/repeat.js",
     "vendor/lit-html.js",
+    "vendor/uplot/LICENSE",
+    "vendor/uplot/uPlot.esm.js",
+    "vendor/uplot/uPlot.min.css",
 ];
 
 pub(crate) fn routes() -> Router {

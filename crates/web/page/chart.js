@@ -1,0 +1,135 @@
+// The charts of a trend. They are drawn with uPlot, which is loaded when the first chart is shown.
+import { calendar, count, hour, moment, precise } from "./format.js";
+
+const HEIGHT = 220;
+const FONT = "12px system-ui, sans-serif";
+const MARKERS_MAX = 60; // points of a line, beyond which they are not marked
+const [SECOND, MINUTE, HOUR, DAY] = [1_000, 60_000, 3_600_000, 86_400_000];
+
+const multiples = (unit, factors) => factors.map((factor) => unit * factor);
+const WHOLE_STEPS = Array.from({ length: 10 }, (_, power) => multiples(10 ** power, [1, 2, 5])).flat();
+const DURATION_STEPS = [
+  ...WHOLE_STEPS.filter((step) => step < SECOND),
+  ...[SECOND, MINUTE].flatMap((unit) => multiples(unit, [1, 2, 5, 10, 15, 30])),
+  ...multiples(HOUR, [1, 2, 3, 6, 12]),
+  ...multiples(DAY, WHOLE_STEPS),
+];
+
+/** The kinds of charts, by the `data-chart` attribute of their element. Later series are drawn over earlier ones. */
+const KINDS = {
+  durations: {
+    steps: DURATION_STEPS,
+    label: (ms) => (ms === 0 ? "0" : precise(ms)),
+    describe: ({ p50_ms, p95_ms }) => (Number.isFinite(p50_ms) ? `p50 ${precise(p50_ms)}, p95 ${precise(p95_ms)}` : "no successful tasks"),
+    series(_, color, points) {
+      const line = (stroke) => ({ stroke, width: 1.5, spanGaps: true, points: { show: points.length <= MARKERS_MAX, size: 5, fill: stroke } });
+      return [
+        { read: (point) => point.p95_ms, ...line(color("fill")), dash: [5, 4] },
+        { read: (point) => point.p50_ms, ...line(color("ink")) },
+      ];
+    },
+  },
+  outcomes: {
+    steps: WHOLE_STEPS,
+    label: count,
+    describe: ({ succeeded, failed }) => `${count(succeeded)} succeeded, ${count(failed)} failed`,
+    // The bars appear stacked, with the failures on the axis, where they are easiest to compare.
+    series(uPlot, color) {
+      const bars = (fill) => ({ fill, width: 0, paths: uPlot.paths.bars({ size: [0.8, 40, 1] }), points: { show: false } });
+      return [
+        { read: (point) => point.succeeded + point.failed, ...bars(color("fill")) },
+        { read: (point) => point.failed || null, ...bars(color("bad")) },
+      ];
+    },
+  },
+};
+
+let library = null;
+
+function load() {
+  library ??= Promise.all([import("./vendor/uplot/uPlot.esm.js"), new Promise((onload, onerror) => {
+    const href = new URL("vendor/uplot/uPlot.min.css", import.meta.url);
+    document.head.append(Object.assign(document.createElement("link"), { rel: "stylesheet", href, onload, onerror }));
+  })]).then(([module]) => module.default);
+  return library;
+}
+
+const plots = new Map(); // by element
+let shown = { trend: null, elements: [] };
+
+const sizes = new ResizeObserver((entries) => {
+  for (const { target } of entries) plots.get(target)?.setSize({ width: target.clientWidth, height: HEIGHT });
+});
+
+/** Draws `trend` into the chart elements of the page, unless it is already shown. Call this after rendering. */
+export function showCharts(trend) {
+  const elements = [...document.querySelectorAll("[data-chart]")];
+  if (trend === shown.trend && elements[0] === shown.elements[0]) return;
+  shown = { trend, elements };
+  rebuild();
+}
+
+// A canvas does not follow the style sheet.
+matchMedia("(prefers-color-scheme: dark)").addEventListener("change", rebuild);
+
+async function rebuild() {
+  const uPlot = shown.elements.length > 0 && (await load().catch(() => null));
+  sizes.disconnect();
+  for (const plot of plots.values()) plot.destroy();
+  plots.clear();
+  for (const element of shown.elements) {
+    element.textContent = uPlot ? "" : "The chart could not be loaded. The table below contains the same data.";
+    if (!uPlot) continue;
+    plots.set(element, create(uPlot, element, shown.trend));
+    sizes.observe(element);
+  }
+}
+
+/** Returns the value of a color token in the current theme. */
+function resolve(element, token) {
+  element.style.color = `var(--${token})`;
+  const { color } = getComputedStyle(element);
+  element.style.color = "";
+  return color;
+}
+
+function create(uPlot, element, { since_ms, until_ms, step_ms, series: [{ points }] }) {
+  const kind = KINDS[element.dataset.chart];
+  const color = (token) => resolve(element, token);
+  const series = kind.series(uPlot, color, points);
+
+  // The response omits empty steps, but uPlot derives the width of a bar from the distance between two values.
+  const first = points[0].at_ms - Math.ceil((points[0].at_ms - since_ms) / step_ms) * step_ms;
+  const starts = Array.from({ length: Math.ceil((until_ms - first) / step_ms) }, (_, at) => first + at * step_ms);
+  const byStart = new Map(points.map((point) => [point.at_ms, point]));
+  const values = series.map(({ read }) => starts.map((start) => (byStart.has(start) ? read(byStart.get(start)) ?? null : null)));
+
+  const readout = element.closest("figure").querySelector(".readout");
+  function describeNearest(plot) {
+    const { left } = plot.cursor;
+    const distance = ({ at_ms }) => Math.abs(at_ms + step_ms / 2 - plot.posToVal(left, "x"));
+    const point = left >= 0 && points.reduce((best, other) => (distance(other) < distance(best) ? other : best));
+    readout.textContent = point ? `${moment(point.at_ms)}: ${kind.describe(point)}` : "";
+  }
+
+  const axis = { stroke: color("dim"), font: FONT, ticks: { show: false }, grid: { stroke: color("line"), width: 1 } };
+  const timeLabel = (ms) => (hour(ms) === "00:00" ? calendar(ms) : hour(ms));
+  return new uPlot({
+    width: element.clientWidth,
+    height: HEIGHT,
+    ms: 1,
+    padding: [10, 20, 0, 0],
+    legend: { show: false },
+    cursor: { y: false, points: { show: false }, drag: { x: false, y: false } },
+    hooks: { setCursor: [describeNearest] },
+    scales: {
+      x: { range: () => [first, first + starts.length * step_ms] },
+      y: { range: (_, _min, max) => [0, Math.max(1, max * 1.1)] },
+    },
+    axes: [
+      { ...axis, size: 28, space: 64, grid: { show: false }, values: (_, ticks) => ticks.map(timeLabel) },
+      { ...axis, size: 76, space: 36, incrs: kind.steps, values: (_, ticks) => ticks.map(kind.label) },
+    ],
+    series: [{}, ...series],
+  }, [starts.map((start) => start + step_ms / 2), ...values], element);
+}
