@@ -7,6 +7,7 @@
 mod contents;
 mod notices;
 mod sbom;
+mod vendored;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use harness::process;
 use serde::Deserialize;
 
+use super::vendored;
 use crate::workspace::Workspace;
 
 /// Longest that cargo may take to list the libraries.
@@ -50,6 +51,10 @@ pub(super) fn write(workspace: &Workspace, manifest: &Path) -> Result<PathBuf> {
         for text in found {
             texts.entry(text).or_default().push(name.clone());
         }
+    }
+    for library in vendored::LIBRARIES {
+        let name = format!("{} {} ({})", library.name, library.version, library.license);
+        texts.entry(library.license_text(&workspace.root)?).or_default().push(name);
     }
     let list: Vec<_> =
         texts.iter().map(|(text, names)| format!("{}:\n\n{text}\n", names.join(",\n"))).collect();

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::notices;
+use super::{notices, vendored};
 use crate::install;
 use crate::shell;
 use crate::workspace::Workspace;
@@ -54,6 +54,8 @@ pub(super) fn write(workspace: &Workspace) -> Result<Origins> {
     let text = text
         .replace(&folder.display().to_string(), "/taskd")
         .replace(&workspace.root.display().to_string(), "/taskd");
-    fs::write(&list, text)?;
+    let mut sbom = serde_json::from_str(&text).context("failed to parse the output of cargo cyclonedx")?;
+    vendored::add_to_sbom(&mut sbom).context("the output of cargo cyclonedx has an unexpected structure")?;
+    fs::write(&list, serde_json::to_string_pretty(&sbom)?)?;
     Ok(Origins { list, licences: notices::write(workspace, &manifest)? })
 }
