@@ -96,7 +96,8 @@ test("the task list omits steps, unless they are requested or the cluster cannot
 
   scene().level = 2;
   context.after(() => (scene().level = 3));
-  await page.getByRole("link", { name: "Hide steps" }).click();
+  // A background request can discover the lower level first, which removes the link that hides the steps.
+  await page.evaluate(() => (location.hash = "#tasks"));
   await page.getByRole("link", { name: /(Show|Hide) steps/ }).waitFor({ state: "detached" });
   await steps.first().waitFor();
 });

@@ -8,10 +8,11 @@ import { readFile } from "node:fs/promises";
 import { setTimeout as pause } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 
+import { archived, historyPage, trends } from "./archive.mjs";
 import { pipelines, runView } from "./pipelines.mjs";
 import { scenes as plainScenes, task as newTask } from "./scenes.mjs";
 
-const scenes = { ...plainScenes, pipelines };
+const scenes = { ...plainScenes, pipelines, archived };
 
 const FOLDER = new URL("../../crates/web/page/", import.meta.url);
 const TYPES = { html: "text/html; charset=utf-8", js: "text/javascript", css: "text/css", svg: "image/svg+xml" };
@@ -70,7 +71,7 @@ class Cluster {
   }
 
   find(prefix) {
-    const found = this.tasks.find((task) => task.id.startsWith(prefix));
+    const found = [...this.tasks, ...(this.archive ?? [])].find((task) => task.id.startsWith(prefix));
     if (!found) throw new Problem(404, `task ${prefix} not found; see taskd task list`, "not_found");
     return found;
   }
@@ -87,6 +88,7 @@ class Cluster {
 
   /** A page of tasks, newest first; by their end, if the query names one. */
   list(query) {
+    if (query.history) return historyPage(this, query);
     if (query.ended_since_ms) {
       const ended = this.tasks.filter((task) => task.finished_ms >= query.ended_since_ms && this.matches(task, query));
       ended.sort((one, two) => two.finished_ms - one.finished_ms);
@@ -175,6 +177,8 @@ async function call(cluster, request, response, path, query) {
   if (cluster.leaderless) throw new Problem(503, "the cluster has no leader; no changes were made", "no_leader");
   if (what === "nodes") return { paused: null, nodes: cluster.nodes };
   if (what === "workers") return cluster.workers ?? { workers: [], total: 0, kinds: [], oldest_result_ms: null };
+  if (what === "trends" && !cluster.archive) throw new Problem(409, "no archive is configured", "conflict");
+  if (what === "trends") return trends(cluster, query);
   if (what === "jobs" && !id) return { jobs: cluster.jobs };
   if (what === "jobs") {
     const found = cluster.jobs.find(({ name }) => name === id);

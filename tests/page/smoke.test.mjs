@@ -28,5 +28,7 @@ test("the page shows the cluster and a failed task, retries the task, and starts
   await page.getByLabel("archive").fill("/nonexistent");
   await page.getByRole("button", { name: "Start run" }).click();
   await page.locator("#output .ansi-fg", { hasText: "v7 is missing" }).waitFor(); // the failed step is selected automatically
+  await page.locator("#find").fill("MISSING");
+  await page.locator("#matches", { hasText: "1 of 1" }).waitFor();
   assert.deepEqual([...page.wrong, ...page.consoleErrors], []);
 });

@@ -1,5 +1,5 @@
-//! The web UI in Chromium: against a mock server with rare situations, against a node with access rules, and against a cluster
-//! whose leader is killed. The smoke test uses a single node instead.
+//! The web UI in Chromium: against a mock server with rare situations, against a node with access rules, against a node with an
+//! archive, and against a cluster whose leader is killed. The smoke test uses a single node instead.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,6 +21,9 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     let (tests, interrupt) = prepare(workspace)?;
     test(&tests, "page.test.mjs", &[])?;
     test(&tests, "jobs.test.mjs", &[])?;
+    test(&tests, "archive.test.mjs", &[])?;
+    let cluster = single_node(args).prepare(workspace, &interrupt)?;
+    with_cluster(cluster, |cluster| with_archive(cluster, &tests))?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
     with_cluster(cluster, |cluster| as_delegate(cluster, &tests))?;
     let cluster = args.plan(Profile::Dev).start(workspace, &interrupt)?;
@@ -68,6 +71,21 @@ fn define_jobs(cluster: &Cluster, tests: &Path) -> Result<String> {
     let mut apply = node.client().command(std::slice::from_ref(&node.address), &["config", "apply"]);
     process::run(apply.arg(tests.join("jobs.toml")), "")?;
     Ok(format!("http://{}/", node.http()))
+}
+
+/// Starts the node with an archive and the lowest retention, and runs the test that finds a purged task.
+fn with_archive(cluster: &mut Cluster, tests: &Path) -> Result<()> {
+    let archive = cluster.dir().join("archive");
+    fs::create_dir(&archive).with_context(|| format!("failed to create {}", archive.display()))?;
+    cluster.nodes[0].configure(|config| {
+        config.set_quoted("archive.url", &archive);
+        config.set_quoted("archive.flush_interval", "1s");
+        config.set("tasks.retention_count", "1");
+        config.set("tasks.failed_retention_count", "0");
+    })?;
+    cluster.start(READY_WITHIN)?;
+    let page = define_jobs(cluster, tests)?;
+    test(tests, "archive.test.mjs", &[("TASKD_PAGE", &page)])
 }
 
 /// The output of `taskd token new`.
