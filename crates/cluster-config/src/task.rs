@@ -15,7 +15,7 @@ const ENTRIES_MAX: usize = 4_096;
 
 const ARGV: &str = "a program and its arguments, such as [\"backup\", \"--all\"]";
 
-/// One option as it is written in a section, with its valid values.
+/// The name of an option in a section, and its valid values.
 #[derive(Clone)]
 pub(crate) struct Setting<'a, 'i> {
     pub(crate) option: &'static TaskOption,

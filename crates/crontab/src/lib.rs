@@ -61,7 +61,7 @@ pub enum Placement {
     Node(NodeId),
     /// Every node.
     EveryNode,
-    /// One node, which the leader chooses for each run.
+    /// The leader chooses a node for each run.
     AnyNode,
 }
 
@@ -97,7 +97,7 @@ pub struct Conversion {
     pub text: String,
     /// The problems, in the order of the files and their lines.
     pub findings: Vec<Finding>,
-    /// What the operator must know or configure for the schedules to run as the jobs did.
+    /// The notes and required settings that make the schedules run as the jobs did.
     pub notes: Vec<String>,
     /// The number of job lines, including malformed ones.
     pub jobs: usize,

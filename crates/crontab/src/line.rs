@@ -2,7 +2,7 @@
 
 use crate::time;
 
-/// One line of a crontab.
+/// A parsed line of a crontab.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Line<'a> {
     Blank,
