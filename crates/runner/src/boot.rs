@@ -24,6 +24,8 @@ use crate::leftovers::{self, Leftover};
 use crate::limits::Limits;
 use crate::machine;
 use crate::options::Options;
+use crate::outbox::markers::{self, Resumed};
+use crate::outbox::{Outbox, Queue};
 use crate::refusals::Refusals;
 use crate::shim::tail;
 use crate::shim::wire::Order;
@@ -46,6 +48,10 @@ pub(crate) struct BootState {
     /// Running attempts of an earlier daemon that this daemon continues.
     pub(crate) adopted: Vec<Adopted>,
     pub(crate) ledger: Ledger,
+    /// The output that waits for the archive, if there is one.
+    pub(crate) outbox: Option<Arc<Outbox>>,
+    /// Attempts whose tasks were purged, and whose output the earlier daemon kept for the archive.
+    pub(crate) purged: Vec<AttemptId>,
     pub(crate) refusals: Refusals,
     /// Control group below which every attempt gets a group, or the reason why there is none.
     pub(crate) groups: Result<Parent, String>,
@@ -131,6 +137,15 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
     let mut ledger = Ledger::new(options.retention);
     let on_disk = |outcome: &Outcome| outcome.output_bytes.min(options.output_bytes_max) + 4096;
     acknowledged.sort_by_key(|(_, at)| *at);
+    let (outbox, Resumed { unarchived, purged }) = if options.archives_output {
+        let ended = acknowledged.iter().map(|(outcome, _)| outcome).chain(&unacknowledged).chain(&concluded);
+        let (outbox, resumed) = resume_uploads(options, &store, ended.cloned().collect(), &adopted)
+            .await
+            .map_err(disk("find the unarchived output"))?;
+        (Some(Arc::new(outbox)), resumed)
+    } else {
+        (None, Resumed::default())
+    };
     for (outcome, _) in acknowledged {
         let bytes = on_disk(&outcome);
         ledger.retain(outcome, bytes);
@@ -139,6 +154,7 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
         let bytes = on_disk(&outcome);
         ledger.ended(outcome, Some(bytes));
     }
+    unarchived.into_iter().for_each(|attempt| ledger.await_archive(attempt));
     let (groups, limits) = if options.control_groups {
         let dir = options.data_dir.clone();
         // The order matters: `Limits::find` can move processes out of the group that `Parent::find` looks at.
@@ -150,7 +166,23 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
     };
     let (given, clock) = (options.boot, Arc::clone(&options.clock));
     let machine_boot = blocking(move || Ok(given.or_else(|| machine::boot(&*clock)))).await.unwrap_or(given);
-    Ok(BootState { store, ended, adopted, ledger, refusals, groups, limits, machine_boot })
+    Ok(BootState { store, ended, adopted, ledger, outbox, purged, refusals, groups, limits, machine_boot })
+}
+
+/// Queues the output of an earlier daemon's attempts for the archive, even if that daemon had no archive.
+async fn resume_uploads(
+    options: &Options,
+    store: &Store,
+    ended: Vec<Outcome>,
+    adopted: &[Adopted],
+) -> io::Result<(Outbox, Resumed)> {
+    let mut queue = Queue::new(options.output_bytes_max, options.retention.bytes_max);
+    let (store, adopted) = (store.clone(), adopted.iter().map(|it| it.attempt).collect::<Vec<_>>());
+    blocking(move || {
+        let resumed = markers::resume(&store, &mut queue, &ended, &adopted);
+        Ok((Outbox::new(store.attempts(), queue), resumed))
+    })
+    .await
 }
 
 fn begin(store: &Store, machine_id: &str, incarnation: Incarnation) -> io::Result<Incarnations> {

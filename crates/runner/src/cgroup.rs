@@ -151,6 +151,17 @@ impl Group {
         count("oom") > 0 && count("oom_kill") > 0
     }
 
+    /// Returns the CPU time that the group's processes have used, in microseconds. It is available without any controller.
+    pub(crate) fn cpu_us(&self) -> Option<u64> {
+        let stat = fs::read_to_string(self.0.join("cpu.stat")).ok()?;
+        stat.lines().find_map(|line| line.strip_prefix("usage_usec ")?.parse().ok())
+    }
+
+    /// Returns the group's peak memory usage, including its page cache. Requires the memory controller and Linux 5.19.
+    pub(crate) fn peak_memory_bytes(&self) -> Option<u64> {
+        fs::read_to_string(self.0.join("memory.peak")).ok()?.trim().parse().ok().filter(|bytes| *bytes > 0)
+    }
+
     /// Moves this process back to the parent group.
     pub(crate) fn leave(&self) -> io::Result<()> {
         let parent = self.0.parent().ok_or(io::ErrorKind::InvalidInput)?;
@@ -291,6 +302,10 @@ mod tests {
             fs::write(group.0.join("memory.events"), events).unwrap();
             assert_eq!(group.ran_out_of_memory(), out, "{events}");
         }
+        assert_eq!((group.cpu_us(), group.peak_memory_bytes()), (None, None));
+        fs::write(group.0.join("cpu.stat"), "usage_usec 1500\nuser_usec 1000\n").unwrap();
+        fs::write(group.0.join("memory.peak"), "8192\n").unwrap();
+        assert_eq!((group.cpu_us(), group.peak_memory_bytes()), (Some(1_500), Some(8_192)));
     }
 
     #[test]

@@ -42,6 +42,7 @@ use crate::launcher::Launcher;
 use crate::ledger::Ledger;
 use crate::link::LinkError;
 use crate::options::Options;
+use crate::outbox::Outbox;
 use crate::phase::{PhaseId, Report};
 use crate::pids::Positions;
 use crate::process::Shims;
@@ -149,6 +150,8 @@ pub(crate) struct Driver {
     /// Deadlines that running attempts hold from earlier grants, and that may be later than `deadline`.
     earlier_deadlines: HashMap<AttemptId, Instant>,
     ledger: Ledger,
+    /// The output that waits for the archive, if there is one.
+    outbox: Option<Arc<Outbox>>,
     refusals: Refusals,
     live: HashMap<AttemptId, LiveAttempt>,
     ids: HashMap<Id, AttemptId>,
@@ -249,6 +252,7 @@ impl Driver {
             deadline: watch::channel(None).0,
             earlier_deadlines: HashMap::new(),
             ledger: booted.ledger,
+            outbox: booted.outbox,
             refusals: booted.refusals,
             live: HashMap::new(),
             ids: HashMap::new(),
@@ -278,6 +282,7 @@ impl Driver {
             names,
         };
         driver.adopt(booted.adopted);
+        driver.forget(booted.purged);
         let deadline = driver.deadline.subscribe();
         let handle = Handle {
             requests: request_sender,
@@ -285,6 +290,7 @@ impl Driver {
             closing,
             status: status_seen,
             deadline,
+            outbox: driver.outbox.clone(),
         };
         (driver, handle)
     }
@@ -422,7 +428,7 @@ impl Driver {
         if ended.on_disk.is_some() {
             self.shims.store.trash().discard_scratch(ended.outcome.attempt);
         }
-        self.ledger.ended(ended.outcome, ended.on_disk);
+        self.record_end(ended.outcome, ended.on_disk);
     }
 
     /// Handles the panic of a task service: the attempt fails.

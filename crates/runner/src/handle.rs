@@ -1,12 +1,15 @@
 //! The cheap-clone [`Handle`] to a runner, and the requests that it sends to the owner loop.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Instant;
+use proto::archive::{Gap, OutputBacklog, OutputPiece};
 use proto::runner::{Inventory, NodeFault, OutputChunk, Presence, Refusal, StartBatch, StartReply};
 use proto::{AttemptId, FencingToken, Grant, Incarnation};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::outbox::Outbox;
 use crate::phase::PhaseId;
 use crate::server::Server;
 
@@ -71,7 +74,7 @@ pub struct Status {
 }
 
 /// Access to a runner, cheap to clone. A handle can send requests, but can neither stop the runner nor keep it alive: after the
-/// stop every request is refused.
+/// stop every request is refused. Only the output for the archive remains available.
 #[derive(Clone, Debug)]
 pub struct Handle {
     pub(crate) requests: mpsc::Sender<Request>,
@@ -79,6 +82,7 @@ pub struct Handle {
     pub(crate) closing: watch::Sender<Closing>,
     pub(crate) status: watch::Receiver<Status>,
     pub(crate) deadline: watch::Receiver<Option<Instant>>,
+    pub(crate) outbox: Option<Arc<Outbox>>,
 }
 
 impl Handle {
@@ -150,5 +154,32 @@ impl Handle {
     /// Returns a receiver with the runner's present status and its changes.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
+    }
+
+    /// Returns the output that waits for the archive, or `None` unless [`archives_output`](crate::Options::archives_output) is
+    /// set. Each call measures the output of up to 64 running attempts, and uses the last known size for the others.
+    pub async fn output_backlog(&self) -> Option<OutputBacklog> {
+        Some(self.outbox.as_ref()?.backlog().await)
+    }
+
+    /// Returns up to `bytes_max` of unarchived output, of running and ended attempts. The pieces of an attempt are in order, and are
+    /// returned again until [`output_archived`](Self::output_archived) confirms them. Returns nothing if the disk does not respond
+    /// within 10 s.
+    pub async fn unarchived_output(&self, bytes_max: usize) -> Vec<OutputPiece> {
+        let Some(outbox) = &self.outbox else { return Vec::new() };
+        outbox.read(bytes_max).await
+    }
+
+    /// Confirms archived pieces, each by its attempt, its end offset and [`OutputPiece::is_last`]. A piece also confirms the earlier
+    /// pieces of its attempt.
+    pub async fn output_archived(&self, pieces: Vec<(AttemptId, u64, bool)>) {
+        if let Some(outbox) = &self.outbox {
+            outbox.confirm(pieces).await;
+        }
+    }
+
+    /// Returns the attempts whose output was removed or became unreadable before it was archived, since the previous call.
+    pub async fn take_output_gap(&self) -> Option<Gap> {
+        self.outbox.as_ref()?.queue().take_gap()
     }
 }

@@ -21,6 +21,8 @@ pub(crate) const REPORT_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Upper bound on the acknowledged attempts that are remembered although they have no directory. They are remembered so that a
 /// repeated start does not run them again.
 const REMEMBERED_MAX: usize = 16_384;
+/// Upper bound on the attempts that are stored only because their output is not archived yet. Every boot reads all of them.
+const HELD_MAX: usize = 50_000;
 
 /// Limits on the stored output of acknowledged attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +57,20 @@ struct Entry {
     on_disk: Option<u64>,
     /// Sort key among the attempts whose output is stored; none if this attempt's output is not.
     retained: Option<RetentionKey>,
+    archiving: Archiving,
+}
+
+/// The reason why an attempt's directory must not be removed yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Archiving {
+    /// The archive has the output, or does not need it.
+    Done,
+    Pending,
+    /// The directory is stored only until its output is archived.
+    Held {
+        key: RetentionKey,
+        is_purged: bool,
+    },
 }
 
 /// Sort key of a stored attempt: whether it failed, then the order of acknowledgement.
@@ -72,6 +88,9 @@ pub(crate) struct Ledger {
     retained: BTreeMap<RetentionKey, (AttemptId, u64)>,
     /// Number and total size of the stored attempts: first of those that did not fail, then of the failed ones.
     totals: [StoredTotal; 2],
+    /// Attempts that retention has given up but whose output is not archived yet, with their sizes.
+    held: BTreeMap<RetentionKey, (AttemptId, u64)>,
+    held_bytes: u64,
     /// Total size of the stored attempts that no leader has acknowledged, in bytes.
     unacknowledged_bytes: u64,
     /// Total size of the results and tails that no leader has acknowledged, in bytes.
@@ -96,6 +115,8 @@ impl Ledger {
             remembered: VecDeque::new(),
             retained: BTreeMap::new(),
             totals: [StoredTotal::default(); 2],
+            held: BTreeMap::new(),
+            held_bytes: 0,
             unacknowledged_bytes: 0,
             returned_bytes: 0,
             next_retained: 0,
@@ -108,16 +129,43 @@ impl Ledger {
         let report = self.queue(outcome.attempt);
         self.unacknowledged_bytes += on_disk.unwrap_or(0);
         self.returned_bytes += returned_bytes(&outcome);
-        self.entries
-            .insert(outcome.attempt, Entry { outcome, report: Some(report), on_disk, retained: None });
+        self.entries.insert(
+            outcome.attempt,
+            Entry { outcome, report: Some(report), on_disk, retained: None, archiving: Archiving::Done },
+        );
     }
 
     /// Adds an acknowledged attempt of an earlier daemon, read from the disk. Must be called in the order of acknowledgement.
     pub(crate) fn retain(&mut self, outcome: Outcome, bytes: u64) {
         let attempt = outcome.attempt;
-        let entry = Entry { outcome, report: None, on_disk: Some(bytes), retained: None };
+        let entry =
+            Entry { outcome, report: None, on_disk: Some(bytes), retained: None, archiving: Archiving::Done };
         self.entries.insert(attempt, entry);
         self.keep(attempt, bytes);
+    }
+
+    /// Keeps an attempt's directory until it is [`archived`](Self::archived), within the limit of bytes and [`HELD_MAX`].
+    pub(crate) fn await_archive(&mut self, attempt: AttemptId) {
+        if let Some(entry) = self.entries.get_mut(&attempt) {
+            entry.archiving = Archiving::Pending;
+        }
+    }
+
+    /// Records that the output of attempts is archived. Returns those whose directories are to be removed.
+    pub(crate) fn archived(&mut self, mut attempts: Vec<AttemptId>) -> Vec<AttemptId> {
+        attempts.retain(|attempt| self.release(*attempt));
+        attempts
+    }
+
+    /// Returns true if output is stored only because it is not archived yet.
+    pub(crate) fn awaits_archive(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Returns true if an attempt's task was purged, and its output is stored only for the archive.
+    pub(crate) fn is_purged(&self, attempt: AttemptId) -> bool {
+        let archiving = self.entries.get(&attempt).map(|entry| entry.archiving);
+        matches!(archiving, Some(Archiving::Held { is_purged: true, .. }))
     }
 
     pub(crate) fn get(&self, attempt: AttemptId) -> Option<&Outcome> {
@@ -148,7 +196,7 @@ impl Ledger {
 
     /// Returns the size of everything that is stored of ended attempts, in bytes.
     pub(crate) fn stored_bytes(&self) -> u64 {
-        self.unacknowledged_bytes + self.totals.iter().map(|total| total.bytes).sum::<u64>()
+        self.unacknowledged_bytes + self.held_bytes + self.totals.iter().map(|total| total.bytes).sum::<u64>()
     }
 
     /// Returns up to `count` unacknowledged outcomes, oldest first.
@@ -205,7 +253,7 @@ impl Ledger {
     ///
     /// The oldest successful attempts are removed first, and then the oldest failed ones. Once failed attempts use more than half
     /// of a limit, the oldest attempt of both kinds is removed first. Output that is being read is exempt from count and age, and
-    /// is removed last for the limit of bytes.
+    /// is removed last for the limit of bytes. Unarchived output is removed only after all other output.
     pub(crate) fn surplus(&mut self, now_ms: u64) -> Vec<AttemptId> {
         let Retention { attempts_max, bytes_max, age_max } = self.retention;
         let age_ms = u64::try_from(age_max.as_millis()).unwrap_or(u64::MAX);
@@ -221,7 +269,7 @@ impl Ledger {
             };
             let [others, failures] = self.totals;
             let many = others.attempts + failures.attempts - being_read.len() > attempts_max;
-            let large = others.bytes + failures.bytes > bytes_max;
+            let large = others.bytes + failures.bytes + self.held_bytes > bytes_max;
             let alike =
                 many && failures.attempts > attempts_max / 2 || large && failures.bytes > bytes_max / 2;
             let mut candidates = oldest.into_iter().flatten();
@@ -233,7 +281,15 @@ impl Ledger {
             };
             let next = next.or_else(|| large.then(|| being_read.pop_first()).flatten());
             let Some((attempt, _)) = next.and_then(|key| self.retained.get(&key)).copied() else { break };
-            self.give_up(attempt);
+            if self.give_up(attempt) {
+                surplus.push(attempt);
+            }
+        }
+        while self.held_bytes > bytes_max || self.held.len() > HELD_MAX {
+            let Some((attempt, _)) = self.held.values().next().copied() else { break };
+            if !self.release(attempt) {
+                break;
+            }
             surplus.push(attempt);
         }
         surplus
@@ -241,7 +297,15 @@ impl Ledger {
 
     /// Drops attempts whose tasks the leader has deleted. Returns those whose directories are to be removed.
     pub(crate) fn forgotten(&mut self, mut attempts: Vec<AttemptId>) -> Vec<AttemptId> {
-        attempts.retain(|attempt| self.give_up(*attempt));
+        attempts.retain(|attempt| {
+            let is_removable = self.give_up(*attempt);
+            if let Some(Entry { archiving: Archiving::Held { is_purged, .. }, .. }) =
+                self.entries.get_mut(attempt)
+            {
+                *is_purged = true;
+            }
+            is_removable
+        });
         attempts
     }
 
@@ -264,15 +328,34 @@ impl Ledger {
         (sum.attempts, sum.bytes) = (sum.attempts + 1, sum.bytes + bytes);
     }
 
-    /// Removes an attempt from those whose output is stored. Returns false if it was not among them.
+    /// Removes an attempt from those whose output is stored. Returns true if its directory is to be removed.
     fn give_up(&mut self, attempt: AttemptId) -> bool {
         let Some(entry) = self.entries.get_mut(&attempt) else { return false };
         let Some(key) = entry.retained.take() else { return false };
-        entry.on_disk = None;
         if let Some((_, bytes)) = self.retained.remove(&key) {
             let sum = &mut self.totals[usize::from(key.0)];
             (sum.attempts, sum.bytes) = (sum.attempts - 1, sum.bytes - bytes);
+            if entry.archiving == Archiving::Pending {
+                // The entry stays, so a task that reuses the ID cannot get this attempt's number and directory.
+                entry.archiving = Archiving::Held { key, is_purged: false };
+                self.held.insert(key, (attempt, bytes));
+                self.held_bytes += bytes;
+                return false;
+            }
         }
+        entry.on_disk = None;
+        self.remember(attempt);
+        true
+    }
+
+    /// Stops waiting for the archive. Returns true if the attempt's directory is to be removed.
+    fn release(&mut self, attempt: AttemptId) -> bool {
+        let Some(entry) = self.entries.get_mut(&attempt) else { return false };
+        let Archiving::Held { key, .. } = std::mem::replace(&mut entry.archiving, Archiving::Done) else {
+            return false;
+        };
+        entry.on_disk = None;
+        self.held_bytes -= self.held.remove(&key).map_or(0, |(_, bytes)| bytes);
         self.remember(attempt);
         true
     }
@@ -404,6 +487,36 @@ mod tests {
         ledger.retain(outcome(6), 95);
         ledger.read(id(6), Read::Paused, 60_000);
         assert_eq!(ledger.surplus(60_001), [id(5)]);
+    }
+
+    #[test]
+    fn unarchived_output_is_exempt_from_purges_count_and_age_but_not_from_the_bytes() {
+        let mut ledger =
+            Ledger::new(Retention { attempts_max: 2, bytes_max: 100, age_max: Duration::from_millis(7) });
+        (1..=5).for_each(|n| ledger.retain(outcome(n), 10));
+        [1, 2, 4, 5].into_iter().for_each(|n| ledger.await_archive(id(n)));
+        assert_eq!(ledger.forgotten(vec![id(1)]), []);
+        assert_eq!(ledger.surplus(0), [id(3)]);
+        assert_eq!([1, 2].map(|n| ledger.is_purged(id(n))), [true, false]);
+        assert_eq!(ledger.archived(vec![id(2), id(5)]), [id(2)], "5 is within the limits");
+        assert_eq!((ledger.surplus(8), ledger.stored_bytes()), (vec![id(5)], 20));
+
+        ledger.retain(Outcome { ended_ms: 8, ..outcome(6) }, 85);
+        ledger.retain(Outcome { ended_ms: 8, ..outcome(7) }, 1);
+        ledger.await_archive(id(6));
+        assert_eq!(ledger.surplus(8), [id(7), id(1)], "archived output goes first");
+        assert_eq!(ledger.archived(vec![id(1), id(4), id(6)]), [id(4), id(6)]);
+        assert!(!ledger.awaits_archive() && ledger.stored_bytes() == 0);
+    }
+
+    #[test]
+    fn the_attempts_that_wait_for_the_archive_are_bounded() {
+        let mut ledger = Ledger::new(Retention { attempts_max: 0, ..Retention::default() });
+        for n in 0..=HELD_MAX as u128 {
+            ledger.retain(outcome(n), 1);
+            ledger.await_archive(id(n));
+        }
+        assert_eq!(ledger.surplus(0), [id(0)]);
     }
 
     #[test]

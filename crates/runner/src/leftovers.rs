@@ -298,7 +298,7 @@ mod tests {
         let me = proc::identify(std::process::id().cast_signed()).unwrap().unwrap();
         let recorded = || Leftover::take(attempt, dir.path().to_owned()).unwrap().shim;
         for (boot, found) in [(proc::boot_id(), Some(me)), (Some("another".to_owned()), None)] {
-            let state = ShimState { boot, shim: me, tree: None };
+            let state = ShimState { boot, shim: me, tree: None, started_ms: None };
             store::write_new(&dir.path().join(store::SHIM_STATE), &state).unwrap();
             assert_eq!(recorded(), found);
         }

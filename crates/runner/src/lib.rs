@@ -28,12 +28,15 @@
 //! - A fault of the node never counts as the task's: the module `fault` attributes each failure, and the node accepts no work
 //!   until a check has succeeded.
 //! - Files that a task leaves are removed in the background, never across a mount or a link, and never fail a boot.
+//! - With an archive, stored output is removed before it is archived only at the limit of bytes or of waiting attempts, and is
+//!   then counted in a gap. No attempt waits for the archive.
 //! - Absent on purpose: any knowledge of the coordination service, of queues, retries and placement.
 //!
 //! Modules in reading order: [`Options`] and [`Services`]; `phase`, `boot`, `driver` (the loop), `fence` and `ledger` (its
 //! decisions without IO), `attempt`, `process` and `in_process` (one attempt), `launcher` and [`shim`] (the process that supervises a task),
 //! `fault`, `fitness` and `check` (problems of the node itself), `users`, `secrets`, `isolation`, `pids`, `cgroup`, `limits`,
-//! `context` (inputs and results), `machine`, `leftovers`, `store`, `trash` and `space` (removal of files, and a full disk).
+//! `context` (inputs and results), `machine`, `leftovers`, `store`, `outbox` (output for the archive),
+//! `trash` and `space` (removal of files, and a full disk).
 
 mod adopt;
 mod attempt;
@@ -59,6 +62,7 @@ mod link;
 mod machine;
 mod metrics;
 mod options;
+mod outbox;
 mod phase;
 mod pids;
 mod proc;

@@ -89,6 +89,8 @@ pub(crate) struct ProcessParams {
     pub(crate) checkpoint: Option<Checkpoint>,
     /// The leader's context, with [filtered](crate::context::filter_variables) variables.
     pub(crate) context: StartContext,
+    /// True if the task belongs to neither a schedule nor a run.
+    pub(crate) is_standalone: bool,
     /// Receives the attempt's progress reports and checkpoints.
     pub(crate) reports: Reports,
 }
@@ -118,6 +120,7 @@ pub(crate) async fn run(
         stop_grace,
         checkpoint,
         context,
+        is_standalone,
         reports,
     } = params;
     let StartContext { variables, inputs, wants_result, wants_tail } = context;
@@ -179,6 +182,7 @@ pub(crate) async fn run(
         grace_ms: shims.fence_grace.as_millis() as u64,
         stop_grace_ms: Some(stop_grace.as_millis() as u64),
         wants_tail,
+        is_standalone,
         output_bytes_max: shims.output_bytes_max,
         pid_namespace,
         pid_position: pids.as_ref().map(|pids| pids.position),

@@ -35,6 +35,7 @@ mod supervise;
 pub(crate) mod tail;
 mod termination;
 mod tree;
+mod usage;
 mod wait;
 pub(crate) mod wire;
 

@@ -5,7 +5,8 @@
 //!     lock                          held by the daemon that owns the rest
 //!     incarnations.json             the machine's id, the daemon's incarnations, and those whose attempts have all ended
 //!     attempts/<task>.<n>/          start.json shim.json ctl out.* work/ context/, and exit.json: the unacknowledged
-//!                                   outcome, which becomes done.json when a leader has acknowledged it
+//!                                   outcome, which becomes done.json when a leader has acknowledged it;
+//!                                   archived.json bulk purged: the state of the output's upload to the archive
 //!     removed/                      temporary directories of the daemon, discarded at each boot
 //!     trash/                        trees that are being removed, or could not be removed
 //!     reserve/                      space that is released for a start on a full disk
@@ -70,9 +71,28 @@ pub(crate) const WORK: &str = "work";
 /// Directory with the [files](crate::context::ContextFiles) for a task's inputs and result.
 pub(crate) const CONTEXT: &str = "context";
 
+/// File with the offset up to which the output is archived.
+pub(crate) const ARCHIVED: &str = "archived.json";
+/// Empty file that marks the output as the kind that the archive's size limit deletes first.
+pub(crate) const BULK: &str = "bulk";
+/// Empty file that marks an attempt whose task was purged, and whose output is kept only for the archive.
+pub(crate) const PURGED: &str = "purged";
+
 /// Files that taskd keeps in the directory of an ended attempt, besides its output. All other entries are [scratch](is_scratch).
-const RECORDS: [&str; 9] =
-    [START, START_CANCELLED, SHIM_STATE, SOCKET, EXIT, "exit.tmp", DONE, "done.tmp", UNFIT];
+const RECORDS: [&str; 12] = [
+    START,
+    START_CANCELLED,
+    SHIM_STATE,
+    SOCKET,
+    EXIT,
+    "exit.tmp",
+    DONE,
+    "done.tmp",
+    UNFIT,
+    ARCHIVED,
+    BULK,
+    PURGED,
+];
 
 /// Upper bound on the size of a record that is read, in bytes. The largest, the order to a shim, is far smaller.
 const READ_BYTES_MAX: u64 = 64 * 1024 * 1024;

@@ -22,6 +22,7 @@ use crate::context::filter_variables;
 use crate::handle::{Reply, Request};
 use crate::in_process::{self, Begun, InProcessAttempt, Together};
 use crate::ledger::{self, REPORT_BYTES_MAX};
+use crate::outbox::Upload;
 use crate::process;
 use crate::readers::Read;
 use crate::service::{Execution, Holds, Reports, Right, Task};
@@ -110,6 +111,7 @@ impl Driver {
             return StartReply::Busy;
         }
         let may_be_hook = proto::hook::key(&spec).is_some();
+        let is_standalone = spec.origin.is_none() && spec.rules().step.is_none();
         let clock = Arc::clone(&self.options.clock);
         let (reports, progress_timeout) = (Reports::default(), spec.rules().progress_timeout_ms);
         let stop_grace = self.options.stop_grace(spec.rules().stop_grace_ms);
@@ -183,10 +185,14 @@ impl Driver {
                     stop_grace,
                     checkpoint,
                     context,
+                    is_standalone,
                     reports: reports.clone(),
                 };
                 self.supervise("attempt supervision", attempt, process::run(shims, attempt, params, control));
             }
+        }
+        if let Some(outbox) = &self.outbox {
+            outbox.queue().started(attempt, Upload::new(is_standalone));
         }
         self.live.insert(
             attempt,
@@ -284,6 +290,11 @@ impl Driver {
         let total = self.ledger.get(attempt).map(|outcome| outcome.output_bytes);
         if total.is_none() && !self.live.contains_key(&attempt) {
             let _ = reply.send(Err(Refusal::NoSuchAttempt));
+            return;
+        }
+        if let Some(bytes) = total.filter(|_| self.ledger.is_purged(attempt)) {
+            // The output is kept only for the archive, and the ID may belong to another owner's task by now.
+            let _ = reply.send(Err(Refusal::OutputRemoved { bytes }));
             return;
         }
         let read = if bytes_max == 0 { Read::Paused } else { Read::Part };

@@ -194,8 +194,7 @@ impl Driver {
             for attempt in reply.end {
                 self.stop_unwanted(attempt, now);
             }
-            let forgotten = self.ledger.forgotten(reply.forgotten);
-            self.remove_from_disk(forgotten);
+            self.forget(reply.forgotten);
         }
         // A grant that has lapsed without having been handled yet still has a deadline, which must not reach the shims.
         if self.fence.grant(now).is_some() {

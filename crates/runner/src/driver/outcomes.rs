@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use proto::AttemptId;
 use proto::leader::OutcomeReport;
+use proto::runner::Outcome;
 use tokio::task::Id;
 use tokio::time;
 
 use super::{Driver, Job};
 use crate::LinkError;
 use crate::blocking::blocking;
+use crate::outbox::markers;
+use crate::store;
 
 /// Upper bound on the outcomes in one report. Keeps a report well below the size of a frame.
 pub(super) const REPORT_MAX: usize = 2_000;
@@ -67,6 +70,8 @@ impl OutcomeReports {
 #[derive(Debug, Default)]
 pub(super) struct Cleanup {
     running: bool,
+    /// Markers to create for the archive.
+    markers: Vec<(AttemptId, &'static str)>,
     /// Attempts to mark as acknowledged.
     acknowledged: Vec<AttemptId>,
     /// Attempts whose directories are to be removed.
@@ -74,6 +79,22 @@ pub(super) struct Cleanup {
 }
 
 impl Driver {
+    /// Queues the outcome of an attempt for the leader, and its output for the archive. `on_disk` is the size of its directory.
+    pub(super) fn record_end(&mut self, outcome: Outcome, on_disk: Option<u64>) {
+        let attempt = outcome.attempt;
+        let is_unarchived = self.outbox.as_ref().is_some_and(|outbox| {
+            let mut queue = outbox.queue();
+            let is_unarchived = queue.ended(&outcome, on_disk.is_some());
+            // The next cleanup creates the marker, before it removes the start file that has the same information.
+            self.cleanup.markers.extend(queue.is_bulk(attempt).then_some((attempt, store::BULK)));
+            is_unarchived
+        });
+        self.ledger.ended(outcome, on_disk);
+        if is_unarchived {
+            self.ledger.await_archive(attempt);
+        }
+    }
+
     /// Returns the time of the next report; none if there is nothing to report, or no leader is known.
     pub(super) fn outcomes_due_at(&self) -> Option<time::Instant> {
         let idle = self.outcome_reports.is_sending()
@@ -127,25 +148,41 @@ impl Driver {
         self.remove_surplus();
     }
 
-    /// Removes stored output above the retention limits.
+    /// Removes stored output above the retention limits, and output that was kept until it was archived.
     pub(super) fn remove_surplus(&mut self) {
-        let surplus = self.ledger.surplus(self.options.clock.wall().0);
+        let archived = self.outbox.as_ref().map(|outbox| outbox.queue().take_archived());
+        let mut surplus = self.ledger.archived(archived.unwrap_or_default());
+        surplus.extend(self.ledger.surplus(self.options.clock.wall().0));
         self.remove_from_disk(surplus);
+    }
+
+    /// Removes the output of purged tasks, as soon as it is archived.
+    pub(super) fn forget(&mut self, attempts: Vec<AttemptId>) {
+        let removable = self.ledger.forgotten(attempts.clone());
+        let kept = attempts.into_iter().filter(|attempt| self.ledger.is_purged(*attempt));
+        self.cleanup.markers.extend(kept.map(|attempt| (attempt, store::PURGED)));
+        self.remove_from_disk(removable);
     }
 
     /// Starts a cleanup of the disk if there is work. Only one cleanup runs at a time, so that an attempt is marked as
     /// acknowledged before it is removed.
     fn clean_up(&mut self) {
-        let Cleanup { running, acknowledged, surplus } = &mut self.cleanup;
-        if *running || (acknowledged.is_empty() && surplus.is_empty()) {
+        let Cleanup { running, markers, acknowledged, surplus } = &mut self.cleanup;
+        if *running || (markers.is_empty() && acknowledged.is_empty() && surplus.is_empty()) {
             return;
         }
         *running = true;
+        let markers = std::mem::take(markers);
         let (acknowledged, surplus) = (std::mem::take(acknowledged), std::mem::take(surplus));
         let shims = Arc::clone(&self.shims);
         self.spawn_job("disk cleanup", async move {
             let tidied = blocking(move || {
                 let store = &shims.store;
+                for (attempt, marker) in markers {
+                    if let Err(error) = markers::set(&store.attempt(attempt), marker) {
+                        tracing::debug!(%attempt, %error, marker, "cannot create a marker");
+                    }
+                }
                 let noted = acknowledged.into_iter().map(|attempt| (attempt, store.acknowledge(attempt)));
                 let noted: Vec<_> = noted.collect();
                 let removed = surplus.into_iter().map(|attempt| (attempt, store.forget(attempt)));
@@ -162,7 +199,12 @@ impl Driver {
     }
 
     /// Removes the directories of these attempts.
-    pub(super) fn remove_from_disk(&mut self, attempts: Vec<AttemptId>) {
+    fn remove_from_disk(&mut self, attempts: Vec<AttemptId>) {
+        if let Some(outbox) = &self.outbox {
+            let mut queue = outbox.queue();
+            attempts.iter().for_each(|attempt| queue.dropped(*attempt));
+            queue.set_awaited(self.ledger.awaits_archive());
+        }
         self.cleanup.surplus.extend(attempts);
         self.clean_up();
     }

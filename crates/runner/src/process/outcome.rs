@@ -16,8 +16,8 @@ use super::supervision::{ShimEnd, kill_all};
 use crate::attempt::{EndRequest, Ended, NodeProblem};
 use crate::blocking::blocking;
 use crate::fault::{Fault, NODE_PREFIX, Owner};
-use crate::shim::tail;
 use crate::shim::wire::{LastWords, OUTPUT_LOST};
+use crate::shim::{capture, tail};
 use crate::store::{self, Store};
 
 /// Number of tries to read the file with an attempt's outcome before it counts as unreadable.
@@ -145,7 +145,7 @@ impl ShimEnd {
             end,
             started_ms,
             ended_ms: now_ms,
-            output_bytes: 0,
+            output_bytes: capture::end(dir).unwrap_or(0),
             checkpoint: None,
             node_failed,
             leftovers: None,

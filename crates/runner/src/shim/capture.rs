@@ -118,9 +118,15 @@ pub(crate) fn read(dir: &Path, offset: u64, bytes_max: usize) -> io::Result<(u64
 }
 
 /// Returns the position after the last stored byte.
-pub(super) fn end(dir: &Path) -> io::Result<u64> {
+pub(crate) fn end(dir: &Path) -> io::Result<u64> {
     let Some(start) = starts(dir)?.pop() else { return Ok(0) };
     Ok(start.saturating_add(store::open(&dir.join(name(start)))?.metadata()?.len()))
+}
+
+/// Returns the time at which the first file was last written, in Unix milliseconds.
+pub(crate) fn written_ms(dir: &Path) -> Option<u64> {
+    let written = dir.join(name(0)).symlink_metadata().ok()?.modified().ok()?;
+    u64::try_from(written.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis()).ok()
 }
 
 /// Returns the position of the first byte of each file, in ascending order.

@@ -17,9 +17,8 @@ use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
 use nix::unistd::setsid;
 use proto::runner::{NODE_STOPPED, Outcome};
-use proto::task::{AttemptEnd, Leftovers};
+use proto::task::{AttemptEnd, Leftovers, Usage};
 
-use super::PROGRESS_FD;
 use super::capture::Capture;
 use super::orders::Orders;
 use super::progress::ProgressPipe;
@@ -28,12 +27,15 @@ use super::tree::{self, End, Tree};
 use super::wire::{
     BEGINNING, LastWords, OUTPUT_LOST, Order, PREPARING, ShimState, ShimStatus, StartFile, Task, line,
 };
+use super::{KILL_ALLOWANCE, PROGRESS_FD};
 use crate::context::ResultError;
 use crate::fault::Fault;
 use crate::{proc, store};
 
 /// Interval between two rounds of SIGKILL for a process tree that may still fork.
 const KILL_INTERVAL: Duration = Duration::from_millis(10);
+/// Time that an init gets to kill and reap the task's processes before it is killed itself. It does not apply near the fence.
+const REAP_TIMEOUT: Duration = Duration::from_millis(200);
 /// Time after which a killed process tree should be gone. Processes that survive it are reported.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between two rounds of SIGKILL after [`KILL_TIMEOUT`].
@@ -74,11 +76,12 @@ pub(super) fn run(
     let _ = CString::new(name).map(|name| prctl::set_name(&name));
     let clock = BootClock;
     let started_ms = clock.wall().0;
+    let state = ShimState { started_ms: Some(started_ms), ..state };
     let mut capture = Capture::new(dir, start.output_bytes_max).with_tail(start.wants_tail);
     let started = Supervisor::start(dir, &start, state, signals, &mut orders, &mut capture, &mut progress);
-    let (mut left_alive, mut leftovers) = (None, None);
+    let (mut left_alive, mut leftovers, mut usage) = (None, None, None);
     let end = match started {
-        Ok(supervisor) => supervisor.finish(&mut leftovers).unwrap_or_else(|error| {
+        Ok(supervisor) => supervisor.finish(&mut leftovers, &mut usage).unwrap_or_else(|error| {
             let fault = Fault::own("supervise the attempt to completion", &error);
             left_alive = Some(error);
             End { began: true, ..fault.into() }
@@ -92,6 +95,9 @@ pub(super) fn run(
         Err(NotStarted::Failed(fault)) => fault.into(),
     };
     let (End { end, began, node_failed }, result) = collect_result(&start.task, end);
+    if let Some(usage) = &mut usage {
+        usage.output_bytes = capture.total();
+    }
     let outcome = Outcome {
         attempt: start.attempt,
         checkpoint: progress.latest().checkpoint.clone().filter(|_| !end.is_success()),
@@ -101,6 +107,7 @@ pub(super) fn run(
         output_bytes: capture.total(),
         node_failed,
         leftovers: leftovers.map(Box::new),
+        usage: usage.filter(|_| began).map(Box::new),
         result,
         tail: capture.take_tail(),
     };
@@ -116,7 +123,7 @@ pub(super) fn run(
 fn prepare(dir: &Path, boot: Option<String>) -> io::Result<Option<(StartFile, ShimState)>> {
     let shim = proc::identify(std::process::id().cast_signed())?
         .ok_or_else(|| io::Error::other("cannot read /proc: check that it is mounted"))?;
-    let state = ShimState { boot, shim, tree: None };
+    let state = ShimState { boot, shim, tree: None, started_ms: None };
     let start: StartFile = match store::read(&dir.join(store::START)) {
         Ok(start) => start,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -237,11 +244,11 @@ impl<'c> Supervisor<'c> {
     }
 
     /// Supervises the process tree until all of it is gone. Sets `leftovers` if processes outlived the main process and had to be
-    /// killed.
-    fn finish(mut self, leftovers: &mut Option<Leftovers>) -> io::Result<End> {
+    /// killed, and `usage` if it is known.
+    fn finish(mut self, leftovers: &mut Option<Leftovers>, usage: &mut Option<Usage>) -> io::Result<End> {
         let clock = BootClock;
         let mut end: Option<End> = None;
-        let mut killed_since = None;
+        let (mut killed_since, mut reaping_until) = (None::<Instant>, None::<Instant>);
         let mut in_grace = false;
         loop {
             self.tree.reap()?;
@@ -259,6 +266,7 @@ impl<'c> Supervisor<'c> {
                 self.pump(PIPE_BYTES_MAX / CHUNK_BYTES);
                 self.progress.pump(PIPE_BYTES_MAX / CHUNK_BYTES);
                 self.progress.end();
+                *usage = self.tree.usage();
                 // An end that was not observed never counts as a success.
                 return Ok(end.unwrap_or_else(|| {
                     let reason = "the node could not collect the exit status".to_owned();
@@ -274,20 +282,27 @@ impl<'c> Supervisor<'c> {
                     end = Some(AttemptEnd::Cancelled.into());
                 }
             }
+            if step == Step::Kill && killed_since.is_none() {
+                killed_since = Some(now);
+                let has_time = now + REAP_TIMEOUT + KILL_ALLOWANCE < self.termination.fence();
+                reaping_until = (has_time && self.tree.kill_through_init()).then_some(now + REAP_TIMEOUT);
+            }
+            reaping_until = reaping_until.filter(|until| now < *until);
             let mut pause = KILL_INTERVAL;
             match step {
                 Step::Terminate => self.tree.terminate(),
-                Step::Kill => {
+                Step::Kill if reaping_until.is_none() => {
                     let refused = self.tree.kill();
-                    if now.since(*killed_since.get_or_insert(now)) >= KILL_TIMEOUT {
+                    if killed_since.is_some_and(|since| now.since(since) >= KILL_TIMEOUT) {
                         self.progress.set_left((!refused.is_empty()).then(|| proc::names(&refused)));
                         pause = KILL_INTERVAL_MAX;
                     }
                 }
-                Step::Wait => {}
+                Step::Kill | Step::Wait => {}
             }
             let again = (step == Step::Kill && self.tree.kill_again()) || self.tree.awaits_group();
-            let next = [again.then_some(now + pause), self.termination.next(), self.progress.next()];
+            let next =
+                [again.then_some(now + pause), reaping_until, self.termination.next(), self.progress.next()];
             self.orders.answer(ShimStatus { deadline_ns: self.termination.fence().as_nanos() });
             self.alarm.set(next.into_iter().flatten().min())?;
             self.wait()?;
@@ -396,6 +411,7 @@ mod tests {
             grace_ms: 0,
             stop_grace_ms: None,
             wants_tail: false,
+            is_standalone: false,
             output_bytes_max: 1024,
             pid_namespace: false,
             pid_position: None,
@@ -409,7 +425,7 @@ mod tests {
         let mut capture = Capture::new(dir.path(), 1024);
         // As good as a full disk.
         let gone = dir.path().join("gone");
-        let state = ShimState { boot: proc::boot_id(), shim, tree: None };
+        let state = ShimState { boot: proc::boot_id(), shim, tree: None, started_ms: None };
         let mut progress = ProgressPipe::open().unwrap();
         let started =
             Supervisor::start(&gone, &start, state, signals, &mut orders, &mut capture, &mut progress);

@@ -11,12 +11,12 @@ use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{Pid, close, dup2_stderr, dup2_stdin, dup2_stdout};
-use proto::task::{AttemptEnd, Leftovers};
+use proto::task::{AttemptEnd, Leftovers, Usage};
 
 use super::stage::{self, Stage};
 use super::wait::{self, Exit, Reaped};
 use super::wire::{InitReport, ProcessId, StartFile, Task};
-use super::{STANDARD, fork, init};
+use super::{STANDARD, fork, init, usage};
 use crate::cgroup::Group;
 use crate::fault::{Fault, Owner};
 use crate::pids::Position;
@@ -79,6 +79,10 @@ pub(super) struct Tree {
     root_reaped: bool,
     /// True once this process has no children left.
     childless: bool,
+    /// True if the init was killed. The kernel then discards the remaining processes, and their usage.
+    is_init_killed: bool,
+    /// The resources that the tree has used, once it is gone.
+    usage: Option<Usage>,
     gone: bool,
 }
 
@@ -94,6 +98,8 @@ impl Tree {
             ended: None,
             root_reaped: false,
             childless: false,
+            is_init_killed: false,
+            usage: None,
             gone: false,
         }
     }
@@ -219,6 +225,12 @@ impl Tree {
         }
     }
 
+    /// Asks the init to send SIGKILL to all other processes, so that it reaps them and their usage is counted. Returns false if
+    /// there is no init to ask.
+    pub(super) fn kill_through_init(&mut self) -> bool {
+        self.link.as_mut().is_some_and(|link| link.write_all(&[init::KILL]).is_ok())
+    }
+
     /// Sends SIGKILL to all processes of the tree. Must be repeated until [`is_gone`](Self::is_gone). Returns the processes that
     /// this process may not signal, because they run as another user, for example through sudo. If they are in the tree's control
     /// group, the kernel kills them nevertheless, a moment later.
@@ -299,6 +311,7 @@ impl Tree {
                     // If the group's state cannot be read, it does not count as empty.
                     self.gone = self.group.as_ref().is_none_or(|group| group.is_empty().unwrap_or(false));
                     if self.gone {
+                        self.usage = usage::measure(self.group.as_ref(), !self.is_init_killed);
                         let _ = self.group.as_ref().map(Group::remove);
                     }
                     return Ok(());
@@ -322,6 +335,7 @@ impl Tree {
 
     fn root_ended(&mut self, exit: Exit) {
         self.root_reaped = true;
+        self.is_init_killed = self.link.is_some() && exit != Exit::Code(0);
         // An init has sent its report, if any, before it exited.
         self.read_report();
         if self.ended.is_some() {
@@ -353,6 +367,10 @@ impl Tree {
     /// Returns how the task's own process ended; none while it runs. Other processes of the tree may still run.
     pub(super) fn ended(&self) -> Option<&End> {
         self.ended.as_ref()
+    }
+
+    pub(super) fn usage(&self) -> Option<Usage> {
+        self.usage
     }
 
     pub(super) fn is_gone(&self) -> bool {

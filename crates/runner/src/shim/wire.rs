@@ -116,6 +116,9 @@ pub(crate) struct StartFile {
     /// True if the outcome is to include the end of the output.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) wants_tail: bool,
+    /// True if the task belongs to neither a schedule nor a run. Only the next daemon reads this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_standalone: bool,
     pub(crate) output_bytes_max: u64,
     pub(crate) pid_namespace: bool,
     /// Position at which the process ids in the task's PID namespace begin. Daemons of older releases assign none.
@@ -147,6 +150,9 @@ pub(crate) struct ShimState {
     pub(crate) shim: ProcessId,
     /// The root of the process tree: the init, or the task itself without a PID namespace.
     pub(crate) tree: Option<ProcessId>,
+    /// The start time that the outcome will have, in Unix milliseconds. Shims of older releases do not set it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) started_ms: Option<u64>,
 }
 
 /// An order to a shim over its socket.

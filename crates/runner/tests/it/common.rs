@@ -40,6 +40,8 @@ pub(crate) struct Leader {
     pub(crate) fence_after: Duration,
     /// The attempts that each heartbeat response tells the runner to end.
     pub(crate) end: Vec<AttemptId>,
+    /// The purged attempts that the next heartbeat response lists.
+    pub(crate) forgotten: Vec<AttemptId>,
     pub(crate) outcomes: Vec<Outcome>,
     pub(crate) beats: Vec<Heartbeat>,
     pub(crate) reports: usize,
@@ -56,6 +58,7 @@ impl Link {
             grant: Grant::new(Epoch(EPOCH), 1),
             fence_after: Duration::from_secs(30),
             end: vec![],
+            forgotten: vec![],
             outcomes: vec![],
             beats: vec![],
             reports: 0,
@@ -87,7 +90,7 @@ impl LeaderLink for Link {
                 grant,
                 fence_after_ms,
                 end: leader.end.clone(),
-                forgotten: vec![],
+                forgotten: std::mem::take(&mut leader.forgotten),
             })
         });
         Box::pin(std::future::ready(reply.ok_or(LinkError::NoLeader)))

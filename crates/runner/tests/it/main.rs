@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
 
 mod adopt;
+mod archive;
 mod cleanup;
 mod common;
 mod context;
