@@ -10,6 +10,7 @@ use node_config::{Coordination, Tls};
 use proto::status::ClusterStatus;
 
 use crate::coordination;
+use crate::facts::archive::{self, Archive};
 use crate::facts::unit::Unit;
 use crate::facts::{certificate, clock, network, packages, permissions, sync, volume};
 use crate::judge;
@@ -29,14 +30,16 @@ const ASK_WITHIN: Duration = Duration::from_secs(5);
 ///
 /// A reader that hangs in the kernel keeps its thread: end the runtime with `shutdown_background`.
 pub async fn machine(settings: &Settings) -> Report {
-    Box::pin(look(settings)).await.0
+    let ((machine, own), archive) = tokio::join!(Box::pin(look(settings)), read_archive(settings));
+    Report::all([machine, examine_archive(archive, settings, &own, None).await])
 }
 
 /// Examines this machine, its coordination service, and the cluster that `client` reaches.
 pub async fn everything(settings: &Settings, client: &Client) -> Report {
-    let ((machine, own), cluster, seen) = tokio::join!(Box::pin(look(settings)), ask(client), async {
-        Some(coordination::look(&settings.ensemble()?, &settings.config).await)
-    });
+    let ((machine, own), archive, cluster, seen) =
+        tokio::join!(Box::pin(look(settings)), read_archive(settings), ask(client), async {
+            Some(coordination::look(&settings.ensemble()?, &settings.config).await)
+        });
     let status = cluster.as_ref().ok();
     let seen = match (seen, status.and_then(coordination::of_status)) {
         (Some(seen), _) => Some(seen),
@@ -50,6 +53,7 @@ pub async fn everything(settings: &Settings, client: &Client) -> Report {
     let key_stores = Report { findings: key_stores.await.unwrap_or_default().findings, ..Report::default() };
     let is_private = own.directory.as_ref().is_some_and(|found| found.is_private);
     let coordination = seen.map(|seen| coordination::judge(&seen, settings, status, is_private));
+    let archive = examine_archive(archive, settings, &own, status).await;
     let cluster = match &cluster {
         Ok(status) => judge::cluster::cluster(status),
         Err(_) if settings.is_known() && own.has_run && own.daemon.is_none() => {
@@ -57,7 +61,7 @@ pub async fn everything(settings: &Settings, client: &Client) -> Report {
         }
         Err(why) => Report::unchecked("cluster", why),
     };
-    Report::all([cluster, coordination.unwrap_or_default(), machine, key_stores])
+    Report::all([cluster, coordination.unwrap_or_default(), machine, archive, key_stores])
 }
 
 async fn look(settings: &Settings) -> (Report, Own) {
@@ -120,6 +124,34 @@ async fn ask(client: &Client) -> Result<ClusterStatus, String> {
         }
         Ok(Err(error)) => Err(error.to_string()),
     }
+}
+
+/// Reads the facts about the archive. None if that takes too long, as it does if a file server is down.
+async fn read_archive(settings: &Settings) -> Option<Archive> {
+    if !settings.is_known() {
+        return Some(Archive::Unknown);
+    }
+    let config = settings.config.clone();
+    read(move || archive::read(&config)).await
+}
+
+async fn examine_archive(
+    archive: Option<Archive>,
+    settings: &Settings,
+    own: &Own,
+    status: Option<&ClusterStatus>,
+) -> Report {
+    let of_user = own.clone();
+    let user = read(move || of_user.user()).await.flatten();
+    let context = judge::archive::Context {
+        user: user.as_ref().map(|(uid, name)| (*uid, name.as_str())),
+        unit: own.unit.as_ref(),
+        is_running: own.daemon.is_some(),
+        cluster: status.map(judge::archive::Cluster::of),
+    };
+    let unchecked = archive.is_none().then(|| Report::unchecked(judge::archive::CHECK, timed_out()));
+    let report = judge::archive::archive(&archive.unwrap_or_default(), &settings.config, context);
+    Report::all([report, unchecked.unwrap_or_default()])
 }
 
 /// Examines the file with the credentials for ZooKeeper, if the configuration names one.

@@ -32,7 +32,7 @@ mod settings;
 pub use settings::Settings;
 
 mod report;
-pub use report::{Finding, Fine, Report, Severity, Unchecked};
+pub use report::{Finding, Fine, Note, Report, Severity, Unchecked};
 
 mod examine;
 pub use examine::{everything, machine};

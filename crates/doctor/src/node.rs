@@ -49,7 +49,7 @@ impl Own {
     }
 
     /// Returns the ID and name of the user that the node runs as, or that its unit will run it as.
-    fn user(&self) -> Option<(u32, String)> {
+    pub(crate) fn user(&self) -> Option<(u32, String)> {
         let of_unit = || {
             let unit = self.unit.as_ref().filter(|unit| !unit.is_on("DynamicUser"))?;
             unit.value("User").map_or(Some(0), users::number_of)

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use client::net::DEFAULT_SOCKET;
-use node_config::Config;
+use node_config::{Config, EffectiveArchive};
 
 use crate::facts::unit::Unit;
 
@@ -25,12 +25,16 @@ pub(crate) enum Kind {
     /// The key store of a local ZooKeeper server, often a copy of the node's bundle.
     KeyStore,
     Credentials,
+    /// The access key of the archive's bucket.
+    ArchiveKey,
+    /// The directory of the archive.
+    Archive,
     Secrets,
     Secret,
     Data,
     /// The directory of attempts.
     Runner,
-    /// The directory of the embedded keeper or of the audit log.
+    /// The directory of the embedded keeper, the audit log or the archive's index.
     Records,
     Record,
     Socket,
@@ -52,6 +56,8 @@ impl Kind {
             Self::ClientKey => "the client key",
             Self::KeyStore => "the ZooKeeper key store",
             Self::Credentials => "the ZooKeeper credentials",
+            Self::ArchiveKey => "the archive's credentials",
+            Self::Archive => "the archive",
             Self::Secrets | Self::Secret => "the task secrets",
             Self::Data | Self::Runner | Self::Records | Self::Record => "the node's data",
             Self::Socket => "the node's socket",
@@ -105,21 +111,29 @@ pub(crate) fn of_config(config: &Config) -> Vec<Protected> {
         (if http.key.is_some() { Kind::Certificate } else { Kind::HttpKey }, &http.cert),
         (Kind::HttpKey, &http.key),
         (Kind::Credentials, &config.coordination.auth_file),
+        (Kind::ArchiveKey, &config.archive.credentials_file),
+        (Kind::Certificate, &config.archive.ca_file),
         (Kind::Secrets, &config.exec.secrets),
         (Kind::Socket, &socket),
         (Kind::Hook, &config.vip.on_take),
         (Kind::Hook, &config.vip.on_release),
     ];
-    paths.into_iter().filter_map(|(kind, path)| Some(Protected::new(kind, path.as_ref()?))).collect()
+    let paths = paths.into_iter().filter_map(|(kind, path)| Some(Protected::new(kind, path.as_ref()?)));
+    // A shared directory may show the owner that another machine has.
+    let archive = EffectiveArchive::of(config, false)
+        .and_then(|archive| Some(Protected::of_any_owner(Kind::Archive, archive.directory()?)));
+    paths.chain(archive).collect()
 }
 
 /// Lists the data directory and its subdirectories. `is_managed` is true if systemd sets their owner at each start.
-pub(crate) fn of_data(dir: &Path, is_managed: bool) -> [Protected; 4] {
+pub(crate) fn of_data(dir: &Path, is_managed: bool) -> [Protected; 6] {
     [
         Protected { check_owner: !is_managed, ..Protected::new(Kind::Data, dir) },
         Protected::of_any_owner(Kind::Runner, dir.join("runner")),
         Protected::of_any_owner(Kind::Records, dir.join("keeper")),
         Protected::of_any_owner(Kind::Records, dir.join("audit")),
+        Protected::of_any_owner(Kind::Archive, dir.join("archive")),
+        Protected::of_any_owner(Kind::Records, dir.join("archive-index")),
     ]
 }
 

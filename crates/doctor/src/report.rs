@@ -68,6 +68,15 @@ pub struct Unchecked {
     pub reason: String,
 }
 
+/// A recommendation. Unlike a finding, it affects neither the summary nor the exit code.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Note {
+    /// Name of the check, as people read it.
+    pub check: &'static str,
+    /// The observation and the recommended action.
+    pub message: String,
+}
+
 /// The result of one check or of all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
@@ -77,6 +86,8 @@ pub struct Report {
     pub fine: Vec<Fine>,
     /// What could not be checked.
     pub unchecked: Vec<Unchecked>,
+    /// The recommendations.
+    pub notes: Vec<Note>,
 }
 
 impl Report {
@@ -84,12 +95,17 @@ impl Report {
     pub(crate) fn of(check: &'static str, findings: Vec<Finding>, found: impl Into<String>) -> Self {
         let is_fine = findings.is_empty();
         let fine = is_fine.then(|| Fine { check, found: found.into() }).into_iter().collect();
-        Self { findings, fine, unchecked: Vec::new() }
+        Self { findings, fine, ..Self::default() }
     }
 
     /// Returns the report of a check that was not possible.
     pub(crate) fn unchecked(check: &'static str, reason: impl Into<String>) -> Self {
         Self { unchecked: vec![Unchecked { check, reason: reason.into() }], ..Self::default() }
+    }
+
+    /// Returns a report with one recommendation.
+    pub(crate) fn note(check: &'static str, message: impl Into<String>) -> Self {
+        Self { notes: vec![Note { check, message: message.into() }], ..Self::default() }
     }
 
     /// Returns one report with everything in `parts`, the gravest findings first.
@@ -99,6 +115,7 @@ impl Report {
             all.findings.extend(part.findings);
             all.fine.extend(part.fine);
             all.unchecked.extend(part.unchecked);
+            all.notes.extend(part.notes);
         }
         // The order of the checks decides among findings of one severity.
         all.findings.sort_by_key(|finding| finding.severity);

@@ -1,5 +1,6 @@
 //! Facts: small readers of files, system calls and answers, each into a plain struct. They judge nothing, and change nothing.
 
+pub(crate) mod archive;
 pub(crate) mod certificate;
 pub(crate) mod clock;
 pub(crate) mod daemon;

@@ -81,7 +81,7 @@ fn files_in(directory: &Protected) -> Vec<Protected> {
     files.into_iter().map(|path| Protected { kind, path, ..*directory }).collect()
 }
 
-fn resolve(protected: Protected) -> Resolved {
+pub(crate) fn resolve(protected: Protected) -> Resolved {
     let mut parents = Vec::new();
     let target = walk(&protected.path, &mut parents).map_err(|error| error.kind());
     Resolved { protected, parents, target }

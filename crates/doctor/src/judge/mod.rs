@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod addresses;
+pub(crate) mod archive;
 pub(crate) mod certificate;
 pub(crate) mod clock;
 pub(crate) mod cluster;

@@ -111,6 +111,9 @@ fn disclosure(kind: Kind) -> Option<(&'static str, &'static str, &'static str)> 
         Kind::HttpKey | Kind::ClientKey | Kind::KeyStore => {
             ("key-readable", " and impersonate its owner", ", then replace the key")
         }
+        Kind::ArchiveKey => {
+            ("archive-key-readable", " and read or delete the archive", ", then replace the access key")
+        }
         Kind::Secret => ("secret-readable", "", ""),
         Kind::Record => ("data-readable", ", including stored tasks or the audit log", ""),
         _ => return None,
@@ -314,8 +317,11 @@ impl Judge<'_> {
 }
 
 fn is_read_by_node(kind: Kind) -> bool {
-    use Kind::{Certificate, Config, Credentials, HttpKey, NodeKey, Rules, Secret, Secrets};
-    matches!(kind, Config | Rules | Certificate | NodeKey | HttpKey | Credentials | Secrets | Secret)
+    use Kind::{ArchiveKey, Certificate, Config, Credentials, HttpKey, NodeKey, Rules, Secret, Secrets};
+    matches!(
+        kind,
+        Config | Rules | Certificate | NodeKey | HttpKey | Credentials | ArchiveKey | Secrets | Secret
+    )
 }
 
 /// Returns true if `user` has the permission in `bits`, which contains it for the owner, the group and others.
