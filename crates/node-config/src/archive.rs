@@ -144,7 +144,7 @@ pub(crate) fn check(archive: &Archive, unless: &mut impl FnMut(bool, &str, Strin
     }
     if let Some(region) = &archive.region {
         unless(
-            is_name(region),
+            is_name(region, "-_"),
             "archive.region",
             format!("invalid region {region:?}: use a name such as \"us-east-1\""),
         );
@@ -178,6 +178,9 @@ fn check_url(url: &str) -> Result<(), String> {
         return invalid("remove the control characters");
     }
     match url.split_once("://") {
+        _ if Path::new(url.strip_prefix("file://").unwrap_or(url)) == Path::new("/") => {
+            invalid("the root directory cannot be an archive")
+        }
         _ if url.is_empty() || url.starts_with('/') => Ok(()),
         Some(("file", path)) if path.contains(['%', '?', '#']) => {
             invalid("specify a directory whose name contains %, ? or # as a plain path, without file://")
@@ -186,12 +189,12 @@ fn check_url(url: &str) -> Result<(), String> {
         Some(("file", _)) => invalid("use an absolute path, as in file:///var/lib/taskd-archive"),
         Some(("s3", rest)) => {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-            if !is_name(bucket) {
+            if !is_name(bucket, ".-_") || bucket.len() > 255 {
                 invalid("use s3://BUCKET/PREFIX, and specify the server in archive.endpoint")
-            } else if prefix.contains(['?', '#'])
-                || prefix.split_terminator('/').any(|part| matches!(part, "" | "." | ".."))
-            {
-                invalid("the prefix must not contain ?, #, or an empty, . or .. segment")
+            } else if prefix.len() > 512 || !prefix.split_terminator('/').all(|part| is_name(part, ".-_=")) {
+                invalid(
+                    "a prefix has up to 512 letters, digits, '.', '-', '_' and '=', with single slashes between its parts",
+                )
             } else {
                 Ok(())
             }
@@ -208,7 +211,12 @@ fn check_endpoint(endpoint: &str) -> Result<(), String> {
     let is_valid = |rest: &str| {
         !rest.is_empty()
             && !rest.starts_with(['/', ':'])
-            && rest.chars().all(|c| c.is_ascii_graphic() && !matches!(c, '?' | '#'))
+            && rest
+                .split('/')
+                .next()
+                .and_then(|host| host.rsplit_once(':'))
+                .is_none_or(|(_, port)| port.ends_with(']') || port.parse::<u16>().is_ok())
+            && rest.chars().all(|c| c.is_ascii_alphanumeric() || ".-_/:[]".contains(c))
     };
     match endpoint.split_once("://") {
         Some(("http" | "https", rest)) if is_valid(rest) => Ok(()),
@@ -227,10 +235,9 @@ fn check_no_credentials(url: &str) -> Result<(), String> {
     }
 }
 
-/// Returns true if `name` can be a bucket or a region.
-fn is_name(name: &str) -> bool {
-    (1..=255).contains(&name.len())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_'))
+/// Returns true if `name` consists of letters, digits and `others`, and is not a relative directory.
+fn is_name(name: &str, others: &str) -> bool {
+    !matches!(name, "" | "." | "..") && name.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
 }
 
 #[cfg(test)]
@@ -244,19 +251,22 @@ mod tests {
             ("url = '/mnt/a b@c:d'", ""),
             ("url = 'file:///mnt/a'", ""),
             ("url = 's3://b'\nregion = 'auto'", ""),
-            ("url = 's3://b/team@x/'\nendpoint = 'http://127.0.0.1:8333'", ""),
+            ("url = 's3://b/team=x/'\nendpoint = 'http://127.0.0.1:8333'", ""),
             ("url = ''\nendpoint = 'https://s3.example.org'", ""),
             ("url = 'archive'", "archive.url: invalid URL \"archive\": use an absolute path"),
             ("url = 'gs://b'", "archive.url: invalid URL \"gs://b\": use an absolute path"),
             ("url = 'file://mnt/a'", "as in file:///"),
             ("url = 'file:///a%20b'", "as a plain path"),
+            ("url = 'file:///'", "the root directory"),
             ("url = 's3://'", "use s3://BUCKET/PREFIX"),
             ("url = 's3://host:9000/b'", "archive.endpoint"),
             ("url = 'https://host/b'", "archive.endpoint"),
-            ("url = 's3://b/a/../c'", "the prefix must not"),
+            ("url = 's3://b/a/../c'", "a prefix has"),
             ("url = 's3://key:hunter2/x@b'", "archive.url: must not contain credentials"),
             ("url = 's3://b'\nendpoint = 'https://k:hunter2@h'", "archive.endpoint: must not contain"),
             ("url = 's3://b'\nendpoint = 'host:9000'", "archive.endpoint: invalid endpoint"),
+            ("url = 's3://b'\nendpoint = 'https://host:port'", "archive.endpoint: invalid endpoint"),
+            ("url = 's3://b'\nendpoint = 'http://[::1]'", ""),
             ("url = 's3://b'\nregion = 'a/b'", "archive.region: invalid region"),
             ("url = 's3://b'\ncredentials_file = '/c'\ninstance_credentials = true", "cannot be combined"),
             ("ca_file = '/ca.pem'", "archive.ca_file: applies only to S3"),
