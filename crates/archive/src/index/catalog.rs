@@ -1,0 +1,130 @@
+//! Queries about the indexed files: their totals, their names and their gaps.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use proto::ClusterId;
+use proto::archive::Gap;
+use rusqlite::{Connection, Row, params};
+
+use super::database::{exists, int, parsed, select, uint};
+use super::{Error, Index};
+use crate::layout::{DAY_MS, FileName};
+
+/// The number of corrupt files and of gaps that the status lists.
+const LISTED_MAX: i64 = 20;
+
+/// The figures that the status reports. They are read after each change.
+#[derive(Debug, Default)]
+pub(super) struct Summary {
+    pub(super) records: u64,
+    pub(super) bytes: u64,
+    pub(super) oldest_ms: Option<u64>,
+    pub(super) corrupt_files: Vec<String>,
+    pub(super) gaps: Vec<Gap>,
+    pub(super) has_unresolved: bool,
+}
+
+impl Summary {
+    pub(super) fn read(db: &Connection) -> rusqlite::Result<Self> {
+        let totals =
+            select(db, "SELECT records, bytes FROM totals", &[], |row| Ok((uint(row, 0)?, uint(row, 1)?)))?;
+        let oldest = "SELECT oldest_ms FROM files WHERE oldest_ms IS NOT NULL ORDER BY oldest_ms LIMIT 1";
+        let corrupt =
+            "SELECT path FROM files INDEXED BY corrupt_files WHERE is_corrupt ORDER BY at_ms DESC LIMIT ?1";
+        let gaps = "SELECT tasks, outputs, from_ms, until_ms FROM gaps ORDER BY until_ms DESC LIMIT ?1";
+        Ok(Self {
+            records: totals.iter().map(|(records, _)| records).sum(),
+            bytes: totals.iter().map(|(_, bytes)| bytes).sum(),
+            oldest_ms: select(db, oldest, &[], |row| uint(row, 0))?.pop(),
+            corrupt_files: select(db, corrupt, params![LISTED_MAX], |row| row.get(0))?,
+            gaps: select(db, gaps, params![LISTED_MAX], gap)?.into_iter().rev().collect(),
+            has_unresolved: exists(db, "SELECT 1 FROM unresolved", &[])?,
+        })
+    }
+}
+
+/// The state in which a file was indexed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Known {
+    pub(super) size: u64,
+    pub(super) is_corrupt: bool,
+}
+
+impl Index {
+    /// Returns the total size of the files of `clusters`, in bytes.
+    pub(crate) async fn bytes(&self, clusters: Vec<ClusterId>) -> Result<u64, Error> {
+        self.read(move |db| {
+            let mut sizes = Vec::new();
+            for cluster in clusters {
+                let sql = "SELECT bytes FROM totals WHERE cluster = ?1";
+                sizes.extend(select(db, sql, params![cluster.to_string()], |row| uint(row, 0))?);
+            }
+            Ok(sizes.iter().sum())
+        })
+        .await
+    }
+
+    /// Returns the oldest files of `clusters` with their sizes, oldest first.
+    pub(crate) async fn oldest(
+        &self,
+        clusters: Vec<ClusterId>,
+        bulk_only: bool,
+        limit: usize,
+    ) -> Result<Vec<(FileName, u64)>, Error> {
+        let sql = "SELECT path, size FROM files WHERE cluster = ?1 AND is_bulk = ?2 ORDER BY at_ms LIMIT ?3";
+        self.read(move |db| {
+            let mut files = Vec::new();
+            for cluster in clusters {
+                for is_bulk in [true, false].into_iter().filter(|is_bulk| *is_bulk || !bulk_only) {
+                    let values = params![cluster.to_string(), is_bulk, int(limit as u64)];
+                    files.extend(select(db, sql, values, |row| {
+                        Ok((parsed(row, 0, FileName::parse)?, uint(row, 1)?))
+                    })?);
+                }
+            }
+            files.sort_by_key(|(name, _)| name.at_ms);
+            files.truncate(limit);
+            Ok(files)
+        })
+        .await
+    }
+
+    /// Returns the number of tasks in the gaps that overlap `period`.
+    pub(crate) async fn missing_tasks(&self, period: Range<u64>) -> Result<u64, Error> {
+        let sql = "SELECT total(tasks) FROM gaps WHERE until_ms >= ?1 AND from_ms < ?2";
+        let values = (int(period.start), int(period.end));
+        self.read(move |db| db.query_row(sql, values, |row| row.get::<_, f64>(0)).map(|sum| sum as u64)).await
+    }
+
+    /// Returns the indexed files whose names have a time in `period`.
+    pub(super) async fn known(&self, period: Range<u64>) -> Result<HashMap<FileName, Known>, Error> {
+        let sql = "SELECT path, size, is_corrupt FROM files WHERE at_ms >= ?1 AND at_ms < ?2";
+        self.read(move |db| {
+            let files = select(db, sql, params![int(period.start), int(period.end)], |row| {
+                Ok((parsed(row, 0, FileName::parse)?, Known { size: uint(row, 1)?, is_corrupt: row.get(2)? }))
+            })?;
+            Ok(files.into_iter().collect())
+        })
+        .await
+    }
+
+    /// Returns the start of each day that has indexed files.
+    pub(super) async fn known_days(&self) -> Result<Vec<u64>, Error> {
+        let sql = "SELECT at_ms FROM files WHERE at_ms >= ?1 ORDER BY at_ms LIMIT 1";
+        self.read(move |db| {
+            let (mut days, mut from_ms) = (Vec::new(), 0);
+            while let Some(at_ms) = select(db, sql, params![int(from_ms)], |row| uint(row, 0))?.pop() {
+                let day = at_ms - at_ms % DAY_MS;
+                days.push(day);
+                from_ms = day + DAY_MS;
+            }
+            Ok(days)
+        })
+        .await
+    }
+}
+
+fn gap(row: &Row<'_>) -> rusqlite::Result<Gap> {
+    Ok(Gap { tasks: uint(row, 0)?, outputs: uint(row, 1)?, from_ms: uint(row, 2)?, until_ms: uint(row, 3)? })
+}

@@ -1,0 +1,138 @@
+//! Pages of archived tasks, in the order in which they finished.
+
+use std::sync::Arc;
+
+use proto::api::{ApiError, ApiErrorKind, ListFilter, TaskPage};
+use proto::task::TaskView;
+use proto::{FRAME_BYTES_MAX, TaskId};
+
+use super::Queries;
+use super::walk::{Key, Walk};
+use crate::format;
+use crate::index::{Block, Expression, Search, Version};
+
+/// The number of tasks on a page.
+const PAGE_TASKS_MAX: usize = 1_000;
+
+/// The size of a page as JSON, in bytes. It leaves room in the frame for the tasks that the dispatcher adds.
+const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
+
+impl Queries {
+    /// Returns the newest record of each task that matches `filter`, most recently finished first. A page may be short or empty
+    /// although another one follows.
+    pub(crate) async fn list(&self, filter: ListFilter) -> Result<TaskPage, ApiError> {
+        let after = filter.after.as_deref().map(cursor).transpose()?;
+        let limit = filter.limit.map_or(PAGE_TASKS_MAX, |limit| (limit as usize).clamp(1, PAGE_TASKS_MAX));
+        let search = Search {
+            expression: Expression::tasks(&filter),
+            period: filter.ended_since_ms.unwrap_or(0)..filter.ended_until_ms.unwrap_or(u64::MAX),
+            submitted: filter.since_ms.unwrap_or(0)..filter.until_ms.unwrap_or(u64::MAX),
+        };
+        self.index.refresh().await?;
+        let mut walk = Walk::<TaskView>::new(&self.index, search, after, limit).await?;
+        let filter = Arc::new(filter);
+        while let Some(blocks) = walk.next_blocks().await? {
+            let filter = Arc::clone(&filter);
+            let mut found =
+                self.index.scan(blocks, move |block, text| matches_in(block, text, &filter)).await?;
+            found.retain(|(task, _)| walk.wants(key(task)));
+            if found.is_empty() {
+                continue;
+            }
+            let versions = found.iter().map(|(task, file)| (task.id, Version::of(task), *file)).collect();
+            let replaced = self.index.are_replaced(versions).await?;
+            for ((task, _), is_replaced) in found.into_iter().zip(replaced) {
+                if !is_replaced
+                    && walk.get(key(&task)).is_none_or(|other| Version::of(other) < Version::of(&task))
+                {
+                    walk.add(key(&task), task);
+                }
+            }
+        }
+
+        let (found, mut next) = walk.finish()?;
+        let (mut tasks, mut bytes) = (Vec::new(), 0);
+        for (_, task) in found {
+            bytes += serde_json::to_vec(&task).map_or(0, |json| json.len());
+            if bytes > PAGE_BYTES_MAX && !tasks.is_empty() {
+                next = tasks.last().map(key);
+                break;
+            }
+            tasks.push(task);
+        }
+        Ok(TaskPage {
+            tasks,
+            total: None,
+            next: next.map(|(ms, id)| format!("e{ms}-{}", TaskId::from_u128(id))),
+        })
+    }
+}
+
+/// Removes the parts of a task that lists omit.
+pub(super) fn without_payload(mut task: TaskView) -> TaskView {
+    (task.spec.payload, task.steps) = Default::default();
+    (task.result, task.error, task.checkpoint) = (None, None, None);
+    task
+}
+
+fn key(task: &TaskView) -> Key {
+    (Version::of(task).finished_ms, task.id.as_u128())
+}
+
+fn cursor(text: &str) -> Result<Key, ApiError> {
+    let parse = || {
+        let (ms, id) = text.strip_prefix('e')?.split_once('-')?;
+        Some((ms.parse().ok()?, id.parse::<TaskId>().ok()?.as_u128()))
+    };
+    parse().ok_or_else(|| {
+        let shown: String = text.chars().take(80).collect();
+        let message =
+            format!("invalid cursor {shown:?}: use the cursor from the previous page, with the same filters");
+        ApiError::new(ApiErrorKind::Invalid, message)
+    })
+}
+
+/// Returns the matching tasks of a block, each with the ID of the block's file.
+fn matches_in(block: &Block, text: &str, filter: &ListFilter) -> Vec<(TaskView, i64)> {
+    // Searching a line is much faster than parsing it. JSON writers differ in how they escape other characters than these.
+    let is_plain =
+        |part: &&str| part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b" -_.:".contains(&byte));
+    let parts = [
+        filter.name.as_deref(),
+        filter.name_prefix.as_deref(),
+        filter.kind.as_deref(),
+        filter.node.as_ref().map(|node| node.as_str()),
+        filter.schedule.as_ref().map(|schedule| schedule.as_str()),
+        filter.job.as_ref().map(|job| job.as_str()),
+    ];
+    let parts: Vec<&str> = parts.into_iter().flatten().filter(is_plain).collect();
+    text.lines()
+        .filter(|line| parts.iter().all(|part| line.contains(part)))
+        .filter_map(|line| format::read_task(line).ok())
+        .filter(|record| matches(&record.task, filter))
+        .map(|record| (without_payload(record.task), block.file))
+        .collect()
+}
+
+/// Applies the conditions of `filter` as the task store does, except for those on the finish time.
+fn matches(task: &TaskView, filter: &ListFilter) -> bool {
+    let (spec, rules) = (&task.spec, task.spec.rules());
+    let name = spec.name.as_deref().unwrap_or_default();
+    let mut states = filter.state.iter().chain(&filter.states).peekable();
+    (states.peek().is_none() || states.any(|state| *state == task.state))
+        && filter.kind.as_ref().is_none_or(|kind| spec.kind == *kind)
+        && filter.name.as_deref().is_none_or(|part| name.contains(part))
+        && filter.name_prefix.as_deref().is_none_or(|prefix| name.starts_with(prefix))
+        && filter.node.as_ref().is_none_or(|node| task.attempts.iter().any(|attempt| attempt.node == *node))
+        && filter.labels.iter().all(|(key, value)| spec.labels.get(key) == Some(value))
+        && filter
+            .schedule
+            .as_ref()
+            .is_none_or(|name| spec.origin.as_ref().is_some_and(|origin| origin.schedule == *name))
+        && filter.job.as_ref().is_none_or(|job| rules.job.as_ref() == Some(job))
+        && filter.run.is_none_or(|run| rules.step.as_ref().is_some_and(|step| step.run == run))
+        && !(filter.without_steps && rules.step.is_some())
+        && !(filter.unacknowledged && task.acknowledged.is_some())
+        && filter.since_ms.is_none_or(|since| task.submitted_ms >= since)
+        && filter.until_ms.is_none_or(|until| task.submitted_ms < until)
+}

@@ -1,0 +1,29 @@
+//! Answers queries from the index and the files that it points to.
+//!
+//! **Invariant:** an answer never omits records silently. If the index or the storage cannot provide them, the query fails, or the
+//! answer says that it is incomplete.
+
+mod audit;
+mod find;
+mod list;
+mod output;
+mod runs;
+#[cfg(test)]
+mod tests;
+mod trends;
+mod walk;
+
+pub use self::runs::run_view;
+use crate::index::Index;
+
+/// The queries of the archive. They have no deadline of their own.
+#[derive(Clone, Debug)]
+pub(crate) struct Queries {
+    index: Index,
+}
+
+impl Queries {
+    pub(crate) fn new(index: Index) -> Self {
+        Self { index }
+    }
+}
