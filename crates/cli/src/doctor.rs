@@ -66,6 +66,7 @@ fn structured(report: &Report, of: &str) -> serde_json::Value {
         "summary": report.summary(of),
         "findings": report.findings,
         "fine": report.fine,
+        "notes": report.notes,
         "unchecked": report.unchecked,
     })
 }
@@ -93,6 +94,9 @@ fn describe(report: &Report, of: &str, all: bool) -> String {
         if !names.is_empty() {
             text.push_str(&format!("\n\npassed: {}", names.join(", ")));
         }
+    }
+    for note in &report.notes {
+        text.push_str(&format!("\nnote: {}", clean(&note.message)));
     }
     for unchecked in &report.unchecked {
         text.push_str(&format!("\nnot checked: {}: {}", unchecked.check, clean(&unchecked.reason)));

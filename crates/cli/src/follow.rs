@@ -121,7 +121,11 @@ pub(super) async fn print_stored(
 ) -> Result<bool, Failure> {
     let mut offset = 0;
     loop {
-        let chunk = client.output(id, attempt, offset, CHUNK_BYTES).await?;
+        let chunk = client.output(id, attempt, offset, CHUNK_BYTES).await;
+        if chunk.is_err() {
+            print(client, id, attempt, prefix.flush()).await?;
+        }
+        let chunk = chunk?;
         note_gap(offset, &chunk, prefix);
         offset = chunk.offset + chunk.bytes.len() as u64;
         let last = chunk.complete || chunk.bytes.is_empty();

@@ -19,12 +19,13 @@ within seconds. It checks this machine, the configuration, ZooKeeper, and the
 status that the nodes report about each other. Additional ZooKeeper checks run
 on machines that host a ZooKeeper server. Run the command on every machine.
 
-The exit code is 0 if no problems were found and 3 otherwise. Skipped checks are
-listed with a reason and do not affect the exit code.
+The exit code is 0 if no problems were found and 3 otherwise. Recommendations
+and skipped checks are listed too, and do not affect the exit code.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   {\"summary\", \"findings\": [FINDING…] (most severe first),
-   \"fine\": [{\"check\", \"found\"}…], \"unchecked\": [{\"check\", \"reason\"}…]}
+   \"fine\": [{\"check\", \"found\"}…], \"unchecked\": [{\"check\", \"reason\"}…],
+   \"notes\": [{\"check\", \"message\"}…]}
   FINDING  {\"id\": a stable identifier, \"severity\": \"error\"|\"warning\",
             \"problem\", \"consequence\", \"remedy\"}")]
 pub(crate) struct DoctorArgs {

@@ -104,7 +104,7 @@ impl Reader {
             id: task.id.to_string(),
             attempt,
             offset: 0,
-            follow: follow && !task.archived,
+            follow,
             begun: false,
             complete: false,
             pause: PAUSE_FIRST,
@@ -147,13 +147,13 @@ impl Reader {
         let first = self.chunk(0, 1).await?.offset;
         // The output's length is not known, so the last chunk is found by doubling steps, and then by halving them.
         let (mut last, mut step) = (first / size, 1);
-        while !self.chunk((last + step) * size, 1).await?.bytes.is_empty() {
+        while self.stored((last + step) * size, 1).await?.is_some() {
             last += step;
             step *= 2;
         }
         while step > 1 {
             step /= 2;
-            if !self.chunk((last + step) * size, 1).await?.bytes.is_empty() {
+            if self.stored((last + step) * size, 1).await?.is_some() {
                 last += step;
             }
         }
@@ -179,7 +179,8 @@ impl Reader {
     async fn range(&self, mut offset: u64, end: u64) -> Answer<Vec<OutputChunk>> {
         let mut chunks = Vec::new();
         while offset < end {
-            let mut chunk = self.chunk(offset, u32::try_from(end - offset).unwrap_or(CHUNK_BYTES)).await?;
+            let bytes_max = u32::try_from(end - offset).unwrap_or(CHUNK_BYTES);
+            let Some(mut chunk) = self.stored(offset, bytes_max).await? else { break };
             chunk.bytes.truncate(usize::try_from(end.saturating_sub(chunk.offset)).unwrap_or(usize::MAX));
             if chunk.bytes.is_empty() {
                 break;
@@ -188,6 +189,14 @@ impl Reader {
             chunks.push(chunk);
         }
         Ok(chunks)
+    }
+
+    /// Reads one chunk. Returns `None` if the output ends before `offset`, or if its rest is missing from the archive.
+    async fn stored(&self, offset: u64, bytes_max: u32) -> Answer<Option<OutputChunk>> {
+        match self.chunk(offset, bytes_max).await {
+            Err(problem) if problem.kind == "not_found" => Ok(None),
+            chunk => Ok(Some(chunk?).filter(|chunk| !chunk.bytes.is_empty())),
+        }
     }
 
     /// Returns true if an attempt that has ended has had no new output for [`REST_WITHIN`]. The archived output of a lost node
