@@ -119,10 +119,13 @@ pub(crate) fn day(at_ms: u64) -> String {
     format!("{:04}-{month:02}-{day:02}", era * 400 + year + u64::from(month <= 2))
 }
 
-/// Returns `true` if `name` has the form of a day's directory.
-pub(crate) fn is_day(name: &str) -> bool {
-    name.len() == 10
-        && name.bytes().enumerate().all(|(at, byte)| if at == 4 || at == 7 { byte == b'-' } else { byte.is_ascii_digit() })
+/// Returns the start of the day whose directory is `name`, in Unix milliseconds.
+pub(crate) fn parse_day(name: &str) -> Option<u64> {
+    let number = |range| name.get(range).and_then(|digits: &str| digits.parse::<u64>().ok());
+    let (year, month, of_month) = (number(0..4)?, number(5..7)?, number(8..10)?);
+    let (year, from_march) = (year.checked_sub(u64::from(month <= 2))?, (month + 9) % 12);
+    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * from_march + 2) / 5 + of_month;
+    Some(days.checked_sub(719_469)? * DAY_MS).filter(|at_ms| day(*at_ms) == name)
 }
 
 #[cfg(test)]
@@ -141,6 +144,10 @@ mod tests {
         ];
         for (at_ms, expected) in rows {
             assert_eq!(day(at_ms), expected);
+            assert_eq!(parse_day(expected), Some(at_ms.min(AT_MS_MAX) / DAY_MS * DAY_MS));
+        }
+        for name in ["2023-02-29", "1969-12-31", "0000-00-00", "2024-01-01.old", "notes"] {
+            assert_eq!(parse_day(name), None, "{name}");
         }
     }
 

@@ -23,8 +23,9 @@
 //! | `upload` | The loops that upload tasks, output and audit entries |
 //! | `cleaner` | The age and size limits |
 //! | `index`, `query` | The local index and the queries that use it |
-//! | `health`, `metrics` | Errors, backoff and counters |
+//! | `context`, `health`, `metrics`, `blocking` | Shared state, errors and backoff, counters, and threads for file operations |
 
+mod blocking;
 mod cleaner;
 mod context;
 mod driver;
@@ -52,3 +53,4 @@ pub use location::{InvalidLocation, Location, S3Settings};
 pub use metrics::Metrics;
 pub use options::{Options, Sources};
 pub use phase::{Archive, EDGES, Edge, MERMAID, Phase, PhaseId, Ready, Running, Stopped};
+pub use query::run_view;

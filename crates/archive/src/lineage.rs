@@ -10,20 +10,23 @@ pub(crate) struct Lineage {
     pub(crate) cluster: ClusterId,
     /// The random ID of the archive. It changes if the storage was emptied or replaced.
     pub(crate) id: String,
+    /// The earlier clusters, oldest first.
     pub(crate) predecessors: Vec<Predecessor>,
-    /// The time before which bulk files were deleted because of the size limit, in Unix milliseconds, or 0.
-    pub(crate) bulk_deleted_before_ms: u64,
+    /// The time before which bulk files were deleted because of the size limit, in Unix milliseconds.
+    pub(crate) bulk_deleted_before_ms: Option<u64>,
+    /// A recent time at which the age limit was applied, in Unix milliseconds.
+    pub(crate) cleaned_ms: u64,
 }
 
 impl Lineage {
-    /// Returns the clusters whose files are read, starting with this one.
+    /// Returns the clusters whose files are read, ending with this one.
     pub(crate) fn readable(&self) -> Vec<ClusterId> {
-        [self.cluster].into_iter().chain(self.predecessors.iter().map(|earlier| earlier.cluster)).collect()
+        self.predecessors.iter().map(|earlier| earlier.cluster).chain([self.cluster]).collect()
     }
 
-    /// Returns the clusters whose files may be deleted, starting with this one.
+    /// Returns the clusters whose files may be deleted, ending with this one.
     pub(crate) fn owned(&self) -> Vec<ClusterId> {
         let adopted = self.predecessors.iter().filter(|earlier| earlier.is_adopted);
-        [self.cluster].into_iter().chain(adopted.map(|earlier| earlier.cluster)).collect()
+        adopted.map(|earlier| earlier.cluster).chain([self.cluster]).collect()
     }
 }

@@ -74,7 +74,8 @@ impl Location {
     /// Returns `true` if the archive is a directory inside `directory`.
     pub(crate) fn is_inside(&self, directory: &Path) -> bool {
         let Place::Directory(path) = &self.0 else { return false };
-        path.strip_prefix(directory).is_ok_and(|rest| rest.components().all(|part| part != Component::ParentDir))
+        path.strip_prefix(directory)
+            .is_ok_and(|rest| rest.components().all(|part| part != Component::ParentDir))
     }
 }
 
@@ -104,7 +105,8 @@ impl Bucket {
 fn is_endpoint(text: &str) -> bool {
     let Ok(uri) = text.parse::<Uri>() else { return false };
     let (Some(authority), Some(host)) = (uri.authority(), uri.host()) else { return false };
-    let is_plain = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_/".contains(&byte));
+    let is_plain =
+        |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_/".contains(&byte));
     let is_host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
         Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
         None => {
@@ -167,7 +169,9 @@ mod tests {
         for good in ["http://127.0.0.1:9000", "https://s3.example.com/", "http://[::1]:1/base"] {
             assert!(is_endpoint(good), "{good}");
         }
-        for bad in ["", "host:9000", "ftp://h", "http://u:p@h", "http://h?x", "http://h:99999", "http://1.2.3.999"] {
+        for bad in
+            ["", "host:9000", "ftp://h", "http://u:p@h", "http://h?x", "http://h:99999", "http://1.2.3.999"]
+        {
             assert!(!is_endpoint(bad), "{bad}");
         }
     }

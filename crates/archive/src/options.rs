@@ -80,4 +80,7 @@ pub trait Sources: Debug + Send + Sync + 'static {
         cursor: String,
         bytes_max: usize,
     ) -> BoxFuture<'_, io::Result<(Vec<AuditEntry>, String)>>;
+
+    /// Returns the audit entries between two cursors again.
+    fn audit_between(&self, cursor: String, end: String) -> BoxFuture<'_, io::Result<Vec<AuditEntry>>>;
 }

@@ -3,7 +3,6 @@
 use std::io;
 
 use flate2::{Compress, Compression, Crc, FlushCompress, Status};
-use proto::archive::FinishedTask;
 
 use super::{Block, Encoded, Rows, output, task};
 
@@ -29,12 +28,13 @@ impl Default for Encoder {
 }
 
 impl Encoder {
-    /// Encodes `rows` as one file, without the parts of tasks that must not be archived.
+    /// Encodes `rows` as one file, without the parts of tasks that must not be archived. Tasks are sorted by finish time.
     pub(crate) fn encode(&mut self, rows: Rows) -> io::Result<Encoded> {
         match rows {
             Rows::Tasks(mut tasks) => {
                 tasks.iter_mut().for_each(task::scrub);
-                self.file(tasks, Rows::Tasks, |to, row: &FinishedTask| task::write(to, row))
+                tasks.sort_by_cached_key(|one| (one.task.finished_ms, one.task.id));
+                self.file(tasks, Rows::Tasks, task::write)
             }
             Rows::Output(rows) => self.file(output::split(rows), Rows::Output, output::write),
             Rows::Audit(entries) => self.file(entries, Rows::Audit, |to, row| serde_json::to_writer(to, row)),
@@ -61,7 +61,7 @@ impl Encoder {
             }
             let offset = bytes.len() as u64;
             self.compress(&mut bytes)?;
-            blocks.push(Block { offset, length: bytes.len() as u64 - offset, rows: wrap(block) });
+            blocks.push(Block { range: offset..bytes.len() as u64, rows: wrap(block) });
         }
         Ok(Encoded { bytes: bytes.into(), blocks })
     }

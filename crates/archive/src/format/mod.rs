@@ -10,11 +10,13 @@ mod task;
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use proto::archive::{FinishedTask, Gap};
 use proto::audit::AuditEntry;
 
-pub(crate) use self::decode::{Corrupt, blocks, decode_block};
+pub(crate) use self::decode::{Corrupt, inflate, read_audit, read_gap, read_output, read_task, texts};
 pub(crate) use self::encode::Encoder;
 pub(crate) use self::output::{OutputRow, trim_partial_character};
 pub(crate) use self::task::{Columns, is_bulk};
@@ -22,7 +24,7 @@ pub(crate) use self::task::{Columns, is_bulk};
 /// The maximum size of a file, in bytes. It is several times the size of the largest batch.
 pub(crate) const FILE_BYTES_MAX: u64 = 64 << 20;
 /// The maximum size of a decompressed block, in bytes. It leaves room for a run with 10,000 tasks and their results.
-const BLOCK_BYTES_MAX: usize = 64 << 20;
+const BLOCK_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 
 /// The rows of a block or file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,10 +38,8 @@ pub(crate) enum Rows {
 /// One gzip member of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Block {
-    /// The position in the file, in bytes.
-    pub(crate) offset: u64,
-    /// The compressed size, in bytes.
-    pub(crate) length: u64,
+    /// The position of the compressed bytes in the file.
+    pub(crate) range: Range<u64>,
     pub(crate) rows: Rows,
 }
 

@@ -112,7 +112,8 @@ pub(super) fn split(rows: Vec<OutputRow>) -> Vec<OutputRow> {
 
 /// Returns the length of the first row for `bytes`. It is 0 only if `bytes` is empty.
 fn first_part(bytes: &[u8]) -> usize {
-    let end = if bytes.len() > ROW_BYTES_MAX { whole_characters(&bytes[..ROW_BYTES_MAX]) } else { bytes.len() };
+    let end =
+        if bytes.len() > ROW_BYTES_MAX { whole_characters(&bytes[..ROW_BYTES_MAX]) } else { bytes.len() };
     let remainder = bytes.iter().take(3).take_while(|byte| **byte & 0xc0 == 0x80).count();
     if remainder > 0 && str::from_utf8(&bytes[remainder..end]).is_ok() { remainder } else { end }
 }
@@ -120,7 +121,8 @@ fn first_part(bytes: &[u8]) -> usize {
 /// Returns the length of `bytes` without an incomplete UTF-8 character at the end.
 fn whole_characters(bytes: &[u8]) -> usize {
     let is_incomplete = |start: &usize| {
-        str::from_utf8(&bytes[*start..]).is_err_and(|error| error.valid_up_to() == 0 && error.error_len().is_none())
+        str::from_utf8(&bytes[*start..])
+            .is_err_and(|error| error.valid_up_to() == 0 && error.error_len().is_none())
     };
     (bytes.len().saturating_sub(3)..bytes.len()).find(is_incomplete).unwrap_or(bytes.len())
 }

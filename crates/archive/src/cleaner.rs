@@ -1,0 +1,199 @@
+//! Applies the age and size limits.
+//!
+//! The limits depend only on the archive's own files. A full disk stops uploads, but never causes a deletion.
+
+use std::time::Duration;
+
+use clock::Instant;
+use futures::StreamExt as _;
+use tokio::time::{sleep, timeout};
+
+use crate::context::{Context, POLL_INTERVAL, SOURCE_TIMEOUT};
+use crate::health::Activity;
+use crate::layout::{DAY_MS, FileName};
+use crate::lineage::Lineage;
+use crate::manifest::{self, Manifest};
+use crate::store::Error;
+
+/// The maximum number of files that one pass deletes.
+const PASS_FILES_MAX: usize = 256;
+/// The maximum number of concurrent deletions.
+const DELETIONS_MAX: usize = 4;
+/// The interval of the sweeps and of the updates of `cleaned_ms`. It is also the age at which a temporary file is stale.
+const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR_MS: u64 = 3_600_000;
+
+/// A file and its size in bytes.
+type Candidate = (FileName, u64);
+
+/// Suspends the age limit for an hour after the wall clock has jumped ahead by more than a day, so that time synchronization or
+/// an operator can correct a wrong clock before it deletes the history.
+#[derive(Debug, Default)]
+struct JumpGuard {
+    /// The last wall time that was trusted, in Unix milliseconds, and when it was observed.
+    trusted: Option<(u64, Instant)>,
+    jumped: Option<Instant>,
+}
+
+impl JumpGuard {
+    /// Returns `true` if `wall_ms` can be trusted. `cleaned_ms` is the reference after a restart or a change of leader.
+    fn accepts(&mut self, wall_ms: u64, now: Instant, cleaned_ms: u64) -> bool {
+        let (trusted_ms, at) = *self.trusted.get_or_insert((cleaned_ms, now));
+        let expected_ms = trusted_ms.saturating_add(now.since(at).as_millis() as u64).max(cleaned_ms);
+        if wall_ms.saturating_sub(expected_ms) > DAY_MS {
+            if self.jumped.is_none() {
+                tracing::warn!(
+                    "the clock is more than a day ahead of the last cleanup; suspending the archive's age limit for an hour"
+                );
+            }
+            if now.since(*self.jumped.get_or_insert(now)) < HOUR {
+                return false;
+            }
+        }
+        *self = Self { trusted: Some((wall_ms, now)), jumped: None };
+        true
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Cleaner {
+    guard: JumpGuard,
+    swept: Option<Instant>,
+}
+
+impl Cleaner {
+    /// Applies the limits while this node maintains the archive. Never returns.
+    pub(crate) async fn run(&mut self, context: &Context) {
+        let interval = context.options.flush_interval.clamp(Duration::from_secs(1), Duration::from_secs(60));
+        loop {
+            let pause = match context.current_lineage() {
+                Some(lineage) if context.is_maintainer() && context.index.is_complete() => {
+                    match self.pass(context, &lineage).await {
+                        Ok(is_more) => {
+                            context.health.succeeded(Activity::Cleaner);
+                            if is_more { POLL_INTERVAL } else { interval }
+                        }
+                        Err(error) => context.health.failed(Activity::Cleaner, &error),
+                    }
+                }
+                _ => {
+                    context.health.dismiss(Activity::Cleaner);
+                    Duration::from_secs(1)
+                }
+            };
+            sleep(pause).await;
+        }
+    }
+
+    /// Deletes a bounded number of files. Returns `true` if it has deleted any, so that more may be due.
+    pub(crate) async fn pass(&mut self, context: &Context, lineage: &Lineage) -> Result<bool, Error> {
+        let (options, index, owned) = (&context.options, &context.index, lineage.owned());
+        let (now_ms, now) = (context.now_ms(), options.clock.now());
+        let is_clock_trusted = self.guard.accepts(now_ms, now, lineage.cleaned_ms);
+        let age_ms = u64::try_from(options.retention_age.as_millis()).unwrap_or(u64::MAX);
+        let before_ms = if is_clock_trusted { now_ms.saturating_sub(age_ms) } else { 0 };
+
+        let oldest = query(index.oldest(owned.clone(), false, PASS_FILES_MAX)).await?;
+        let mut doomed: Vec<_> = oldest.iter().filter(|(name, _)| name.at_ms < before_ms).cloned().collect();
+        let mut bulk_before_ms = None;
+        if doomed.is_empty() {
+            let excess = query(index.bytes(owned.clone())).await?.saturating_sub(options.retention_bytes);
+            if excess > 0 {
+                let bulk = query(index.oldest(owned.clone(), true, PASS_FILES_MAX)).await?;
+                doomed = covering(if bulk.is_empty() { oldest } else { bulk }, excess);
+                bulk_before_ms =
+                    doomed.iter().filter(|(name, _)| name.is_bulk).map(|(name, _)| name.at_ms + 1).max();
+            }
+        }
+        doomed.retain(|(name, _)| owned.contains(&name.cluster));
+
+        let is_stale = is_clock_trusted && now_ms.abs_diff(lineage.cleaned_ms) >= HOUR_MS;
+        if is_stale || bulk_before_ms > lineage.bulk_deleted_before_ms {
+            // This precedes the deletion, so that trends never present incomplete figures as complete.
+            let change = |manifest: &mut Manifest| {
+                manifest.bulk_deleted_before_ms = manifest.bulk_deleted_before_ms.max(bulk_before_ms);
+                if is_stale {
+                    manifest.cleaned_ms = now_ms;
+                }
+            };
+            manifest::update(context, lineage.cluster, &change).await?;
+        }
+        if !doomed.is_empty() {
+            if context.is_maintainer() {
+                self.swept = None;
+                delete(context, doomed).await?;
+            }
+            return Ok(true);
+        }
+        if self.swept.is_none_or(|swept| now.since(swept) >= HOUR) {
+            for cluster in owned {
+                context.store.sweep(cluster, now_ms.saturating_sub(HOUR_MS)).await?;
+            }
+            self.swept = Some(now);
+        }
+        Ok(false)
+    }
+}
+
+/// Returns as many of the first `candidates` as are needed to free `bytes`.
+fn covering(mut candidates: Vec<Candidate>, mut bytes: u64) -> Vec<Candidate> {
+    candidates.retain(|(_, size)| {
+        let is_needed = bytes > 0;
+        bytes = bytes.saturating_sub(*size);
+        is_needed
+    });
+    candidates
+}
+
+/// Deletes files, and removes them from the index. A file that cannot be deleted does not protect the others.
+async fn delete(context: &Context, files: Vec<Candidate>) -> Result<(), Error> {
+    let deletions = files.into_iter().map(|(name, _)| {
+        let store = context.store.clone();
+        async move { store.delete(&name).await.map(|()| name) }
+    });
+    let mut results = futures::stream::iter(deletions.collect::<Vec<_>>()).buffer_unordered(DELETIONS_MAX);
+    let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+    while errors.len() < 2 * DELETIONS_MAX {
+        match results.next().await {
+            Some(Ok(name)) => deleted.push(name),
+            Some(Err(error)) => errors.push(error),
+            None => break,
+        }
+    }
+    context.options.metrics.deleted_files.inc_by(deleted.len() as u64);
+    tracing::debug!(files = deleted.len(), "deleted archive files");
+    if timeout(SOURCE_TIMEOUT, context.index.removed(deleted)).await.is_err() {
+        context.index.invalidate();
+    }
+    errors.into_iter().next().map_or(Ok(()), Err)
+}
+
+async fn query<T>(query: impl Future<Output = Result<T, crate::index::Error>>) -> Result<T, Error> {
+    let result = timeout(SOURCE_TIMEOUT, query)
+        .await
+        .map_err(|_| Error::other("the index did not respond in time"))?;
+    result.map_err(Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_jumps_ahead_is_trusted_only_after_an_hour() {
+        let mut guard = JumpGuard::default();
+        // The minute since boot, the day on the wall clock, and whether it is trusted. The last cleanup was on day 100.
+        let rows = [
+            (0, 900, false),
+            (5, 100, true),
+            (10, 900, false),
+            (69, 900, false),
+            (70, 900, true),
+            (71, 50, true),
+        ];
+        for (minute, day, expected) in rows {
+            let now = Instant::default() + Duration::from_secs(60 * minute);
+            assert_eq!(guard.accepts(day * DAY_MS, now, 100 * DAY_MS), expected, "at minute {minute}");
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! The state that the archive's loops and handles share.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use proto::ClusterId;
+use proto::api::{ApiError, ApiErrorKind};
+use proto::archive::{ArchiveStatus, Backlog};
+use tokio::sync::{Mutex, Notify, watch};
+use tokio::time::timeout;
+
+use crate::blocking::Blocking;
+use crate::health::{Activity, Health};
+use crate::index::{self, Index, Scope};
+use crate::lineage::Lineage;
+use crate::options::Options;
+use crate::store::Store;
+
+/// The interval at which the backlogs are polled.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The deadline of a call to the dispatcher, the runner or the audit log.
+pub(crate) const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum number of threads that encode files or write to the data directory: one for each loop.
+const THREADS_MAX: usize = 4;
+
+/// The requests to archive the backlog at once, counted since the start.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Flushes {
+    pub(crate) requested: u64,
+    pub(crate) completed: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(crate) options: Options,
+    pub(crate) store: Store,
+    pub(crate) index: Index,
+    pub(crate) health: Health,
+    pub(crate) blocking: Blocking,
+    /// Serializes the accesses to the audit position, including those whose callers have given up.
+    pub(crate) cursor_file: Blocking,
+    /// The dispatcher's backlog, while this node leads.
+    pub(crate) backlog: watch::Sender<Option<Backlog>>,
+    pub(crate) backlog_outputs: AtomicU64,
+    pub(crate) flushes: watch::Sender<Flushes>,
+    /// Wakes the loop that uploads tasks.
+    pub(crate) flush_requested: Notify,
+    /// Serializes the updates of `cluster.json`.
+    pub(crate) manifest_turn: Mutex<()>,
+    pub(crate) lineage: watch::Sender<Option<Lineage>>,
+}
+
+impl Context {
+    /// Creates the state without any I/O.
+    pub(crate) fn new(options: Options) -> Self {
+        let store = Store::new(&options.location);
+        let index = Index::new(index::Options {
+            directory: options.data_dir.join("archive-index"),
+            url: options.location.to_string(),
+            store: store.clone(),
+            flush_interval: options.flush_interval,
+            clock: options.clock.clone(),
+        });
+        Self {
+            store,
+            index,
+            health: Health::new(options.clock.clone(), options.metrics.failures.clone()),
+            blocking: Blocking::new(THREADS_MAX),
+            cursor_file: Blocking::new(1),
+            backlog: watch::Sender::new(None),
+            backlog_outputs: AtomicU64::new(0),
+            flushes: watch::Sender::new(Flushes::default()),
+            flush_requested: Notify::new(),
+            manifest_turn: Mutex::new(()),
+            lineage: watch::Sender::new(None),
+            options,
+        }
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.options.clock.wall().0
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.backlog.borrow().is_some()
+    }
+
+    /// Returns `true` if the archive is inside the data directory, and therefore on a volume that no other node maintains.
+    pub(crate) fn is_private(&self) -> bool {
+        self.options.location.is_inside(&self.options.data_dir)
+    }
+
+    /// Returns `true` if this node writes `cluster.json` and applies the limits.
+    pub(crate) fn is_maintainer(&self) -> bool {
+        self.is_leader() || self.is_private()
+    }
+
+    /// Returns the lineage of the node's cluster, once its `cluster.json` has been read. Nothing is uploaded before that.
+    pub(crate) fn current_lineage(&self) -> Option<Lineage> {
+        let cluster = self.options.sources.cluster()?;
+        self.lineage.borrow().clone().filter(|lineage| lineage.cluster == cluster)
+    }
+
+    /// Returns the ID under which files are uploaded.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.current_lineage().map(|lineage| lineage.cluster)
+    }
+
+    /// Returns `true` if the lineage is known and includes the predecessors that the dispatcher reports.
+    pub(crate) fn is_lineage_complete(&self) -> bool {
+        self.current_lineage().is_some_and(|lineage| {
+            let readable = lineage.readable();
+            self.restored_from().iter().all(|cluster| readable.contains(cluster))
+        })
+    }
+
+    /// Returns the clusters from which this one was restored, if this node leads.
+    pub(crate) fn restored_from(&self) -> Vec<ClusterId> {
+        self.backlog.borrow().as_ref().map(|backlog| backlog.predecessors.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn publish(&self, lineage: Lineage) {
+        if self.lineage.borrow().as_ref() == Some(&lineage) {
+            return;
+        }
+        self.store.require_manifest(lineage.cluster);
+        self.index.set_scope(Scope {
+            archive_id: lineage.id.clone(),
+            clusters: lineage.readable(),
+            bulk_deleted_before_ms: lineage.bulk_deleted_before_ms,
+        });
+        self.lineage.send_replace(Some(lineage));
+    }
+
+    /// Asks the dispatcher for its backlog, which also shows whether this node leads.
+    pub(crate) async fn poll_backlog(&self) -> Result<(), ApiError> {
+        let polled = ask(self.options.sources.archive_backlog()).await;
+        let backlog = match &polled {
+            Ok(backlog) => Some(backlog.clone()),
+            // The feature level is too low to archive tasks, but output and audit entries need cluster.json.
+            Err(error) if error.kind == ApiErrorKind::Conflict => Some(Backlog::default()),
+            Err(error) if error.kind == ApiErrorKind::NoLeader => None,
+            Err(_) => return polled.map(drop),
+        };
+        if backlog.is_some() && !self.is_leader() {
+            // The previous leader may have purged tasks whose files this node has not indexed yet.
+            self.index.invalidate();
+        }
+        if backlog.is_none() {
+            self.health.dismiss(Activity::Tasks);
+        }
+        self.backlog.send_if_modified(|known| std::mem::replace(known, backlog) != *known);
+        polled.map(drop)
+    }
+
+    pub(crate) fn status(&self) -> ArchiveStatus {
+        let mut status = ArchiveStatus {
+            url: self.options.location.to_string(),
+            backlog_outputs: self.backlog_outputs.load(Ordering::Relaxed),
+            ..ArchiveStatus::default()
+        };
+        self.health.report(&mut status);
+        self.index.report(&mut status);
+        if let Some(lineage) = self.lineage.borrow().clone() {
+            (status.id, status.predecessors) = (Some(lineage.id), lineage.predecessors);
+        }
+        if let Some(backlog) = &*self.backlog.borrow() {
+            status.backlog_tasks = backlog.tasks;
+            status.backlog_bytes = backlog.bytes;
+            status.backlog_bytes_max = backlog.bytes_max;
+            // A gap arises while the storage is unavailable, so it is reported before it is archived.
+            if let Some(gap) = backlog.gap.filter(|gap| !status.gaps.contains(gap)) {
+                status.gaps.push(gap);
+                status.gaps.drain(..status.gaps.len().saturating_sub(20));
+            }
+        }
+        status
+    }
+}
+
+/// Applies the deadline to a call to the dispatcher.
+pub(crate) async fn ask<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
+    let late = |_| Err(ApiError::new(ApiErrorKind::Unknown, "the dispatcher did not respond in time"));
+    timeout(SOURCE_TIMEOUT, call).await.unwrap_or_else(late)
+}

@@ -1,0 +1,133 @@
+//! The archive's thread. Its runtime owns all tasks, connections and blocking work of the archive.
+
+use std::io;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt as _;
+use futures::future::join_all;
+use tokio::runtime::Builder;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::cleaner::Cleaner;
+use crate::context::Context;
+use crate::handle::{Call, Handle};
+use crate::health::Activity;
+use crate::manifest;
+use crate::options::Options;
+use crate::upload::{AuditUploader, OutputUploader, tasks};
+
+/// The maximum number of calls that run at a time.
+const CALLS_MAX: usize = 16;
+/// The maximum number of queued calls. Further callers wait until their deadlines.
+const QUEUED_CALLS_MAX: usize = 64;
+/// The maximum number of threads for file operations, name resolution and SQLite.
+const BLOCKING_THREADS_MAX: usize = 32;
+
+/// The running thread. Dropping it ends the thread's work without waiting.
+#[derive(Debug)]
+pub(crate) struct Driver {
+    /// Receives the time by which the thread must have ended.
+    stop: oneshot::Sender<Instant>,
+    ended: oneshot::Receiver<()>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Driver {
+    /// Starts the thread. If that fails, the handle's status reports it.
+    pub(crate) fn start(options: Options) -> (Self, Handle) {
+        let context = Arc::new(Context::new(options));
+        let (calls, queue) = mpsc::channel(QUEUED_CALLS_MAX);
+        let ((stop, stopping), (ending, ended)) = (oneshot::channel(), oneshot::channel());
+        let (subscriber, span) = (tracing::dispatcher::get_default(Clone::clone), tracing::Span::current());
+        let shared = Arc::clone(&context);
+        let spawned = thread::Builder::new().name("archive".to_owned()).spawn(move || {
+            let _logging = (tracing::dispatcher::set_default(&subscriber), span.entered());
+            if let Err(error) = run(&shared, queue, stopping) {
+                shared.health.failed(Activity::Thread, &format!("cannot create a runtime: {error}"));
+            }
+            drop(shared);
+            let _ = ending.send(());
+        });
+        if let Err(error) = &spawned {
+            context.health.failed(Activity::Thread, &format!("cannot create a thread: {error}"));
+        }
+        (Self { stop, ended, thread: spawned.ok() }, Handle::new(context, calls))
+    }
+
+    /// Lets the thread upload what is waiting, and returns after at most `within`.
+    pub(crate) async fn stop(self, within: Duration) {
+        let within = within.min(Duration::from_secs(3_600));
+        // The remaining time lets the thread end before this function gives up on it.
+        let _ = self.stop.send(Instant::now() + within.mul_f32(0.9));
+        if timeout(within, self.ended).await.is_err() {
+            tracing::warn!("the archive did not stop in time");
+        } else if self.thread.is_some_and(|thread| thread.join().is_err()) {
+            tracing::error!("the archive's thread panicked");
+        }
+    }
+}
+
+fn run(context: &Context, calls: mpsc::Receiver<Call>, stop: oneshot::Receiver<Instant>) -> io::Result<()> {
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .max_blocking_threads(BLOCKING_THREADS_MAX)
+        .thread_name("archive-io")
+        .build()?;
+    let deadline = runtime.block_on(work(context, calls, stop));
+    // A thread that hangs in a file system is abandoned.
+    runtime
+        .shutdown_timeout(deadline.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now())));
+    Ok(())
+}
+
+/// Runs all loops until the archive is stopped or dropped. Returns the deadline of a stop.
+async fn work(
+    context: &Context,
+    calls: mpsc::Receiver<Call>,
+    stop: oneshot::Receiver<Instant>,
+) -> Option<Instant> {
+    let (mut output, mut audit, mut cleaner) =
+        (OutputUploader::default(), AuditUploader::default(), Cleaner::default());
+    let loops = [
+        tasks::poll(context).boxed_local(),
+        manifest::follow(context).boxed_local(),
+        tasks::run(context).boxed_local(),
+        output.run(context).boxed_local(),
+        audit.run(context).boxed_local(),
+        cleaner.run(context).boxed_local(),
+        context.index.follow().boxed_local(),
+        serve(calls).boxed_local(),
+    ];
+    let deadline = tokio::select! {
+        biased;
+        deadline = stop => deadline.ok()?,
+        _ = join_all(loops) => return None,
+    };
+    if let Some(cluster) = context.cluster() {
+        let last = futures::future::join(output.drain(context, cluster), audit.drain(context, cluster));
+        match timeout(deadline.saturating_duration_since(Instant::now()), Box::pin(last)).await {
+            Ok((Ok(()), Ok(()))) => {}
+            Ok((Err(error), _) | (_, Err(error))) => {
+                tracing::warn!(%error, "output or audit entries remain to be archived after the next start");
+            }
+            Err(_) => tracing::warn!("output or audit entries remain to be archived after the next start"),
+        }
+    }
+    Some(deadline)
+}
+
+/// Runs the calls of the handles.
+async fn serve(mut calls: mpsc::Receiver<Call>) {
+    let mut running = JoinSet::new();
+    loop {
+        tokio::select! {
+            Some(call) = calls.recv(), if running.len() < CALLS_MAX => drop(running.spawn(call)),
+            Some(_) = running.join_next() => {}
+            else => return,
+        }
+    }
+}

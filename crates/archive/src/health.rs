@@ -1,0 +1,149 @@
+//! The current errors of the archive's loops, their log messages and their backoff.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use clock::{LogLimiter, SharedClock};
+use instruments::Counter;
+use proto::archive::ArchiveStatus;
+
+/// The delay after the first failure. It doubles with each further one.
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+/// The maximum delay between attempts. It is short because the backlog grows in the meantime.
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The minimum time between the warnings of one activity.
+const LOG_PERIOD: Duration = Duration::from_secs(60);
+
+/// A loop that can fail independently. If several fail, the status shows the error of the first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Activity {
+    Thread,
+    Manifest,
+    Tasks,
+    Output,
+    Audit,
+    Cleaner,
+}
+
+impl Activity {
+    const fn phrase(self) -> &'static str {
+        match self {
+            Self::Thread => "start the archive",
+            Self::Manifest => "open the archive",
+            Self::Tasks => "archive tasks",
+            Self::Output => "archive output",
+            Self::Audit => "archive the audit log",
+            Self::Cleaner => "delete old archive files",
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Failure {
+    message: String,
+    since_ms: u64,
+    count: u32,
+    is_logged: bool,
+}
+
+#[derive(Debug)]
+struct Record {
+    failure: Option<Failure>,
+    log: LogLimiter,
+}
+
+#[derive(Debug)]
+pub(crate) struct Health {
+    records: Mutex<BTreeMap<Activity, Record>>,
+    clock: SharedClock,
+    failures: Counter,
+}
+
+impl Health {
+    pub(crate) fn new(clock: SharedClock, failures: Counter) -> Self {
+        Self { records: Mutex::default(), clock, failures }
+    }
+
+    /// Records a failure, and returns the delay before the next attempt.
+    pub(crate) fn failed(&self, activity: Activity, error: &dyn std::fmt::Display) -> Duration {
+        self.failures.inc();
+        let mut records = self.records();
+        let record =
+            records.entry(activity).or_insert(Record { failure: None, log: LogLimiter::new(LOG_PERIOD) });
+        let since_ms = self.clock.wall().0;
+        let failure = record.failure.get_or_insert(Failure {
+            message: String::new(),
+            since_ms,
+            count: 0,
+            is_logged: false,
+        });
+        failure.message = error.to_string();
+        failure.count = failure.count.saturating_add(1);
+        if let Some(suppressed) = record.log.due(self.clock.now()) {
+            failure.is_logged = true;
+            tracing::warn!(error = failure.message, suppressed, "failed to {}", activity.phrase());
+        }
+        BACKOFF_MIN.saturating_mul(1 << (failure.count - 1).min(16)).min(BACKOFF_MAX)
+    }
+
+    /// Records a success.
+    pub(crate) fn succeeded(&self, activity: Activity) {
+        if let Some(failure) = self.take(activity).filter(|failure| failure.is_logged) {
+            tracing::info!(failures = failure.count, "able to {} again", activity.phrase());
+        }
+    }
+
+    /// Forgets the error of an activity that is no longer this node's duty.
+    pub(crate) fn dismiss(&self, activity: Activity) {
+        self.take(activity);
+    }
+
+    pub(crate) fn error(&self, activity: Activity) -> Option<String> {
+        Some(self.records().get(&activity)?.failure.as_ref()?.message.clone())
+    }
+
+    pub(crate) fn report(&self, status: &mut ArchiveStatus) {
+        let records = self.records();
+        let failures = || records.values().filter_map(|record| record.failure.as_ref());
+        status.error = failures().next().map(|failure| failure.message.clone());
+        status.failing_since_ms = failures().map(|failure| failure.since_ms).min();
+    }
+
+    fn take(&self, activity: Activity) -> Option<Failure> {
+        self.records().get_mut(&activity)?.failure.take()
+    }
+
+    fn records(&self) -> MutexGuard<'_, BTreeMap<Activity, Record>> {
+        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use clock::ManualClock;
+
+    use super::*;
+
+    #[test]
+    fn activities_fail_and_recover_independently() {
+        let clock = ManualClock::default();
+        let health = Health::new(Arc::new(clock.clone()), Counter::default());
+        let shown = || {
+            let mut status = ArchiveStatus::default();
+            health.report(&mut status);
+            status.error.zip(status.failing_since_ms)
+        };
+        let delays: Vec<_> = (0..7).map(|_| health.failed(Activity::Output, &"full").as_millis()).collect();
+        assert_eq!(delays, [250, 500, 1_000, 2_000, 4_000, 5_000, 5_000]);
+        clock.advance(Duration::from_millis(9));
+        assert_eq!(health.failed(Activity::Tasks, &"denied"), BACKOFF_MIN);
+        assert_eq!(shown(), Some(("denied".to_owned(), 0)));
+        health.succeeded(Activity::Output);
+        assert_eq!(shown(), Some(("denied".to_owned(), 9)));
+        health.succeeded(Activity::Tasks);
+        assert_eq!(shown(), None);
+    }
+}

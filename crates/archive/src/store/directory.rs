@@ -1,0 +1,230 @@
+//! The checks, listings and cleanup that only an archive in a directory needs.
+
+use std::fs::{self, DirBuilder, DirEntry};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
+
+use nix::sys::statvfs::statvfs;
+use object_store::ObjectStore;
+use object_store::local::LocalFileSystem;
+use proto::ClusterId;
+
+use super::error::{Error, Kind};
+use super::{Access, Stored, push_bounded};
+use crate::blocking::Blocking;
+use crate::layout::{self, DAY_MS, FileName, Stream};
+
+/// The free space that the archive leaves to the keeper and to running tasks, in bytes. `taskd doctor` warns at the same level.
+const FREE_BYTES_MIN: u64 = 512 << 20;
+/// The maximum number of threads that check or list the directory.
+const THREADS_MAX: usize = 4;
+
+#[derive(Debug)]
+pub(super) struct Directory {
+    root: PathBuf,
+    /// The file whose absence shows that the volume is not mounted.
+    required: Mutex<Option<PathBuf>>,
+    blocking: Blocking,
+}
+
+impl Directory {
+    pub(super) fn new(root: PathBuf) -> Self {
+        Self { root, required: Mutex::default(), blocking: Blocking::new(THREADS_MAX) }
+    }
+
+    pub(super) fn require(&self, path: String) {
+        *self.required.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.root.join(path));
+    }
+
+    /// Creates the directories of the archive and of `cluster`. Only the daemon's user can access new ones.
+    pub(super) async fn create(&self, cluster: ClusterId) -> Result<(), Error> {
+        let path = self.root.join(cluster.to_string());
+        self.run(Access::Manifest, move |_| {
+            let missing: Vec<_> = path.ancestors().take_while(|path| !path.exists()).collect();
+            DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+            Ok(missing.into_iter().try_for_each(atomic_file::sync_parent)?)
+        })
+        .await
+    }
+
+    pub(super) async fn open(&self, access: Access) -> Result<Arc<dyn ObjectStore>, Error> {
+        self.run(access, move |root| {
+            if !root.try_exists()? {
+                return Err(Error::new(Kind::NotFound, format!("{} does not exist", root.display())));
+            }
+            if let Access::Upload(bytes) = access {
+                check_room(root, bytes)?;
+            }
+            Ok(Arc::new(LocalFileSystem::new_with_prefix(root)?.with_fsync(true)) as Arc<dyn ObjectStore>)
+        })
+        .await
+    }
+
+    // The listings of `object_store` are not used, because one foreign file with an unusual name makes them fail.
+
+    pub(super) async fn directories(&self, parent: String) -> Result<Vec<String>, Error> {
+        self.run(Access::Data, move |root| {
+            let mut names = Vec::new();
+            visit(&root.join(parent), |name, entry| {
+                if entry.path().is_dir() {
+                    names.push(name.to_owned());
+                }
+                Ok(())
+            })?;
+            Ok(names)
+        })
+        .await
+    }
+
+    pub(super) async fn files(&self, day: String, period: Range<u64>) -> Result<Vec<Stored>, Error> {
+        self.run(Access::Data, move |root| {
+            let mut files = Vec::new();
+            visit(&root.join(&day), |file, entry| {
+                // Most files are outside the period, and comparing the time is much faster than parsing the name.
+                let at_ms = file.split('-').next().and_then(|digits| digits.parse().ok());
+                if at_ms.is_some_and(|at_ms| period.contains(&at_ms))
+                    && let Some(name) = FileName::parse(&format!("{day}/{file}"))
+                    && let Some(metadata) = unless_missing(entry.metadata())?.filter(fs::Metadata::is_file)
+                {
+                    push_bounded(&mut files, Stored { name, bytes: metadata.len() })?;
+                }
+                Ok(())
+            })?;
+            Ok(files)
+        })
+        .await
+    }
+
+    pub(super) async fn sweep(&self, cluster: ClusterId, before_ms: u64) -> Result<(), Error> {
+        self.run(Access::Data, move |root| {
+            remove_staged(root, &cluster.to_string(), before_ms, &|path| path == layout::manifest(cluster))?;
+            for stream in Stream::ALL {
+                let parent = layout::directory(cluster, stream);
+                visit(&root.join(&parent), |day, entry| {
+                    let Some(day_ms) = layout::parse_day(day) else { return Ok(()) };
+                    if entry.file_type()?.is_dir() {
+                        remove_staged(root, &format!("{parent}/{day}"), before_ms, &|path| {
+                            FileName::parse(path).is_some()
+                        })?;
+                        if day_ms + DAY_MS <= before_ms {
+                            // This fails unless the directory is empty.
+                            let _ = fs::remove_dir(entry.path());
+                        }
+                    }
+                    Ok(())
+                })?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Runs `work` with the root directory, unless the volume has disappeared.
+    async fn run<T: Send + 'static>(
+        &self,
+        access: Access,
+        work: impl FnOnce(&Path) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let root = self.root.clone();
+        let required = self.required.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let checked = move || match required.filter(|_| !matches!(access, Access::Manifest)) {
+            Some(path) if !path.try_exists()? => {
+                Err(Error::other(format!("{} has disappeared", path.display())))
+            }
+            _ => work(&root),
+        };
+        self.blocking.run(checked).await
+    }
+}
+
+/// Removes the old temporary files in `parent`. `object_store` names them after their destination, followed by `#` and a number.
+fn remove_staged(
+    root: &Path,
+    parent: &str,
+    before_ms: u64,
+    is_ours: &dyn Fn(&str) -> bool,
+) -> Result<(), Error> {
+    visit(&root.join(parent), |file, entry| {
+        if let Some((destination, number)) = file.rsplit_once('#')
+            && number.parse::<u32>().is_ok()
+            && is_ours(&format!("{parent}/{destination}"))
+            && let Some(metadata) = unless_missing(entry.metadata())?
+            && metadata.is_file()
+            && metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default()
+                < Duration::from_millis(before_ms)
+        {
+            unless_missing(fs::remove_file(entry.path()))?;
+        }
+        Ok(())
+    })
+}
+
+/// Calls `each` for the entries of a directory whose names are UTF-8. A missing directory is empty.
+fn visit(path: &Path, mut each: impl FnMut(&str, &DirEntry) -> Result<(), Error>) -> Result<(), Error> {
+    for entry in unless_missing(fs::read_dir(path))?.into_iter().flatten() {
+        let entry = entry?;
+        if let Some(name) = entry.file_name().to_str() {
+            each(name, &entry)?;
+        }
+    }
+    Ok(())
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Fails if the file system of `path` has less free space than the archive must leave.
+pub(crate) fn check_space(path: &Path) -> io::Result<()> {
+    check_room(path, 0)
+}
+
+fn check_room(path: &Path, bytes: u64) -> io::Result<()> {
+    let disk = statvfs(path)?;
+    let size =
+        |blocks| u64::try_from(u128::from(blocks) * u128::from(disk.fragment_size())).unwrap_or(u64::MAX);
+    match missed_floor(size(disk.blocks()), size(disk.blocks_available()), bytes) {
+        None => Ok(()),
+        Some(floor) => {
+            let message =
+                format!("the file system of {} has less than {} MiB free", path.display(), floor >> 20);
+            Err(io::Error::new(io::ErrorKind::StorageFull, message))
+        }
+    }
+}
+
+/// Returns the free space that must remain, if writing `bytes` would leave less. A small file system keeps a tenth of its size.
+fn missed_floor(total: u64, free: u64, bytes: u64) -> Option<u64> {
+    let floor = FREE_BYTES_MIN.min(total / 10);
+    (free.saturating_sub(bytes) < floor).then_some(floor)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_leave_free_space() {
+        let rows = [
+            (100_000, 513, 1, None),
+            (100_000, 513, 2, Some(512)),
+            (100, 11, 1, None),
+            (100, 9, 0, Some(10)),
+            // Some network file systems report no size.
+            (0, 0, 4, None),
+        ];
+        for (total, free, written, expected) in rows {
+            assert_eq!(
+                missed_floor(total << 20, free << 20, written << 20),
+                expected.map(|mib: u64| mib << 20)
+            );
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! The client for a bucket.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::path::Path;
+use object_store::{ObjectStore, RetryConfig, StaticCredentialProvider};
+
+use super::http::Connector;
+use super::{Error, credentials};
+use crate::blocking::Blocking;
+use crate::location::Bucket;
+
+/// The variables with which a container platform or a web identity supplies credentials.
+const INSTANCE_VARIABLES: [(&str, AmazonS3ConfigKey); 6] = [
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", AmazonS3ConfigKey::WebIdentityTokenFile),
+    ("AWS_ROLE_ARN", AmazonS3ConfigKey::RoleArn),
+    ("AWS_ROLE_SESSION_NAME", AmazonS3ConfigKey::RoleSessionName),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", AmazonS3ConfigKey::ContainerCredentialsRelativeUri),
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", AmazonS3ConfigKey::ContainerCredentialsFullUri),
+    ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", AmazonS3ConfigKey::ContainerAuthorizationTokenFile),
+];
+
+#[derive(Debug)]
+pub(super) struct S3 {
+    bucket: Bucket,
+    client: Mutex<Option<Arc<dyn ObjectStore>>>,
+    blocking: Blocking,
+}
+
+impl S3 {
+    pub(super) fn new(bucket: Bucket) -> Self {
+        Self { bucket, client: Mutex::default(), blocking: Blocking::new(1) }
+    }
+
+    /// Returns the client. Creating it reads the credentials and the certificate authorities.
+    pub(super) async fn connect(&self) -> Result<Arc<dyn ObjectStore>, Error> {
+        if let Some(client) = self.client().clone() {
+            return Ok(client);
+        }
+        let bucket = self.bucket.clone();
+        let client = self.blocking.run(move || build(&bucket)).await?;
+        Ok(Arc::clone(self.client().get_or_insert(client)))
+    }
+
+    /// Discards the client, so that the next operation reads the credentials again.
+    pub(super) fn disconnect(&self) {
+        *self.client() = None;
+    }
+
+    /// Returns the key of the object at `path` in the archive.
+    pub(super) fn key(&self, path: &str) -> Result<Path, Error> {
+        super::key(&format!("{}{path}", self.bucket.prefix))
+    }
+
+    /// Returns the path in the archive of the object with this key.
+    pub(super) fn path<'k>(&self, key: &'k Path) -> Option<&'k str> {
+        key.as_ref().strip_prefix(self.bucket.prefix.as_str())
+    }
+
+    fn client(&self) -> MutexGuard<'_, Option<Arc<dyn ObjectStore>>> {
+        self.client.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn build(Bucket { name, settings, .. }: &Bucket) -> Result<Arc<dyn ObjectStore>, Error> {
+    // The callers repeat failed operations. These retries only hide a stale connection or a brief overload.
+    let retry =
+        RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(3), ..RetryConfig::default() };
+    let mut builder = AmazonS3Builder::new()
+        .with_bucket_name(name)
+        .with_region(settings.region.as_deref().unwrap_or("us-east-1"))
+        .with_retry(retry)
+        // Not every server implements the deletion of several objects.
+        .with_disable_bulk_delete(true);
+    match credentials::load(settings.credentials_file.as_deref())? {
+        Some(key) => builder = builder.with_credentials(Arc::new(StaticCredentialProvider::new(key))),
+        None if settings.instance_credentials => {
+            for (variable, key) in INSTANCE_VARIABLES {
+                if let Ok(value) = std::env::var(variable) {
+                    builder = builder.with_config(key, value);
+                }
+            }
+        }
+        // Without this error, the client would contact the instance metadata service.
+        None => {
+            return Err(Error::other(
+                "no credentials: set archive.credentials_file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
+                 archive.instance_credentials",
+            ));
+        }
+    }
+    let is_plain = settings.endpoint.as_deref().is_some_and(|endpoint| endpoint.starts_with("http://"));
+    builder = match &settings.endpoint {
+        Some(endpoint) => builder.with_endpoint(endpoint).with_allow_http(is_plain),
+        // Amazon's certificate covers only names that are a single DNS label.
+        None => builder.with_virtual_hosted_style_request(
+            !name.contains(|c: char| c == '.' || c == '_' || c.is_ascii_uppercase()),
+        ),
+    };
+    let connector = Connector::new(settings.ca_file.as_deref(), !is_plain || settings.instance_credentials)?;
+    Ok(Arc::new(builder.with_http_connector(connector).build()?))
+}

@@ -1,0 +1,59 @@
+//! The loops that upload tasks, output and audit entries. They share no timer or backoff, so none can delay another.
+
+mod audit;
+mod output;
+pub(crate) mod tasks;
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use tokio::time::timeout;
+
+pub(crate) use self::audit::AuditUploader;
+pub(crate) use self::output::OutputUploader;
+use crate::context::{Context, SOURCE_TIMEOUT};
+use crate::format::{Encoded, Encoder, Rows};
+use crate::index;
+use crate::layout::FileName;
+use crate::store::{Error, Put};
+
+/// An encoded file that has yet to be stored.
+#[derive(Debug)]
+struct Upload {
+    name: FileName,
+    bytes: Bytes,
+    blocks: Vec<(Range<u64>, index::Rows)>,
+}
+
+impl Upload {
+    /// Encodes `rows` on another thread, so that queries are not delayed.
+    async fn encode(context: &Context, name: FileName, rows: Rows) -> Result<Self, Error> {
+        let encode = move || {
+            let Encoded { bytes, blocks } = Encoder::default().encode(rows)?;
+            let blocks =
+                blocks.into_iter().map(|block| (block.range, index::Rows::of(&block.rows))).collect();
+            Ok(Self { name, bytes, blocks })
+        };
+        within("encoding", context.blocking.run(encode)).await?
+    }
+
+    /// Stores and indexes the file. It can be called again after a failure or cancellation.
+    async fn store(&mut self, context: &Context) -> Result<Put, Error> {
+        let (put, size) = (context.store.put(&self.name, self.bytes.clone()).await?, self.bytes.len() as u64);
+        if put == Put::Created && !self.blocks.is_empty() {
+            context.options.metrics.uploaded_bytes.inc_by(size);
+            let added = context.index.added(self.name.clone(), size, std::mem::take(&mut self.blocks));
+            if timeout(SOURCE_TIMEOUT, added).await.is_ok() {
+                return Ok(put);
+            }
+        }
+        // The index has to read the file from the storage.
+        context.index.invalidate();
+        Ok(put)
+    }
+}
+
+/// Applies the deadline to work inside the node.
+async fn within<T>(what: &str, work: impl Future<Output = T>) -> Result<T, Error> {
+    timeout(SOURCE_TIMEOUT, work).await.map_err(|_| Error::other(format!("{what} did not finish in time")))
+}

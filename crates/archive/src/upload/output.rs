@@ -1,0 +1,135 @@
+//! Uploads the output of this node's attempts, and the gaps in it.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+
+use proto::archive::{Gap, OutputBacklog};
+use proto::{AttemptId, ClusterId};
+use tokio::time::{Instant, sleep};
+
+use super::{Upload, within};
+use crate::context::{Context, POLL_INTERVAL};
+use crate::format::{self, OutputRow, Rows};
+use crate::health::Activity;
+use crate::layout::{FileName, Stream, Writer};
+use crate::store::Error;
+
+/// The amount of output in one upload, in bytes. Even if JSON escapes all of it, the file stays below the size limit.
+const UPLOAD_BYTES: usize = 4 << 20;
+/// The number of pieces from which an upload counts as full. The runner also limits their number.
+const FULL_PIECES: usize = 1_000;
+
+/// The state of the output uploads. It outlives a cancelled attempt, so that the next one uses the same names.
+#[derive(Debug, Default)]
+pub(crate) struct OutputUploader {
+    pending: VecDeque<Upload>,
+    /// The output to confirm when `pending` is empty.
+    ends: Vec<(AttemptId, u64, bool)>,
+    /// The gap that the runner has reported, until it is encoded.
+    gap: Option<Gap>,
+    last_ms: u64,
+}
+
+impl OutputUploader {
+    /// Uploads output whenever it is due. Never returns.
+    pub(crate) async fn run(&mut self, context: &Context) {
+        let (mut flushed, mut is_more) = (Instant::now(), false);
+        loop {
+            let backlog = poll(context).await;
+            let is_due = is_more || backlog.is_urgent || flushed.elapsed() >= context.options.flush_interval;
+            let mut pause = POLL_INTERVAL;
+            if let Some(cluster) = context.cluster().filter(|_| is_due) {
+                match self.flush(context, cluster).await {
+                    Ok(is_full) => {
+                        context.health.succeeded(Activity::Output);
+                        (flushed, is_more) = (Instant::now(), is_full);
+                        if is_full {
+                            continue;
+                        }
+                        poll(context).await;
+                    }
+                    Err(error) => (pause, is_more) = (context.health.failed(Activity::Output, &error), true),
+                }
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Uploads all output that is waiting.
+    pub(crate) async fn drain(&mut self, context: &Context, cluster: ClusterId) -> Result<(), Error> {
+        while self.flush(context, cluster).await? {}
+        Ok(())
+    }
+
+    /// Completes an interrupted upload, or else performs a new one. Returns `true` if more output may be waiting.
+    async fn flush(&mut self, context: &Context, cluster: ClusterId) -> Result<bool, Error> {
+        let is_resumed = !self.pending.is_empty() || !self.ends.is_empty();
+        let is_more = is_resumed || self.collect(context, cluster).await?;
+        while let Some(upload) = self.pending.front_mut() {
+            upload.store(context).await?;
+            self.pending.pop_front();
+        }
+        if !self.ends.is_empty() {
+            within("confirming output", context.options.sources.output_archived(self.ends.clone())).await?;
+            self.ends.clear();
+        }
+        Ok(is_more)
+    }
+
+    /// Encodes the next files. Returns `true` if they are full.
+    async fn collect(&mut self, context: &Context, cluster: ClusterId) -> Result<bool, Error> {
+        let (node, sources) = (&context.options.node, &context.options.sources);
+        if let Some(gap) = within("reading output", sources.take_output_gap()).await? {
+            self.gap = Some(gap.merge(self.gap));
+        }
+        let pieces = within("reading output", sources.unarchived_output(UPLOAD_BYTES)).await?;
+        let bytes: usize = pieces.iter().map(|piece| piece.bytes.len()).sum();
+        let is_full = bytes >= UPLOAD_BYTES / 2 || pieces.len() >= FULL_PIECES;
+        let (mut ends, mut others, mut bulk) = (Vec::new(), Vec::new(), Vec::new());
+        let mut pieces = pieces.into_iter().peekable();
+        while let Some(mut piece) = pieces.next() {
+            match pieces.peek_mut().filter(|next| next.attempt == piece.attempt) {
+                // Adjacent pieces are joined, because their boundary can be inside a character.
+                Some(next) if next.offset == piece.offset + piece.bytes.len() as u64 => {
+                    piece.bytes.append(&mut next.bytes);
+                    (next.offset, next.bytes) = (piece.offset, piece.bytes);
+                    continue;
+                }
+                Some(_) => {}
+                None => format::trim_partial_character(&mut piece),
+            }
+            ends.push((piece.attempt, piece.offset + piece.bytes.len() as u64, piece.is_last));
+            let rows = if piece.is_bulk { &mut bulk } else { &mut others };
+            rows.push(OutputRow::new(node.clone(), piece));
+        }
+        let files = [
+            (Stream::Output, false, others.is_empty(), Rows::Output(others)),
+            (Stream::Output, true, bulk.is_empty(), Rows::Output(bulk)),
+            (Stream::Gaps, false, self.gap.is_none(), Rows::Gaps(self.gap.into_iter().collect())),
+        ];
+        self.last_ms = context.now_ms().max(self.last_ms + 1);
+        let mut pending = VecDeque::new();
+        for (stream, is_bulk, is_empty, rows) in files {
+            if !is_empty {
+                let name = FileName {
+                    cluster,
+                    stream,
+                    at_ms: self.last_ms,
+                    writer: Writer::Node(node.clone()),
+                    is_bulk,
+                };
+                pending.push_back(Upload::encode(context, name, rows).await?);
+            }
+        }
+        (self.pending, self.ends, self.gap) = (pending, ends, None);
+        Ok(is_full)
+    }
+}
+
+/// Returns the runner's backlog, and records it for the status.
+async fn poll(context: &Context) -> OutputBacklog {
+    let backlog =
+        within("polling", context.options.sources.output_backlog()).await.ok().flatten().unwrap_or_default();
+    context.backlog_outputs.store(backlog.attempts, Ordering::Relaxed);
+    backlog
+}
