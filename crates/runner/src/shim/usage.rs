@@ -3,7 +3,7 @@
 //! The kernel adds the usage of a process to its parent's totals when the parent reaps it. Every process of a task is reaped by
 //! another one, by the init or by the shim, so the shim's totals cover the whole tree. They exclude the shim itself, and with it
 //! the peak that it inherits from the daemon. The peak does include the copies of the shim that become the init and the task's
-//! first process, so it is never below about 2 MiB.
+//! first process, so it is never below a few MiB.
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
