@@ -45,7 +45,8 @@ test("a purged task is found by date, its output is searched, and its trend is d
   // In one of these time zones, the date differs from the date in UTC.
   const timeZone = new Date().getUTCHours() < 11 ? "Etc/GMT+12" : "Etc/GMT-14";
   const dayOf = (ms) => new Date(ms).toLocaleDateString("en-CA", { timeZone });
-  const page = await browser.page(url, { timezoneId: timeZone });
+  // The overview would read the output of the failed task, which delays its purge by minutes.
+  const page = await browser.page(`${url}#jobs`, { timezoneId: timeZone });
   const api = (path, data) => page.context().request.fetch(new URL(`v1/${path}`, url).href, { method: data ? "POST" : "GET", data }).then((response) => response.json());
 
   const script = `echo 'early Needle.*'; seq 1500; printf 'nee\\033[31mdle.*\\033[0m <b>bold</b>\\n'; seq 200; echo 'NEEDLE.* needle'; exit 1`;
@@ -85,6 +86,7 @@ test("a purged task is found by date, its output is searched, and its trend is d
   await page.keyboard.press("Enter");
   assert.deepEqual(await selectedMatch(page), ["Needle.*", true]);
   await page.locator("#find").fill("<b>bold");
+  await matches(page, "1 of 1");
   assert.deepEqual(await selectedMatch(page), ["<b>bold", true]);
   assert.equal(await page.locator("#output b, .partial").count(), 0);
 
@@ -153,10 +155,11 @@ test("charts load on demand, follow the theme and the width, and have a table", 
 test("a large output is searched while it is followed", { skip: real }, async () => {
   const task = browser.mock.cluster("night").tasks.find(({ state }) => state === "running");
   const chunk = "block checked, no errors were found in it\n".repeat(1_500);
-  task.output = [[`${"-".repeat(600)} first error\n`, ...Array(50).fill(chunk)]];
+  // The last match is far from the end, so that the pane stops following when it is selected.
+  task.output = [[`${"-".repeat(600)} first error\n`, ...Array(50).fill(chunk), "done\n".repeat(100)]];
   const page = await browser.page(`${browser.at("night")}#task?id=${task.id}`);
   await page.getByRole("button", { name: "Load earlier output" }).click();
-  await page.locator("#output.expanded > div:nth-last-child(2)", { hasText: "region 1 of" }).waitFor();
+  await page.locator("#output.expanded > div:nth-last-child(2)", { hasText: "region" }).waitFor();
   const longest = await browser.busy(page, async () => {
     await page.keyboard.type("error");
     await matches(page, "1 of 75,001");
