@@ -315,3 +315,32 @@ tests:
         description: Its events are not being delivered. taskd notify list shows the latest error.
         runbook: docs/guides/monitoring.md#taskdnotifyfails
   - {eval_time: 22m, alertname: TaskdNotifyFails, exp_alerts: []}
+
+# The storage fails for 15 minutes, during which the backlog of the leader n1 grows. n2 fails only briefly.
+- interval: 1m
+  input_series:
+  - {series: 'taskd_archive_failing{job="taskd",instance="n1"}', values: '1x15 0x5'}
+  - {series: 'taskd_archive_failing{job="taskd",instance="n2"}', values: '1x2 0x18'}
+  - {series: 'taskd_archive_backlog_bytes{job="taskd",instance="n1"}', values: '0+6x15 0x5'}
+  - {series: 'taskd_archive_backlog_limit_bytes{job="taskd",instance="n1"}', values: '100x21'}
+  alert_rule_test:
+  - {eval_time: 9m, alertname: TaskdArchiveFails, exp_alerts: []}
+  - {eval_time: 9m, alertname: TaskdArchiveBacklog, exp_alerts: []}
+  - eval_time: 12m
+    alertname: TaskdArchiveFails
+    exp_alerts:
+    - exp_labels: {job: taskd, instance: n1, severity: warning}
+      exp_annotations:
+        summary: Node n1 cannot use the archive
+        description: History is lost if the backlog reaches its limit. taskd cluster status shows the error.
+        runbook: docs/guides/monitoring.md#taskdarchivefails
+  - eval_time: 12m
+    alertname: TaskdArchiveBacklog
+    exp_alerts:
+    - exp_labels: {job: taskd, instance: n1, severity: critical}
+      exp_annotations:
+        summary: The archive backlog of cluster taskd is above half of its limit
+        description: Beyond the limit, finished tasks are purged without being archived.
+        runbook: docs/guides/monitoring.md#taskdarchivebacklog
+  - {eval_time: 17m, alertname: TaskdArchiveFails, exp_alerts: []}
+  - {eval_time: 17m, alertname: TaskdArchiveBacklog, exp_alerts: []}

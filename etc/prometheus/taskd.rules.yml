@@ -146,6 +146,24 @@ groups:
       description: Its events are not being delivered. taskd notify list shows the latest error.
       runbook: docs/guides/monitoring.md#taskdnotifyfails
 
+  - alert: TaskdArchiveFails
+    expr: taskd_archive_failing == 1
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: Node {{ $labels.instance }} cannot use the archive
+      description: History is lost if the backlog reaches its limit. taskd cluster status shows the error.
+      runbook: docs/guides/monitoring.md#taskdarchivefails
+
+  - alert: TaskdArchiveBacklog
+    expr: taskd_archive_backlog_bytes > taskd_archive_backlog_limit_bytes / 2
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: The archive backlog of cluster {{ $labels.job }} is above half of its limit
+      description: Beyond the limit, finished tasks are purged without being archived.
+      runbook: docs/guides/monitoring.md#taskdarchivebacklog
+
   - alert: TaskdVipNotOnOne
     expr: sum by (job, service) (taskd_vip_held) != 1
     for: 15s

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proto::archive::ArchiveStatus;
 use proto::finding::StalledWork;
 use proto::operate::{Drain, Said};
 use proto::schedule::SchedulesAhead;
@@ -65,6 +66,8 @@ pub struct StatusInput {
     pub log: Option<LogStatus>,
     /// Failures that keep the leader from making progress, as it reports them.
     pub stalls: Stalls,
+    /// The archive of each member that has responded, or `None` if the member has no archive.
+    pub archives: BTreeMap<NodeId, Option<ArchiveStatus>>,
     /// Nodes that have joined repeatedly.
     pub flapping: Vec<Flapping>,
     /// State of the virtual IPs.

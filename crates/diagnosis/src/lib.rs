@@ -21,6 +21,7 @@
 //! | `problems`, `stalls`, `encryption`, `log_space` | problems of a cluster that has a leader |
 //! | `exclusion` | members that are denied or lack required TLS |
 //! | `stalled_work` | schedules and tasks that do not start |
+//! | `archive` | failures, gaps and differing settings of the archive |
 //! | `notes` | facts that are not problems |
 //! | [`health`] | liveness, readiness and leadership checks |
 //! | `finding`, `remedy`, `phrases` | the parts of which sentences are built |
@@ -28,6 +29,7 @@
 pub mod health;
 pub mod input;
 
+mod archive;
 mod condition;
 mod encryption;
 mod exclusion;

@@ -86,6 +86,7 @@ pub fn merge_response(
         member.audit_trouble = own.and_then(|own| own.audit_trouble.clone());
         member.machine = own.and_then(|own| own.machine.clone());
     }
+    input.archives.entry(theirs.answered_by.clone()).or_insert_with(|| theirs.archive.as_deref().cloned());
     if !leads(&theirs) {
         return;
     }

@@ -22,7 +22,7 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
         Some(Remedy { words: remedy, .. }) => format!("{words}; {remedy}"),
         None => words,
     };
-    let mut notes: Vec<_> = settings.into_iter().map(note).collect();
+    let mut notes: Vec<_> = settings.into_iter().chain(crate::archive::notes(input)).map(note).collect();
     notes.extend(crate::stalled_work::note(input));
     notes.extend(upgrade(input));
     notes.extend(encryption::next_step(input));

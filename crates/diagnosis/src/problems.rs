@@ -124,6 +124,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     findings.extend(input.schedules_ahead.as_ref().map(schedules));
     findings.extend(log_space::finding(input));
     findings.extend(crate::stalled_work::findings(input));
+    findings.extend(crate::archive::findings(input));
     findings
 }
 

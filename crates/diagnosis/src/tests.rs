@@ -1,5 +1,7 @@
 //! Every sentence that `cluster status` can say, one situation after the other: `snapshots/` is there to be read.
 
+mod archive;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -100,6 +102,7 @@ fn healthy() -> StatusInput {
             key_bytes: None,
         }),
         stalls: proto::status::Stalls::default(),
+        archives: BTreeMap::new(),
         flapping: Vec::new(),
         vips: Vips::default(),
         timing: Timing {

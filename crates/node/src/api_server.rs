@@ -7,6 +7,7 @@
 mod audit;
 mod config;
 mod forward;
+mod history;
 mod leadership;
 mod rollback;
 mod upgrade;
@@ -21,6 +22,7 @@ use access::Caller;
 use client::net::Peers;
 use clock::SharedClock;
 use proto::api::{Api, ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Via, Why};
+use proto::archive::{TrendQuery, Trends};
 use proto::audit::{AuditFilter, AuditPage};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
@@ -38,7 +40,7 @@ use proto::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPag
 use proto::worker::{
     ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
 };
-use proto::{Incarnation, NodeId, TaskId};
+use proto::{ClusterId, Incarnation, NodeId, TaskId};
 use tarpc::context::Context;
 
 use self::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done};
@@ -69,6 +71,7 @@ pub(crate) struct Options {
     pub(crate) peers: Peers,
     pub(crate) status: status::Reporter,
     pub(crate) audit: Audit,
+    pub(crate) archive: Option<archive::Handle>,
     pub(crate) coordination: Coordination,
     pub(crate) settler: SettlerHandle,
     pub(crate) notifier: NotifierHandle,
@@ -157,24 +160,24 @@ impl Api for ApiServer {
     }
 
     async fn show(self, context: Context, via: Via, id: String) -> Result<TaskView, ApiError> {
-        at_leader!(self, context, via, Read, show(id))
+        at_leader!(self, context, via, Read, history.show(id))
     }
 
     async fn list(self, context: Context, via: Via, filter: ListFilter) -> Result<TaskPage, ApiError> {
         self.check_filter(&context, via, CallKind::Read, &filter).await?;
-        at_leader!(self, context, via, Read, list(filter))
+        at_leader!(self, context, via, Read, history.list(filter))
     }
 
     async fn why(self, context: Context, via: Via, id: String) -> Result<Why, ApiError> {
-        at_leader!(self, context, via, Read, why(id))
+        at_leader!(self, context, via, Read, history.why(id))
     }
 
     async fn cancel(self, context: Context, via: Via, id: String) -> Result<TaskView, ApiError> {
-        at_leader!(self, context, via, Write, cancel(id))
+        at_leader!(self, context, via, Write, cancel(id), "cancelled")
     }
 
     async fn retry(self, context: Context, via: Via, id: String) -> Result<TaskView, ApiError> {
-        at_leader!(self, context, via, Write, retry(id))
+        at_leader!(self, context, via, Write, retry(id), "retried")
     }
 
     async fn retry_with_dependents(
@@ -183,7 +186,7 @@ impl Api for ApiServer {
         via: Via,
         id: String,
     ) -> Result<Vec<TaskId>, ApiError> {
-        at_leader!(self, context, via, Write, retry_with_dependents(id))
+        at_leader!(self, context, via, Write, retry_with_dependents(id), "retried")
     }
 
     async fn retry_ignoring_dependencies(
@@ -194,7 +197,7 @@ impl Api for ApiServer {
         with_dependents: bool,
     ) -> Result<Vec<TaskId>, ApiError> {
         self.leader_supports(level::THIRD, IGNORE_DEPENDENCIES)?;
-        at_leader!(self, context, via, Write, retry_ignoring_dependencies(id, with_dependents))
+        at_leader!(self, context, via, Write, retry_ignoring_dependencies(id, with_dependents), "retried")
     }
 
     async fn watch(
@@ -210,7 +213,7 @@ impl Api for ApiServer {
             context,
             via,
             Watch,
-            |handle| handle.watch(tasks.clone(), patience),
+            |handle| self.history(handle).watch(tasks.clone(), patience),
             |client, context| client.watch(context, Via::Peer, tasks.clone(), patience_ms)
         )
     }
@@ -257,7 +260,7 @@ impl Api for ApiServer {
         offset: u64,
         bytes_max: u32,
     ) -> Result<OutputChunk, ApiError> {
-        at_leader!(self, context, via, Read, output(id, attempt, offset, bytes_max))
+        at_leader!(self, context, via, Read, history.output(id, attempt, offset, bytes_max))
     }
 
     async fn status(self, _: Context, via: Via) -> Result<ClusterStatus, ApiError> {
@@ -455,19 +458,19 @@ impl Api for ApiServer {
             context,
             via,
             Wait,
-            |handle| handle.wait(remaining(), access.clone()),
+            |handle| self.history(handle).wait(remaining(), access.clone()),
             |client, context| client.wait(context, Via::Peer, remaining(), access.clone())
         )
     }
 
     async fn jobs(self, context: Context, via: Via, name: Option<JobName>) -> Result<JobList, ApiError> {
         self.leader_supports(level::THIRD, "list jobs")?;
-        at_leader!(self, context, via, Read, jobs(name))
+        at_leader!(self, context, via, Read, history.jobs(name))
     }
 
     async fn run(self, context: Context, via: Via, id: String, query: RunQuery) -> Result<RunView, ApiError> {
         self.leader_supports(level::THIRD, "show runs")?;
-        at_leader!(self, context, via, Read, run(id, query))
+        at_leader!(self, context, via, Read, history.run(id, query))
     }
 
     async fn acknowledge(
@@ -478,7 +481,7 @@ impl Api for ApiServer {
         said: Said,
     ) -> Result<TaskView, ApiError> {
         self.require_third_level(&context, via, CallKind::Write, level::NOTIFICATIONS_ARE).await?;
-        at_leader!(self, context, via, Write, acknowledge(id, said))
+        at_leader!(self, context, via, Write, acknowledge(id, said), "acknowledged")
     }
 
     async fn notify_targets(self, context: Context, via: Via) -> Result<Vec<TargetStatus>, ApiError> {
@@ -497,6 +500,30 @@ impl Api for ApiServer {
             Notify,
             |_handle| self.options.notifier.test(target.clone()),
             |client, context| client.notify_test(context, Via::Peer, target.clone())
+        )
+    }
+
+    async fn trends(self, context: Context, via: Via, query: TrendQuery) -> Result<Trends, ApiError> {
+        self.require_third_level(&context, via, CallKind::Read, level::HISTORY_ARE).await?;
+        at_leader!(
+            self,
+            context,
+            via,
+            Read,
+            |_handle| self.required_archive()?.trends(query.clone()),
+            |client, context| client.trends(context, Via::Peer, query.clone())
+        )
+    }
+
+    async fn adopt_archive(self, context: Context, via: Via, cluster: ClusterId) -> Result<(), ApiError> {
+        self.require_third_level(&context, via, CallKind::Archive, level::HISTORY_ARE).await?;
+        at_leader!(
+            self,
+            context,
+            via,
+            Archive,
+            |_handle| self.required_archive()?.adopt(cluster),
+            |client, context| client.adopt_archive(context, Via::Peer, cluster)
         )
     }
 }

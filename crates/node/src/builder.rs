@@ -12,6 +12,7 @@ use proto::Incarnation;
 use proto::placing::NODE_LABEL;
 use rand::RngExt;
 
+use crate::archiving;
 use crate::config::{Config, Problem};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::encryption::Encryption;
@@ -216,6 +217,8 @@ impl Builder {
         // Before the first write that needs space. The embedded keeper starts concurrently with the runner.
         runner::make_room(data_dir.path().to_owned()).await;
         data_dir.settle_access(&mut config.access).map_err(StartError::DataDir)?;
+        let archive = archiving::Settings::choose(&config, data_dir.path())
+            .map_err(|problem| StartError::Config(vec![problem]))?;
         let rules = guard::Mode::of(&config.access).map_err(|error| {
             StartError::Config(vec![Problem::at("access.file", text::with_causes(&error))])
         })?;
@@ -284,6 +287,7 @@ impl Builder {
             protection,
             data_dir,
             audit,
+            archive,
             clock,
             network,
             net_identity,

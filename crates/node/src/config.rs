@@ -8,7 +8,7 @@
 // Every name in this list is permanent API, as `taskd::config::NAME`.
 pub use client::net::parse_address;
 pub use node_config::{
-    Access, Acl, COORDINATION_PORT, Config, ConfigError, Coordination, Election, Exec, Flags, HTTP_PORT,
-    Http, Log, LogFormat, Node, OnStop, PidNamespace, Problem, Stop, Tasks, Tls, TlsPeers, Vip, VipBackend,
-    data_dir, load, load_for,
+    Access, Acl, Archive, COORDINATION_PORT, Config, ConfigError, Coordination, Election, Exec, Flags,
+    HTTP_PORT, Http, Log, LogFormat, Node, OnStop, PidNamespace, Problem, Stop, Tasks, Tls, TlsPeers, Vip,
+    VipBackend, data_dir, load, load_for,
 };

@@ -9,6 +9,10 @@
 //!            access         exists if the node was private when it began, see `config::Access::open`
 //!            applied-config the settings that `taskd serve` has applied from its file, for `taskd doctor`
 //!            audit/         who changed what, and who was refused
+//!            archive/       the default archive of a node with an embedded coordination service
+//!            archive-index/ the index of the archive, which is rebuilt if it is deleted
+//!            archive-cursor the position up to which the audit log is archived
+//!            archive-seen   the archive directory that the node has used, by which it detects a missing mount
 //!            runner/        attempts, output, spooled outcomes
 //!            keeper/        the embedded coordination service's log and snapshots, if this node has one
 //! ```

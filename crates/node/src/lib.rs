@@ -30,6 +30,7 @@
 //! | `node_state` | the state that the supervisor publishes, and that all other parts read |
 //! | `dispatchers`, `standby` | builds the dispatcher of each term; reads the task log before a handover |
 //! | `notifier` | runs the delivery of notifications in each term |
+//! | `archiving` | chooses the archive and supplies its data |
 //! | `guard` | access control in front of the API |
 //! | `http`, `http_backend` | the HTTP port, and the node behind the crate `web` |
 //! | `api_server`, `links` | calls of clients, and of runners to the leader |
@@ -42,6 +43,7 @@ pub mod service;
 pub mod telemetry;
 
 mod api_server;
+mod archiving;
 mod builder;
 mod coordination;
 mod data_dir;

@@ -1,4 +1,4 @@
-//! Brings schedules and quotas in line with the cluster's configuration, while this node leads.
+//! Applies the jobs, schedules, quotas and notification targets of the cluster configuration while this node leads.
 //!
 //! ```text
 //! config in ZooKeeper ──follow──► Settler ──configure──► dispatcher, which knows the revision that it is in line with
@@ -33,7 +33,7 @@ const TRY_AGAIN: Duration = Duration::from_secs(5);
 /// Number of applies that may wait for the [`Settler`].
 const WANTED_MAX: usize = 8;
 
-/// Time within which an apply hears what has become of its schedules and quotas.
+/// Timeout of applying a revision's jobs, schedules, quotas and notification targets.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// Number of unreadable lines that a message names.
@@ -88,7 +88,7 @@ pub(crate) fn new(
 }
 
 impl SettlerHandle {
-    /// Brings schedules and quotas in line with the present revision, and returns what could not be done yet, one line each. With
+    /// Applies the current revision, and returns what could not be done yet, one line each. With
     /// `again`, changes by hand are reverted too.
     ///
     /// # Errors
@@ -199,7 +199,7 @@ impl Settler {
         }
     }
 
-    /// Brings schedules and quotas in line with the present revision.
+    /// Applies the jobs, schedules, quotas and notification targets of the current revision.
     async fn settle(&mut self, term: &Term, again: bool) -> Result<Vec<String>, ApiError> {
         self.failpoints.hold("settler.settle").await;
         self.again |= again;
@@ -211,10 +211,7 @@ impl Settler {
         };
         if trouble != self.trouble {
             for what in &trouble {
-                tracing::warn!(
-                    what,
-                    "schedules and quotas do not match the cluster configuration yet; retrying"
-                );
+                tracing::warn!(what, "the cluster configuration is not fully applied yet; retrying");
             }
             self.trouble = trouble;
         }

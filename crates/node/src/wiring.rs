@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tunnel::Tunnel;
 
 use crate::api_server::{self, ApiServer};
+use crate::archiving;
 use crate::config::{Config, PidNamespace};
 use crate::data_dir::DataDir;
 use crate::dispatchers::Dispatchers;
@@ -63,6 +64,8 @@ pub(crate) struct Resources {
     pub(crate) protection: coord::Protection,
     pub(crate) data_dir: DataDir,
     pub(crate) audit: audit::Writer,
+    /// `None` if the node has no archive.
+    pub(crate) archive: Option<archiving::Settings>,
     pub(crate) clock: SharedClock,
     /// Without the encryption of nodes, which ZooKeeper does not speak.
     pub(crate) network: SharedNetwork,
@@ -97,6 +100,10 @@ impl Resources {
         // The components.
         let mut rng = rand::rng();
         let rng_seed = rng.random();
+        let archive = self
+            .archive_options(&node_state, rng.random())
+            .map(|options| archive::Archive::new(options).start());
+        let archive_handle = archive.as_ref().map(|archive| archive.handle());
         let components = Components {
             keeper: self.keeper_options().map(|options| KeeperStart { options, seed: rng.random() }),
             runner: runner::Runner::new(self.runner_options(ToLeader::new(
@@ -107,6 +114,7 @@ impl Resources {
                 Arc::clone(&marks),
             ))),
             vips: self.vip_options(rng_seed).map(vip::Vip::new),
+            archive,
         };
         let quorum = quorum::Options {
             marks: Arc::clone(&marks),
@@ -134,9 +142,9 @@ impl Resources {
 
         // Servers of incoming connections.
         let prober = self.prober(&node_state);
-        let metrics = self.metrics(&node_state, &prober, settler.targets());
+        let metrics = self.metrics(&node_state, &prober, settler.targets(), archive_handle.clone());
         let handles = (standby.clone(), settles, notifier, &prober);
-        let servers = self.servers(&node_state, &peers, handles, metrics.clone(), marks);
+        let servers = self.servers(&node_state, &peers, handles, metrics.clone(), marks, archive_handle);
 
         // The supervisor, and the task that runs it.
         let on_stop = watch::Sender::new(config.tasks.on_stop);
@@ -199,6 +207,7 @@ impl Resources {
         (standby, settler, notifier, prober): (StandbyHandle, SettlerHandle, NotifierHandle, &Prober),
         metrics: Metrics,
         marks: Arc<quorum::Marks>,
+        archive: Option<archive::Handle>,
     ) -> Servers {
         let (config, clock) = (&self.config, &self.clock);
         let (node, address) = (config.node.id.clone(), config.node.address());
@@ -213,6 +222,7 @@ impl Resources {
             encryption: self.encryption.clone(),
             ways: self.tunnel.as_ref().map(tunnel::routes).unwrap_or_default().into(),
             audit: self.audit.audit(),
+            archive: archive.clone(),
             machine: status::Machine::default(),
             stalls: prober.stalls.subscribe(),
         };
@@ -224,6 +234,7 @@ impl Resources {
             peers: peers.clone(),
             status,
             audit: self.audit.audit(),
+            archive,
             coordination: config.coordination.clone(),
             settler,
             notifier,
@@ -273,10 +284,12 @@ impl Resources {
         node_state: &StateWatch,
         prober: &Prober,
         targets: watch::Receiver<notify::Targets>,
+        archive: Option<archive::Handle>,
     ) -> Metrics {
         let sources = metrics::Sources {
             leader_stalls: prober.stalls.subscribe(),
             targets,
+            archive,
             node_state: node_state.clone(),
             gate: self.gate.clone(),
             encryption: self.encryption.clone(),
@@ -299,6 +312,25 @@ impl Resources {
         })
     }
 
+    fn archive_options(&self, node_state: &StateWatch, rng_seed: u64) -> Option<archive::Options> {
+        let settings = self.archive.as_ref()?;
+        Some(archive::Options {
+            node: self.config.node.id.clone(),
+            location: settings.location.clone(),
+            data_dir: self.data_dir.path().to_owned(),
+            retention_age: self.config.archive.retention_age,
+            retention_bytes: settings.retention_bytes,
+            flush_interval: self.config.archive.flush_interval,
+            sources: Arc::new(archiving::Sources {
+                node_state: node_state.clone(),
+                audit: self.audit.audit(),
+            }),
+            clock: Arc::clone(&self.clock),
+            rng_seed,
+            metrics: self.counters.archive.clone(),
+        })
+    }
+
     fn runner_options(&self, leader: ToLeader) -> runner::Options {
         let tasks = &self.config.tasks;
         runner::Options {
@@ -310,6 +342,7 @@ impl Resources {
                 bytes_max: tasks.output_retention_bytes,
                 age_max: tasks.output_retention_age,
             },
+            archives_output: self.archive.is_some(),
             kill_grace: tasks.kill_grace,
             heartbeat: tasks.heartbeat,
             pid_namespace: match self.config.exec.pid_namespace {
@@ -428,6 +461,7 @@ impl Resources {
                 state_count: tasks.state_retention_count,
                 state_age: tasks.state_retention_age,
             },
+            archive_backlog_bytes: self.archive.as_ref().map(|archive| archive.backlog_bytes),
             queue_tasks_max: tasks.queue_tasks_max,
             priority_ageing: tasks.priority_ageing,
             on_failure: dispatcher::OnFailure {

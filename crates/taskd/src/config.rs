@@ -5,7 +5,7 @@
 //! (`TASKD_<SECTION>__<KEY>`) and [`Flags`].
 
 pub use ::node::config::{
-    Access, Acl, COORDINATION_PORT, Config, ConfigError, Coordination, Election, Exec, Flags, HTTP_PORT,
-    Http, Log, LogFormat, Node, OnStop, PidNamespace, Problem, Stop, Tasks, Tls, TlsPeers, Vip, VipBackend,
-    data_dir, load, load_for, parse_address,
+    Access, Acl, Archive, COORDINATION_PORT, Config, ConfigError, Coordination, Election, Exec, Flags,
+    HTTP_PORT, Http, Log, LogFormat, Node, OnStop, PidNamespace, Problem, Stop, Tasks, Tls, TlsPeers, Vip,
+    VipBackend, data_dir, load, load_for, parse_address,
 };

@@ -19,6 +19,11 @@ pub mod api {
     include!("frozen/proto/api.rs");
 }
 
+/// The state of the archive, as the cluster's status reports it.
+pub mod archive {
+    pub use ::proto::archive::{ArchiveStatus, Gap, Predecessor};
+}
+
 /// The audit log: changes and rejected requests, with their callers.
 pub mod audit {
     pub use ::proto::audit::{AuditAnswer, AuditEntry, AuditFilter, AuditGap, AuditPage, ENTRIES_MAX};
@@ -105,7 +110,7 @@ pub mod task {
     pub use ::proto::task::{
         Ability, Attempt, AttemptEnd, Condition, Dependency, ExecPayload, InvalidSpec, Leftovers, Limit,
         LostPolicy, PidNamespace, QueueKeys, Rate, ResourceLimits, Retries, Rules, SleepPayload, TaskLimits,
-        TaskSpec, TaskState, TaskView,
+        TaskSpec, TaskState, TaskView, Usage,
     };
     pub use ::proto::worker::TaskError;
 

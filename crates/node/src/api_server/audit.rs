@@ -1,4 +1,4 @@
-//! The audit logs of all members, merged by time.
+//! The audit logs of all members and the archived entries, merged by time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,22 +35,43 @@ impl ApiServer {
             pages.add(own.await);
             return pages.finish();
         }
-        let (own, ()) =
-            tokio::join!(tokio::time::timeout(MEMBER_WITHIN, own), self.ask_members(&filter, &mut pages));
+        let (own, archived, ()) = tokio::join!(
+            tokio::time::timeout(MEMBER_WITHIN, own),
+            self.archived_audit(&filter),
+            self.ask_members(&filter, &mut pages)
+        );
         match own {
             Ok(page) => pages.add(page),
             Err(_) => pages.miss(self.options.node.clone(), "timed out reading its audit log"),
         }
+        match archived {
+            Ok(Some(archived)) => pages.add_archived(archived),
+            Ok(None) => {}
+            Err(why) => {
+                pages.miss(self.options.node.clone(), format!("cannot read the archived entries: {why}"))
+            }
+        }
         pages.finish()
+    }
+
+    /// Returns the archived entries of all nodes, or `None` if there is no archive.
+    async fn archived_audit(&self, filter: &AuditFilter) -> Result<Option<AuditPage>, String> {
+        let Some(archive) = self.active_archive() else { return Ok(None) };
+        let page = tokio::time::timeout(MEMBER_WITHIN, archive.audit(filter.clone())).await;
+        page.map_err(|_| "timed out".to_owned())?.map(Some).map_err(|error| error.message)
     }
 
     /// Names the nodes that have left the cluster and may have entries in the time that the filter asks for. Only the leader knows
     /// them.
     fn miss_absent(&self, filter: &AuditFilter, pages: &mut Pages) {
         let Some(view) = self.node_state.view() else { return };
+        let why = match self.active_archive() {
+            Some(_) => "is not running; only its latest entries may be missing from the archive",
+            None => "is not running",
+        };
         for absent in &view.absent {
             if filter.since_ms.is_none_or(|since| since <= absent.since_ms) {
-                pages.miss(absent.node.clone(), "is not running");
+                pages.miss(absent.node.clone(), why);
             }
         }
     }

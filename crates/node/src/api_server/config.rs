@@ -20,9 +20,9 @@ use super::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothin
 use super::vips::{read_failed, store_failed};
 use crate::settler::aside;
 
-/// Said of schedules and quotas if no leader could bring them in line with a revision. The revision holds all the same.
-const PENDING: &str = "schedules and quotas will be applied automatically when a leader is elected, as will jobs and \
-     notification targets. Until then, the previous ones remain in effect. Run taskd cluster status to see why there is no leader, and taskd \
+/// The warning for a revision that is committed, but that no leader has applied yet.
+const PENDING: &str = "jobs, schedules, quotas and notification targets will be applied automatically when a leader is \
+     elected. Until then, the previous ones remain in effect. Run taskd cluster status to see why there is no leader, and taskd \
      config diff FILE to see the pending changes";
 
 /// Upper bound on the changes that an answer lists. More than 100 bytes can come with each, beside texts of the file.
@@ -62,6 +62,9 @@ impl ApiServer {
             (change.owner, change.by) = (self.caller.clone(), Some(self.options.node.clone()));
         }
         let new = self.parse(&change.text).await?;
+        if let Some(feature) = new.third_level_service_feature {
+            self.require_third_level(&context, via, CallKind::Config, feature).await?;
+        }
         let before = self.before(change.expected).await?;
         let old = self.parse(&before.text).await.unwrap_or_default();
         if new.workload.is_empty() && old.workload.is_empty() {
@@ -102,7 +105,7 @@ impl ApiServer {
         via: Via,
         change: ConfigChange,
     ) -> Result<Applied, ApiError> {
-        self.leader_knows("apply schedules and quotas")?;
+        self.leader_knows("apply jobs, schedules, quotas or notification targets")?;
         at_leader!(
             self,
             context,
@@ -291,14 +294,14 @@ fn invalid(what: &str) -> ApiError {
     ApiError::new(ApiErrorKind::Invalid, format!("cannot apply the configuration:\n{what}"))
 }
 
-/// Returns what an apply changes in schedules and quotas, a line each.
+/// Returns the changes to jobs, schedules, quotas and notification targets, one per line.
 async fn drift(present: PresentWorkload, new: &ClusterConfig) -> Result<Vec<String>, ApiError> {
     let workload = new.workload.clone();
     aside(move || cluster_config::diff(&present, &workload)).await
 }
 
-/// Returns what an apply changes, a line each: in the virtual IPs from one text to the other, in schedules and quotas from what
-/// exists, which `drift` describes.
+/// Returns all changes, one per line. Virtual IPs are compared between the two texts, and `drift` describes how the rest differs
+/// from the cluster's current state.
 fn differences(old: &ClusterConfig, new: &ClusterConfig, drift: Vec<String>) -> Vec<String> {
     let services = vip::config::diff(&old.services, &new.services);
     let services = services.iter().map(ToString::to_string);

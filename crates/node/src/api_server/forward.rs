@@ -53,6 +53,8 @@ pub(super) enum CallKind {
     Config,
     /// Sends a test notification.
     Notify,
+    /// Adopts the archived files of another cluster.
+    Archive,
 }
 
 impl CallKind {
@@ -68,7 +70,8 @@ impl CallKind {
             | Self::Vip
             | Self::Operate
             | Self::Config
-            | Self::Notify => LEADERLESS_WAIT_MAX,
+            | Self::Notify
+            | Self::Archive => LEADERLESS_WAIT_MAX,
         }
     }
 
@@ -99,6 +102,7 @@ impl CallKind {
             // Where the result shows depends on the order, which only the caller knows.
             Self::Vip => "the request may have been executed",
             Self::Notify => "the test message may have been sent",
+            Self::Archive => "the request may have been executed; repeating it is safe",
         }
     }
 }
@@ -207,6 +211,7 @@ pub(super) fn nothing_done(kind: CallKind, trouble: &str) -> ApiError {
         | CallKind::Vip
         | CallKind::Schedule
         | CallKind::Operate
+        | CallKind::Archive
         | CallKind::Config => "nothing was changed. Try again, or run taskd cluster status",
         CallKind::Read | CallKind::Watch | CallKind::Wait if trouble.contains(quorum::Rollback::PROBLEM) => {
             "tasks cannot be shown until a leader is available. See taskd cluster status"
@@ -248,7 +253,26 @@ pub(super) fn relay<T>(answer: Result<Result<T, ApiError>, RpcError>, kind: Call
 
 /// Calls a method of the leader, in this process or on another node. Calls again if the asked node answers that it does not lead,
 /// which is safe because such a node has changed nothing.
+///
+/// `history.METHOD(…)` falls back to the archive. `METHOD(id, …), "retried"` reports that an archived task can no longer be retried.
 macro_rules! at_leader {
+    ($self:ident, $context:ident, $via:ident, $need:ident, history . $method:ident ( $($arg:expr),* )) => {
+        at_leader!(
+            $self, $context, $via, $need,
+            |handle| Box::pin($self.history(handle).$method($($arg.clone()),*)),
+            |client, context| client.$method(context, Via::Peer, $($arg.clone()),*)
+        )
+    };
+    (
+        $self:ident, $context:ident, $via:ident, $need:ident,
+        $method:ident ( $id:ident $(, $arg:expr)* ), $changed:literal
+    ) => {
+        at_leader!(
+            $self, $context, $via, $need,
+            |handle| $self.history(handle.clone()).change(&$id, $changed, handle.$method($id.clone() $(, $arg.clone())*)),
+            |client, context| client.$method(context, Via::Peer, $id.clone() $(, $arg.clone())*)
+        )
+    };
     ($self:ident, $context:ident, $via:ident, $need:ident, $method:ident ( $($arg:expr),* )) => {
         at_leader!(
             $self, $context, $via, $need,

@@ -1,6 +1,6 @@
 //! The checks for feature level 3 on the receiving node, and the forwarding of workers' syncs.
 
-use proto::api::{ApiError, ListFilter, Via};
+use proto::api::{ApiError, ApiErrorKind, ListFilter, Via};
 use proto::level;
 use proto::worker::{Session, SyncRequest, SyncResponse};
 use tarpc::context::Context;
@@ -28,7 +28,7 @@ impl ApiServer {
     }
 
     /// Rejects a filter that an older leader would ignore, and so apply a request to all tasks. `without_steps` and
-    /// `unacknowledged` need no check: below level 3, they match every task.
+    /// `unacknowledged` need no check: below level 3, they match every task. Also rejects `history` in a write.
     pub(super) async fn check_filter(
         &self,
         context: &Context,
@@ -36,6 +36,13 @@ impl ApiServer {
         kind: CallKind,
         filter: &ListFilter,
     ) -> Result<(), ApiError> {
+        if filter.history && kind == CallKind::Write {
+            let message = "archived tasks cannot be cancelled or retried; remove history from the filter";
+            return Err(ApiError::new(ApiErrorKind::Invalid, message));
+        }
+        if filter.history {
+            return self.require_third_level(context, via, kind, level::HISTORY_ARE).await;
+        }
         if filter.job.is_none() && filter.run.is_none() {
             return Ok(());
         }

@@ -2,6 +2,7 @@
 
 use access::{Patterns, Role};
 use proto::api::{ApiError, ApiErrorKind, ListFilter};
+use proto::archive::{Grouping, TrendQuery};
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::job::{self, JobName};
 use proto::task::{Rules, TaskSpec};
@@ -117,6 +118,19 @@ pub(super) fn check_list(who: &str, filter: &ListFilter) -> Result<(), ApiError>
     Err(ApiError::forbidden(format!(
         "permission denied: {who} can list only its own runs and their steps; filter by job or by run, \
          and not by name, node, label or schedule"
+    )))
+}
+
+/// Limits the trends that a caller without a role requests to those of its jobs.
+pub(super) fn limit_trends(rights: &Rights, who: &str, query: &mut TrendQuery) -> Result<(), ApiError> {
+    let granted = &rights.grants;
+    let is_by_job = *query.by.get_or_insert(Grouping::Job) == Grouping::Job;
+    if is_by_job && query.name.as_deref().is_none_or(|job| granted.may_run(job)) {
+        return Ok(());
+    }
+    Err(ApiError::forbidden(format!(
+        "permission denied: {who} can see only the trends of its jobs; its grant is run = {}",
+        granted.run
     )))
 }
 

@@ -86,6 +86,9 @@ pub(super) fn hide(response: &mut ApiResponse, caller: Viewer<'_>) {
                 job.recent.retain(|run| run.owner.is_some() && run.owner.as_deref() == caller.owner);
             }
         }
+        ApiResponse::Trends(Ok(trends)) => {
+            trends.series.retain(|series| caller.rights.grants.may_run(&series.name));
+        }
         _ => {}
     }
 }

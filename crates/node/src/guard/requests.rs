@@ -13,7 +13,7 @@ pub(super) enum Need {
     LookOwn,
     /// The caller is a reader, or has a `submit` grant and sees only its own schedules.
     LookOwnSchedule,
-    /// The caller is a reader, or has a `run` grant and sees only these jobs and its own runs of them.
+    /// The caller is a reader, or has a `run` grant and sees only these jobs, their trends and its own runs of them.
     LookJobs,
     /// The caller is an operator, or has a `work` grant for all kinds in the request.
     Work,
@@ -147,4 +147,6 @@ table! {
     Acknowledge: OwnTask,
     NotifyTargets: Operate,
     NotifyTest: Operate,
+    Trends: LookJobs,
+    AdoptArchive: Operate,
 }

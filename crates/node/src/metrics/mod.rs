@@ -8,8 +8,10 @@
 //! |---|---|
 //! | `snapshot` | [`Snapshot`]: the gauges, taken at one moment |
 //! | `workers` | the gauges of external workers |
+//! | `archive` | the gauges of the archive |
 //! | `connections` | open connections, by listener |
 
+mod archive;
 mod connections;
 mod snapshot;
 #[cfg(test)]
@@ -40,6 +42,7 @@ pub(crate) struct Counters {
     pub(crate) dispatcher: dispatcher::Metrics,
     pub(crate) vip: vip::Metrics,
     pub(crate) notify: notify::Metrics,
+    pub(crate) archive: ::archive::Metrics,
     pub(crate) connections: Connections,
     /// Lines of the log that were dropped. Counts nothing in a program with a log of its own.
     pub(crate) log_lines_dropped: Counter,
@@ -64,6 +67,7 @@ pub(crate) struct Sources {
     pub(crate) leader_stalls: tokio::sync::watch::Receiver<proto::status::Stalls>,
     pub(crate) node_state: StateWatch,
     pub(crate) targets: tokio::sync::watch::Receiver<notify::Targets>,
+    pub(crate) archive: Option<::archive::Handle>,
     pub(crate) gate: Gate,
     pub(crate) encryption: Encryption,
     pub(crate) stalls: StallDetectors,
@@ -91,6 +95,9 @@ impl Metrics {
         counters.coord.register(&mut node);
         counters.runner.register(&mut node);
         counters.vip.register(&mut node);
+        if sources.archive.is_some() {
+            counters.archive.register(&mut node);
+        }
         sources.gate.requests().register(&mut node);
         let help = "Number of log lines dropped because the output was not read fast enough";
         node.register("log_lines_dropped", help, counters.log_lines_dropped.clone());

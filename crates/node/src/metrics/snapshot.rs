@@ -17,7 +17,7 @@ use proto::status::{AbsentNode, Stalls};
 use proto::vip::LocalPhase;
 use quorum::Role;
 
-use super::{Entrance, Sources, workers};
+use super::{Entrance, Sources, archive, workers};
 use crate::guard::Mode;
 use crate::node_state::NodeState;
 
@@ -85,6 +85,9 @@ impl Snapshot {
         };
         let stalled_schedules = led.as_ref().map(|led| led.stalled_schedules.clone());
         let mut gauges = of_node(sources, &published);
+        gauges.extend(
+            sources.archive.iter().flat_map(|it| archive::gauges(&it.status(), dispatcher.is_some())),
+        );
         if dispatcher.is_some() {
             let absent = published.view.as_ref().map_or(&[][..], |view| view.absent.as_slice());
             gauges.extend(led.iter().flat_map(|led| workers::gauges(&led.workers)));

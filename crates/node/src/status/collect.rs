@@ -63,6 +63,7 @@ pub(super) fn input(identity: &Identity, published: &NodeState, now: Instant) ->
         absent: view.map_or_else(Vec::new, |view| view.absent.clone()),
         log: None,
         stalls: proto::status::Stalls::default(),
+        archives: BTreeMap::new(),
         flapping: published.peer_history.flapping(now),
         vips: vips(published),
         timing: Timing {

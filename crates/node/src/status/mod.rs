@@ -92,6 +92,7 @@ pub(crate) struct Reporter {
     /// Addresses of this process that lead to ZooKeeper's servers, with the servers' own.
     pub(crate) ways: Arc<[(String, String)]>,
     pub(crate) audit: Audit,
+    pub(crate) archive: Option<archive::Handle>,
     pub(crate) machine: Machine,
     /// Failures that this node has as the leader.
     pub(crate) stalls: watch::Receiver<Stalls>,
@@ -105,6 +106,7 @@ impl Reporter {
         let mut input = collect::input(&self.identity, &published, now);
         input.wall_ms = self.clock.wall().0;
         input.stalls.clone_from(&self.stalls.borrow());
+        input.archives.insert(input.node.clone(), self.archive.as_ref().map(archive::Handle::status));
         let mut status = frame(&self.identity, &published, now);
         let access = self.gate.status();
         if let Some(me) = input.members.iter_mut().find(|member| member.address == self.address) {
@@ -281,6 +283,7 @@ fn frame(identity: &Identity, published: &NodeState, now: Instant) -> ClusterSta
         absent: Vec::new(),
         access: None,
         stalls: None,
+        archive: None,
     }
 }
 

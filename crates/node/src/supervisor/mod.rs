@@ -13,6 +13,8 @@
 //! - The loop only `select!`s. A transition runs as a task of `transitions` and returns its value as [`Returned`].
 //! - The keeper exists only in a node that runs its coordination service itself. It starts before the quorum and stops after
 //!   it, so that the session can be closed. Its failure ends the node, which would be cut off forever.
+//! - The archive runs on its own thread from the start. It makes its last upload after the runner has stopped, while the other
+//!   components stop. Nothing waits for it, and it fences nothing, so a storage that hangs never keeps the session open.
 //! - Only [`Supervisor::run`] ends a component, and only once: the stop consumes the value.
 //! - Addresses that an earlier daemon left are removed before this node joins, its own before it leaves.
 //! - A component that misses its share of the stop deadline is aborted. The session is then abandoned instead of closed,
@@ -68,6 +70,7 @@ use crate::standby::StandbyHandle;
 type RunningRunner = runner::Runner<runner::Running>;
 type RunningQuorum = quorum::Quorum<quorum::Running>;
 type Dispatching = dispatcher::Dispatcher<dispatcher::Dispatching>;
+type RunningArchive = archive::Archive<archive::Running>;
 type Keeper = keeper::server::Server;
 type ServingVips = vip::Vip<vip::Serving>;
 
@@ -91,6 +94,9 @@ const RUNNER_BY: u32 = 72;
 const VIPS_BY: u32 = 84;
 const QUORUM_BY: u32 = 93;
 const KEEPER_BY: u32 = 97;
+
+/// Part of the stop deadline, in percent, that the archive's last upload may take. The rest is uploaded after the next start.
+const ARCHIVE_SHARE: u32 = 30;
 
 /// Part of the time until a component is aborted, in percent, that its own stop may take. The rest is a reserve, so that the stop
 /// can return first.
@@ -215,6 +221,8 @@ pub(crate) struct Components {
     pub(crate) runner: runner::Runner<runner::Booting>,
     /// The component for virtual IPs. `None` if `vip.backend` is `off`.
     pub(crate) vips: Option<vip::Vip<vip::Cleaning>>,
+    /// The archive, which is already running. `None` if the node has no archive.
+    pub(crate) archive: Option<RunningArchive>,
 }
 
 /// Arguments for starting the embedded coordination service.
@@ -238,6 +246,8 @@ pub(crate) struct Supervisor {
     vips: Slot<Box<ServingVips>>,
     quorum: Slot<Box<RunningQuorum>>,
     dispatcher: Slot<Box<Dispatching>>,
+    /// The archive, until its stop begins.
+    archive: Option<RunningArchive>,
     /// Term of leadership that the present dispatcher serves.
     term: Option<Epoch>,
     /// Last term of leadership from which this node has resigned.
@@ -284,6 +294,7 @@ impl Supervisor {
             vips: Slot::Idle,
             quorum: Slot::Idle,
             dispatcher: Slot::Idle,
+            archive: None,
             term: None,
             gave_up: None,
             ending: None,
@@ -306,6 +317,7 @@ impl Supervisor {
     pub(crate) async fn run(mut self, components: Components, request: StopRequester) -> StopReport {
         let StopRequester { stop, on_stop } = request;
         self.options.stalls.supervisor.phase("Running", self.clock.now());
+        self.archive = components.archive;
         self.start_keeper(components.keeper);
         self.clean_vips(components.vips);
         self.boot_runner(components.runner);

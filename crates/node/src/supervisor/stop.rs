@@ -173,6 +173,7 @@ impl Supervisor {
         if !self.runner.is_at_rest() {
             return;
         }
+        self.stop_archive();
         self.abort_if_late(Part::Vips, VIPS_BY);
         self.stop_vips();
         if !self.vips.is_at_rest() {

@@ -15,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::slot::Slot;
 use super::{
-    BARRED_PAUSE, DISPATCHER_BY, KEEPER_BY, KeeperStart, Part, QUORUM_BY, RECONNECT_PAUSE, RUNNER_BY,
-    Returned, RunningQuorum, StopCause, Supervisor,
+    ARCHIVE_SHARE, BARRED_PAUSE, DISPATCHER_BY, GRACEFUL_SHARE, KEEPER_BY, KeeperStart, Part, QUORUM_BY,
+    RECONNECT_PAUSE, RUNNER_BY, Returned, RunningQuorum, StopCause, Supervisor,
 };
 use crate::coordination;
 use client::net;
@@ -245,6 +245,18 @@ impl Supervisor {
             });
             self.runner = Slot::Stopping { abort };
         }
+    }
+
+    /// Lets the archive upload the remaining output and audit entries, and stops it. A stopped runner still supplies its output.
+    pub(super) fn stop_archive(&mut self) {
+        let Some(archive) = self.archive.take() else { return };
+        let within = self.share(ARCHIVE_SHARE).min(self.remaining(QUORUM_BY));
+        self.begin(Part::Background, "the archive's shutdown", async move {
+            if tokio::time::timeout(within, archive.stop(within * GRACEFUL_SHARE / 100)).await.is_err() {
+                tracing::warn!("the archive did not stop in time; its uploads resume at the next start");
+            }
+            Returned::BackgroundDone
+        });
     }
 
     pub(super) fn stop_quorum(&mut self) {

@@ -85,7 +85,8 @@ mod tests {
     use super::*;
 
     fn report(node: &str, phase: LocalPhase) -> NodeReport {
-        let local = LocalService { unfit: None, phase, since_ms: 0, note: None, conflict: None };
+        let local =
+            LocalService { unfit: None, phase, since_ms: 0, note: None, conflict: None, failed_checks: None };
         NodeReport {
             node: node.parse().unwrap(),
             incarnation: Incarnation::from_u128(1),
@@ -100,8 +101,11 @@ mod tests {
 
     #[test]
     fn a_move_is_told_once_the_addresses_are_there() {
-        let address =
-            vip::config::Vip { address: "172.0.20.241/24".parse().unwrap(), interface: "storage".to_owned() };
+        let address = vip::config::Vip {
+            address: "172.0.20.241/24".parse().unwrap(),
+            interface: "storage".to_owned(),
+            label: None,
+        };
         let service = vip::config::Service::new(vec![address]);
         let config = Arc::new(vip::config::Config { services: [("iscsi".parse().unwrap(), service)].into() });
         let mut moves = VipMoves::default();

@@ -146,8 +146,14 @@ mod tests {
         use LocalPhase::{Blocked, Held, Idle, Probing, Releasing, Waiting};
         let says = |backend, phases: &[LocalPhase]| {
             let service = |(number, phase): (usize, &LocalPhase)| {
-                let local =
-                    LocalService { unfit: None, phase: *phase, since_ms: 0, note: None, conflict: None };
+                let local = LocalService {
+                    unfit: None,
+                    phase: *phase,
+                    since_ms: 0,
+                    note: None,
+                    conflict: None,
+                    failed_checks: None,
+                };
                 (format!("s{number}").parse().unwrap(), local)
             };
             NodeReport {

@@ -197,9 +197,9 @@ async fn without_a_leader_the_revision_holds_and_the_next_leader_does_the_rest()
     let applied = run_at(&n2, &["config", "apply", path.to_str().unwrap()]).await;
     assert!(applied.code == 0 && applied.stdout.contains("revision 1 applied"), "{applied:?}");
     assert!(
-        applied
-            .stderr
-            .contains("the cluster has no leader; schedules and quotas will be applied automatically"),
+        applied.stderr.contains(
+            "the cluster has no leader; jobs, schedules, quotas and notification targets will be applied"
+        ),
         "{applied:?}"
     );
     cluster.node_mut("n1").spawn();

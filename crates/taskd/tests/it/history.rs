@@ -167,6 +167,7 @@ async fn a_timeline_tells_what_happened_in_order() {
 #[tokio::test]
 async fn finished_tasks_are_forgotten_by_the_rules_and_their_keys_by_another() {
     let mut cluster = Cluster::embedded(|config| {
+        config.set_quoted("archive.url", "");
         config.set("tasks.retention_count", "20");
         config.set("tasks.idempotency_retention", "\"1h\"");
     });
@@ -196,6 +197,7 @@ async fn finished_tasks_are_forgotten_by_the_rules_and_their_keys_by_another() {
 #[tokio::test]
 async fn failures_and_last_runs_outlive_successes_and_output_goes_with_its_task() {
     let mut cluster = Cluster::embedded(|config| {
+        config.set_quoted("archive.url", "");
         config.set("tasks.retention_count", "20");
         config.set("tasks.output_retention_count", "20");
         config.set("tasks.heartbeat", "\"200ms\"");
@@ -247,7 +249,10 @@ async fn failures_and_last_runs_outlive_successes_and_output_goes_with_its_task(
 async fn finished_tasks_are_bounded_in_bytes_and_in_age() {
     let rules = [("tasks.retention_bytes", "65536"), ("tasks.retention_age", "\"1s\"")];
     for (key, value) in rules {
-        let mut cluster = Cluster::embedded(|config| config.set(key, value));
+        let mut cluster = Cluster::embedded(|config| {
+            config.set_quoted("archive.url", "");
+            config.set(key, value);
+        });
         cluster.nodes[0].spawn();
         cluster.healthy(1).await;
         let script = format!("true {}", "x".repeat(4_000));

@@ -16,6 +16,7 @@ use crate::support::{Cluster, SOON};
 async fn without_retention(more: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::embedded(|config| {
         config.set("tasks.retention_count", "0");
+        config.set_quoted("archive.url", "");
         config.set("tasks.heartbeat", "\"200ms\"");
         more.iter().for_each(|(key, value)| config.set(key, value));
     });

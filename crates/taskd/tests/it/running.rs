@@ -292,6 +292,7 @@ async fn limits_of_a_whole_task_are_refused_with_the_reason_where_they_cannot_be
 #[tokio::test]
 async fn output_is_bounded_and_what_is_missing_is_said() {
     let cluster = alone(|config| {
+        config.set_quoted("archive.url", "");
         config.set("tasks.output_bytes_max", "4096");
         config.set("tasks.output_retention_count", "2");
         config.set("tasks.heartbeat", "\"200ms\"");

@@ -91,6 +91,9 @@ where
             ApiRequest::Jobs { name: Some(job), .. } if role == Role::Denied => {
                 grants::check_job(rights, self.who(), job)?;
             }
+            ApiRequest::Trends { query, .. } if role == Role::Denied => {
+                grants::limit_trends(rights, self.who(), query)?;
+            }
             ApiRequest::List { filter, .. } if role == Role::Denied => {
                 grants::check_list(self.who(), filter)?;
                 if let Some(job) = &filter.job {
@@ -160,7 +163,7 @@ where
         if order.action != BulkAction::Retry {
             return Ok(());
         }
-        let mut candidates = order.filter.clone();
+        let mut candidates = ListFilter { history: false, ..order.filter.clone() };
         if candidates.state.is_none() && candidates.states.is_empty() {
             let can_be_retried = |state: &TaskState| state.is_final() && *state != TaskState::Succeeded;
             candidates.states = TaskState::ALL.into_iter().filter(can_be_retried).collect();

@@ -1,5 +1,6 @@
 //! Serves a permitted call, and removes from the response what the caller may not see.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use access::Role;
@@ -118,17 +119,31 @@ where
             let message = format!("too many tasks ({}, maximum {WAIT_TASKS_MAX})", ids.len());
             return Err(ApiError::new(ApiErrorKind::Invalid, message));
         }
-        let mut hidden = Vec::new();
-        for &id in ids {
-            // Unlike `show`, this call finds purged tasks and reads no results.
-            let asked = ApiRequest::Watch { via: Via::Client, tasks: vec![(id, 0)], patience_ms: 0 };
-            let ApiResponse::Watch(found) = self.ask(context, asked).await? else { return Err(mixed_up()) };
-            match found {
-                Ok(tasks) if tasks.first().is_some_and(|task| caller.sees(task)) => {}
-                Err(error) if error.kind != ApiErrorKind::NotFound => return Err(error),
-                _ => hidden.push(id),
+        // One request usually suffices, which matters if the tasks are read from the archive.
+        let mut is_visible = self.visibility(caller, context, ids).await?;
+        for id in ids {
+            if ids.len() > 1 && !is_visible.contains_key(id) {
+                is_visible.extend(self.visibility(caller, context, &[*id]).await?);
             }
         }
-        Ok(hidden)
+        Ok(ids.iter().filter(|id| is_visible.get(id) != Some(&true)).copied().collect())
+    }
+
+    /// Returns whether the caller may see each task, for the tasks that fit into one response. The result is empty if any of the
+    /// tasks does not exist.
+    async fn visibility(
+        &self,
+        caller: Viewer<'_>,
+        context: Context,
+        ids: &[TaskId],
+    ) -> Result<BTreeMap<TaskId, bool>, ApiError> {
+        // Unlike `show`, this call finds purged tasks and reads no results.
+        let tasks = ids.iter().map(|id| (*id, 0)).collect();
+        let asked = ApiRequest::Watch { via: Via::Client, tasks, patience_ms: 0 };
+        let ApiResponse::Watch(found) = self.ask(context, asked).await? else { return Err(mixed_up()) };
+        match found {
+            Err(error) if error.kind == ApiErrorKind::NotFound => Ok(BTreeMap::new()),
+            found => Ok(found?.iter().map(|task| (task.id, caller.sees(task))).collect()),
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::mpsc;
 
 use harness::namespace::Space;
 use proto::api::{ListFilter, Submission, Via};
+use proto::archive::TrendQuery;
 use proto::audit::AuditFilter;
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::config::ConfigChange;
@@ -15,7 +16,7 @@ use proto::schedule::ScheduleOrder;
 use proto::task::TaskSpec;
 use proto::vip::VipOrder;
 use proto::worker::{ResultAccess, Session, SyncRequest, WaitRequest};
-use proto::{Incarnation, NodeId, TaskId};
+use proto::{ClusterId, Incarnation, NodeId, TaskId};
 
 use super::*;
 
@@ -68,6 +69,8 @@ fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::Acknowledge { via, id: id.clone(), said: Said::default() }, Operator),
         (ApiRequest::NotifyTargets { via }, Operator),
         (ApiRequest::NotifyTest { via, target: "none".to_owned() }, Operator),
+        (ApiRequest::Trends { via, query: TrendQuery::default() }, Reader),
+        (ApiRequest::AdoptArchive { via, cluster: ClusterId::from_u128(1) }, Operator),
         (ApiRequest::Output { via, id, attempt: 0, offset: 0, bytes_max: 100 }, Operator),
         (ApiRequest::Status { via }, Reader),
         (ApiRequest::Handover { via, to: Some(node.clone()) }, Operator),

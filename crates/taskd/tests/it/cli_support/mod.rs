@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use proto::api::{Api, ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Via, Why};
+use proto::archive::{TrendQuery, Trends};
 use proto::audit::{AuditFilter, AuditPage};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
@@ -320,6 +321,7 @@ impl Api for Fake {
             cluster: Some(ClusterId::from_u128(1)),
             level: Some(2),
             access: None,
+            archive: None,
             absent: Vec::new(),
             leader: Some(LeaderStatus {
                 node: node(),
@@ -456,6 +458,14 @@ impl Api for Fake {
 
     async fn notify_test(self, _: Context, _: Via, target: String) -> Result<String, ApiError> {
         Err(ApiError::new(ApiErrorKind::NotFound, format!("target {target} not found")))
+    }
+
+    async fn trends(self, _: Context, _: Via, _: TrendQuery) -> Result<Trends, ApiError> {
+        Ok(Trends::default())
+    }
+
+    async fn adopt_archive(self, _: Context, _: Via, _: ClusterId) -> Result<(), ApiError> {
+        Ok(())
     }
 
     async fn release_node(self, _: Context, _: Via, node: NodeId) -> Result<NodeReleased, ApiError> {
@@ -604,7 +614,14 @@ fn config_text(revision: u64, text: &str) -> ConfigText {
 
 /// `iscsi` is held by n1, a dry run; `nfs` is blocked.
 fn vip_page() -> VipPage {
-    let local = |phase| LocalService { unfit: None, phase, since_ms: 1_000, note: None, conflict: None };
+    let local = |phase| LocalService {
+        unfit: None,
+        phase,
+        since_ms: 1_000,
+        note: None,
+        conflict: None,
+        failed_checks: None,
+    };
     let view = |name: &str, state, phase: LocalPhase, trouble: Option<&str>| ServiceView {
         service: name.parse().unwrap(),
         state,

@@ -1,0 +1,188 @@
+//! The archive: storage that fails, members that do not share it, and missing history.
+//!
+//! Tasks run without the archive, so a brief failure is only a note. So is missing output, which any submitter can cause by
+//! writing more than a node can keep until it is uploaded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use proto::NodeId;
+use proto::archive::{ArchiveStatus, Gap};
+use proto::level::{FIRST, THIRD, names};
+
+use crate::finding::Finding;
+use crate::input::StatusInput;
+use crate::phrases::span;
+use crate::remedy::Remedy;
+
+/// The duration from which a failure degrades the cluster. It is longer than a restart of a storage server.
+const FAILING_MAX: Duration = Duration::from_secs(60);
+
+/// The age up to which a gap degrades the cluster. Nothing can repair a gap, so the finding has to expire.
+const GAP_FINDING_AGE: Duration = Duration::from_hours(1);
+
+/// The age up to which a gap is noted.
+const GAP_NOTE_AGE: Duration = Duration::from_hours(7 * 24);
+
+/// Returns the status of the leader's archive, or that of this node's archive if no leader has responded.
+pub(crate) fn reported(input: &StatusInput) -> Option<&ArchiveStatus> {
+    let of_leader = input.serving.as_ref().and_then(|(leader, _)| input.archives.get(leader));
+    of_leader.or_else(|| input.archives.get(&input.node))?.as_ref()
+}
+
+/// Returns the problems that degrade the cluster.
+pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
+    examine(input).into_iter().filter_map(|(is_problem, finding)| is_problem.then_some(finding)).collect()
+}
+
+/// Returns the facts that do not degrade the cluster.
+pub(crate) fn notes(input: &StatusInput) -> Vec<Finding> {
+    examine(input).into_iter().filter_map(|(is_problem, finding)| (!is_problem).then_some(finding)).collect()
+}
+
+/// Returns all observations, each with whether it degrades the cluster.
+fn examine(input: &StatusInput) -> Vec<(bool, Finding)> {
+    if input.serving_leader().is_none() || configured(input).next().is_none() {
+        return Vec::new();
+    }
+    if input.level < THIRD {
+        return vec![awaits_upgrade(input)];
+    }
+    let mut found: Vec<_> = failure(input).into_iter().collect();
+    found.extend(difference(input).into_iter().chain(corruption(input)).map(|finding| (true, finding)));
+    if let Some(archive) = reported(input) {
+        found.extend(gap(input, archive));
+        found.extend(slowness(archive).into_iter().chain(predecessor(archive)).map(|note| (false, note)));
+    }
+    found
+}
+
+fn configured(input: &StatusInput) -> impl Iterator<Item = (&NodeId, &ArchiveStatus)> {
+    input.archives.iter().filter_map(|(node, archive)| Some((node, archive.as_ref()?)))
+}
+
+/// Reports that nothing is archived yet. That is expected while some members run an older release.
+fn awaits_upgrade(input: &StatusInput) -> (bool, Finding) {
+    let can_finish = input.members.iter().all(|member| member.level.unwrap_or(FIRST) >= THIRD);
+    let remedy = if can_finish {
+        Remedy::typed("taskd cluster finish-upgrade", |finish| format!("run {finish}"))
+    } else {
+        "upgrade all nodes, then run taskd cluster finish-upgrade".into()
+    };
+    (can_finish, Finding::new("finished tasks are not archived until the upgrade is finished", remedy))
+}
+
+fn failure(input: &StatusInput) -> Option<(bool, Finding)> {
+    let failing: Vec<_> = configured(input).filter(|(_, archive)| archive.error.is_some()).collect();
+    let since = |archive: &ArchiveStatus| archive.failing_since_ms.unwrap_or(input.wall_ms);
+    let (node, first) = *failing.iter().min_by_key(|(_, archive)| since(archive))?;
+    let duration = age(input, since(first));
+    let mut words = format!(
+        "the archive has been failing on {} for {}: {}",
+        names(failing.iter().map(|(node, _)| *node)),
+        span(duration),
+        first.error.as_deref().unwrap_or_default()
+    );
+    let backlog = reported(input).filter(|archive| archive.error.is_some() && archive.backlog_tasks > 0);
+    words.extend(backlog.map(|archive| format!("; {}", describe_backlog(archive))));
+    let remedy = format!(
+        "check the storage at {} and the [archive] settings on {node}; archiving resumes automatically",
+        first.url
+    );
+    Some((duration >= FAILING_MAX || backlog.is_some_and(is_half_full), Finding::new(words, remedy)))
+}
+
+fn slowness(archive: &ArchiveStatus) -> Option<Finding> {
+    (archive.error.is_none() && is_half_full(archive)).then(|| {
+        Finding::new(
+            format!("the archive is falling behind: {}", describe_backlog(archive)),
+            "use faster storage, or raise archive.backlog_bytes",
+        )
+    })
+}
+
+const fn is_half_full(archive: &ArchiveStatus) -> bool {
+    archive.backlog_bytes > archive.backlog_bytes_max / 2
+}
+
+fn describe_backlog(archive: &ArchiveStatus) -> String {
+    let percent = archive.backlog_bytes.saturating_mul(100) / archive.backlog_bytes_max.max(1);
+    format!(
+        "the backlog of {} is at {percent}% of its limit, beyond which tasks are purged without being archived",
+        count(archive.backlog_tasks, "task")
+    )
+}
+
+/// Reports members that have no archive, or that use different storage.
+fn difference(input: &StatusInput) -> Option<Finding> {
+    const SHARE: &str =
+        "set archive.url on every node to the same S3 bucket or shared directory, and restart taskd";
+    let without: Vec<_> =
+        input.archives.iter().filter(|(_, it)| it.is_none()).map(|(node, _)| node).collect();
+    if !without.is_empty() {
+        let with = names(configured(input).map(|(node, _)| node));
+        return Some(Finding::new(
+            format!("an archive is configured on {with}, but not on {}", names(without)),
+            SHARE,
+        ));
+    }
+    let mut groups: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
+    for (node, archive) in configured(input) {
+        if let Some(id) = &archive.id {
+            groups.entry(id).or_default().push(node);
+        }
+    }
+    let groups: Vec<_> = groups.into_values().map(names).collect();
+    (groups.len() > 1).then(|| {
+        Finding::new(format!("the nodes do not share one archive: {}", groups.join(" versus ")), SHARE)
+    })
+}
+
+fn corruption(input: &StatusInput) -> Option<Finding> {
+    let files: BTreeSet<_> = configured(input).flat_map(|(_, archive)| &archive.corrupt_files).collect();
+    let first = files.first()?;
+    let words = match files.len() {
+        1 => format!("the archive file {first} is corrupt and is skipped"),
+        _ => format!("several archive files are corrupt and are skipped, including {first}"),
+    };
+    let remedy = Remedy::typed("taskd archive status", |status| {
+        format!("restore the corrupt files from a backup, or delete them; {status} lists them")
+    });
+    Some(Finding::new(words, remedy))
+}
+
+fn gap(input: &StatusInput, archive: &ArchiveStatus) -> Option<(bool, Finding)> {
+    let recent = || archive.gaps.iter().filter(|gap| age(input, gap.until_ms) <= GAP_NOTE_AGE);
+    let Gap { tasks, outputs, until_ms, .. } = recent().fold(None, |all, gap| Some(gap.merge(all)))?;
+    let (missing, key) = match (tasks, outputs) {
+        (0, _) => (format!("output of {}", count(outputs, "attempt")), "tasks.output_retention_bytes"),
+        (_, 0) => (count(tasks, "task"), "archive.backlog_bytes"),
+        _ => (
+            format!("{} and output of {}", count(tasks, "task"), count(outputs, "attempt")),
+            "archive.backlog_bytes",
+        ),
+    };
+    let words =
+        format!("the archive is missing {missing}, most recently from {} ago", span(age(input, until_ms)));
+    let remedy = Remedy::typed("taskd archive status", |status| {
+        format!("{status} lists the gaps; to prevent more, keep the storage available or raise {key}")
+    });
+    let is_problem = recent().any(|gap| gap.tasks > 0 && age(input, gap.until_ms) <= GAP_FINDING_AGE);
+    Some((is_problem, Finding::new(words, remedy)))
+}
+
+fn predecessor(archive: &ArchiveStatus) -> Option<Finding> {
+    let cluster = archive.predecessors.iter().find(|predecessor| !predecessor.is_adopted)?.cluster;
+    Some(Finding::new(
+        format!("the archived history of the earlier cluster {cluster} is readable, but is never deleted"),
+        format!("if that cluster is no longer in use, run taskd archive adopt {cluster}"),
+    ))
+}
+
+fn age(input: &StatusInput, at_ms: u64) -> Duration {
+    Duration::from_millis(input.wall_ms.saturating_sub(at_ms))
+}
+
+fn count(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", text::count(number), if number == 1 { "" } else { "s" })
+}

@@ -1,0 +1,102 @@
+//! The findings and notes about the archive.
+
+use proto::ClusterId;
+use proto::archive::{ArchiveStatus, Gap, Predecessor};
+use proto::status::Health::{self, Degraded, Healthy};
+
+use super::{healthy, node};
+use crate::input::StatusInput;
+use crate::summary::diagnose;
+
+/// Returns a healthy cluster whose members share an archive.
+fn archiving() -> StatusInput {
+    let mut input = StatusInput { level: 3, ..healthy() };
+    let status = ArchiveStatus {
+        url: "s3://history".to_owned(),
+        id: Some("a".to_owned()),
+        backlog_bytes_max: 100,
+        ..ArchiveStatus::default()
+    };
+    for member in &mut input.members {
+        member.level = Some(3);
+        input.archives.insert(member.node.clone(), Some(status.clone()));
+    }
+    input
+}
+
+/// Changes the archive of one member. `change` also receives the current time.
+fn with(member: &str, change: impl FnOnce(&mut ArchiveStatus, u64)) -> StatusInput {
+    let mut input = archiving();
+    change(input.archives.get_mut(&node(member)).unwrap().as_mut().unwrap(), input.wall_ms);
+    input
+}
+
+fn failing(member: &str, seconds: u64, backlog_bytes: u64) -> StatusInput {
+    with(member, |archive, now_ms| {
+        (archive.error, archive.failing_since_ms) =
+            (Some("refused".to_owned()), Some(now_ms - seconds * 1_000));
+        (archive.backlog_tasks, archive.backlog_bytes) = (backlog_bytes, backlog_bytes);
+    })
+}
+
+fn gap(tasks: u64, outputs: u64, minutes: u64) -> StatusInput {
+    with("n1", |archive, now_ms| {
+        archive.gaps = vec![Gap { tasks, outputs, from_ms: 0, until_ms: now_ms - minutes * 60_000 }]
+    })
+}
+
+#[test]
+fn problems_degrade_the_cluster_and_other_facts_are_notes() {
+    let mut unconfigured = archiving();
+    unconfigured.archives.insert(node("n3"), None);
+    let mut mixed = StatusInput { level: 2, ..archiving() };
+    mixed.members[2].level = Some(2);
+    let restored = |is_adopted| {
+        let predecessor = Predecessor { cluster: ClusterId::from_u128(7), is_adopted };
+        with("n1", |archive, _| archive.predecessors = vec![predecessor])
+    };
+    let rows: Vec<(StatusInput, Health, &str)> = vec![
+        (archiving(), Healthy, ""),
+        (
+            failing("n1", 5, 50),
+            Healthy,
+            "failing on n1 for 5.0 s: refused; the backlog of 50 tasks is at 50%",
+        ),
+        (failing("n1", 5, 51), Degraded, "check the storage at s3://history"),
+        (failing("n3", 60, 0), Degraded, "failing on n3"),
+        (with("n1", |archive, _| archive.backlog_bytes = 90), Healthy, "falling behind"),
+        (unconfigured, Degraded, "configured on n1 and n2, but not on n3"),
+        (with("n3", |archive, _| archive.id = Some("b".to_owned())), Degraded, "n1 and n2 versus n3"),
+        (with("n3", |archive, _| archive.id = None), Healthy, ""),
+        (
+            with("n2", |archive, _| archive.corrupt_files = vec!["x.gz".to_owned()]),
+            Degraded,
+            "file x.gz is corrupt",
+        ),
+        (gap(1, 0, 10), Degraded, "missing 1 task, most recently from 10 min ago"),
+        (gap(2, 1, 61), Healthy, "missing 2 tasks and output of 1 attempt"),
+        (gap(0, 3, 10), Healthy, "missing output of 3 attempts"),
+        (gap(1, 0, 8 * 24 * 60), Healthy, ""),
+        (StatusInput { level: 2, ..archiving() }, Degraded, "not archived until the upgrade is finished"),
+        (mixed, Healthy, "upgrade all nodes"),
+        (restored(false), Healthy, "run taskd archive adopt 0"),
+        (restored(true), Healthy, ""),
+    ];
+    for (input, health, expected) in rows {
+        let diagnosis = diagnose(&input);
+        let text = format!("{diagnosis:?}");
+        assert_eq!(diagnosis.health, health, "{text}");
+        assert!(
+            text.contains(expected) && text.contains("archive") != expected.is_empty(),
+            "{expected}: {text}"
+        );
+    }
+}
+
+#[test]
+fn the_status_shows_the_archive_of_the_leader_if_there_is_one() {
+    let mut input = with("n1", |archive, _| archive.records = 9);
+    assert_eq!(crate::archive::reported(&input).map(|archive| archive.records), Some(9));
+    input.serving = None;
+    assert_eq!(crate::archive::reported(&input).map(|archive| archive.records), Some(0));
+}

@@ -1,0 +1,195 @@
+//! Task queries on the leader that fall back to the archive.
+//!
+//! The dispatcher is always asked first, and the archive only about what the dispatcher no longer has. A request for a retained
+//! task therefore never waits for the storage, and a retained task always takes precedence over an archived one with the same ID.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `waits` | `watch` and `wait` |
+//! | `output` | the output of purged tasks and lost nodes |
+//! | `list` | lists that include the archive, and the recent runs of jobs |
+
+mod list;
+mod output;
+mod waits;
+
+use std::time::Duration;
+
+use proto::api::{ApiError, ApiErrorKind, Why};
+use proto::archive::FinishedTask;
+use proto::job::{RunQuery, RunView};
+use proto::level;
+use proto::task::{TaskState, TaskView};
+
+use super::ApiServer;
+
+/// The timeout of a lookup that the response depends on. Clients ask another node after 5 s.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(3_500);
+
+/// The timeout of a lookup that only adds details to a response.
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Replaces [`DETAILS_TIMEOUT`] while the storage is failing. Reads may still work, for example if the disk is full.
+const FAILING_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The leader's view of tasks: its dispatcher, and its archive if it has one.
+#[derive(Debug)]
+pub(super) struct History {
+    live: dispatcher::Handle,
+    archive: Option<archive::Handle>,
+    /// The time of the request, in Unix milliseconds.
+    now_ms: u64,
+}
+
+impl ApiServer {
+    pub(super) fn history(&self, live: dispatcher::Handle) -> History {
+        History { live, archive: self.active_archive(), now_ms: self.options.clock.wall().0 }
+    }
+
+    /// Returns this node's archive, unless the cluster's feature level is too low for it.
+    pub(super) fn active_archive(&self) -> Option<archive::Handle> {
+        let is_enabled = || self.node_state.view().is_some_and(|view| view.level >= level::THIRD);
+        self.options.archive.clone().filter(|_| is_enabled())
+    }
+
+    /// Returns this node's archive, for a request that the leader cannot serve without it.
+    pub(super) fn required_archive(&self) -> Result<&archive::Handle, ApiError> {
+        self.options.archive.as_ref().ok_or_else(|| {
+            let message = format!(
+                "the leader {} has no archive; set archive.url on every node and restart taskd",
+                self.options.node
+            );
+            ApiError::new(ApiErrorKind::Conflict, message)
+        })
+    }
+}
+
+impl History {
+    pub(super) async fn show(self, id: String) -> Result<TaskView, ApiError> {
+        match self.live.show(id.clone()).await {
+            Err(missing) => Ok(self.find(id, missing).await?.task),
+            shown => shown,
+        }
+    }
+
+    pub(super) async fn why(self, id: String) -> Result<Why, ApiError> {
+        let task = match self.live.why(id.clone()).await {
+            Err(missing) => self.find(id, missing).await?.task,
+            why => return why,
+        };
+        let reason = format!("{}; the task is archived", why_finished(&task));
+        Ok(Why {
+            id: task.id,
+            state: task.state,
+            reason,
+            remedy: None,
+            cause: None,
+            cancelled_dependents: None,
+        })
+    }
+
+    pub(super) async fn run(self, id: String, query: RunQuery) -> Result<RunView, ApiError> {
+        match self.live.run(id.clone(), query.clone()).await {
+            Err(missing) => archive::run_view(&self.find(id, missing).await?, &query),
+            run => run,
+        }
+    }
+
+    /// Waits for the dispatcher's `change` to a task. If the task is archived, the error says that it can no longer be `changed`.
+    pub(super) async fn change<T>(
+        self,
+        id: &str,
+        changed: &str,
+        change: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        match change.await {
+            Err(missing) => Err(Box::pin(self.explain_unchanged(id, changed, missing)).await),
+            done => done,
+        }
+    }
+
+    async fn explain_unchanged(&self, id: &str, changed: &str, missing: ApiError) -> ApiError {
+        let Some(archive) = self.archive_for(&missing) else { return missing };
+        let found = timed(details_timeout(archive), self.find(id.to_owned(), missing.clone())).await;
+        let Ok(FinishedTask { task, .. }) = found else { return missing };
+        let message = format!(
+            "task {} is archived (state: {}) and can no longer be {changed}; to run it again, submit a \
+             new task",
+            task.id, task.state
+        );
+        ApiError::new(ApiErrorKind::Conflict, message)
+    }
+
+    /// Returns the archive if it may have what the dispatcher has failed to find with this error.
+    fn archive_for(&self, error: &ApiError) -> Option<&archive::Handle> {
+        self.archive.as_ref().filter(|_| error.kind == ApiErrorKind::NotFound)
+    }
+
+    /// Returns the archived task with this ID or prefix, after the dispatcher has responded with the error `missing`.
+    ///
+    /// # Errors
+    /// Returns `missing` if the archive does not have the task. If the archive cannot be searched, the error is of the kind
+    /// `NotFound` only for a task whose final state is known, because clients then continue with that state.
+    async fn find(&self, id: String, missing: ApiError) -> Result<FinishedTask, ApiError> {
+        let Some(archive) = self.archive_for(&missing) else { return Err(missing) };
+        let is_purged = match id.parse() {
+            Ok(id) => self.current(id).await?.is_some(),
+            Err(_) => false,
+        };
+        let timeout = if is_purged { details_timeout(archive) } else { LOOKUP_TIMEOUT };
+        match timed(timeout, archive.find(id)).await {
+            Ok(Some(found)) => {
+                // The record is outdated if the ID was reused, or if the task's last outcome was never archived.
+                let current = self.current(found.task.id).await?;
+                let is_latest = current.is_none_or(|it| it.is_purged() && it.state == found.task.state);
+                if is_latest { Ok(found) } else { Err(missing) }
+            }
+            Ok(None) => Err(missing),
+            Err(error) if error.kind == ApiErrorKind::Ambiguous => Err(error),
+            Err(error) => {
+                let kind = if is_purged { ApiErrorKind::NotFound } else { ApiErrorKind::Unknown };
+                Err(ApiError::new(kind, format!("{missing}; {error}")))
+            }
+        }
+    }
+
+    /// Returns the dispatcher's view of a task, which has only the final state if the task was purged.
+    async fn current(&self, id: proto::TaskId) -> Result<Option<TaskView>, ApiError> {
+        match self.live.watch(vec![(id, 0)], Duration::ZERO).await {
+            Err(error) if error.kind == ApiErrorKind::NotFound => Ok(None),
+            views => Ok(views?.pop()),
+        }
+    }
+}
+
+fn details_timeout(archive: &archive::Handle) -> Duration {
+    if archive.status().error.is_some() { FAILING_TIMEOUT } else { DETAILS_TIMEOUT }
+}
+
+/// Limits the time of a call to the archive.
+async fn timed<T>(timeout: Duration, call: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
+    tokio::time::timeout(timeout, call).await.unwrap_or_else(|_| Err(timed_out()))
+}
+
+fn timed_out() -> ApiError {
+    ApiError::new(ApiErrorKind::Unknown, "timed out reading the archive; see taskd archive status")
+}
+
+/// Returns an upper estimate of the size of a value in a response, in bytes.
+fn encoded_bytes(value: &impl serde::Serialize) -> usize {
+    serde_json::to_vec(value).map_or(0, |json| json.len())
+}
+
+/// Describes how a task finished. It quotes only the note and the attempts, which the guard can redact.
+fn why_finished(task: &TaskView) -> String {
+    let number = task.attempt_count;
+    match (&task.note, task.state, task.last_end()) {
+        (Some(note), ..) => note.clone(),
+        (_, TaskState::Succeeded, None) => "the run succeeded".to_owned(),
+        (_, TaskState::Succeeded, _) => format!("attempt {number} succeeded"),
+        (_, TaskState::Cancelled, _) => "the task was cancelled".to_owned(),
+        (_, TaskState::Dead, Some(end)) => format!("the task exhausted its attempts; last result: {end}"),
+        (_, _, Some(end)) => format!("attempt {number} was unsuccessful ({end})"),
+        (_, state, None) => format!("the task finished in state {state}"),
+    }
+}

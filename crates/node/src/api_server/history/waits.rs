@@ -1,0 +1,227 @@
+//! Waiting for tasks that have been purged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use proto::api::{ApiError, ApiErrorKind};
+use proto::archive::FinishedTask;
+use proto::history::Steps;
+use proto::task::{TaskState, TaskView};
+use proto::worker::{ResultAccess, TaskResult, Unavailable, WAIT_TASKS_MAX, WaitRequest, WaitResponse};
+use proto::{FRAME_BYTES_MAX, TaskId};
+use tokio::time::Instant;
+
+use super::{History, LOOKUP_TIMEOUT, details_timeout, encoded_bytes, timed};
+
+/// The number of tasks that are read at once. Each may have a large payload and result.
+const LOOKUP_TASKS_MAX: usize = 32;
+
+/// The size from which no further archived task is added to a response, in bytes. The dispatcher fills at most half of a frame.
+const RESPONSE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
+
+/// The results of a lookup, which omit the tasks for which there was no time or no room.
+struct Lookup<T> {
+    /// `None` for a task that is not in the archive.
+    found: BTreeMap<TaskId, Option<T>>,
+    error: Option<ApiError>,
+}
+
+impl History {
+    pub(in crate::api_server) async fn watch(
+        self,
+        tasks: Vec<(TaskId, u64)>,
+        patience: Duration,
+    ) -> Result<Vec<TaskView>, ApiError> {
+        let Some(archive) = &self.archive else { return self.live.watch(tasks, patience).await };
+        match self.live.watch(tasks.clone(), patience).await {
+            Ok(views) if views.iter().any(TaskView::is_purged) => Ok(Box::pin(restore(archive, views)).await),
+            Err(missing) if missing.kind == ApiErrorKind::NotFound => {
+                Box::pin(self.watch_unknown(archive, tasks)).await
+            }
+            views => views,
+        }
+    }
+
+    /// Returns the views of tasks of which some are unknown to the dispatcher. Archived tasks have finished, so it does not wait.
+    async fn watch_unknown(
+        &self,
+        archive: &archive::Handle,
+        tasks: Vec<(TaskId, u64)>,
+    ) -> Result<Vec<TaskView>, ApiError> {
+        let ids: Vec<_> = tasks.iter().map(|(id, _)| *id).collect();
+        let (mut unknown, mut purged) = (Vec::new(), BTreeMap::new());
+        for ids in ids.chunks(WAIT_TASKS_MAX) {
+            let request = WaitRequest { ids: ids.to_vec(), wait_ms: 0 };
+            let response = self.live.wait(request, ResultAccess::None).await?;
+            unknown.extend(response.unknown);
+            purged.extend(response.tasks.iter().filter(|it| is_expired(it)).map(|it| (it.id, it.state)));
+        }
+        let wanted: Vec<_> = unknown.iter().chain(purged.keys()).copied().collect();
+        let Lookup { found, error } = lookup(archive, &wanted, LOOKUP_TIMEOUT, summary).await;
+        if let Some(id) = unknown.iter().find(|id| matches!(found.get(id), Some(None))) {
+            return Err(ApiError::new(ApiErrorKind::NotFound, format!("task {id} not found")));
+        }
+        if let Some(error) = error.filter(|_| found.is_empty()) {
+            return Err(error);
+        }
+        let unknown = BTreeSet::from_iter(unknown);
+        let known = tasks.into_iter().filter(|(id, _)| !unknown.contains(id)).collect();
+        let live = self.live.watch(known, Duration::ZERO).await?;
+        let mut views: BTreeMap<_, _> = live.into_iter().map(|view| (view.id, view)).collect();
+        for archived in found.into_values().flatten() {
+            let is_replaced = |view: &TaskView| view.is_purged() && view.state == archived.state;
+            if unknown.contains(&archived.id) || views.get(&archived.id).is_some_and(is_replaced) {
+                views.insert(archived.id, archived);
+            }
+        }
+        Ok(ids.iter().filter_map(|id| views.remove(id)).collect())
+    }
+
+    /// Waits for results. If the archive cannot be read, the response is that of the dispatcher.
+    pub(in crate::api_server) async fn wait(
+        self,
+        request: WaitRequest,
+        access: ResultAccess,
+    ) -> Result<WaitResponse, ApiError> {
+        let response = self.live.wait(request, access.clone()).await?;
+        match &self.archive {
+            Some(archive) if !response.unknown.is_empty() || response.tasks.iter().any(is_expired) => {
+                Box::pin(self.add_results(archive, response, &access)).await
+            }
+            _ => Ok(response),
+        }
+    }
+
+    async fn add_results(
+        &self,
+        archive: &archive::Handle,
+        response: WaitResponse,
+        access: &ResultAccess,
+    ) -> Result<WaitResponse, ApiError> {
+        // The result of a retained task is also reported as expired if the task log had no room for it.
+        let expired: Vec<_> = response.tasks.iter().filter(|it| is_expired(it)).map(|it| it.id).collect();
+        let retained = self.live.retained(expired.clone()).await?;
+        let purged = expired.into_iter().zip(retained).filter_map(|(id, retained)| (!retained).then_some(id));
+        let wanted: Vec<_> = purged.chain(response.unknown.iter().copied()).collect();
+        let convert = |task| result(task, access);
+        let Lookup { found, .. } = lookup(archive, &wanted, details_timeout(archive), convert).await;
+        Ok(if found.is_empty() { response } else { merge(response, &wanted, found) })
+    }
+}
+
+/// Replaces the views that have only a final state with the archived ones, as far as the archive responds in time.
+async fn restore(archive: &archive::Handle, mut views: Vec<TaskView>) -> Vec<TaskView> {
+    let purged: Vec<_> = views.iter().filter(|view| view.is_purged()).map(|view| view.id).collect();
+    let Lookup { mut found, .. } = lookup(archive, &purged, details_timeout(archive), summary).await;
+    for view in &mut views {
+        if let Some(archived) = found.remove(&view.id).flatten().filter(|it| it.state == view.state) {
+            *view = archived;
+        }
+    }
+    views
+}
+
+/// Reads tasks in the order of `ids` until the time is up or the response is full.
+async fn lookup<T: serde::Serialize>(
+    archive: &archive::Handle,
+    ids: &[TaskId],
+    timeout: Duration,
+    convert: impl Fn(FinishedTask) -> T,
+) -> Lookup<T> {
+    let (deadline, mut found, mut bytes) = (Instant::now() + timeout, BTreeMap::new(), 0);
+    for ids in ids.chunks(LOOKUP_TASKS_MAX) {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let tasks = match timed(left, archive.find_all(ids.to_vec())).await {
+            Ok(tasks) => tasks,
+            Err(error) => return Lookup { found, error: Some(error) },
+        };
+        for (id, task) in ids.iter().zip(tasks) {
+            let task = task.map(&convert);
+            bytes += encoded_bytes(&task);
+            found.insert(*id, task);
+            if bytes >= RESPONSE_BYTES_MAX {
+                return Lookup { found, error: None };
+            }
+        }
+    }
+    Lookup { found, error: None }
+}
+
+/// Adds archived results to a response. The `wanted` tasks that were not looked up are omitted, so that the caller asks again.
+fn merge(
+    response: WaitResponse,
+    wanted: &[TaskId],
+    mut found: BTreeMap<TaskId, Option<TaskResult>>,
+) -> WaitResponse {
+    let skipped: BTreeSet<_> = wanted.iter().filter(|id| !found.contains_key(id)).collect();
+    let absent: BTreeSet<_> = found.iter().filter(|(_, it)| it.is_none()).map(|(id, _)| *id).collect();
+    let mut merged = WaitResponse::default();
+    for live in response.tasks.into_iter().filter(|live| !skipped.contains(&live.id)) {
+        let archived = found.remove(&live.id).flatten().filter(|archived| archived.state == live.state);
+        merged.tasks.push(archived.unwrap_or(live));
+    }
+    for id in response.unknown {
+        merged.tasks.extend(found.remove(&id).flatten());
+        merged.unknown.extend(absent.get(&id));
+    }
+    merged
+}
+
+fn is_expired(result: &TaskResult) -> bool {
+    result.unavailable == Some(Unavailable::Expired)
+}
+
+/// Returns the view of a task as `watch` returns it: without its payload, result and earlier states.
+fn summary(archived: FinishedTask) -> TaskView {
+    let mut task = archived.task;
+    task.spec.payload = Vec::new();
+    TaskView { steps: Steps::default(), result: None, error: None, checkpoint: None, ..task }
+}
+
+/// Returns the result or error of a task, under the same rules as the dispatcher.
+fn result(archived: FinishedTask, access: &ResultAccess) -> TaskResult {
+    let FinishedTask { task, failure, is_result_lost, .. } = archived;
+    let may_read = match access {
+        ResultAccess::All => true,
+        ResultAccess::Owner(owner) => task.spec.owner.as_ref() == Some(owner),
+        ResultAccess::None => false,
+    };
+    let bare = TaskResult { id: task.id, state: task.state, result: None, error: None, unavailable: None };
+    match task.state {
+        _ if !may_read => TaskResult { unavailable: Some(Unavailable::Forbidden), ..bare },
+        TaskState::Succeeded if is_result_lost => {
+            TaskResult { unavailable: Some(Unavailable::Expired), ..bare }
+        }
+        TaskState::Succeeded => TaskResult { result: task.result, ..bare },
+        _ => TaskResult { error: failure.map(|error| *error), ..bare },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archived_results_replace_only_the_tasks_that_they_describe() {
+        let id = TaskId::from_u128;
+        let bare = |n, state| TaskResult { id: id(n), state, result: None, error: None, unavailable: None };
+        let expired =
+            |n| TaskResult { unavailable: Some(Unavailable::Expired), ..bare(n, TaskState::Succeeded) };
+        let returned = |n| TaskResult { result: Some(format!("{n}")), ..bare(n, TaskState::Succeeded) };
+        let response = WaitResponse {
+            tasks: vec![returned(1), expired(2), expired(3), expired(4), expired(5)],
+            unknown: vec![id(6), id(7), id(8)],
+        };
+        // Task 3 was retried after it was archived, 4 and 7 are not archived, and there was no time for 5 and 8.
+        let found = [
+            (id(2), Some(returned(2))),
+            (id(3), Some(bare(3, TaskState::Failed))),
+            (id(4), None),
+            (id(6), Some(returned(6))),
+            (id(7), None),
+        ];
+        let merged = merge(response, &[2, 3, 4, 5, 6, 7, 8].map(id), found.into());
+        assert_eq!(merged.tasks, [returned(1), returned(2), expired(3), expired(4), returned(6)]);
+        assert_eq!(merged.unknown, [id(7)]);
+    }
+}

@@ -1,0 +1,130 @@
+//! Chooses the node's archive, and connects it to the dispatcher, the runner and the audit log.
+
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use archive::{Location, S3Settings};
+use audit::Audit;
+use futures::future::BoxFuture;
+use node_config::EffectiveArchive;
+use proto::api::{ApiError, ApiErrorKind};
+use proto::archive::{Backlog, Batch, BatchId, Gap, OutputBacklog, OutputPiece};
+use proto::audit::AuditEntry;
+use proto::{AttemptId, ClusterId};
+
+use crate::config::{Config, Problem};
+use crate::node_state::StateWatch;
+
+/// The location and the limits of the node's archive.
+#[derive(Debug)]
+pub(crate) struct Settings {
+    pub(crate) location: Location,
+    pub(crate) retention_bytes: u64,
+    pub(crate) backlog_bytes: u64,
+}
+
+impl Settings {
+    /// Returns the archive of a node, if it has one. Must be called before the embedded keeper starts, because keeper data without
+    /// the default archive's directory marks an installation that has no archive.
+    ///
+    /// # Errors
+    /// The configured location is malformed.
+    pub(crate) fn choose(config: &Config, data_dir: &Path) -> Result<Option<Self>, Problem> {
+        let is_eligible = node_config::is_eligible_for_default_archive(data_dir);
+        let Some(effective) = EffectiveArchive::of(config, is_eligible) else { return Ok(None) };
+        if let Some(directory) = effective.directory().filter(|_| effective.is_default)
+            && let Err(error) = create_default(directory)
+        {
+            tracing::warn!(%error, path = %directory.display(), "cannot create the archive directory");
+        }
+        let archive = &config.archive;
+        let s3 = S3Settings {
+            endpoint: archive.endpoint.clone(),
+            region: archive.region.clone(),
+            credentials_file: archive.credentials_file.clone(),
+            instance_credentials: archive.instance_credentials,
+            ca_file: archive.ca_file.clone(),
+        };
+        let location =
+            Location::parse(&effective.url, s3).map_err(|error| Problem::at("archive", error.to_string()))?;
+        let EffectiveArchive { retention_bytes, backlog_bytes, .. } = effective;
+        Ok(Some(Self { location, retention_bytes, backlog_bytes }))
+    }
+}
+
+/// Creates the default archive's directory durably. Only the node's user can read it.
+fn create_default(directory: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(0o700).create(directory) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        created => created.and_then(|()| atomic_file::sync_parent(directory)),
+    }
+}
+
+/// The components that supply the archive's data.
+#[derive(Debug)]
+pub(crate) struct Sources {
+    pub(crate) node_state: StateWatch,
+    pub(crate) audit: Audit,
+}
+
+impl Sources {
+    fn dispatcher(&self) -> Result<dispatcher::Handle, ApiError> {
+        let not_leading = || ApiError::new(ApiErrorKind::NoLeader, "this node is not the leader");
+        self.node_state.dispatcher().ok_or_else(not_leading)
+    }
+}
+
+impl archive::Sources for Sources {
+    fn cluster(&self) -> Option<ClusterId> {
+        self.node_state.view()?.cluster
+    }
+
+    fn archive_backlog(&self) -> BoxFuture<'_, Result<Backlog, ApiError>> {
+        Box::pin(async { self.dispatcher()?.archive_backlog().await })
+    }
+
+    fn archive_batch(&self) -> BoxFuture<'_, Result<Option<Batch>, ApiError>> {
+        Box::pin(async { self.dispatcher()?.archive_batch().await })
+    }
+
+    fn batch_archived(&self, batch: BatchId) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async move { self.dispatcher()?.batch_archived(batch).await })
+    }
+
+    fn output_backlog(&self) -> BoxFuture<'_, Option<OutputBacklog>> {
+        Box::pin(async { self.node_state.runner()?.output_backlog().await })
+    }
+
+    fn unarchived_output(&self, bytes_max: usize) -> BoxFuture<'_, Vec<OutputPiece>> {
+        Box::pin(async move {
+            let Some(runner) = self.node_state.runner() else { return Vec::new() };
+            runner.unarchived_output(bytes_max).await
+        })
+    }
+
+    fn output_archived(&self, ends: Vec<(AttemptId, u64, bool)>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(runner) = self.node_state.runner() {
+                runner.output_archived(ends).await;
+            }
+        })
+    }
+
+    fn take_output_gap(&self) -> BoxFuture<'_, Option<Gap>> {
+        Box::pin(async { self.node_state.runner()?.take_output_gap().await })
+    }
+
+    fn audit_after(
+        &self,
+        cursor: String,
+        bytes_max: usize,
+    ) -> BoxFuture<'_, io::Result<(Vec<AuditEntry>, String)>> {
+        Box::pin(async move { self.audit.read_after(&cursor, bytes_max).await })
+    }
+
+    fn audit_between(&self, cursor: String, end: String) -> BoxFuture<'_, io::Result<Vec<AuditEntry>>> {
+        Box::pin(async move { self.audit.read_between(&cursor, &end).await })
+    }
+}

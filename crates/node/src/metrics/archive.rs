@@ -1,0 +1,55 @@
+//! The gauges of the archive.
+
+use proto::archive::ArchiveStatus;
+
+use super::snapshot::{Gauge, number, one};
+
+/// Returns the gauges of a node that has an archive.
+pub(super) fn gauges(status: &ArchiveStatus, is_leader: bool) -> Vec<Gauge> {
+    let gauge = |name, help, value| one(name, help, Some(number(value)));
+    let mut gauges = vec![
+        gauge("archive_failing", "1 if this node cannot use the archive", u64::from(status.error.is_some())),
+        gauge(
+            "archive_backlog_outputs",
+            "Number of attempts on this node whose output has yet to be archived",
+            status.backlog_outputs,
+        ),
+    ];
+    if is_leader {
+        let gaps = || status.gaps.iter().filter(|gap| gap.tasks > 0);
+        gauges.extend([
+            gauge(
+                "archive_backlog_tasks",
+                "Number of finished tasks that have yet to be archived",
+                status.backlog_tasks,
+            ),
+            gauge(
+                "archive_backlog_bytes",
+                "Size of the finished tasks that have yet to be archived",
+                status.backlog_bytes,
+            ),
+            gauge(
+                "archive_backlog_limit_bytes",
+                "Size of the backlog beyond which tasks are purged without being archived",
+                status.backlog_bytes_max,
+            ),
+            gauge(
+                "archive_gap_tasks",
+                "Number of tasks that are missing in the most recent gaps of the archive",
+                gaps().fold(0, |sum: u64, gap| sum.saturating_add(gap.tasks)),
+            ),
+            gauge(
+                "archive_gap_timestamp_seconds",
+                "Finish time of the latest task that was purged without being archived",
+                gaps().map(|gap| gap.until_ms / 1_000).max().unwrap_or(0),
+            ),
+            gauge("archive_size_bytes", "Size of the files in the archive", status.bytes),
+            gauge(
+                "archive_corrupt_files",
+                "Number of corrupt files in the archive, up to 20",
+                status.corrupt_files.len() as u64,
+            ),
+        ]);
+    }
+    gauges
+}
