@@ -17,6 +17,9 @@ use crate::store::Error;
 
 /// The maximum number of files that one pass deletes.
 const PASS_FILES_MAX: usize = 256;
+/// The bounds of the time between passes, which is otherwise the flush interval.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of concurrent deletions.
 const DELETIONS_MAX: usize = 4;
 /// The interval of the sweeps and of the updates of `cleaned_ms`. It is also the age at which a temporary file is stale.
@@ -59,27 +62,27 @@ impl JumpGuard {
 pub(crate) struct Cleaner {
     guard: JumpGuard,
     swept: Option<Instant>,
+    /// The time before which bulk files were deleted for size, until `cluster.json` contains it.
+    unrecorded_ms: Option<u64>,
 }
 
 impl Cleaner {
     /// Applies the limits while this node maintains the archive. Never returns.
     pub(crate) async fn run(&mut self, context: &Context) {
-        let interval = context.options.flush_interval.clamp(Duration::from_secs(1), Duration::from_secs(60));
+        let interval = context.options.flush_interval.clamp(INTERVAL_MIN, INTERVAL_MAX);
         loop {
-            let pause = match context.current_lineage() {
-                Some(lineage) if context.is_maintainer() && context.index.is_complete() => {
-                    match self.pass(context, &lineage).await {
-                        Ok(is_more) => {
-                            context.health.succeeded(Activity::Cleaner);
-                            if is_more { POLL_INTERVAL } else { interval }
-                        }
-                        Err(error) => context.health.failed(Activity::Cleaner, &error),
-                    }
+            let Some(lineage) = context.current_lineage().filter(|_| context.is_maintainer()) else {
+                context.health.dismiss(Activity::Cleaner);
+                sleep(INTERVAL_MIN).await;
+                continue;
+            };
+            let interval = if context.index.is_complete() { interval } else { INTERVAL_MIN };
+            let pause = match self.pass(context, &lineage).await {
+                Ok(is_more) => {
+                    context.health.succeeded(Activity::Cleaner);
+                    if is_more { POLL_INTERVAL } else { interval }
                 }
-                _ => {
-                    context.health.dismiss(Activity::Cleaner);
-                    Duration::from_secs(1)
-                }
+                Err(error) => context.health.failed(Activity::Cleaner, &error),
             };
             sleep(pause).await;
         }
@@ -87,51 +90,75 @@ impl Cleaner {
 
     /// Deletes a bounded number of files. Returns `true` if it has deleted any, so that more may be due.
     pub(crate) async fn pass(&mut self, context: &Context, lineage: &Lineage) -> Result<bool, Error> {
-        let (options, index, owned) = (&context.options, &context.index, lineage.owned());
-        let (now_ms, now) = (context.now_ms(), options.clock.now());
-        let is_clock_trusted = self.guard.accepts(now_ms, now, lineage.cleaned_ms);
-        let age_ms = u64::try_from(options.retention_age.as_millis()).unwrap_or(u64::MAX);
-        let before_ms = if is_clock_trusted { now_ms.saturating_sub(age_ms) } else { 0 };
-
-        let oldest = query(index.oldest(owned.clone(), false, PASS_FILES_MAX)).await?;
-        let mut doomed: Vec<_> = oldest.iter().filter(|(name, _)| name.at_ms < before_ms).cloned().collect();
-        let mut bulk_before_ms = None;
-        if doomed.is_empty() {
-            let excess = query(index.bytes(owned.clone())).await?.saturating_sub(options.retention_bytes);
-            if excess > 0 {
-                let bulk = query(index.oldest(owned.clone(), true, PASS_FILES_MAX)).await?;
-                doomed = covering(if bulk.is_empty() { oldest } else { bulk }, excess);
-                bulk_before_ms =
-                    doomed.iter().filter(|(name, _)| name.is_bulk).map(|(name, _)| name.at_ms + 1).max();
-            }
-        }
-        doomed.retain(|(name, _)| owned.contains(&name.cluster));
-
-        let is_stale = is_clock_trusted && now_ms.abs_diff(lineage.cleaned_ms) >= HOUR_MS;
-        if is_stale || bulk_before_ms > lineage.bulk_deleted_before_ms {
-            // This precedes the deletion, so that trends never present incomplete figures as complete.
-            let change = |manifest: &mut Manifest| {
-                manifest.bulk_deleted_before_ms = manifest.bulk_deleted_before_ms.max(bulk_before_ms);
-                if is_stale {
-                    manifest.cleaned_ms = now_ms;
-                }
-            };
-            manifest::update(context, lineage.cluster, &change).await?;
-        }
-        if !doomed.is_empty() {
-            if context.is_maintainer() {
-                self.swept = None;
-                delete(context, doomed).await?;
-            }
-            return Ok(true);
-        }
-        if self.swept.is_none_or(|swept| now.since(swept) >= HOUR) {
-            for cluster in owned {
+        let (now_ms, now) = (context.now_ms(), context.options.clock.now());
+        let trusted_ms = self.guard.accepts(now_ms, now, lineage.cleaned_ms).then_some(now_ms);
+        let doomed = match self.select(context, lineage, trusted_ms).await {
+            // The index reports its own errors.
+            Err(_) if !context.index.is_complete() => return Ok(false),
+            doomed => doomed?,
+        };
+        // This precedes the deletion, so that trends do not present incomplete figures as complete. A failure does not prevent
+        // the deletion, because full storage may accept no write until then.
+        let recorded = self.record(context, lineage, trusted_ms).await;
+        let is_more = !doomed.is_empty();
+        if is_more && context.is_maintainer() {
+            self.swept = None;
+            delete(context, doomed).await?;
+        } else if self.swept.is_none_or(|swept| now.since(swept) >= HOUR) {
+            for cluster in lineage.owned() {
                 context.store.sweep(cluster, now_ms.saturating_sub(HOUR_MS)).await?;
             }
             self.swept = Some(now);
         }
-        Ok(false)
+        recorded.map(|()| is_more)
+    }
+
+    /// Returns the next files to delete.
+    async fn select(
+        &mut self,
+        context: &Context,
+        lineage: &Lineage,
+        trusted_ms: Option<u64>,
+    ) -> Result<Vec<Candidate>, Error> {
+        let (options, index, owned) = (&context.options, &context.index, lineage.owned());
+        let age_ms = u64::try_from(options.retention_age.as_millis()).unwrap_or(u64::MAX);
+        let before_ms = trusted_ms.map_or(0, |now_ms| now_ms.saturating_sub(age_ms));
+        let oldest = query(index.oldest(owned.clone(), false, PASS_FILES_MAX)).await?;
+        let mut doomed: Vec<_> = oldest.iter().filter(|(name, _)| name.at_ms < before_ms).cloned().collect();
+        // Unlike the age of a file, the total size is only known from a complete index.
+        if doomed.is_empty() && index.is_complete() {
+            let excess = query(index.bytes(owned.clone())).await?.saturating_sub(options.retention_bytes);
+            if excess > 0 {
+                let bulk = query(index.oldest(owned.clone(), true, PASS_FILES_MAX)).await?;
+                let oldest = if bulk.is_empty() { oldest } else { bulk };
+                // An index that has begun a rebuild in the meantime may lack bulk files.
+                doomed = covering(oldest, if index.is_complete() { excess } else { 0 });
+                let ends = doomed.iter().filter(|(name, _)| name.is_bulk).map(|(name, _)| name.at_ms + 1);
+                self.unrecorded_ms = self.unrecorded_ms.max(ends.max());
+            }
+        }
+        doomed.retain(|(name, _)| owned.contains(&name.cluster));
+        Ok(doomed)
+    }
+
+    /// Updates the times in `cluster.json`, if they are outdated.
+    async fn record(
+        &mut self,
+        context: &Context,
+        lineage: &Lineage,
+        trusted_ms: Option<u64>,
+    ) -> Result<(), Error> {
+        let cleaned_ms = trusted_ms.filter(|now_ms| now_ms.abs_diff(lineage.cleaned_ms) >= HOUR_MS);
+        let bulk_ms = self.unrecorded_ms;
+        if cleaned_ms.is_some() || bulk_ms > lineage.bulk_deleted_before_ms {
+            let change = |manifest: &mut Manifest| {
+                manifest.bulk_deleted_before_ms = manifest.bulk_deleted_before_ms.max(bulk_ms);
+                manifest.cleaned_ms = cleaned_ms.unwrap_or(manifest.cleaned_ms);
+            };
+            manifest::update(context, lineage.cluster, &change).await?;
+        }
+        self.unrecorded_ms = None;
+        Ok(())
     }
 }
 

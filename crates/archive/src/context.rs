@@ -97,8 +97,12 @@ impl Context {
 
     /// Returns the lineage of the node's cluster, once its `cluster.json` has been read. Nothing is uploaded before that.
     pub(crate) fn current_lineage(&self) -> Option<Lineage> {
-        let cluster = self.options.sources.cluster()?;
-        self.lineage.borrow().clone().filter(|lineage| lineage.cluster == cluster)
+        // A node that is disconnected or stopping still belongs to its last cluster.
+        let cluster = self.options.sources.cluster();
+        self.lineage
+            .borrow()
+            .clone()
+            .filter(|lineage| cluster.is_none_or(|cluster| lineage.cluster == cluster))
     }
 
     /// Returns the ID under which files are uploaded.

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use proto::api::ApiError;
 use proto::archive::{Backlog, Batch, BatchId, Gap, OutputBacklog, OutputPiece};
 use proto::audit::AuditEntry;
-use proto::{AttemptId, ClusterId, NodeId, TaskId};
+use proto::{AttemptId, ClusterId, NodeId};
 
 use crate::location::Location;
 use crate::metrics::Metrics;
@@ -57,9 +57,6 @@ pub trait Sources: Debug + Send + Sync + 'static {
 
     /// Confirms that a batch is stored.
     fn batch_archived(&self, batch: BatchId) -> BoxFuture<'_, Result<(), ApiError>>;
-
-    /// Returns for each task whether the task log still holds it.
-    fn retained(&self, tasks: Vec<TaskId>) -> BoxFuture<'_, Result<Vec<bool>, ApiError>>;
 
     /// Returns the output that waits to be archived, or `None` if the runner is not available.
     fn output_backlog(&self) -> BoxFuture<'_, Option<OutputBacklog>>;

@@ -1,7 +1,7 @@
 //! Tests of the uploads, the manifest and the cleaner. Most perform single steps, so that they do not depend on timers.
 
 use std::fs;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use proto::ClusterId;
 use proto::api::ApiErrorKind;
@@ -61,7 +61,8 @@ async fn clean(context: &Context) {
         let mut cleaner = Cleaner::default();
         loop {
             until("the index is complete", || context.index.is_complete()).await;
-            if !cleaner.pass(context, &context.current_lineage().unwrap()).await.unwrap() {
+            let is_more = cleaner.pass(context, &context.current_lineage().unwrap()).await.unwrap();
+            if !is_more && context.index.is_complete() {
                 break;
             }
         }
@@ -87,12 +88,19 @@ async fn a_running_archive_answers_queries_and_uploads_the_rest_when_it_stops() 
     let _ = handle.trends(TrendQuery::default()).await;
     until("the batch is confirmed", || fixture.fake.supply().batch.is_none()).await;
     until("the batch is indexed", || handle.status().records == 2 && handle.status().gaps == [GAP]).await;
-    let found = handle.find(format!("{:032x}", 2)).await.unwrap().unwrap();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let found = loop {
+        // A query fails if the index takes several seconds to catch up.
+        match handle.find(format!("{:032x}", 2)).await {
+            Ok(found) => break found.unwrap(),
+            Err(error) => assert!(Instant::now() < deadline, "{error:?}"),
+        }
+    };
     assert_eq!((found.task.state, found.task.archived), (Failed, true));
 
     fixture.fake.supply().pieces = vec![piece(2, 0, b"last words", true)];
     fixture.fake.supply().audit = vec![audit_entry(NOW_MS)];
-    archive.stop(Duration::from_secs(60)).await;
+    let _stopped = archive.stop(Duration::from_secs(60)).await;
     assert_eq!(column(&fixture, Stream::Output, "text"), json!([["last words"]]));
     assert_eq!(column(&fixture, Stream::Audit, "at_ms"), json!([[NOW_MS]]));
     assert_eq!(handle.find("0000".to_owned()).await.unwrap_err().kind, ApiErrorKind::Unknown);

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use proto::archive::{FinishedTask, Gap};
 use proto::audit::AuditEntry;
 
-pub(crate) use self::decode::{Corrupt, inflate, read_audit, read_gap, read_output, read_task, texts};
+pub(crate) use self::decode::{inflate, read_audit, read_gap, read_output, read_task, texts};
 pub(crate) use self::encode::Encoder;
 pub(crate) use self::output::{OutputRow, trim_partial_character};
 pub(crate) use self::task::{Columns, is_bulk};

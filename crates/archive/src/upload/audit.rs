@@ -11,7 +11,7 @@ use proto::audit::AuditEntry;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::{Upload, within};
+use super::{Upload, next_time, within};
 use crate::context::{Context, POLL_INTERVAL};
 use crate::format::Rows;
 use crate::health::Activity;
@@ -93,7 +93,7 @@ impl AuditUploader {
             if entries.is_empty() {
                 return Ok(false);
             }
-            at_ms = context.now_ms().max(at_ms.saturating_add(1));
+            at_ms = next_time(context, at_ms);
             let pending = Pending { cluster, end };
             self.save(context, Position { cursor, at_ms, pending: Some(pending.clone()) }).await?;
             (entries, pending)

@@ -14,7 +14,7 @@ pub(crate) use self::output::OutputUploader;
 use crate::context::{Context, SOURCE_TIMEOUT};
 use crate::format::{Encoded, Encoder, Rows};
 use crate::index;
-use crate::layout::FileName;
+use crate::layout::{DAY_MS, FileName};
 use crate::store::{Error, Put};
 
 /// An encoded file that has yet to be stored.
@@ -51,6 +51,13 @@ impl Upload {
         context.index.invalidate();
         Ok(put)
     }
+}
+
+/// Returns the time for the name of a node's next file. It is later than `last_ms`, so that names are unique, unless `last_ms` came
+/// from a clock that was far ahead: the age limit would not apply to files with such names.
+fn next_time(context: &Context, last_ms: u64) -> u64 {
+    let now_ms = context.now_ms();
+    if (now_ms..now_ms.saturating_add(DAY_MS)).contains(&last_ms) { last_ms + 1 } else { now_ms }
 }
 
 /// Applies the deadline to work inside the node.

@@ -7,7 +7,7 @@ use proto::archive::{Gap, OutputBacklog};
 use proto::{AttemptId, ClusterId};
 use tokio::time::{Instant, sleep};
 
-use super::{Upload, within};
+use super::{Upload, next_time, within};
 use crate::context::{Context, POLL_INTERVAL};
 use crate::format::{self, OutputRow, Rows};
 use crate::health::Activity;
@@ -107,7 +107,7 @@ impl OutputUploader {
             (Stream::Output, true, bulk.is_empty(), Rows::Output(bulk)),
             (Stream::Gaps, false, self.gap.is_none(), Rows::Gaps(self.gap.into_iter().collect())),
         ];
-        self.last_ms = context.now_ms().max(self.last_ms + 1);
+        self.last_ms = next_time(context, self.last_ms);
         let mut pending = VecDeque::new();
         for (stream, is_bulk, is_empty, rows) in files {
             if !is_empty {
