@@ -113,7 +113,11 @@ fn a_port_hears_no_answer_its_master_does_and_an_ipv6_address_is_refused_there()
             let kernel = Netlink::open().unwrap();
             let mut watch = kernel.watch().await.unwrap();
             let service = |interface: &str| {
-                let vip = Vip { address: "fd77::9/64".parse().unwrap(), interface: interface.to_owned() };
+                let vip = Vip {
+                    address: "fd77::9/64".parse().unwrap(),
+                    interface: interface.to_owned(),
+                    label: None,
+                };
                 (interface.parse().unwrap(), Service::new(vec![vip]))
             };
             let (seen, links) = tokio::sync::watch::channel(Arc::default());

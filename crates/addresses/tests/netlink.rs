@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use addresses::net::netlink::{Netlink, permitted};
-use addresses::net::{Address, Backend, NetError, NetEvent, Watch};
+use addresses::net::{Address, Backend, NetError, NetEvent, Route, Watch};
 use harness::namespace::Space;
 use harness::process::run;
 use ipnet::IpNet;
@@ -489,4 +489,49 @@ async fn nobodys_program_inherits_them() {
     let guard = run(Command::new("grep").args(look), "").unwrap();
     let both = (1 << 12) | (1 << 13);
     assert_eq!(sets(&guard), [both; 4]);
+}
+
+#[test]
+fn routes_leave_with_their_address_and_foreign_routes_stay() {
+    let foreign = "route add 10.1.0.0/16 via 10.77.0.254\nroute add 2001:db8:2::/48 via 2001:db8:77::fe\n";
+    let setup = format!("{CABLE}address add {MAIN} dev eth1\naddress add {MAIN_6} dev eth1 nodad\n{foreign}");
+    let Some(space) = Space::create(&setup) else { return };
+    let ours = || space.show("-4 route show proto 84") + &space.show("-6 route show proto 84");
+    let others = || space.show("-4 route show proto boot") + &space.show("-6 route show proto boot");
+    let before = others();
+    space.enter(async || {
+        let rows = [(VIP, "10.1.0.0/16", "10.77.0.254"), (VIP_6, "2001:db8:1::/48", "2001:db8:77::fe")];
+        for (address, to, via) in rows {
+            // Another process, such as the guard, knows only the address.
+            for is_same_process in [true, false] {
+                let (kernel, address) = (Netlink::open().unwrap(), net(address));
+                let link = link(&kernel, "eth1").await;
+                let routes =
+                    [None, Some(7)].map(|metric| Route::new(net(to), via.parse().ok(), link, metric));
+                kernel.put_labeled(link, address, 600, "eth1:web").unwrap();
+                assert_eq!(space.show("address show").contains("eth1:web"), address.addr().is_ipv4());
+                for count in [2, 2, 1] {
+                    kernel.set_routes(address.addr(), &routes[..count], 600).unwrap();
+                    assert_eq!(
+                        ours().matches(&format!("src {}", address.addr())).count(),
+                        count,
+                        "{}",
+                        ours()
+                    );
+                }
+                assert_eq!(ours().contains("expires"), address.addr().is_ipv6());
+                let remover = if is_same_process { kernel } else { Netlink::open().unwrap() };
+                assert!(remover.remove(link, address).unwrap());
+                assert_eq!((ours().trim(), others()), ("", before.clone()));
+            }
+        }
+        let kernel = Netlink::open().unwrap();
+        let link = link(&kernel, "eth1").await;
+        kernel.put(link, net(VIP_6), 600).unwrap();
+        let taken = Route::new(net("2001:db8:2::/48"), "2001:db8:77::fe".parse().ok(), link, None);
+        let error = kernel.set_routes(net(VIP_6).addr(), &[taken], 600).unwrap_err();
+        assert!(error.to_string().ends_with("set a different metric"), "{error}");
+        kernel.remove(link, net(VIP_6)).unwrap();
+        assert_eq!(others(), before);
+    });
 }

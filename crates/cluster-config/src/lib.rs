@@ -46,6 +46,8 @@ pub struct ClusterConfig {
     pub targets: BTreeMap<String, notify::config::Target>,
     /// True if a schedule has a key or a spelling that release 0.2.0 rejects.
     has_new_spellings: bool,
+    /// The description of a service setting that requires feature level 3, if the text has one.
+    pub third_level_service_feature: Option<&'static str>,
 }
 
 impl ClusterConfig {
@@ -94,6 +96,7 @@ pub fn parse(text: &str, now_ms: u64) -> Result<ClusterConfig, ConfigErrors> {
             workload: Workload { schedules, quotas, jobs, routes },
             targets,
             has_new_spellings,
+            third_level_service_feature: vip::config::third_level_feature(root),
         }
     })
 }

@@ -164,3 +164,24 @@ proptest! {
         prop_assert_eq!(&good(&text).workload.schedules[&name].spec, &spec, "{}", text);
     }
 }
+
+#[test]
+fn new_service_keys_require_the_third_level_even_with_default_values() {
+    let feature = |address: &str, lines: &str| {
+        let text = format!("[service.a]\nvips = [{{ interface = 'e', address = {address} }}]\n{lines}");
+        good(&text).third_level_service_feature
+    };
+    assert_eq!(feature("'10.0.0.9/32'", "failback = true\ncheck = [{ process = 'x' }]"), None);
+    assert_eq!(feature("'10.0.0.9'", ""), Some("addresses without a prefix length"));
+    assert_eq!(feature("'10.0.0.9/32', label = 'e:1'", ""), Some("address labels"));
+    for lines in [
+        "priority.n1 = 100",
+        "failback_delay = '0s'",
+        "routes = []",
+        "hook = []",
+        "[[service.a.check]]\nprocess = 'x'\nweight = 0",
+        "check = [{ process = 'x', nodes = ['n1'] }]",
+    ] {
+        assert!(feature("'10.0.0.9/32'", lines).is_some(), "{lines}");
+    }
+}

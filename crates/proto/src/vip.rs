@@ -68,6 +68,10 @@ pub struct LocalService {
     /// Another host that is using one of the addresses, if any.
     #[serde(default)]
     pub conflict: Option<Conflict>,
+    /// The weighted checks that fail on the node, by name, each with the reason. Not set if the service has neither priorities
+    /// nor weights, or until all of its checks have a result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_checks: Option<BTreeMap<String, String>>,
 }
 
 /// The phase of one service on one node.

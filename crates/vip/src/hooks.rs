@@ -1,9 +1,10 @@
-//! Hooks: programs of this node that run after a take or a release.
+//! Hooks: the programs in the node configuration, which run after a take or a release, and the scripts of a service.
 //!
 //! Addresses never wait for a hook. The hooks of one service run one after the other, in order. A hook that hangs is killed after
-//! [`WITHIN`], with its process group.
+//! its timeout, by default [`WITHIN`], with its process group.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -13,8 +14,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time;
 
-use crate::config::Hooks;
-use addresses::program;
+use crate::config::{Hook, Hooks};
+use addresses::program::{self, Account};
 
 /// Time after which a hook program that still runs is killed.
 pub const WITHIN: Duration = Duration::from_secs(10);
@@ -50,11 +51,21 @@ pub struct Failure {
     pub what: String,
 }
 
+/// A queued run of a hook.
+#[derive(Debug)]
+struct Run {
+    argv: Vec<String>,
+    env: Vec<(&'static str, String)>,
+    /// The user that runs the hook, or `None` for the daemon's user.
+    user: Option<String>,
+    timeout: Duration,
+}
+
 /// Runs the operator's hook programs in the background, after this node took or released a service.
 #[derive(Debug)]
 pub struct HookRunner {
     programs: Hooks,
-    queues: BTreeMap<ServiceName, mpsc::Sender<Vec<String>>>,
+    queues: BTreeMap<ServiceName, mpsc::Sender<Run>>,
     tasks: JoinSet<()>,
     failures: mpsc::Sender<Failure>,
     stalls: StallDetector,
@@ -75,6 +86,27 @@ impl HookRunner {
     /// Starts the hook program for `moment`, if one is configured, and returns at once. Has to be called inside a tokio runtime.
     pub fn run(&mut self, service: &ServiceName, moment: Moment, addresses: &[IpNet]) {
         let Some(argv) = self.argv(service, moment, addresses) else { return };
+        self.enqueue(service, Run { argv, env: Vec::new(), user: None, timeout: WITHIN });
+    }
+
+    /// Starts a hook from the cluster configuration as `user`, and returns immediately.
+    pub(crate) fn run_script(
+        &mut self,
+        service: &ServiceName,
+        hook: &Hook,
+        addresses: &[IpNet],
+        user: Option<String>,
+    ) {
+        let addresses: Vec<_> = addresses.iter().map(|address| address.addr().to_string()).collect();
+        let env = vec![
+            ("TASKD_VIP_SERVICE", service.to_string()),
+            ("TASKD_VIP_EVENT", hook.on.name().to_owned()),
+            ("TASKD_VIP_ADDRESSES", addresses.join(" ")),
+        ];
+        self.enqueue(service, Run { argv: hook.script.clone(), env, user, timeout: hook.timeout });
+    }
+
+    fn enqueue(&mut self, service: &ServiceName, run: Run) {
         while self.tasks.try_join_next().is_some() {}
         let (tasks, failures, stalls) = (&mut self.tasks, &self.failures, &self.stalls);
         let queue = self.queues.entry(service.clone()).or_insert_with(|| {
@@ -82,10 +114,10 @@ impl HookRunner {
             tasks.spawn(stalls.watch("service hooks", work(service.clone(), waiting, failures.clone())));
             queue
         });
-        if let Err(error) = queue.try_send(argv) {
+        if let Err(error) = queue.try_send(run) {
             let what = format!(
                 "{} skipped: {QUEUE_MAX} hooks are already queued for this service",
-                shown(&error.into_inner())
+                shown(&error.into_inner().argv)
             );
             tell(&self.failures, Failure { service: service.clone(), what });
         }
@@ -126,13 +158,13 @@ impl HookRunner {
     }
 }
 
-async fn work(
-    service: ServiceName,
-    mut waiting: mpsc::Receiver<Vec<String>>,
-    failures: mpsc::Sender<Failure>,
-) {
-    while let Some(argv) = waiting.recv().await {
-        let ran = program::run(&argv, &[], WITHIN).await;
+async fn work(service: ServiceName, mut waiting: mpsc::Receiver<Run>, failures: mpsc::Sender<Failure>) {
+    while let Some(Run { argv, env, user, timeout }) = waiting.recv().await {
+        let env: Vec<_> = env.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        let ran = match account(user).await {
+            Ok(account) => program::run_as(account.as_ref(), &argv, &env, timeout).await,
+            Err(why) => program::Ran { result: Err(why), stuck: None },
+        };
         if let Err(why) = ran.result {
             let what = format!("{} {why}", shown(&argv));
             tell(&failures, Failure { service: service.clone(), what });
@@ -143,7 +175,18 @@ async fn work(
     }
 }
 
-fn shown(argv: &[String]) -> String {
+/// Looks up the user of a script. The lookup can query a directory service over the network.
+async fn account(user: Option<String>) -> Result<Option<Account>, String> {
+    let Some(user) = user else { return Ok(None) };
+    let name = user.clone();
+    let found = match time::timeout(WITHIN, tokio::task::spawn_blocking(move || Account::find(&name))).await {
+        Ok(found) => found.unwrap_or_else(|error| Err(io::Error::other(error))),
+        Err(_) => Err(io::ErrorKind::TimedOut.into()),
+    };
+    found.map(Some).map_err(|error| format!("cannot run as user {user:?} (exec.user): {error}"))
+}
+
+pub(crate) fn shown(argv: &[String]) -> String {
     format!("hook `{}`", argv.join(" "))
 }
 

@@ -49,7 +49,7 @@ pub struct Options {
     /// Program of the guard, a separate process that removes the addresses if this one dies. Without a guard, the addresses stay
     /// until the kernel's timers remove them. A dry run needs no guard.
     pub guard: Option<GuardProgram>,
-    /// User as whom health checks run that are scripts, by name or number; none = the daemon's user.
+    /// The user that runs the scripts of the cluster configuration, by name or number; none = the daemon's user.
     pub script_user: Option<String>,
     /// Counters of the virtual IPs; by default nobody reads them.
     pub metrics: crate::Metrics,
@@ -65,7 +65,7 @@ pub struct Facts {
     pub labels: BTreeMap<String, String>,
     /// Programs to run after this node took or released a service.
     pub hooks: Hooks,
-    /// True if health checks in the cluster's configuration may run programs on this node, as [`Options::script_user`].
+    /// True if health checks and hooks in the cluster's configuration may run programs on this node, as [`Options::script_user`].
     pub scripts: bool,
 }
 

@@ -39,6 +39,27 @@ pub struct Address {
     pub valid_for: Option<u32>,
 }
 
+/// A route in the main table that exists only while its source address is on the machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Route {
+    /// The destination network.
+    pub to: IpNet,
+    /// The gateway, or `None` for a directly connected network.
+    pub via: Option<IpAddr>,
+    /// The index of the outgoing interface.
+    pub link: u32,
+    /// The metric, or `None` for the kernel's default.
+    pub metric: Option<u32>,
+}
+
+impl Route {
+    /// Creates a route.
+    pub fn new(to: IpNet, via: Option<IpAddr>, link: u32, metric: Option<u32>) -> Self {
+        Self { to, via, link, metric }
+    }
+}
+
 /// Network interface of the machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interface {
@@ -154,7 +175,25 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     /// nothing, or did not answer in time, so that the address may have been added.
     fn put(&self, link: u32, address: IpNet, valid_s: u32) -> Result<(), NetError>;
 
-    /// Removes an address. Returns false if it did not exist, or its interface is gone.
+    /// Like [`put`](Self::put), with a label for an IPv4 address instead of the default one. Only the kernel's backend has labels.
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    fn put_labeled(&self, link: u32, address: IpNet, valid_s: u32, _label: &str) -> Result<(), NetError> {
+        self.put(link, address, valid_s)
+    }
+
+    /// Adds or renews the routes of the address `source`, which this backend has just written with a lifetime of `valid_s`, and
+    /// removes those that it added earlier and that are no longer listed. The routes are removed with the address. Only the
+    /// kernel's backend has routes.
+    ///
+    /// # Errors
+    /// The kernel rejected a route. The other routes were processed.
+    fn set_routes(&self, _source: IpAddr, _routes: &[Route], _valid_s: u32) -> Result<(), NetError> {
+        Ok(())
+    }
+
+    /// Removes an address and its routes. Returns false if it did not exist, or its interface is gone.
     ///
     /// # Errors
     /// The kernel refused; the address may still exist.

@@ -172,12 +172,15 @@ Example file, showing the default for every service key:
   vips = [{ address = \"172.0.20.241/24\", interface = \"storage\" }]
   enabled = true            # if false, no node holds the service
   preferred = []            # preferred holders, most preferred first
+  #priority = { n1 = 150 }  # the only eligible nodes; the highest wins
   labels = {}               # labels that a node must have in node.labels
   failback = false          # if true, return to a more preferred node
+  failback_delay = \"0s\"     # time for which that node must rank higher first
   #spread = \"GROUP\"         # spread services of a group across nodes
   hold_down = \"10s\"         # time to skip a node after it loses the service
   takeover_grace = \"2s\"     # time to wait for the addresses of a holder
                             # that did not release them to be removed
+  routes = []               # such as { to = \"10.1.0.0/16\", via = \"10.0.0.1\" }
 
   [[service.iscsi.check]]   # repeatable; the carrier is always checked
   tcp = \"127.0.0.1:3260\"    # or: script = [PROGRAM, ARG…], process = NAME,
@@ -187,6 +190,14 @@ Example file, showing the default for every service key:
   timeout = \"1s\"
   fall = 2                  # consecutive failures to become unhealthy
   rise = 2                  # consecutive successes to become healthy
+  weight = 0                # if not 0, changes the priority instead: if
+                            # negative while failing, if positive while passing
+  #nodes = [\"n1\"]           # run only on these nodes
+
+  [[service.iscsi.hook]]    # repeatable; requires vip.scripts = true
+  on = \"fault\"              # or: take, release, standby, stop
+  script = [\"/usr/local/bin/alert\"]
+  timeout = \"10s\"
 
   [schedule.nightly]        # keys are the flags of `taskd schedule add`
   cron = \"30 3 * * *\"

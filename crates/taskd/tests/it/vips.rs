@@ -162,6 +162,33 @@ async fn a_service_is_applied_moved_drained_and_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_weighted_check_moves_the_service_and_hooks_run_only_where_scripts_are_allowed() {
+    let cluster = Cluster::start_with(2, |config| config.set("vip.interfaces", "{ storage = \"lo\" }")).await;
+    let text = |delay: &str| {
+        iscsi(&format!(
+            "priority = {{ n1 = 150, n2 = 100 }}\nfailback = true\nhold_down = '0s'\n{delay}\n\
+             hook = [{{ on = 'take', script = ['/bin/true'] }}]"
+        ))
+    };
+    let check = "check = [{ name = 'app', process = 'no-such-process', weight = -60, nodes = ['n1'] }]";
+    cluster.apply(&text("")).await;
+    cluster.held_by(&["n1"]).await;
+    cluster.apply(&text(check)).await;
+    cluster.held_by(&["n2"]).await;
+    cluster.node("n2").logged("hook `/bin/true` skipped: scripts are disabled", 1, SOON).await;
+    let explained = async |sentence: &str| {
+        for args in [&["vip", "list"][..], &["vip", "why", "iscsi"]] {
+            until(sentence, SOON, async || cluster.cli(args).await.stdout.contains(sentence).then_some(()))
+                .await;
+        }
+    };
+    explained("n1 has priority 90 (configured 150; -60 because check \"app\" fails").await;
+    cluster.apply(&text("failback_delay = '1h'")).await;
+    explained("failback to n1 is pending").await;
+    cluster.held_by(&["n2"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn after_kill_9_a_successor_takes_it() {
     let mut cluster = cluster(3).await;
     cluster.apply(&iscsi("")).await;

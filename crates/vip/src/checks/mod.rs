@@ -8,7 +8,7 @@
 //! Scripts run only if the node's own file permits them, and as the user that it names. A script runs in `/` with the service's name in `TASKD_VIP_SERVICE`, in
 //! its own process group, which is killed at the timeout. The last line that it prints becomes part of the reason.
 //!
-//! **Invariant** a node is fit only when every check has answered and passes. Until then it is [`Fitness::Unknown`], except that
+//! **Invariant** a node is fit only when every check has answered and those without a weight pass. Until then it is [`Fitness::Unknown`], except that
 //! a fit node stays fit while a new check has not answered.
 //!
 //! **Invariant** a check that hangs delays no other check, and never runs twice at a time.
@@ -104,6 +104,12 @@ impl Checks {
         self.results.fitness()
     }
 
+    /// Returns the failing weighted checks of a service with their reasons, or `None` until all checks have a result. The receiver
+    /// of [`fitness`](Self::fitness) is notified of changes.
+    pub(crate) fn failed_checks(&self, service: &ServiceName) -> Option<BTreeMap<String, String>> {
+        self.results.failed_checks(service)
+    }
+
     /// Replaces the services whose health is checked. Health checks that did not change continue. `roles` has this node's
     /// interface for each role in the configuration.
     ///
@@ -121,7 +127,7 @@ impl Checks {
         let mut wanted = Vec::new();
         for (name, service) in services.iter().filter(|(_, service)| service.enabled) {
             let mut before = old.remove(name).unwrap_or_default();
-            let mut checks = Vec::new();
+            let (mut checks, mut weighted) = (Vec::new(), BTreeMap::new());
             for check in &service.checks {
                 let refused = !scripts && matches!(check.probe, Probe::Script(_));
                 let same = |running: &Running| running.check == *check && running.refused == refused;
@@ -139,10 +145,13 @@ impl Checks {
                     }
                 };
                 checks.push((id, check.title()));
+                weighted.extend((check.weight != 0).then(|| (id, check.key())));
             }
             before.iter().for_each(|running| running.task.abort());
-            let places = service.vips.iter().map(|vip| (vip.interface.clone(), vip.address.addr())).collect();
-            rows.insert(name.clone(), Configured { places, checks });
+            let places = service.vips.iter().map(|vip| (vip.interface.clone(), vip.address.addr()));
+            let places =
+                places.chain(service.routes.iter().map(|route| (route.interface.clone(), route.source)));
+            rows.insert(name.clone(), Configured { places: places.collect(), checks, weighted });
         }
         old.values().flatten().for_each(|running| running.task.abort());
         // The services go first: a result for an unknown check is lost.
@@ -235,7 +244,7 @@ mod tests {
     }
 
     fn service(checks: Vec<Check>) -> Service {
-        let vip = Vip { address: "10.0.0.1/24".parse().unwrap(), interface: "eth1".to_owned() };
+        let vip = Vip { address: "10.0.0.1/24".parse().unwrap(), interface: "eth1".to_owned(), label: None };
         Service { checks, ..Service::new(vec![vip]) }
     }
 

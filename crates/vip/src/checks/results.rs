@@ -13,6 +13,9 @@ use super::{Fitness, Fitnesses, Links, probe};
 /// Id of a health check's task, by which late results of an aborted task are recognised and ignored.
 pub(super) type CheckId = u64;
 
+/// The maximum length of the reason for a weighted check's failure, which keeps a node's report within its size limit.
+const REASON_BYTES_MAX: usize = 120;
+
 /// Latest results of all health checks, shared by the tasks that run them. The lock is never held over an await.
 #[derive(Debug)]
 pub(super) struct CheckResults {
@@ -35,6 +38,8 @@ pub(super) struct Configured {
     pub(super) places: Vec<(String, IpAddr)>,
     /// Health checks of the service, each with the name that operators see.
     pub(super) checks: Vec<(CheckId, String)>,
+    /// The checks that change the node's priority instead of its fitness, each with its name in the node's report.
+    pub(super) weighted: BTreeMap<CheckId, String>,
 }
 
 /// Addresses of one service, and the latest results of its health checks.
@@ -45,6 +50,7 @@ struct Row {
     /// Health checks in the order of the configuration, each with its title and state. The first one that fails gives the reason
     /// why the node is unfit.
     checks: Vec<(CheckId, String, State)>,
+    weighted: BTreeMap<CheckId, String>,
 }
 
 impl CheckResults {
@@ -69,9 +75,30 @@ impl CheckResults {
         let row = known.services.get_mut(service);
         let found = row.and_then(|row| row.checks.iter_mut().find(|(id, ..)| *id == check));
         if let Some((.., old)) = found {
-            *old = state;
+            let is_first = std::mem::replace(old, state) == State::Unknown;
             self.publish(&known);
+            if is_first || known.services.get(service).is_some_and(|row| row.weighted.contains_key(&check)) {
+                // The result of `failed_checks` can change while the fitness does not.
+                self.fitness.send_modify(|_| {});
+            }
         }
+    }
+
+    /// Returns the failing weighted checks of a service with their reasons, or `None` until all checks have a result.
+    pub(super) fn failed_checks(&self, service: &ServiceName) -> Option<BTreeMap<String, String>> {
+        let known = self.known();
+        let row = known.services.get(service)?;
+        let mut failed = BTreeMap::new();
+        for (id, _, state) in &row.checks {
+            match (state, row.weighted.get(id)) {
+                (State::Unknown, _) => return None,
+                (State::Fails(why), Some(key)) => {
+                    failed.insert(key.clone(), text::excerpt(why, REASON_BYTES_MAX));
+                }
+                _ => {}
+            }
+        }
+        Some(failed)
     }
 
     /// Replaces the services; health checks that did not change keep their state.
@@ -83,13 +110,13 @@ impl CheckResults {
         let mut known = self.known();
         known.roles = roles.clone();
         let mut old = std::mem::take(&mut known.services);
-        for (name, Configured { places, checks }) in services {
+        for (name, Configured { places, checks, weighted }) in services {
             let said = old.remove(&name).map(|row| row.checks).unwrap_or_default();
             let checks = checks.into_iter().map(|(id, title)| {
                 let state = said.iter().find(|(known, ..)| *known == id).map(|(.., state)| state.clone());
                 (id, title, state.unwrap_or(State::Unknown))
             });
-            known.services.insert(name, Row { places, checks: checks.collect() });
+            known.services.insert(name, Row { places, checks: checks.collect(), weighted });
         }
         self.publish(&known);
     }
@@ -130,9 +157,9 @@ impl Known {
         {
             return Fitness::Unfit(why);
         }
-        let fails = |(_, title, state): &(CheckId, String, State)| match state {
-            State::Fails(why) => Some(format!("check \"{title}\": {why}")),
-            State::Unknown | State::Passes => None,
+        let fails = |(id, title, state): &(CheckId, String, State)| match state {
+            State::Fails(why) if !row.weighted.contains_key(id) => Some(format!("check \"{title}\": {why}")),
+            _ => None,
         };
         if let Some(why) = row.checks.iter().find_map(fails) {
             return Fitness::Unfit(why);
@@ -152,6 +179,8 @@ mod tests {
     use super::*;
     use crate::net::Interface;
 
+    const WEIGHTED: CheckId = 9;
+
     fn links(up: bool) -> Arc<Links> {
         let interface =
             Interface { link: 1, name: "eth1".to_owned(), mac: None, up, carrier: up, port_of: None };
@@ -161,7 +190,9 @@ mod tests {
     fn configure(results: &CheckResults, checks: &[(CheckId, &str)]) {
         let checks = checks.iter().map(|(id, title)| (*id, (*title).to_owned())).collect();
         let roles = BTreeMap::from([("storage".to_owned(), "eth1".to_owned())]);
-        let service = Configured { places: vec![("storage".to_owned(), [10, 0, 0, 1].into())], checks };
+        let weighted = BTreeMap::from([(WEIGHTED, "load".to_owned())]);
+        let service =
+            Configured { places: vec![("storage".to_owned(), [10, 0, 0, 1].into())], checks, weighted };
         results.configure(&roles, BTreeMap::from([(iscsi(), service)]));
     }
 
@@ -196,6 +227,20 @@ mod tests {
         says(&results, "- check \"disk\": full");
         results.state(&iscsi(), 2, State::Passes);
         says(&results, "+");
+    }
+
+    #[test]
+    fn a_weighted_check_is_reported_and_leaves_the_node_fit() {
+        let results = CheckResults::new(links(true));
+        configure(&results, &[(WEIGHTED, "load")]);
+        assert_eq!(results.failed_checks(&iscsi()), None);
+        results.state(&iscsi(), WEIGHTED, State::Passes);
+        assert_eq!(results.failed_checks(&iscsi()), Some(BTreeMap::new()));
+        let fitness = results.fitness();
+        results.state(&iscsi(), WEIGHTED, State::Fails("high".to_owned()));
+        assert!(fitness.has_changed().unwrap());
+        says(&results, "+");
+        assert_eq!(results.failed_checks(&iscsi()), Some([("load".to_owned(), "high".to_owned())].into()));
     }
 
     #[test]

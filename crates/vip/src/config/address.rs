@@ -4,18 +4,12 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 
-/// Parses a virtual IP with the prefix length of its network, such as `172.0.20.241/24`.
+/// Parses a virtual IP with the prefix length of its network, such as `172.0.20.241/24`. The default is /32 or /128.
 ///
 /// # Errors
 /// The address cannot be a virtual IP. The error says why and what to write, as a clause that follows the key.
 pub(super) fn parse(text: &str) -> Result<IpNet, String> {
-    if let Ok(bare) = text.parse::<IpAddr>() {
-        let example = if bare.is_ipv4() { 24 } else { 64 };
-        return Err(format!(
-            "{text} has no prefix length: add the network's prefix length, such as {text}/{example}"
-        ));
-    }
-    let Ok(net) = text.parse::<IpNet>() else {
+    let Some(net) = network(text) else {
         return Err(format!(
             "invalid address {text:?}: expected an IP address and a prefix length, such as \
              172.0.20.241/24"
@@ -25,6 +19,24 @@ pub(super) fn parse(text: &str) -> Result<IpNet, String> {
         Some(why) => Err(format!("{net} {why}")),
         None => Ok(net),
     }
+}
+
+/// Parses an address with an optional prefix length. Without one, the network is the single address.
+pub(super) fn network(text: &str) -> Option<IpNet> {
+    text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
+}
+
+/// Checks that the kernel accepts `label` for the address.
+pub(super) fn check_label(label: &str, address: Option<IpNet>) -> Result<(), String> {
+    if address.is_some_and(|address| address.addr().is_ipv6()) {
+        return Err("IPv6 addresses cannot have a label: remove it".to_owned());
+    }
+    if label.len() <= 15 && label.chars().all(|c| c.is_ascii_graphic()) {
+        return Ok(());
+    }
+    Err(format!(
+        "invalid label {label:?}: expected at most 15 ASCII characters without spaces, such as eth0:1"
+    ))
 }
 
 /// Returns why the address cannot belong to a single machine, for example because it is a multicast address; none if it can.

@@ -87,19 +87,27 @@ fn compare(old: &Service, new: &Service, lines: &mut Vec<String>) {
     };
     setting("enabled", old.enabled.to_string(), new.enabled.to_string());
     setting("preferred", list(&old.preferred), list(&new.preferred));
-    setting("labels", labels(&old.labels), labels(&new.labels));
+    setting("priority", pairs(&old.priority), pairs(&new.priority));
+    setting("labels", pairs(&old.labels), pairs(&new.labels));
     setting("failback", old.failback.to_string(), new.failback.to_string());
     let spread = |service: &Service| service.spread.clone().unwrap_or_else(|| "none".to_owned());
     setting("spread", spread(old), spread(new));
     let duration = |duration| format_duration(duration).to_string();
+    setting("failback_delay", duration(old.failback_delay), duration(new.failback_delay));
     setting("hold_down", duration(old.hold_down), duration(new.hold_down));
     setting("takeover_grace", duration(old.takeover_grace), duration(new.takeover_grace));
-    for gone in old.checks.iter().filter(|check| !new.checks.contains(check)) {
-        lines.push(format!("- check {gone}"));
+    entries("check", &old.checks, &new.checks, lines);
+    entries("route", &old.routes, &new.routes, lines);
+    let before = lines.len();
+    entries("hook", &old.hooks, &new.hooks, lines);
+    if lines.len() == before && old.hooks != new.hooks {
+        lines.push("the sequence of the hooks changed".to_owned());
     }
-    for added in new.checks.iter().filter(|check| !old.checks.contains(check)) {
-        lines.push(format!("+ check {added}"));
-    }
+}
+
+fn entries<T: fmt::Display + PartialEq>(noun: &str, old: &[T], new: &[T], lines: &mut Vec<String>) {
+    lines.extend(old.iter().filter(|entry| !new.contains(entry)).map(|gone| format!("- {noun} {gone}")));
+    lines.extend(new.iter().filter(|entry| !old.contains(entry)).map(|added| format!("+ {noun} {added}")));
 }
 
 fn vips(old: &[Vip], new: &[Vip], lines: &mut Vec<String>) {
@@ -124,6 +132,6 @@ fn list<T: fmt::Display>(items: &[T]) -> String {
     items.iter().map(T::to_string).collect::<Vec<_>>().join(", ")
 }
 
-fn labels(labels: &BTreeMap<String, String>) -> String {
-    list(&labels.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>())
+fn pairs(pairs: &BTreeMap<impl fmt::Display, impl fmt::Display>) -> String {
+    list(&pairs.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>())
 }

@@ -12,7 +12,10 @@
 mod address;
 mod diff;
 mod findings;
+mod hook;
+mod level;
 mod parse;
+mod route;
 
 #[cfg(test)]
 mod tests;
@@ -30,7 +33,10 @@ use serde::{Deserialize, Serialize};
 
 pub use diff::{Change, Moved, diff, moved};
 pub use findings::{Findings, check};
+pub use hook::{Hook, HookEvent};
+pub use level::third_level_feature;
 pub use parse::{parse, take};
+pub use route::Route;
 pub use sections::{ConfigErrors, Problem};
 
 pub use crate::store::TEXT_BYTES_MAX;
@@ -62,10 +68,15 @@ pub struct Service {
     pub enabled: bool,
     /// Nodes that should hold the service, best first (`preferred`). All other nodes come after these.
     pub preferred: Vec<NodeId>,
+    /// The nodes that may hold the service, each with its priority from 1 to 255 (`priority`). A higher priority wins, and
+    /// `preferred` breaks ties. If empty, every node may hold the service and has priority 100.
+    pub priority: BTreeMap<NodeId, u8>,
     /// Labels that a node needs to hold the service (`labels`).
     pub labels: BTreeMap<String, String>,
     /// True if the service moves back to a better node as soon as that node is fit again (`failback`, default false).
     pub failback: bool,
+    /// The time for which a node must rank above the holder before the service fails back to it (`failback_delay`, default 0).
+    pub failback_delay: Duration,
     /// Spread group (`spread`): services of the same group are placed on different nodes if possible.
     pub spread: Option<String>,
     /// Time for which a node that lost or released the service does not get it back, unless no other node can hold it
@@ -76,6 +87,10 @@ pub struct Service {
     pub takeover_grace: Duration,
     /// Health checks that a node has to pass (`check`); at most [`CHECKS_MAX`].
     pub checks: Vec<Check>,
+    /// The routes that the holder adds after the addresses (`routes`).
+    pub routes: Vec<Route>,
+    /// The scripts that run when the service's state on a node changes (`hook`).
+    pub hooks: Vec<Hook>,
 }
 
 impl Service {
@@ -91,6 +106,10 @@ impl Service {
             hold_down: Duration::from_secs(10),
             takeover_grace: Duration::from_secs(2),
             checks: Vec::new(),
+            priority: BTreeMap::new(),
+            failback_delay: Duration::ZERO,
+            routes: Vec::new(),
+            hooks: Vec::new(),
         }
     }
 
@@ -98,6 +117,39 @@ impl Service {
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + '_ {
         self.vips.iter().map(|vip| vip.address.addr())
     }
+
+    /// Returns whether `priority` permits the node to hold the service.
+    pub(crate) fn admits(&self, node: &NodeId) -> bool {
+        self.priority.is_empty() || self.priority.contains_key(node)
+    }
+
+    /// Returns whether the service has priorities or weighted checks.
+    pub(crate) fn is_ranked(&self) -> bool {
+        !self.priority.is_empty() || self.checks.iter().any(|check| check.weight != 0)
+    }
+
+    /// Returns the service as it applies to one node: without the checks and hooks of other nodes, and disabled if the node may
+    /// not hold it.
+    pub(crate) fn on_node(&self, node: &NodeId) -> Self {
+        let mut service = self.clone();
+        service.enabled &= self.admits(node);
+        service.checks.retain(|check| applies(&check.nodes, node));
+        service.hooks.retain(|hook| applies(&hook.nodes, node));
+        service
+    }
+}
+
+/// Returns whether a check or hook with these `nodes` applies to the node.
+pub(crate) fn applies(nodes: &[NodeId], node: &NodeId) -> bool {
+    nodes.is_empty() || nodes.contains(node)
+}
+
+/// Writes the nodes to which a check or hook is limited, if any.
+fn write_nodes(f: &mut fmt::Formatter<'_>, nodes: &[NodeId]) -> fmt::Result {
+    if nodes.is_empty() {
+        return Ok(());
+    }
+    write!(f, ", only on {}", text::and(&nodes.iter().map(NodeId::to_string).collect::<Vec<_>>()))
 }
 
 /// Virtual IP: an address and the interface that it is added to.
@@ -107,11 +159,14 @@ pub struct Vip {
     pub address: IpNet,
     /// Name of an interface, or a role such as `storage`, for which each node names its own interface in `[vip.interfaces]`.
     pub interface: String,
+    /// The label of an IPv4 address, such as `eth0:1` (`label`). The default is the interface's name followed by `:vip`.
+    pub label: Option<String>,
 }
 
 impl fmt::Display for Vip {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} on {}", self.address, self.interface)
+        write!(f, "{} on {}", self.address, self.interface)?;
+        self.label.as_ref().map_or(Ok(()), |label| write!(f, " label {label}"))
     }
 }
 
@@ -130,18 +185,37 @@ pub struct Check {
     pub fall: u32,
     /// Successes in a row that make the node fit again (`rise`, default 2).
     pub rise: u32,
+    /// The change of the node's priority (`weight`, default 0). A negative weight applies while the check fails, and a positive
+    /// one while it passes. Only a check with weight 0 makes the node unfit.
+    pub weight: i16,
+    /// The nodes that run the check (`nodes`). If empty, all nodes do.
+    pub nodes: Vec<NodeId>,
 }
 
 impl Check {
     /// Creates a health check with the default settings.
     pub fn new(probe: Probe) -> Self {
         let second = Duration::from_secs(1);
-        Self { name: None, probe, interval: second, timeout: second, fall: 2, rise: 2 }
+        Self {
+            name: None,
+            probe,
+            interval: second,
+            timeout: second,
+            fall: 2,
+            rise: 2,
+            weight: 0,
+            nodes: Vec::new(),
+        }
     }
 
     /// Returns the name that operators see. A check without a name is described by its kind and argument.
     pub fn title(&self) -> String {
         self.name.clone().unwrap_or_else(|| self.probe.to_string())
+    }
+
+    /// Returns the name under which nodes report a failure of the check. It is shortened to bound the size of their reports.
+    pub(crate) fn key(&self) -> String {
+        text::excerpt(&self.title(), 256)
     }
 }
 
@@ -158,7 +232,11 @@ impl fmt::Display for Check {
             humantime::format_duration(self.timeout),
             self.fall,
             self.rise
-        )
+        )?;
+        if self.weight != 0 {
+            write!(f, ", weight {}", self.weight)?;
+        }
+        write_nodes(f, &self.nodes)
     }
 }
 

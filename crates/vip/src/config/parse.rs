@@ -10,6 +10,7 @@ use sections::{ConfigErrors, Field, Problems, Section};
 
 use super::{
     ADDRESSES_MAX, CHECKS_MAX, Check, Config, Probe, SERVICES_MAX, Service, TEXT_BYTES_MAX, Vip, address,
+    hook, route,
 };
 use crate::store::GRACE_MAX;
 
@@ -20,9 +21,9 @@ const NAMES_MAX: usize = 64;
 const TEXT_CHARS_MAX: usize = 256;
 const ARGUMENTS_MAX: usize = 64;
 
-const MS_100: Duration = Duration::from_millis(100);
+pub(super) const MS_100: Duration = Duration::from_millis(100);
 const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+pub(super) const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Parses the virtual IPs of a cluster's configuration. Its other sections are left to their own parsers.
@@ -97,12 +98,17 @@ fn service(
     }
     service.enabled = section.flag(problems, "enabled", service.enabled);
     if let Some(field) = section.take("preferred") {
-        service.preferred = preferred(&field, problems);
+        service.preferred = nodes(&field, problems, r#"nodes in order of preference, such as ["n1", "n2"]"#);
+    }
+    if let Some(field) = section.take("priority") {
+        service.priority = priority(&field, problems);
     }
     if let Some(field) = section.take("labels") {
         service.labels = labels(&field, problems);
     }
     service.failback = section.flag(problems, "failback", service.failback);
+    service.failback_delay =
+        section.duration(problems, "failback_delay", Duration::ZERO, Duration::ZERO..=DAY);
     service.spread = section.take("spread").and_then(|field| short(&field, problems, "a group name"));
     service.hold_down = section.duration(problems, "hold_down", service.hold_down, Duration::ZERO..=DAY);
     service.takeover_grace =
@@ -125,6 +131,12 @@ fn service(
                     .refuse(problems, format!("duplicate check name {title:?}: remove or rename this check"));
             }
         }
+    }
+    if let Some(field) = section.take("routes") {
+        service.routes = route::parse_all(&field, &service.vips, problems);
+    }
+    if let Some(field) = section.take("hook") {
+        service.hooks = hook::parse_all(&field, problems);
     }
     section.end(problems);
     service
@@ -162,13 +174,43 @@ fn vip(field: &Field<'_, '_>, seen: &mut Seen, problems: &mut Problems<'_>) -> O
     let interface = demand(&mut section, "interface", INTERFACE, problems).and_then(|(span, key, text)| {
         address::check_interface(&text).map_err(|what| problems.add(&span, key, what)).ok().map(|()| text)
     });
+    let label = section.take("label").and_then(|field| {
+        let checked = |label: &str| address::check_label(label, address).map(|()| label.to_owned());
+        field.parsed(problems, "an address label, such as \"eth0:1\"", checked)
+    });
     section.end(problems);
-    Some(Vip { address: address?, interface: interface? })
+    Some(Vip { address: address?, interface: interface?, label })
 }
 
-fn preferred(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Vec<NodeId> {
+fn priority(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> BTreeMap<NodeId, u8> {
+    const WANTED: &str = "the priority of each node, such as { n1 = 150, n2 = 100 }";
+    let Some(section) = field.table(problems, WANTED) else { return BTreeMap::new() };
+    let entries = section.entries();
+    if entries.is_empty() || entries.len() > NAMES_MAX {
+        field.refuse(problems, format!("must have 1 to {NAMES_MAX} nodes: expected {WANTED}"));
+    }
+    let mut priorities = BTreeMap::new();
+    for (name, span, field) in entries.into_iter().take(NAMES_MAX) {
+        let node =
+            name.parse::<NodeId>().map_err(|error| problems.add(&span, field.key.clone(), error.to_string()));
+        let number = field.number(problems, 1..=255).and_then(|number| u8::try_from(number).ok());
+        priorities.extend(node.ok().zip(number));
+    }
+    priorities
+}
+
+/// Takes the key `nodes`, which limits a check or a hook to some nodes.
+pub(super) fn only_on(section: &mut Section<'_, '_>, problems: &mut Problems<'_>) -> Vec<NodeId> {
+    let Some(field) = section.take("nodes") else { return Vec::new() };
+    if field.value.get_ref().as_array().is_some_and(|list| list.is_empty()) {
+        field.refuse(problems, "must not be empty: remove the key to select all nodes");
+    }
+    nodes(&field, problems, r#"node names, such as ["n1", "n2"]"#)
+}
+
+fn nodes(field: &Field<'_, '_>, problems: &mut Problems<'_>, wanted: &str) -> Vec<NodeId> {
     let mut nodes = Vec::new();
-    for field in field.list(problems, NAMES_MAX, r#"nodes in order of preference, such as ["n1", "n2"]"#) {
+    for field in field.list(problems, NAMES_MAX, wanted) {
         let Some(text) = field.text(problems, "a node name") else { continue };
         match text.parse::<NodeId>() {
             Err(error) => field.refuse(problems, error.to_string()),
@@ -221,13 +263,16 @@ fn check(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<Check> {
     check.timeout = section.duration(problems, "timeout", check.timeout, MS_100..=MINUTE);
     check.fall = section.count(problems, "fall", check.fall, 1..=100);
     check.rise = section.count(problems, "rise", check.rise, 1..=100);
+    let weight = section.take("weight").and_then(|field| field.number(problems, -254..=254));
+    check.weight = weight.and_then(|weight| i16::try_from(weight).ok()).unwrap_or(0);
+    check.nodes = only_on(&mut section, problems);
     section.end(problems);
     probe.map(|_| check)
 }
 
 fn probe(kind: &str, field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<Probe> {
     match kind {
-        "script" => script(field, problems),
+        "script" => script(field, problems).map(Probe::Script),
         "process" => {
             let name = short(field, problems, "a process name as shown by ps")?;
             if name.contains('/') {
@@ -260,7 +305,7 @@ fn probe(kind: &str, field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Opti
     }
 }
 
-fn script(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<Probe> {
+pub(super) fn script(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<Vec<String>> {
     const WANTED: &str = r#"a program and its arguments, such as ["/usr/local/bin/check-iscsi", "--quick"]"#;
     let list = field.list(problems, ARGUMENTS_MAX, WANTED);
     if list.is_empty() {
@@ -277,13 +322,14 @@ fn script(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<Probe> {
             _ => field.text(problems, WANTED)?,
         };
         if n == 0 && !word.starts_with('/') {
-            let what = format!("{word:?} is not an absolute path: checks run without a shell or PATH lookup");
+            let what =
+                format!("{word:?} is not an absolute path: scripts run without a shell or PATH lookup");
             field.refuse(problems, what);
             return None;
         }
         argv.push(word.to_owned());
     }
-    Some(Probe::Script(argv))
+    Some(argv)
 }
 
 /// Returns the value as a text of at most `TEXT_CHARS_MAX` characters.

@@ -24,7 +24,7 @@ fn the_example_says_what_its_comments_say() {
     let config = parse(text).unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(
         config.services.keys().map(ServiceName::as_str).collect::<Vec<_>>(),
-        ["archive", "iscsi", "management", "nfs"]
+        ["archive", "iscsi", "management", "nfs", "web"]
     );
     let iscsi = &config.services[&"iscsi".parse().unwrap()];
     assert_eq!(iscsi.vips.len(), 2);
@@ -87,14 +87,14 @@ fn addresses() {
         // Single addresses.
         "172.0.20.241/32",
         "fd00::1/128",
+        "172.0.20.241",
+        "fd00::1",
     ];
     for text in good {
         let said = complaint(&format!("# {text}")).is_empty() && address::parse(text).is_ok();
         assert!(said, "{text}: {:?}", address::parse(text));
     }
     let bad = [
-        "172.0.20.241",
-        "fd00::1",
         "172.0.20.241/33",
         "iscsi",
         "172.0.20.0/24",
@@ -220,4 +220,72 @@ fn differences() {
     assert_eq!(diff(&new, &new), []);
     let back: Vec<_> = diff(&new, &old).iter().map(|change| change.service.clone()).collect();
     assert!(!back.contains(&"same".parse().unwrap()) && back.contains(&"gone".parse().unwrap()));
+}
+
+#[test]
+fn priorities_routes_hooks_and_labels_appear_in_the_diff() {
+    let text = r#"[service.a]
+        vips = [{ address = "10.0.0.9", interface = "eth0", label = "eth0:1" }, { address = "10.0.1.9/24", interface = "eth1" },
+                { address = "fd00::9", interface = "eth0" }]
+        priority = { n1 = 150, n2 = 100 }
+        failback_delay = "30s"
+        check = [{ process = "haproxy", weight = -60, nodes = ["n1"] }]
+        routes = [{ to = "0.0.0.0/0", via = "10.0.1.1", metric = 5 }, { to = "fd01::/64" }]
+        hook = [{ on = "fault", script = ["/bin/alert", "now"] }]"#;
+    let changes = diff(&Config::default(), &parse(text).unwrap());
+    let expected = [
+        "new",
+        "+ 10.0.0.9/32 on eth0 label eth0:1",
+        "+ 10.0.1.9/24 on eth1",
+        "+ fd00::9/128 on eth0",
+        "priority none → n1=150, n2=100",
+        "failback_delay 0s → 30s",
+        "+ check process haproxy every 1s within 1s, fall 2, rise 2, weight -60, only on n1",
+        "+ route 0.0.0.0/0 via 10.0.1.1 on eth1 source 10.0.1.9 metric 5",
+        "+ route fd01::/64 on eth0 source fd00::9",
+        "+ hook on fault: /bin/alert now within 10s",
+    ];
+    assert_eq!(changes.iter().map(|change| change.what.as_str()).collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn invalid_priorities_routes_and_hooks_are_rejected() {
+    let rows = [
+        ("priority = {}", "must have 1 to 64 nodes"),
+        ("priority = { n1 = 0 }", "expected a number from 1 to 255"),
+        ("check = [{ tcp = 'h:1', weight = 255 }]", "expected a number from -254 to 254"),
+        ("check = [{ tcp = 'h:1', nodes = [] }]", "must not be empty"),
+        ("routes = [{ to = '10.1.0.1/16' }]", "use 10.1.0.0/16"),
+        ("routes = [{ to = '::/0' }]", "no address of the same IP version"),
+        ("routes = [{ to = '10.1.0.0/16', via = 'fd00::1' }]", "different IP versions"),
+        ("routes = [{ to = '10.1.0.0/16', source = '10.0.0.1' }]", "is not an address of this service"),
+        ("routes = [{ to = '10.1.0.1' }, { to = '10.1.0.1/32' }]", "duplicate route"),
+        ("hook = [{ on = 'master', script = ['/bin/x'] }]", "unknown event"),
+        ("hook = [{ on = 'take' }]", "requires the keys on and script"),
+        (
+            "[service.b]\nvips = [{ address = 'fd00::1', interface = 'e', label = 'e:1' }]",
+            "cannot have a label",
+        ),
+    ];
+    for (lines, expected) in rows {
+        assert!(complaint(lines).contains(expected), "{lines}: {}", complaint(lines));
+    }
+}
+
+#[test]
+fn ineffective_settings_cause_a_warning() {
+    let rows = [
+        ("check = [{ script = ['/usr/bin/killall', '-0', 'haproxy'] }]", Some("use process = ")),
+        ("check = [{ script = ['/bin/sh', '-c', 'pkill -0 nginx'] }]", Some("use process = ")),
+        ("check = [{ script = ['/usr/bin/xargs', '-0'] }]", None),
+        ("check = [{ process = 'x', weight = -1 }]", Some("never moves the service")),
+        ("check = [{ process = 'x', weight = -1 }]\nfailback = true", None),
+        ("failback_delay = '1s'", Some("has no effect")),
+        ("priority = { n1 = 1 }\npreferred = ['n2']", Some("n2 is not listed in priority")),
+    ];
+    for (lines, expected) in rows {
+        let text = format!("[service.a]\nvips = [{{ address = '10.0.0.9', interface = 'e' }}]\n{lines}");
+        let warnings = check(&parse(&text).unwrap(), timing(4000, 2500)).warnings.join("\n");
+        assert!(expected.map_or(warnings.is_empty(), |part| warnings.contains(part)), "{lines}: {warnings}");
+    }
 }

@@ -304,7 +304,11 @@ impl Driver {
         let config = Arc::clone(&self.cluster.config);
         let facts = self.options.facts.clone();
         let mut changed = Vec::new();
-        for (service, definition) in &config.services {
+        let on_this_node = |(name, service): (&ServiceName, &config::Service)| {
+            (name.clone(), service.on_node(&self.options.node))
+        };
+        let services: BTreeMap<_, _> = config.services.iter().map(on_this_node).collect();
+        for (service, definition) in &services {
             match self.services.get_mut(service) {
                 Some(local) => {
                     if local.define(definition.clone(), &facts) {
@@ -323,8 +327,7 @@ impl Driver {
         for (service, event) in changed {
             self.feed(&service, event);
         }
-        self.checks.configure(&config.services, &facts.interfaces, facts.scripts);
-        self.hooks.retain(|service| config.services.contains_key(service));
+        self.checks.configure(&services, &facts.interfaces, facts.scripts);
         self.check_timings();
         self.refresh_fitness();
         self.refresh_peers();
@@ -392,5 +395,6 @@ impl Driver {
                 .is_some_and(|seen| seen.assignment.as_ref().is_some_and(Option::is_some));
             config.services.contains_key(service) || held || !local.core.is_finished()
         });
+        self.hooks.retain(|service| self.services.contains_key(service));
     }
 }

@@ -14,7 +14,7 @@ use super::jobs::Job;
 use super::{Driver, Notice};
 use crate::announce::{Announcements, Port};
 use crate::checks::{Links, master, master_name};
-use crate::config::Service;
+use crate::config::{HookEvent, Service};
 use crate::holder::writer::{AddressWriter, AfterWrite, Step};
 use crate::holder::{Core, Effect, Event, PutDone, PutEnd, Taken};
 use crate::hooks::Moment;
@@ -55,6 +55,12 @@ pub(super) struct Local {
     pub(super) recorded: BTreeSet<Entry>,
     pub(super) since: (LocalPhase, u64),
     pub(super) timing_trouble: Option<String>,
+    /// The failing weighted checks, as they appear in the node's report.
+    pub(super) failed_checks: Option<BTreeMap<String, String>>,
+    /// The last event for the service's hooks.
+    pub(super) state: HookEvent,
+    /// The reason that a route could not be written.
+    pub(super) route_error: Option<String>,
 }
 
 impl Local {
@@ -78,14 +84,18 @@ impl Local {
             recorded: BTreeSet::new(),
             since: (LocalPhase::Idle, wall),
             timing_trouble: None,
+            failed_checks: None,
+            state: HookEvent::Stop,
+            route_error: None,
         }
     }
 
-    /// Adopts the service's new configuration; returns whether its addresses or their interfaces changed.
+    /// Adopts the service's new configuration; returns whether its addresses, their interfaces or their labels changed.
     pub(super) fn define(&mut self, definition: Service, facts: &Facts) -> bool {
         let new = places(&definition, facts);
+        let labels = |service: &Service| service.vips.iter().map(|vip| vip.label.clone()).collect::<Vec<_>>();
+        let changed = new != self.places || labels(&definition) != labels(&self.definition);
         self.definition = definition;
-        let changed = new != self.places;
         self.places = new;
         changed
     }
@@ -158,6 +168,7 @@ impl Driver {
                 events.extend(self.perform(service, effect));
             }
         }
+        self.update_idle_state(service);
         let (now, wall) = (self.options.clock.now(), self.options.clock.wall().0);
         let Some(local) = self.services.get_mut(service) else { return };
         if local.core.conflict().is_some_and(|foreign| before != Some(foreign)) {
@@ -204,7 +215,13 @@ impl Driver {
                 });
             }
             Effect::Probe(ticket) => self.probe(service, ticket),
-            Effect::Put { grace } => return Some(Event::Put(self.put(service, grace))),
+            Effect::Put { grace } => {
+                let done = self.put(service, grace);
+                if let (PutEnd::Done, Some((_, valid_s))) = (&done.end, done.written) {
+                    self.write_routes(service, valid_s);
+                }
+                return Some(Event::Put(done));
+            }
             Effect::Remove => return Some(Event::Removed(self.remove(service))),
             Effect::Announce => {
                 let now = self.options.clock.now();
@@ -222,6 +239,7 @@ impl Driver {
             Effect::Added => {
                 self.listen(service);
                 self.hook(service, Moment::Take);
+                self.enter_state(service, HookEvent::Take);
                 let what = if self.dry() { "dry run: would add the addresses" } else { "addresses added" };
                 self.note(Some(service), what.to_owned());
                 let links = self.links.borrow().clone();
@@ -231,6 +249,7 @@ impl Driver {
             }
             Effect::Removed => {
                 self.hook(service, Moment::Release);
+                self.leave_holder_state(service);
                 let what =
                     if self.dry() { "dry run: would remove the addresses" } else { "addresses removed" };
                 self.note(Some(service), what.to_owned());
@@ -250,7 +269,7 @@ impl Driver {
         .into_uuid()
     }
 
-    fn dry(&self) -> bool {
+    pub(super) fn dry(&self) -> bool {
         self.options.backend.kind() == BackendKind::DryRun
     }
 
@@ -372,7 +391,10 @@ impl Driver {
                     if !local.put.contains(&(link, *address)) {
                         local.put.push((link, *address));
                     }
-                    let answer = backend.put(link, *address, valid_s);
+                    let answer = match local.definition.vips.get(index).and_then(|vip| vip.label.as_deref()) {
+                        Some(label) => backend.put_labeled(link, *address, valid_s, label),
+                        None => backend.put(link, *address, valid_s),
+                    };
                     if matches!(answer, Err(crate::net::NetError::Foreign { .. })) {
                         // The address belongs to another program, which has to remove it itself.
                         local.put.retain(|put| *put != (link, *address));

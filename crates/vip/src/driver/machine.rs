@@ -10,6 +10,7 @@ use super::jobs::Job;
 use super::local::Local;
 use super::{Driver, LOOK_AGAIN};
 use crate::checks::{Fitness, Links};
+use crate::config::Service;
 use crate::holder::Event;
 use crate::net::{Address, BackendKind, Interface, NetEvent};
 
@@ -172,6 +173,12 @@ impl Driver {
     pub(super) fn refresh_fitness(&mut self) {
         let services: Vec<_> = self.services.keys().cloned().collect();
         for service in services {
+            // Read before the fitness, so that a report never has final results with an outdated fitness.
+            let is_ranked = self.cluster.config.services.get(&service).is_some_and(Service::is_ranked);
+            let failed_checks = self.checks.failed_checks(&service).filter(|_| is_ranked);
+            if let Some(local) = self.services.get_mut(&service) {
+                local.failed_checks = failed_checks;
+            }
             let unfit = self.unfit(&service);
             self.feed(&service, Event::Fitness(unfit));
         }

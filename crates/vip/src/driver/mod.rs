@@ -11,6 +11,8 @@ mod orders;
 mod prepare;
 mod publish;
 mod repeats;
+mod routes;
+mod states;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;

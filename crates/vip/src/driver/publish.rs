@@ -80,8 +80,9 @@ impl Driver {
                 unfit: local.core.unfit().map(str::to_owned),
                 phase: local.since.0,
                 since_ms: local.since.1,
-                note: local.core.note().map(str::to_owned),
+                note: local.core.note().map(str::to_owned).or_else(|| local.route_error.clone()),
                 conflict,
+                failed_checks: local.failed_checks.clone(),
             };
             (service.clone(), says)
         };
@@ -113,7 +114,9 @@ impl Driver {
             old.stopping != report.stopping
                 || old.services.len() != report.services.len()
                 || report.services.iter().any(|(name, new)| {
-                    old.services.get(name).is_none_or(|old| old.unfit.is_some() != new.unfit.is_some())
+                    old.services.get(name).is_none_or(|old| {
+                        old.unfit.is_some() != new.unfit.is_some() || old.failed_checks != new.failed_checks
+                    })
                 })
         });
         if !urgent && time::Instant::now() < self.report_at {

@@ -8,6 +8,7 @@ use proto::vip::{Backend, LocalPhase, LocalService, NodeReport, ServiceName, Ser
 use text::{and, seconds};
 
 use crate::config::Service;
+use crate::placement::priority::Ranking;
 use crate::placement::{Input, NO_ELIGIBLE_NODE, NOBODY, Obstacle, display_reason, obstacle};
 use crate::store::Term;
 use crate::view::{Documents, View};
@@ -91,7 +92,7 @@ impl<'a> StatusInput<'a> {
         let View { config, drained, .. } = self.view;
         let input = Input { config, nodes: self.reports, drained, standings: &standings };
         let obstacle = obstacle(&input, self.name, node)?;
-        let words = || format!("{node} {}", obstacle.clause());
+        let words = || format!("{node} {}", obstacle.clause_for(self.config, node));
         Some(match obstacle {
             Obstacle::Absent => format!("{node} is down or does not manage virtual IPs"),
             Obstacle::Unreadable => {
@@ -102,6 +103,7 @@ impl<'a> StatusInput<'a> {
                 let why = drained.get(node).map(|drained| in_brackets(&drained.why)).unwrap_or_default();
                 format!("{}{why}", words())
             }
+            Obstacle::Unlabelled if self.config.is_some_and(|config| !config.admits(node)) => words(),
             Obstacle::Unlabelled => {
                 let has = |key| self.reports.get(node).and_then(|report| report.labels.get(key));
                 let labels = self.config.iter().flat_map(|config| &config.labels);
@@ -144,6 +146,38 @@ impl<'a> StatusInput<'a> {
         self.order().iter().filter(|node| self.unfit(node).is_none()).collect()
     }
 
+    fn ranking(&self) -> Option<Ranking<'a>> {
+        let service = self.config.filter(|service| service.enabled)?;
+        Some(Ranking { name: self.name, service, nodes: self.reports })
+    }
+
+    /// Explains the priorities of all nodes or, with `only_degraded`, of those on which a weighted check fails.
+    pub(super) fn priorities(&self, only_degraded: bool) -> Vec<String> {
+        let Some(ranking) = self.ranking().filter(|ranking| ranking.service.is_ranked()) else {
+            return Vec::new();
+        };
+        let nodes = self.reports.keys().filter(|node| ranking.service.admits(node));
+        nodes
+            .filter(|node| !only_degraded || ranking.is_degraded(node))
+            .map(|node| ranking.explain(node))
+            .collect()
+    }
+
+    /// Describes a failback that waits for `failback_delay`, if there is one.
+    pub(super) fn pending_failback(&self) -> Option<String> {
+        let (ranking, (holder, _)) = (self.ranking()?, self.held_by()?);
+        let Service { failback, failback_delay, .. } = *ranking.service;
+        let best = self.takers().into_iter().min_by_key(|node| ranking.rank(node))?;
+        (failback && !failback_delay.is_zero() && ranking.rank(best) < ranking.rank(holder)).then(|| {
+            format!(
+                "failback to {best} is pending until it has been healthy and ranked above {holder} for {} \
+                 (failback_delay); to move the service now, run: taskd vip move {} --to {best}",
+                humantime::format_duration(failback_delay),
+                self.name
+            )
+        })
+    }
+
     /// Returns further facts for an operator who asks why the service is where it is.
     pub(super) fn background(&self, diagnosis: &Diagnosis) -> Vec<String> {
         let mut more = Vec::new();
@@ -156,6 +190,8 @@ impl<'a> StatusInput<'a> {
             let reason = self.reason().map(|why| format!(": {why}")).unwrap_or_default();
             more.push(format!("placement order is {order}{reason}"));
         }
+        more.extend(self.pending_failback());
+        more.extend(self.priorities(false));
         if let (Some((holder, _)), Some(first)) = (self.held_by(), self.order().first())
             && holder != first
         {
@@ -425,6 +461,10 @@ fn succession(input: &StatusInput<'_>, first: &NodeId, others: &[&NodeId]) -> St
 
 /// Returns the easiest step by which an operator lets a node hold the service, if no node is drained.
 fn remedy(input: &StatusInput<'_>, config: &Service) -> String {
+    if !input.reports.keys().any(|node| config.admits(node)) {
+        return "list the names of running nodes in the service's priority: taskd config apply FILE"
+            .to_owned();
+    }
     if !config.labels.is_empty() && input.reports.values().all(|report| !has_labels(report, config)) {
         let labels: Vec<_> = config.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         return format!(

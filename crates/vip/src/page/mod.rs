@@ -155,6 +155,11 @@ fn notes(
                 .to_owned(),
         );
     }
+    for name in view.config.services.keys() {
+        let input = StatusInput::of(view, reports, leader, name);
+        let sentences = input.priorities(true).into_iter().chain(input.pending_failback());
+        notes.extend(sentences.map(|sentence| format!("service {name}: {sentence}")));
+    }
     notes.extend(not_followed(view));
     notes.extend(dry_run(reports));
     let unreadable = reports.values().filter_map(|report| Some((&report.node, report.unreadable.as_ref()?)));

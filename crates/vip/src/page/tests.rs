@@ -26,7 +26,7 @@ fn iscsi() -> ServiceName {
 }
 
 fn local(phase: LocalPhase) -> LocalService {
-    LocalService { unfit: None, phase, since_ms: 1_000, note: None, conflict: None }
+    LocalService { unfit: None, phase, since_ms: 1_000, note: None, conflict: None, failed_checks: None }
 }
 
 fn report(name: &str, phase: LocalPhase) -> NodeReport {
@@ -44,7 +44,8 @@ fn report(name: &str, phase: LocalPhase) -> NodeReport {
 
 /// n1 holds iscsi; n2 and n3 follow; n2 is asked.
 fn held() -> View {
-    let vip = Vip { address: "172.0.20.241/24".parse().unwrap(), interface: "storage".to_owned() };
+    let vip =
+        Vip { address: "172.0.20.241/24".parse().unwrap(), interface: "storage".to_owned(), label: None };
     let config = Config { services: [(iscsi(), Service::new(vec![vip]))].into() };
     let text = ConfigText { revision: 4, applied_ms: 1, by: Some(node("n1")), text: String::new() };
     let reports = ["n1", "n2", "n3"].map(|name| {

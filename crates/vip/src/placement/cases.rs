@@ -12,7 +12,7 @@
 //! ```
 
 use super::*;
-use crate::config::{Service, Vip};
+use crate::config::{Check, Probe, Service, Vip};
 use proto::Incarnation;
 use proto::vip::{Backend, LocalPhase, LocalService};
 
@@ -108,7 +108,14 @@ pub(crate) fn report(name: &str) -> NodeReport {
 
 pub(crate) fn local(unfit: bool) -> LocalService {
     let unfit = unfit.then(|| "eth1 has no carrier".to_owned());
-    LocalService { unfit, phase: LocalPhase::Idle, since_ms: 0, note: None, conflict: None }
+    LocalService {
+        unfit,
+        phase: LocalPhase::Idle,
+        since_ms: 0,
+        note: None,
+        conflict: None,
+        failed_checks: None,
+    }
 }
 
 pub(crate) fn drained() -> Drained {
@@ -116,7 +123,11 @@ pub(crate) fn drained() -> Drained {
 }
 
 pub(crate) fn plain_service() -> Service {
-    Service::new(vec![Vip { address: "10.0.0.1/24".parse().unwrap(), interface: "e".to_owned() }])
+    Service::new(vec![Vip {
+        address: "10.0.0.1/24".parse().unwrap(),
+        interface: "e".to_owned(),
+        label: None,
+    }])
 }
 
 /// Cluster for tests, with everything from which nodes are chosen for services.
@@ -145,6 +156,24 @@ impl TestCluster {
         nodes.split_whitespace().for_each(|text| cluster.add_node(text));
         standing.split_whitespace().for_each(|text| cluster.add_standing(text));
         cluster
+    }
+
+    /// Gives service `a` the priorities of n1 and n2 and the weighted checks `x` and `y`. `failures` has words like `n1:x`.
+    pub(crate) fn weigh(&mut self, priorities: [u8; 2], weights: [i16; 2], failures: &str) {
+        let check = |(name, weight): (&str, i16)| Check {
+            name: Some(name.to_owned()),
+            weight,
+            ..Check::new(Probe::Process(name.to_owned()))
+        };
+        let configured = self.config.services.get_mut(&service("a")).unwrap();
+        configured.priority = ["n1", "n2"].map(node).into_iter().zip(priorities).collect();
+        configured.checks = ["x", "y"].into_iter().zip(weights).map(check).collect();
+        for (name, report) in &mut self.nodes {
+            let failed =
+                failures.split_whitespace().filter_map(|word| word.strip_prefix(&format!("{name}:")));
+            let failed = failed.map(|check| (check.to_owned(), "down".to_owned())).collect();
+            report.services.get_mut(&service("a")).unwrap().failed_checks = Some(failed);
+        }
     }
 
     fn add_service(&mut self, text: &str) {

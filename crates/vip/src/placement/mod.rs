@@ -2,8 +2,8 @@
 //!
 //! The rules, in this order:
 //!
-//! 1. A node is *eligible* if it is present, not stopping, not drained, not kept off by an order, and has the service's labels.
-//!    It is *fit* if it also reports no obstacle. Dry runs count only if no real node is fit.
+//! 1. A node is *eligible* if it is present, not stopping, not drained, not kept off by an order, has the service's labels,
+//!    and is listed in its `priority`, if it has one. It is *fit* if it also reports no obstacle. Dry runs count only if no real node is fit.
 //! 2. An operator's move wins, if its target is fit.
 //! 3. A fit holder keeps the service. Only a service with `failback` moves to a better node: one that is earlier among the
 //!    preferred nodes and no worse for the spread, or one that its spread group does not use yet.
@@ -15,9 +15,12 @@
 //! 6. Spread and hold-down are soft: with fewer nodes than services in a group, services share a node, and a node that just lost
 //!    a service gets it back if no other is fit.
 //!
+//! In these rules, a node with a higher effective priority counts as earlier among the preferred nodes.
+//!
 //! The successors are the other eligible nodes in the order of rule 4, fit or not. Each successor checks the reports of the nodes
 //! ahead of it, so that a flapping health check causes no write.
 
+pub(crate) mod priority;
 mod table;
 mod why;
 
@@ -79,6 +82,8 @@ pub struct Standing {
     pub kept_off: BTreeSet<NodeId>,
     /// Node to which an operator's order moves the service.
     pub move_to: Option<NodeId>,
+    /// The nodes to which the service must not fail back yet. They can still take it if the holder fails.
+    pub delayed: BTreeSet<NodeId>,
 }
 
 impl Standing {
@@ -110,7 +115,7 @@ pub enum Obstacle {
     Stopping,
     /// An operator has drained the node, so that it holds no service.
     Drained,
-    /// The node lacks a label that the service requires.
+    /// The node lacks a label that the service requires, or is not listed in its priorities.
     Unlabelled,
     /// An operator recently ordered the node to release the service, which no other node could take.
     KeptOff,
@@ -149,7 +154,8 @@ fn own_obstacle(input: &Input<'_>, service: &ServiceName, node: &NodeId) -> Opti
         Some(Obstacle::Stopping)
     } else if input.drained.contains_key(node) {
         Some(Obstacle::Drained)
-    } else if configured.is_some_and(|service| lacks_label(&service.labels, report)) {
+    } else if configured.is_some_and(|service| lacks_label(&service.labels, report) || !service.admits(node))
+    {
         Some(Obstacle::Unlabelled)
     } else if standing.is_some_and(|standing| standing.kept_off.contains(node)) {
         Some(Obstacle::KeptOff)

@@ -71,7 +71,16 @@ fn any_standing() -> impl Strategy<Value = Standing> {
                 && holder.is_some()
                 && order.first().is_some_and(|first| Some(first) != holder.as_ref());
             let kept_off = kept_off.into_iter().collect();
-            Standing { holder, order, moving, passed_over, put_last, kept_off, move_to }
+            Standing {
+                holder,
+                order,
+                moving,
+                passed_over,
+                put_last,
+                kept_off,
+                move_to,
+                ..Standing::default()
+            }
         })
 }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::NodeId;
 use proto::vip::{Backend, ServiceName};
 
+use super::priority::Ranking;
 use super::{Input, NAMED_MAX, Obstacle, Placement, Standing, own_obstacle, why};
 use crate::config::Service;
 
@@ -24,6 +25,7 @@ pub(super) struct Row<'a> {
     pub(super) name: &'a ServiceName,
     pub(super) service: &'a Service,
     pub(super) standing: &'a Standing,
+    pub(super) ranking: Ranking<'a>,
     /// Nodes that could have the service if they were fit, dry runs included.
     pub(super) eligible: Vec<&'a NodeId>,
     /// Nodes that are fit to hold the service. Nodes in a dry run count only if no real node is fit.
@@ -36,11 +38,9 @@ pub(super) struct Row<'a> {
 }
 
 impl Row<'_> {
-    /// Returns the node's position in the service's list of preferred nodes. All nodes that are not in the list share the
-    /// position after its end.
+    /// Returns the node's rank by priority and by the list of preferred nodes. A smaller rank is better.
     pub(super) fn preference(&self, node: &NodeId) -> usize {
-        let preferred = &self.service.preferred;
-        preferred.iter().position(|other| other == node).unwrap_or(preferred.len())
+        self.ranking.rank(node)
     }
 
     /// Returns whether an operator ordered the node to release the service, and another node can take it now.
@@ -87,6 +87,7 @@ impl<'a> PlacementTable<'a> {
             put_last: BTreeSet::new(),
             kept_off: BTreeSet::new(),
             move_to: None,
+            delayed: BTreeSet::new(),
         };
         let rows = input.config.services.iter().map(|(name, service)| {
             let standing = input.standings.get(name).unwrap_or(NEW);
@@ -115,6 +116,7 @@ impl<'a> PlacementTable<'a> {
                 name,
                 service,
                 standing,
+                ranking: Ranking { name, service, nodes: input.nodes },
                 eligible,
                 fit: candidates,
                 choices,
@@ -157,6 +159,7 @@ impl<'a> PlacementTable<'a> {
             } else if let Some(incumbent) = stays() {
                 self.put(at, Some(incumbent));
                 self.rows[at].origin = Origin::Stays;
+                self.rows[at].choices.retain(|node| !standing.delayed.contains(*node));
             }
         }
     }

@@ -1,14 +1,27 @@
 //! Reasons for a placement, as sentences for operators.
 
+use std::collections::BTreeSet;
+
 use proto::NodeId;
 
 use super::table::{Origin, PlacementTable, Row};
 use super::{NOBODY, Obstacle, obstacle};
+use crate::config::Service;
 
 /// Explains why a preferred node was not chosen: an operator ordered it to release the service while another node could take it.
 const LAST: &str = "recently released it on request and is ranked last";
 
 impl Obstacle {
+    /// Like [`clause`](Self::clause), but distinguishes a node without a priority from one without a label.
+    pub(crate) fn clause_for(self, service: Option<&Service>, node: &NodeId) -> &'static str {
+        match (self, service) {
+            (Self::Unlabelled, Some(service)) if !service.admits(node) => {
+                "is not listed in the service's priority"
+            }
+            _ => self.clause(),
+        }
+    }
+
     /// Returns the obstacle in words, as a clause that follows the node's name.
     pub(crate) fn clause(self) -> &'static str {
         match self {
@@ -35,21 +48,28 @@ pub(super) fn sentence(table: &PlacementTable<'_>, at: usize, order: &[NodeId]) 
         Origin::Ordered => format!("moved to {head} by an operator"),
         Origin::Stays => stays(row, head),
         Origin::Chosen if row.fit.len() == 1 => format!("{head} is the only eligible node"),
-        Origin::Chosen if row.preference(head) < row.service.preferred.len() => {
+        Origin::Chosen if has_highest_priority(row, head) => format!("{head} has the highest priority"),
+        Origin::Chosen if row.ranking.position(head) < row.service.preferred.len() => {
             format!("{head} is preferred")
         }
         Origin::Chosen => format!("{head} is eligible"),
     }];
-    for node in row.service.preferred.iter().take(row.preference(head)) {
+    let preferred = row.service.preferred.iter().take(row.ranking.position(head));
+    let is_higher = |node: &&NodeId| row.ranking.effective(node) > row.ranking.effective(head);
+    let listed = row.service.priority.keys().chain(row.eligible.iter().copied());
+    let higher: BTreeSet<_> = listed.filter(is_higher).collect();
+    for node in higher.iter().copied().chain(preferred.filter(|node| !higher.contains(node))) {
         let but = match obstacle(table.input, row.name, node) {
-            Some(obstacle) => obstacle.clause(),
+            Some(obstacle) => obstacle.clause_for(Some(row.service), node),
             None if row.standing.put_last.contains(node) => LAST,
             None if row.standing.passed_over.contains(node) => "recently lost or released it",
             None if row.origin == Origin::Ordered => "is also eligible",
             None if table.mates(at, node) > table.mates(at, head) => {
                 "holds another service in the same spread group"
             }
+            None if row.preference(node) > row.preference(head) => "has a lower priority",
             None if !row.service.failback => "requires a manual move because failback is off",
+            None if row.standing.delayed.contains(node) => "is waiting for failback",
             None => "is also eligible",
         };
         clauses.push(format!("preferred node {node} {but}"));
@@ -68,6 +88,10 @@ pub(super) fn sentence(table: &PlacementTable<'_>, at: usize, order: &[NodeId]) 
         clauses.push("shares the node with another service in the same spread group".to_owned());
     }
     clauses.join("; ")
+}
+
+fn has_highest_priority(row: &Row<'_>, head: &NodeId) -> bool {
+    row.fit.iter().all(|node| *node == head || row.ranking.effective(node) < row.ranking.effective(head))
 }
 
 fn stays(row: &Row<'_>, head: &NodeId) -> String {
@@ -93,7 +117,9 @@ fn nobody(table: &PlacementTable<'_>, row: &Row<'_>, order: &[NodeId]) -> String
     let known =
         table.input.nodes.keys().chain(order.iter().filter(|node| !table.input.nodes.contains_key(*node)));
     let clauses: Vec<_> = known
-        .filter_map(|node| state(node).map(|obstacle| format!("{node} {}", obstacle.clause())))
+        .filter_map(|node| {
+            state(node).map(|obstacle| format!("{node} {}", obstacle.clause_for(Some(row.service), node)))
+        })
         .collect();
     if clauses.is_empty() {
         return "no nodes are available".to_owned();

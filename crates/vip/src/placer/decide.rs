@@ -5,7 +5,8 @@ use proto::Epoch;
 use proto::vip::ServiceName;
 
 use super::{ClusterState, Effect, Known, Pending, Placer, RETURNING, SETTLE, ServiceMemory};
-use crate::placement::{Input, Placement, obstacle, place};
+use crate::placement::priority::Ranking;
+use crate::placement::{Input, Obstacle, Placement, obstacle, place};
 use crate::store::{Assignment, GRACE_MAX, Term};
 
 /// Collects the writes that the leader decides on in one pass, with the values that all of them contain.
@@ -86,6 +87,9 @@ impl ServiceMemory {
         known: &Known,
         wanted: &Placement,
     ) -> Option<When> {
+        if known.order().is_empty() && awaits_priorities(input, name) {
+            return Some(When::Since(*self.wanted_since.get_or_insert(now)));
+        }
         let Some(assigned) = &known.assignment else {
             // Not every node has checked the new service yet, and the first one that did need not be the best.
             let looked =
@@ -148,4 +152,16 @@ impl ServiceMemory {
         decisions.effects.push(Effect::Remove { service: name.clone(), waited: !grace.is_zero() });
         None
     }
+}
+
+/// Returns whether a node has yet to report its priority for a service. Without this wait, a new or newly enabled service would go
+/// to the node whose checks finish first.
+fn awaits_priorities(input: &Input<'_>, name: &ServiceName) -> bool {
+    let Some(service) = input.config.services.get(name).filter(|service| service.enabled) else {
+        return false;
+    };
+    let ranking = Ranking { name, service, nodes: input.nodes };
+    let is_pending =
+        |node| !ranking.is_known(node) && matches!(obstacle(input, name, node), None | Some(Obstacle::Unfit));
+    input.nodes.keys().any(is_pending)
 }

@@ -23,6 +23,7 @@
 //!
 //! Hold-downs and orders are kept in memory. A new leader derives the hold-downs from the nodes' reports: a node that became idle
 //! recently is passed over for the rest of the time. Of the orders, it only sees the assignments that were written for them.
+//! A failback delay starts again under a new leader.
 
 mod decide;
 mod orders;
@@ -204,6 +205,10 @@ struct ServiceMemory {
     /// Nodes that an operator ordered to release the service although no other node could take it, each with the time until which
     /// they do not get it back.
     kept_off: BTreeMap<NodeId, Instant>,
+    /// The healthy nodes that rank above the holder, each with the time since which it has done so without interruption.
+    better_since: BTreeMap<NodeId, Instant>,
+    /// The nodes to which the service must not fail back yet.
+    delayed: BTreeSet<NodeId>,
     /// Write by the leader that is in progress, or whose result was not read back yet.
     pending: Option<Pending>,
     /// Earliest time for the leader's next write about the service.

@@ -259,7 +259,7 @@ impl Placer {
 
 /// Explains to operators why a node cannot have a service: the reason from the node's own report, or the remedy.
 fn details(state: &ClusterState<'_>, service: &ServiceName, node: &NodeId, obstacle: Obstacle) -> String {
-    let clause = obstacle.clause();
+    let clause = obstacle.clause_for(state.config.services.get(service), node);
     let says = state.nodes.get(node).map(|report| report.services.get(service));
     match (obstacle, says) {
         (Obstacle::Unfit, Some(Some(local))) => match &local.unfit {

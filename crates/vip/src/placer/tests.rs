@@ -1,5 +1,6 @@
 //! The leader's decisions, one by one. The scenes are in the notation of the placement's table.
 
+mod failback;
 mod moves;
 
 use super::*;

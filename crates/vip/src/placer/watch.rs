@@ -6,6 +6,7 @@ use clock::Instant;
 use proto::vip::{LocalPhase, ServiceName};
 
 use super::{ClusterState, Known, MOVE_MAX, Pending, Placer, RETRY, ServiceMemory, WRITE_MAX};
+use crate::placement::priority::Ranking;
 use crate::placement::{self, Input, Obstacle, Standing};
 use crate::store::Removal;
 
@@ -36,6 +37,7 @@ impl Placer {
             memory.unheld_since = known.holder().is_none().then(|| memory.unheld_since.unwrap_or(now));
             memory.found_vacant &= known.holder().is_none();
             memory.note_move(now, known);
+            wakes.extend(memory.note_failback(now, &input, name));
             memory.passed_over.retain(|_, until| *until > now);
             memory.put_last.retain(|_, until| *until > now);
             memory.kept_off.retain(|_, until| *until > now);
@@ -110,6 +112,7 @@ impl Placer {
                 put_last: super::nodes_of(&memory.put_last),
                 kept_off: super::nodes_of(&memory.kept_off),
                 move_to: memory.open_order.as_ref().and_then(super::OpenOrder::target).cloned(),
+                delayed: memory.delayed.clone(),
             };
             (name.clone(), standing)
         };
@@ -129,10 +132,34 @@ impl ServiceMemory {
             self.passed_over.insert(before, now + hold_down);
         }
         self.holder = known.holder().cloned();
+        self.better_since.clear();
         if let Some(holder) = &self.holder {
             self.passed_over.remove(holder);
             self.put_last.remove(holder);
         }
+    }
+
+    /// Determines the nodes to which the service must not fail back yet, and returns when the first of their delays ends.
+    fn note_failback(&mut self, now: Instant, input: &Input<'_>, name: &ServiceName) -> Option<Instant> {
+        let before = std::mem::take(&mut self.better_since);
+        self.delayed.clear();
+        let service = input.config.services.get(name).filter(|service| service.failback)?;
+        let (holder, ranking) = (self.holder.as_ref()?, Ranking { name, service, nodes: input.nodes });
+        let mut ends = Vec::new();
+        for node in input.nodes.keys().filter(|node| ranking.rank(node) < ranking.rank(holder)) {
+            // A priority is provisional while a check has no result, for example after the check was changed.
+            if !ranking.is_known(holder) || !ranking.is_known(node) {
+                self.delayed.insert(node.clone());
+            } else if placement::obstacle(input, name, node).is_none() {
+                let since = before.get(node).copied().unwrap_or(now);
+                self.better_since.insert(node.clone(), since);
+                if now < since + service.failback_delay {
+                    self.delayed.insert(node.clone());
+                    ends.push(since + service.failback_delay);
+                }
+            }
+        }
+        ends.into_iter().min()
     }
 
     /// Records since when the holder is asked to release the service to another node.

@@ -5,7 +5,7 @@
 //! | `valid_lft` | as requested | as requested |
 //! | `preferred_lft` | the same | 0: the address is *deprecated*, but still answers. Linux would otherwise choose it, as the newest of its network, for outgoing connections, and these must not use an address that can move away. (keepalived gets the same effect with a /128.) |
 //! | `IFA_PROTO` | `0x54` | `0x54` |
-//! | label | `eth1:vip`, if that has at most 15 bytes | – |
+//! | label | as configured, or `eth1:vip` if that has at most 15 bytes | – |
 //! | broadcast | that of the network, if it has one (like `ip address add … brd +`) | – |
 //! | duplicate detection | – (taskd probes) | off (`NODAD`; taskd probes) |
 //! | route to its network | as with `ip`: none if the interface has another address of the network (ours is *secondary* then), otherwise its own | its own, with a metric of 65536; none for a /128 |
@@ -28,6 +28,7 @@
 
 mod permit;
 mod promote;
+mod routes;
 mod socket;
 mod watch;
 mod wire;
@@ -35,6 +36,7 @@ mod wire;
 pub use permit::permitted;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
@@ -49,7 +51,7 @@ use tokio::task::JoinSet;
 
 use self::socket::{Exchange, KernelError, Socket};
 use self::wire::Listed;
-use super::{Address, Backend, BackendKind, Interface, NetError, Watch};
+use super::{Address, Backend, BackendKind, Interface, NetError, Route, Watch};
 
 /// Upper bound on the events that are queued for a receiver; further events wait in the socket.
 const EVENTS_MAX: usize = 1024;
@@ -71,6 +73,7 @@ struct Writing {
     held: BTreeMap<(u32, IpNet), String>,
     /// Interfaces for which the setting `promote_secondaries` was checked, without which removing one address can remove others.
     prepared: BTreeSet<u32>,
+    routes: routes::Added,
 }
 
 impl Netlink {
@@ -82,7 +85,12 @@ impl Netlink {
         let exchange =
             Exchange::open().map_err(|errno| explain("open a netlink socket", "", errno.into()))?;
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-        let writing = Writing { exchange, held: BTreeMap::new(), prepared: BTreeSet::new() };
+        let writing = Writing {
+            exchange,
+            held: BTreeMap::new(),
+            prepared: BTreeSet::new(),
+            routes: routes::Added::default(),
+        };
         Ok(Self { writing: Mutex::new(writing), keeps_tags: AtomicBool::new(has_proto(&release)) })
     }
 
@@ -128,42 +136,26 @@ impl Backend for Netlink {
     }
 
     fn put(&self, link: u32, address: IpNet, valid_s: u32) -> Result<(), NetError> {
-        let mut writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = writing.held.get(&(link, address)).cloned();
-        let first = known.is_none();
-        let interface = match known {
-            Some(name) => name,
-            None => writing.name(link)?,
-        };
-        if first {
-            // Checked first: IPv4 allows the same address with another prefix length, and IPv6 would give the existing one our
-            // lifetime.
-            if let Some(address) = self.foreign(&mut writing.exchange, link, address)? {
-                return Err(NetError::Foreign { address, interface });
-            }
-            writing.prepare(link, &interface, address);
-        }
-        let label = wire::label(&interface);
-        let message = || wire::put(link, address, valid_s.max(1), label.as_deref());
-        let how = if first { NLM_F_EXCL } else { NLM_F_REPLACE };
-        let mut done = writing.exchange.change(message(), NLM_F_CREATE | how);
-        if done == Err(KernelError::Refused(Errno::EEXIST)) {
-            if let Some(address) = self.foreign(&mut writing.exchange, link, address)? {
-                return Err(NetError::Foreign { address, interface });
-            }
-            done = writing.exchange.change(message(), NLM_F_CREATE | NLM_F_REPLACE);
-        }
-        done.map_err(|why| explain(&format!("add {address} to {interface}"), &interface, why))?;
-        if first {
-            writing.held.insert((link, address), interface);
-        }
-        Ok(())
+        self.write(link, address, valid_s, None)
+    }
+
+    fn put_labeled(&self, link: u32, address: IpNet, valid_s: u32, label: &str) -> Result<(), NetError> {
+        self.write(link, address, valid_s, Some(label))
+    }
+
+    fn set_routes(&self, source: IpAddr, routes: &[Route], valid_s: u32) -> Result<(), NetError> {
+        let writing = &mut *self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        writing.routes.set(&mut writing.exchange, source, routes, valid_s.max(1))
     }
 
     fn remove(&self, link: u32, address: IpNet) -> Result<bool, NetError> {
-        let mut writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let writing = &mut *self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         if let Ok(interface) = writing.name(link) {
             writing.prepare(link, &interface, address);
+        }
+        // A route that cannot be removed must not keep the address. The kernel removes it with the address, or when it expires.
+        if let Err(error) = writing.routes.set(&mut writing.exchange, address.addr(), &[], 0) {
+            tracing::warn!(%error, "cannot remove a route before its address");
         }
         let was = match writing.exchange.change(wire::remove(link, address), 0) {
             Ok(()) => true,
@@ -175,7 +167,10 @@ impl Backend for Netlink {
                 return Err(explain(&format!("remove {address} from {interface}"), &interface, why));
             }
         };
-        writing.held.remove(&(link, address));
+        // The guard, or a restarted daemon, does not know the routes of the address.
+        if writing.held.remove(&(link, address)).is_none() && was && address.addr().is_ipv6() {
+            routes::remove_orphans(&mut writing.exchange);
+        }
         Ok(was)
     }
 
@@ -194,6 +189,39 @@ impl Backend for Netlink {
 }
 
 impl Netlink {
+    fn write(&self, link: u32, address: IpNet, valid_s: u32, label: Option<&str>) -> Result<(), NetError> {
+        let mut writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = writing.held.get(&(link, address)).cloned();
+        let first = known.is_none();
+        let interface = match known {
+            Some(name) => name,
+            None => writing.name(link)?,
+        };
+        if first {
+            // Checked first: IPv4 allows the same address with another prefix length, and IPv6 would give the existing one our
+            // lifetime.
+            if let Some(address) = self.foreign(&mut writing.exchange, link, address)? {
+                return Err(NetError::Foreign { address, interface });
+            }
+            writing.prepare(link, &interface, address);
+        }
+        let label = label.map(str::to_owned).or_else(|| wire::label(&interface));
+        let message = || wire::put(link, address, valid_s.max(1), label.as_deref());
+        let how = if first { NLM_F_EXCL } else { NLM_F_REPLACE };
+        let mut done = writing.exchange.change(message(), NLM_F_CREATE | how);
+        if done == Err(KernelError::Refused(Errno::EEXIST)) {
+            if let Some(address) = self.foreign(&mut writing.exchange, link, address)? {
+                return Err(NetError::Foreign { address, interface });
+            }
+            done = writing.exchange.change(message(), NLM_F_CREATE | NLM_F_REPLACE);
+        }
+        done.map_err(|why| explain(&format!("add {address} to {interface}"), &interface, why))?;
+        if first {
+            writing.held.insert((link, address), interface);
+        }
+        Ok(())
+    }
+
     /// Returns the existing address if it belongs to another program. Such an address does not carry this daemon's tag. On a
     /// kernel without tags, it is recognised by its unlimited lifetime, which this daemon's addresses never have.
     fn foreign(&self, exchange: &mut Exchange, link: u32, address: IpNet) -> Result<Option<IpNet>, NetError> {

@@ -1,0 +1,60 @@
+//! Tracks the state of each service on this node, and runs the service's hooks when it changes.
+//!
+//! ```text
+//! stop ◄──► standby ◄──► fault          take ──► release ──► standby, fault or stop
+//!              └──► take
+//! ```
+
+use proto::vip::ServiceName;
+
+use super::{Driver, Mode};
+use crate::checks::Fitness;
+use crate::config::HookEvent;
+use crate::hooks::shown;
+
+impl Driver {
+    /// Updates the state of a service whose addresses are not on this node.
+    pub(super) fn update_idle_state(&mut self, service: &ServiceName) {
+        let Some(local) = self.services.get(service).filter(|local| local.state != HookEvent::Take) else {
+            return;
+        };
+        let is_configured = self.cluster.config.services.contains_key(service) && local.definition.enabled;
+        let state = match self.fitness.borrow().get(service) {
+            _ if !is_configured || self.mode != Mode::Serving => HookEvent::Stop,
+            Some(Fitness::Fit) => HookEvent::Standby,
+            Some(Fitness::Unfit(_)) => HookEvent::Fault,
+            Some(Fitness::Unknown(_)) | None => return,
+        };
+        self.enter_state(service, state);
+    }
+
+    /// Records that the addresses and their routes were removed. Runs no hook if they were never added completely.
+    pub(super) fn leave_holder_state(&mut self, service: &ServiceName) {
+        let Some(local) = self.services.get_mut(service) else { return };
+        local.route_error = None;
+        if local.state == HookEvent::Take {
+            self.enter_state(service, HookEvent::Release);
+        }
+    }
+
+    /// Runs the hooks for `state`, unless the service is already in that state.
+    pub(super) fn enter_state(&mut self, service: &ServiceName, state: HookEvent) {
+        let Some(local) = self.services.get_mut(service).filter(|local| local.state != state) else { return };
+        local.state = state;
+        let hooks: Vec<_> = local.definition.hooks.iter().filter(|hook| hook.on == state).cloned().collect();
+        let addresses: Vec<_> = local.places.iter().map(|(_, address)| *address).collect();
+        for hook in hooks {
+            let command = shown(&hook.script);
+            if !self.options.facts.scripts {
+                self.note(
+                    Some(service),
+                    format!("{command} skipped: scripts are disabled on this node (vip.scripts)"),
+                );
+            } else if self.dry() {
+                self.note(Some(service), format!("dry run: would run {command} on {}", state.name()));
+            } else {
+                self.hooks.run_script(service, &hook, &addresses, self.options.script_user.clone());
+            }
+        }
+    }
+}
