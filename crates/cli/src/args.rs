@@ -173,7 +173,7 @@ acknowledged writes.")]
         #[command(subcommand)]
         command: crate::notify::Command,
     },
-    /// Convert the configuration of other schedulers
+    /// Convert the configuration of cron or keepalived
     #[command(subcommand_required = true, arg_required_else_help = true)]
     Import {
         #[command(subcommand)]

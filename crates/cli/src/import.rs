@@ -1,5 +1,7 @@
 //! `taskd import crontab`: reads crontabs and the settings of this machine, and prints cluster configuration.
 
+mod keepalived;
+
 use std::fmt::Display;
 use std::fs;
 use std::io::{self, ErrorKind, Read};
@@ -25,6 +27,8 @@ const TOTAL_BYTES_MAX: usize = 4 * FILE_BYTES_MAX;
 pub(crate) enum Command {
     /// Convert crontabs to schedules, and print them as cluster configuration
     Crontab(CrontabArgs),
+    /// Convert keepalived configurations to virtual IP services, and print them as cluster configuration
+    Keepalived(keepalived::KeepalivedArgs),
 }
 
 #[derive(Debug, Args)]
@@ -87,7 +91,13 @@ enum On {
 }
 
 pub(super) fn run(command: &Command) -> Result<Exit, Failure> {
-    let Command::Crontab(args) = command;
+    match command {
+        Command::Crontab(args) => crontabs(args),
+        Command::Keepalived(args) => keepalived::run(args),
+    }
+}
+
+fn crontabs(args: &CrontabArgs) -> Result<Exit, Failure> {
     let options = options(args)?;
     let files = read_all(&args.files)?;
     let conversion =

@@ -1,5 +1,6 @@
 //! `cargo xtask conformance`: checks the keeper with kazoo's tests, Curator's recipes and Debian's ZooKeeper, and the HTTP API
-//! with schemathesis, proxies, Prometheus and generated clients. It also compares imported crontabs with Debian's cron.
+//! with schemathesis, proxies, Prometheus and generated clients. It also compares imported configurations with Debian's cron and
+//! keepalived.
 
 mod bench;
 mod client;
@@ -10,6 +11,7 @@ mod differential;
 mod http;
 mod interop;
 mod kazoo;
+mod keepalived;
 mod python;
 mod serve;
 mod server;
@@ -44,6 +46,8 @@ enum Command {
     Interop(interop::Options),
     /// Import the crontabs of Debian packages, and compare imported jobs with Debian's cron (requires root)
     Cron(cron::Options),
+    /// Compare the holders that Debian's keepalived and an imported configuration choose (requires root)
+    Keepalived(keepalived::Options),
     /// Curator's recipes, from Debian's packages: leader election, locks, queues, caches and more
     Curator(curator::Curator),
     /// Random operations on the keeper and on Debian's ZooKeeper; every answer is compared
@@ -72,6 +76,7 @@ fn run(command: Command) -> Result<()> {
         Command::Http(options) => http::run(&Workspace::load()?, &options),
         Command::Interop(options) => interop::run(&Workspace::load()?, &options),
         Command::Cron(options) => cron::run(&Workspace::load()?, &options),
+        Command::Keepalived(options) => keepalived::run(&Workspace::load()?, &options),
         Command::Curator(options) => curator::run(&options),
         Command::Differential(options) => differential::run(&options),
         Command::Crash(args) => crash::run(&args),
@@ -95,6 +100,7 @@ mod tests {
             "conformance kazoo --jobs 1",
             "conformance differential --dev --ops 100 --seed 1",
             "conformance interop --only nginx --only pool --taskd taskd --document openapi.json",
+            "conformance keepalived --corpus files",
             "conformance bench --dev --keeper-only",
         ] {
             assert!(Cli::try_parse_from(line.split(' ')).is_ok(), "{line}");

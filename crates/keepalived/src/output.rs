@@ -1,0 +1,69 @@
+//! Writes TOML in which text from the input remains text, and validates it.
+
+use crate::report::{Finding, Severity};
+
+/// Returns the cluster configuration. It lists the statements that were not imported, so that a reviewer sees them.
+pub(crate) fn document(services: &[String], findings: &[Finding]) -> String {
+    let mut text = "# Imported from keepalived. Set enabled = true for a service after stopping keepalived on all of its nodes.\n".to_owned();
+    for finding in findings.iter().filter(|finding| finding.severity == Severity::NotImported) {
+        text.push_str(&format!("# {finding}\n"));
+    }
+    for service in services {
+        text.push_str(&format!("\n{service}"));
+    }
+    text
+}
+
+/// Returns the reasons for which a cluster would reject the text.
+pub(crate) fn validate(text: &str) -> Result<(), String> {
+    cluster_config::parse(text, 0).map(drop).map_err(|errors| {
+        let reasons = errors.0.iter().map(|problem| match problem.key.rsplit_once('.') {
+            Some((_, key)) => format!("{key}: {}", problem.what),
+            None => problem.what.clone(),
+        });
+        reasons.collect::<Vec<_>>().join("; ")
+    })
+}
+
+/// Validates one entry of a service's list `key`. `entry` is the content of an inline table.
+pub(crate) fn validate_entry(key: &str, entry: &str) -> Result<(), String> {
+    let vips =
+        "vips = [{ address = '192.0.2.1', interface = 'a' }, { address = '2001:db8::1', interface = 'a' }]";
+    validate(&format!("[service.a]\n{}\n{key} = [{{ {entry} }}]", if key == "vips" { "" } else { vips }))
+}
+
+/// Returns a key with a list of inline tables, or nothing if the list is empty.
+pub(crate) fn tables(key: &str, entries: &[String]) -> String {
+    match entries {
+        [] => String::new(),
+        [one] => format!("{key} = [{{ {one} }}]\n"),
+        _ => {
+            let lines: Vec<_> = entries.iter().map(|entry| format!("    {{ {entry} }},\n")).collect();
+            format!("{key} = [\n{}]\n", lines.concat())
+        }
+    }
+}
+
+pub(crate) fn list(items: &[impl AsRef<str>]) -> String {
+    format!("[{}]", items.iter().map(|item| quoted(item.as_ref())).collect::<Vec<_>>().join(", "))
+}
+
+pub(crate) fn quoted(text: &str) -> String {
+    format!("\"{}\"", printable(&text.replace('\\', "\\\\").replace('"', "\\\"")))
+}
+
+/// Formats a number of milliseconds as a TOML duration.
+pub(crate) fn duration(ms: u64) -> String {
+    if ms.is_multiple_of(1000) { format!("\"{}s\"", ms / 1000) } else { format!("\"{ms}ms\"") }
+}
+
+/// Escapes the characters that could end a line, control a terminal or reorder the displayed text.
+pub(crate) fn printable(text: &str) -> String {
+    let is_hidden = |c: char| {
+        c.is_control()
+            || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
+    };
+    text.chars()
+        .map(|c| if is_hidden(c) { format!("\\u{:04X}", u32::from(c)) } else { c.to_string() })
+        .collect()
+}
