@@ -12,9 +12,17 @@ use super::load::Queue;
 use super::{Error, Index, State};
 use crate::layout::{DAY_MS, FileName, Stream};
 
-/// The period before the newest known file that a catch-up lists. It allows for delayed uploads and for the clocks of other nodes.
-/// Files that are later still are found by the next reconciliation.
-const OVERLAP_MS: u64 = 15 * 60_000;
+/// The period before the newest known file that a catch-up lists, in flush intervals, and its bounds. It allows for delayed uploads
+/// and for the clocks of other nodes. Files that are later still are found by the next reconciliation.
+const OVERLAP_FLUSHES: u32 = 30;
+const OVERLAP_MIN: Duration = Duration::from_secs(60);
+const OVERLAP_MAX: Duration = Duration::from_secs(900);
+
+/// The shortest pause between catch-ups that no query has requested.
+const INTERVAL_MIN: Duration = Duration::from_millis(500);
+
+/// The ratio of the pause after a reconciliation to its duration, below which the pause is extended.
+const RECONCILE_REST: u32 = 10;
 
 /// The shortest pause between catch-ups.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -136,7 +144,7 @@ impl Follower {
             result = self.load_new_files(own).await;
         }
         let (now, interval) =
-            (Instant::now(), self.index.0.options.flush_interval.clamp(PAUSE_MIN, RECONCILE_MAX));
+            (Instant::now(), self.index.0.options.flush_interval.clamp(INTERVAL_MIN, RECONCILE_MAX));
         self.catch_up_at = now + if result.is_ok() { interval } else { interval.min(RETRY_MAX) };
         // Requests for unknown tasks can keep the loop busy for at most half of the time, unless the storage is very slow.
         self.on_demand_at = now + (now - began).clamp(PAUSE_MIN, RETRY_MAX / 5);
@@ -182,17 +190,20 @@ impl Follower {
 
     async fn load_new_files(&mut self, own: ClusterId) -> Result<(), Error> {
         let (now_ms, mut queue) = (self.index.clock().wall().0, Queue::default());
+        let overlap = self.index.0.options.flush_interval.saturating_mul(OVERLAP_FLUSHES);
+        let overlap_ms = overlap.clamp(OVERLAP_MIN, OVERLAP_MAX).as_secs() * 1_000;
         let mut positions = BTreeMap::new();
         for stream in Stream::ALL {
             let days = self.index.0.options.store.days(own, stream).await?;
-            let known = self.positions.get(&stream);
-            let mut newest_ms = known.map_or(now_ms, |known| known.newest_ms);
-            let since_ms = newest_ms.saturating_sub(OVERLAP_MS);
-            if known.is_some_and(|known| known.days.iter().any(|day| !days.contains(day))) {
+            let position = self.positions.get(&stream);
+            let mut newest_ms = position.map_or(now_ms, |position| position.newest_ms);
+            let since_ms = newest_ms.saturating_sub(overlap_ms);
+            // A day disappears when another node has deleted its files.
+            if position.is_some_and(|position| position.days.iter().any(|day| !days.contains(day))) {
                 self.reconcile_at = self.reconcile_at.min(Instant::now());
             }
             for day in days.iter().rev() {
-                let is_new = known.is_some_and(|known| !known.days.contains(day));
+                let is_new = position.is_some_and(|position| !position.days.contains(day));
                 let period = if is_new { *day } else { since_ms.max(*day) }..day + DAY_MS;
                 if period.is_empty() {
                     continue;
@@ -232,14 +243,15 @@ impl Follower {
                 self.pass = Some(pass);
                 return;
             }
-            Ok(None) => {
-                flush_interval.saturating_mul(RECONCILE_FLUSHES).max(RECONCILE_MIN).max(began.elapsed())
-            }
+            Ok(None) => flush_interval
+                .saturating_mul(RECONCILE_FLUSHES)
+                .max(RECONCILE_MIN)
+                .max(began.elapsed() * RECONCILE_REST),
             Err(error) => {
                 self.publish(|state| {
                     state.reconcile_error = Some(error).filter(|error| *error != Error::Incomplete)
                 });
-                flush_interval.clamp(PAUSE_MIN, RETRY_MAX).max(began.elapsed().min(RECONCILE_RETRY_MAX))
+                flush_interval.clamp(INTERVAL_MIN, RETRY_MAX).max(began.elapsed().min(RECONCILE_RETRY_MAX))
             }
         };
         self.reconcile_at = Instant::now() + pause.min(RECONCILE_MAX);

@@ -73,7 +73,7 @@ impl Rows {
     }
 
     /// Describes a block of tasks.
-    pub(crate) fn tasks<'a>(records: impl IntoIterator<Item = &'a FinishedTask>) -> Self {
+    pub(super) fn tasks<'a>(records: impl IntoIterator<Item = &'a FinishedTask>) -> Self {
         let mut rows = Self::default();
         let mut tasks: Vec<_> =
             records.into_iter().map(|one| (Version::of(&one.task).finished_ms, one)).collect();
@@ -93,7 +93,7 @@ impl Rows {
     }
 
     /// Describes a block of output.
-    pub(crate) fn output<'a>(pieces: impl IntoIterator<Item = &'a OutputRow>) -> Self {
+    pub(super) fn output<'a>(pieces: impl IntoIterator<Item = &'a OutputRow>) -> Self {
         let (mut span, mut document) = (Span::default(), Document::default());
         for piece in pieces {
             span.last_ms = span.last_ms.max(piece.started_ms.min(TIME_MS_MAX));
@@ -117,7 +117,7 @@ impl Rows {
     }
 
     /// Describes a block of audit entries.
-    pub(crate) fn audit<'a>(entries: impl IntoIterator<Item = &'a AuditEntry>) -> Self {
+    pub(super) fn audit<'a>(entries: impl IntoIterator<Item = &'a AuditEntry>) -> Self {
         let mut entries: Vec<_> =
             entries.into_iter().map(|entry| (entry.at_ms.min(TIME_MS_MAX), entry)).collect();
         let spans = by_time(&mut entries).into_iter().map(|group| {
@@ -129,7 +129,7 @@ impl Rows {
     }
 
     /// Describes a block of gaps.
-    pub(crate) fn gaps<'a>(gaps: impl IntoIterator<Item = &'a Gap>) -> Self {
+    pub(super) fn gaps<'a>(gaps: impl IntoIterator<Item = &'a Gap>) -> Self {
         Self { gaps: gaps.into_iter().copied().collect(), ..Self::default() }
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use clock::ManualClock;
 use proto::api::ListFilter;
 use proto::archive::{ArchiveStatus, FinishedTask};
-use proto::task::{Attempt, TaskSpec, TaskState, TaskView};
+use proto::task::TaskState;
 use proto::{ClusterId, Epoch, TaskId};
 use serde_json::json;
 use tempfile::TempDir;
@@ -24,8 +24,9 @@ use crate::index::{Index, Options, Rows, Scope};
 use crate::layout::{DAY_MS, FileName, Stream, Writer};
 use crate::location::Location;
 use crate::store::Store;
+use crate::testing::{CLUSTER, finished};
 
-const CLUSTER: ClusterId = ClusterId::from_u128(0xc1);
+/// The time on the clock, at the start of a day.
 const NOW_MS: u64 = 20_000 * DAY_MS;
 
 /// A node's index, which follows a directory.
@@ -135,25 +136,12 @@ fn id(number: u64) -> TaskId {
     TaskId::from_u128((u128::from(number) << 96) | 0xabc)
 }
 
-fn attempt(started_ms: u64, ended_ms: u64) -> Attempt {
-    let mut attempt: Attempt = serde_json::from_value(json!({
-        "number": 1, "node": "n1", "incarnation": CLUSTER, "token": {"cluster": CLUSTER, "epoch": 1},
-        "grant": proto::Grant::new(Epoch(1), 1), "assigned_ms": started_ms, "started_ms": started_ms, "ended_ms": ended_ms,
-    }))
-    .unwrap();
-    attempt.end = Some(proto::task::AttemptEnd::Exited { code: 0 });
-    attempt
-}
-
-/// Returns a task that has run for `number` milliseconds.
+/// Returns a task that was submitted at `number` and has run for `number` milliseconds.
 fn task(number: u64, state: TaskState, finished_ms: u64) -> FinishedTask {
-    let task: TaskView = serde_json::from_value(json!({
-        "id": id(number), "revision": 1, "spec": TaskSpec::new("noop", b"{}".to_vec()), "state": state,
-        "submitted_ms": number, "finished_ms": finished_ms, "attempt_count": 1, "attempts": [],
-    }))
-    .unwrap();
-    let task = TaskView { attempts: vec![attempt(finished_ms - number, finished_ms)], ..task };
-    FinishedTask { task, run: None, failure: None, is_result_lost: false, is_revised: false }
+    let mut record = finished(id(number).as_u128(), state, finished_ms);
+    (record.task.submitted_ms, record.task.revision) = (number, 1);
+    record.task.attempts[0].started_ms = Some(finished_ms - number);
+    record
 }
 
 fn revised(number: u64, state: TaskState, finished_ms: u64, revision: u64) -> FinishedTask {

@@ -196,5 +196,5 @@ fn runs_are_sampled_and_paged() {
     run.run = Some(Box::new(RunView { task: run.task.clone(), params: Default::default(), round: 0, steps }));
     assert_eq!(view(&run, None, 0).unwrap(), [25].into_iter().chain(0..19).collect::<Vec<_>>());
     assert_eq!(view(&run, Some("copy"), 28).unwrap(), [28, 29]);
-    assert!(view(&run, Some("cpoy"), 0).unwrap_err().message.starts_with("run 00000001"));
+    assert_eq!(view(&run, Some("cpoy"), 0).unwrap_err().kind, ApiErrorKind::NotFound);
 }

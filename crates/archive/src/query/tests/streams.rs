@@ -2,6 +2,7 @@
 
 use proto::AttemptId;
 use proto::audit::{AuditEntry, AuditFilter};
+use proto::task::Attempt;
 
 use super::*;
 use crate::format::OutputRow;
@@ -26,7 +27,7 @@ async fn output_is_assembled_from_pieces() {
         let row = OutputRow { attempt: of(number), node: writer, started_ms, offset, bytes, is_last };
         node.plant(CLUSTER, NOW_MS + file, format::Rows::Output(vec![row]));
     }
-    let ended = attempt(NOW_MS, NOW_MS + 9);
+    let ended = task(9, TaskState::Succeeded, NOW_MS + 9).task.attempts.remove(0);
     let running = Attempt { end: None, ended_ms: None, ..ended.clone() };
     let elsewhere = Attempt { node: "n2".parse().unwrap(), ..ended.clone() };
     let rows = [
