@@ -13,6 +13,7 @@ const JOB: &str = r#"
 /// Starts a node with the default archive, which purges each task as soon as it is archived.
 async fn start() -> Cluster {
     let mut cluster = Cluster::embedded(|config| {
+        config.set("exec.machine_processes", "true");
         config.set("tasks.retention_count", "0");
         config.set("tasks.failed_retention_count", "0");
         config.set_quoted("tasks.heartbeat", "200ms");
@@ -47,8 +48,9 @@ async fn purged_tasks_and_runs_are_listed_read_and_counted() {
     std::fs::write(&path, JOB).unwrap();
     assert_eq!(cluster.cli(&["config", "apply", path.to_str().unwrap()]).await.code, 0);
     let run = succeeds(&cluster, "job run backup").await.stdout.trim().to_owned();
-    let task = cluster.submit(&["--name", "greet", "--", "echo", "hello"]).await;
-    let silent = cluster.submit(&["--", "true"]).await;
+    // In a PID namespace, the usage is not recorded if a busy machine delays the exit.
+    let task = cluster.submit(&["--pid-namespace", "never", "--name", "greet", "--", "echo", "hello"]).await;
+    let silent = cluster.submit(&["--pid-namespace", "never", "--", "true"]).await;
     archived(&cluster, &task, "hello\n").await;
     archived(&cluster, &silent, "").await;
     archived(&cluster, &run, "copy: copying\n").await;
