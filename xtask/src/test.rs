@@ -43,7 +43,9 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let is_default = options.args.is_empty() && !options.long && !options.zookeeper;
     let (binaries, suites) = thread::scope(|scope| -> Result<_> {
         let installation = is_default.then(|| scope.spawn(|| sdks::Suites::install(workspace)));
+        let archive_tools = scope.spawn(|| install::moto_and_duckdb(workspace));
         let binaries = workspace.build_for_tests()?;
+        optional(shell::join(archive_tools))?;
         let Some(installation) = installation else { return Ok((binaries, None)) };
         shell::run("the doctests", &mut workspace.cargo(&["test", "--quiet", "--workspace", "--doc"]))?;
         Ok((binaries, optional(shell::join(installation))?))

@@ -5,6 +5,7 @@
 //! | [`cluster`] | the cluster fixture of every suite: nodes and their coordination service |
 //! | [`process`], [`Daemon`], [`Interrupt`] | other programs with deadlines, Ctrl-C, waiting for a condition |
 //! | [`zookeeper`], [`client`] | Debian's ZooKeeper; taskd's command line and its JSON |
+//! | [`s3`] | S3 servers on loopback, and a client that is independent of taskd |
 //! | [`namespace`], [`Network`], [`Disk`], [`WallClock`] | machines of their own, and faults in them |
 //! | [`trace`], [`usage`], [`stats`], [`progress`] | what tasks saw, what processes cost, and how figures are shown |
 //! | the rest, with the feature `servers` | servers and faults for tests in an async runtime |
@@ -72,6 +73,7 @@ pub use ports::free_ports;
 
 pub mod process;
 pub mod progress;
+pub mod s3;
 pub mod stats;
 pub mod trace;
 pub mod usage;

@@ -1,5 +1,6 @@
 //! Installs what the checks and tests need beyond a Rust toolchain.
 
+mod archive;
 mod pinned;
 mod unpacked;
 
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use harness::process;
 
+pub use self::archive::{moto_and_duckdb, seaweedfs};
 pub use self::pinned::{npm_packages, npm_project, virtual_env, wheels};
 pub use self::unpacked::Unpacked;
 use crate::shell;
@@ -207,6 +209,7 @@ pub fn test_tools() -> Result<()> {
     let runs = |program: &str, arg: &str| process::succeeds(Command::new(program).arg(arg));
     let packages = [
         ("openssl", runs("openssl", "version")),
+        ("curl", runs("curl", "--version")),
         ("iproute2", runs("ip", "-V")),
         ("strace", runs("strace", "-V")),
         ("libfaketime", harness::faketime().is_some()),

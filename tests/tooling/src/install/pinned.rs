@@ -63,7 +63,11 @@ pub fn wheels(workspace: &Workspace, source: &str, name: &str) -> Result<PathBuf
 }
 
 /// Runs `installer` unless `dir` contains a complete installation of the versions in the file `pins`.
-fn install_if_changed(pins: &Path, dir: &Path, installer: impl FnOnce() -> Result<()>) -> Result<()> {
+pub(super) fn install_if_changed(
+    pins: &Path,
+    dir: &Path,
+    installer: impl FnOnce() -> Result<()>,
+) -> Result<()> {
     let wanted = fs::read(pins).with_context(|| format!("failed to read {}", pins.display()))?;
     let stamp = dir.join(".installed");
     if fs::read(&stamp).is_ok_and(|installed| installed == wanted) {
@@ -73,7 +77,7 @@ fn install_if_changed(pins: &Path, dir: &Path, installer: impl FnOnce() -> Resul
     fs::write(&stamp, wanted).with_context(|| format!("failed to write {}", stamp.display()))
 }
 
-fn install(command: &mut Command) -> Result<()> {
+pub(super) fn install(command: &mut Command) -> Result<()> {
     let output = process::output(command, FETCH_WITHIN)?;
     ensure!(output.status.success(), "{}{}", output.stdout, output.stderr.trim());
     Ok(())

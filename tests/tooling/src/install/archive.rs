@@ -1,0 +1,47 @@
+//! Installs the S3 servers and the SQL engine that the archive is tested with.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use harness::process;
+
+use super::pinned::{install, install_if_changed, wheels};
+use crate::workspace::Workspace;
+
+const PACKAGES: &str = "tests/tooling/pins/archive";
+const SEAWEEDFS_VERSION: &str = "4.18";
+
+/// Installs moto and DuckDB from PyPI into `target/tools/archive`, and returns that directory.
+pub fn moto_and_duckdb(workspace: &Workspace) -> Result<PathBuf> {
+    let requirements = workspace.root.join(PACKAGES).join("requirements.txt");
+    let dir = workspace.target.join("tools/archive");
+    // Installing uv first takes a third of the time that pip needs for these packages.
+    let with_uv = install_if_changed(&requirements, &dir, || {
+        let mut uv = Command::new(wheels(workspace, "tests/tooling/pins/uv", "uv")?.join("bin/uv"));
+        uv.args(["pip", "install", "--quiet", "--no-cache", "--no-deps", "--only-binary", ":all:"]);
+        uv.args(["--no-python-downloads", "--python", "python3", "--target"]).arg(&dir);
+        install(uv.arg("--requirements").arg(&requirements))
+    });
+    // uv does not read pip's configuration, which may name the only reachable index.
+    with_uv.map(|()| dir).or_else(|_| wheels(workspace, PACKAGES, "archive"))
+}
+
+/// Installs SeaweedFS from conda-forge into the target directory, and returns the path of `weed`.
+pub fn seaweedfs(workspace: &Workspace) -> Result<PathBuf> {
+    let prefix = workspace.target.join(format!("tools/seaweedfs-{SEAWEEDFS_VERSION}"));
+    let weed = prefix.join("bin/weed");
+    if weed.exists() {
+        return Ok(weed);
+    }
+    ensure!(
+        process::succeeds(Command::new("micromamba").arg("--version")),
+        "SeaweedFS is installed with micromamba, which is missing; install micromamba and add it to PATH"
+    );
+    println!("installing SeaweedFS {SEAWEEDFS_VERSION} into {}", prefix.display());
+    let mut create = Command::new("micromamba");
+    create.args(["create", "--quiet", "--yes", "--override-channels", "--channel", "conda-forge"]);
+    create.arg("--prefix").arg(&prefix).arg(format!("seaweedfs={SEAWEEDFS_VERSION}"));
+    install(&mut create).context("failed to install SeaweedFS from conda-forge")?;
+    Ok(weed)
+}
