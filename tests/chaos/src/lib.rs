@@ -20,6 +20,7 @@
 //! - every acknowledged task becomes final, and no two attempts of one overlap.
 
 mod act;
+pub mod archive;
 mod batch;
 pub mod history;
 mod kind;

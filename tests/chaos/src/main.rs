@@ -3,10 +3,12 @@
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use chaos::{Interrupted, planted, progress, tasks, vips};
+use chaos::{Interrupted, archive, planted, progress, tasks, vips};
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use harness::cluster::Kind;
 use tooling::workspace::{Profile, Workspace};
 use tooling::{install, shell};
 
@@ -110,7 +112,13 @@ struct Options {
     /// With `--parts progress`: run the sample once for each injected bug, and fail unless each is detected
     #[arg(long, requires = "parts", conflicts_with = "failpoints")]
     each_bug: bool,
-    /// With `--parts progress`: use the keeper instead of ZooKeeper
+    /// With `--parts history`: the number of leaders to kill before the outage of the store
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    kills: u32,
+    /// With `--parts history`: the duration of the outage of the store
+    #[arg(long, default_value_t = 120, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=3600))]
+    outage: u64,
+    /// With `--parts progress,history`: use the keeper instead of ZooKeeper
     #[arg(long, requires = "parts")]
     keeper: bool,
     /// With `--parts progress`: print the cases and their expected results, and run none
@@ -128,6 +136,8 @@ enum Part {
     Tasks,
     /// Scheduled pipelines with fan-out, resumed runs and notifications, under the same faults
     Jobs,
+    /// The archive in SeaweedFS, while leaders are killed, the store is unavailable and a node is destroyed
+    History,
     /// Partial failures that outlast the fence, during which work has to start and the status has to be accurate
     Progress,
     /// Every state that the election can reach, within large bounds
@@ -187,6 +197,7 @@ fn run_parts(workspace: &Workspace, options: &Options) -> Result<()> {
             Part::Vips => virtual_ips(workspace, options),
             Part::Tasks => workload(workspace, options, options.tasks, tasks::run),
             Part::Jobs => workload(workspace, options, options.runs, tasks::pipelines::run),
+            Part::History => history(workspace, options),
             Part::Progress => lasting_faults(workspace, options),
             Part::Model => model(workspace, options),
             Part::Planted => planted::run(workspace),
@@ -244,6 +255,17 @@ fn workload(
         let results = run(&options)?;
         report(results.table(), results.violations())
     })
+}
+
+fn history(workspace: &Workspace, options: &Options) -> Result<()> {
+    let options = archive::Options {
+        taskd: options.taskd(workspace)?,
+        coordination: if options.keeper { Kind::Keeper } else { Kind::ZooKeeper },
+        seed: options.seed,
+        kills: options.kills,
+        outage: Duration::from_secs(options.outage),
+    };
+    archive::run(workspace, &options).map(|summary| println!("\n{summary}"))
 }
 
 fn lasting_faults(workspace: &Workspace, options: &Options) -> Result<()> {
@@ -349,6 +371,7 @@ mod tests {
             "faults --dev --faults 40 --only node-cut,pair --keep-logs logs",
             "faults --parts model,planted",
             "faults --parts jobs --runs 500 --retention 10",
+            "faults --parts history --keeper --kills 3 --outage 10",
             "faults --dev --parts progress --sample --failpoints plant:hide-stall",
             "faults --parts progress --keeper --labs 4 --only disk/*,leader-*/mtu --taskd taskd",
             "faults --dev --parts vips --runs 20 --seed 3",
