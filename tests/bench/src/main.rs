@@ -23,7 +23,7 @@ use harness::Interrupt;
 use tooling::local::ClusterArgs;
 use tooling::workspace::{Profile, Workspace};
 
-use crate::cluster::{competitors, failover, growth, idle, jobs, recovery, scale, tasks};
+use crate::cluster::{competitors, failover, growth, history, idle, jobs, recovery, scale, tasks};
 use crate::options::Options;
 
 mod cluster;
@@ -93,6 +93,8 @@ enum What {
         #[arg(long, value_name = "FILE")]
         taskd: Option<PathBuf>,
     },
+    /// The archive: throughput with and without it, and queries and memory with 500,000 and 5,000,000 records
+    History(history::Options),
     /// A leader change with a million tasks in the queue, and the memory that they take
     Recovery {
         #[command(flatten)]
@@ -159,6 +161,7 @@ fn run(what: &What) -> Result<()> {
         What::Failover { cluster, rounds } => failover::run(workspace, cluster, *rounds),
         What::Growth { cluster, rounds } => growth::run(workspace, cluster, *rounds),
         What::Jobs { cluster, rounds, taskd } => jobs::run(workspace, cluster, *rounds, taskd.clone()),
+        What::History(options) => history::run(workspace, options),
         What::Recovery { cluster, tasks, rounds } => recovery::run(workspace, cluster, *tasks, *rounds),
         What::Scale { sizes } => scale::run(workspace, sizes),
         What::Peers { cluster, options } => peers(workspace, cluster, options),
@@ -206,6 +209,7 @@ mod tests {
             "bench commands --rounds 2 --only true,bulk --peers xargs",
             "bench growth --rounds 2",
             "bench jobs --rounds 1 --taskd taskd",
+            "bench history --only queries --records 100000 --rounds 1 --taskd taskd",
             "bench vip --rounds 2",
         ] {
             assert!(What::try_parse_from(line.split(' ')).is_ok(), "{line}");

@@ -6,6 +6,7 @@ mod companion;
 pub(crate) mod competitors;
 pub(crate) mod failover;
 pub(crate) mod growth;
+pub(crate) mod history;
 pub(crate) mod idle;
 pub(crate) mod jobs;
 pub(crate) mod recovery;

@@ -65,7 +65,7 @@ impl Page {
         }
         if Instant::now() >= *due {
             *due += REFRESH;
-            LISTS.iter().try_for_each(|list| get(node, &format!("/v1/{list}")))?;
+            LISTS.iter().try_for_each(|list| get(node, &format!("/v1/{list}")).map(drop))?;
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ pub(super) fn visit(page: &mut Page, nodes: &[&str], window: Duration, interrupt
     while begun.elapsed() < window {
         if Instant::now() >= due {
             due += SCRAPE;
-            nodes.iter().try_for_each(|node| get(node, "/metrics"))?;
+            nodes.iter().try_for_each(|node| get(node, "/metrics").map(drop))?;
         }
         page.go_on()?;
         interrupt.sleep(Duration::from_millis(500))?;
@@ -108,10 +108,13 @@ fn request(node: &str, path: &str) -> Result<TcpStream> {
     Ok(stream)
 }
 
-fn get(node: &str, path: &str) -> Result<()> {
+/// Returns the body of a successful response.
+pub(super) fn get(node: &str, path: &str) -> Result<Vec<u8>> {
     let mut answer = Vec::new();
     request(node, path)?.read_to_end(&mut answer).with_context(|| format!("no answer to {path}"))?;
     let line = String::from_utf8_lossy(answer.split(|byte| *byte == b'\r').next().unwrap_or_default());
     ensure!(line.contains(" 200 "), "{node} answered {line:?} to {path}");
-    Ok(())
+    let head =
+        answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").context("the response has no body")?;
+    Ok(answer.split_off(head + 4))
 }
