@@ -27,6 +27,10 @@ const PROOFS: &[Proof] = &[
     proof("HTTP API against its OpenAPI document", "cargo xtask conformance http"),
     proof("nginx, HAProxy, Prometheus and generated clients", "cargo xtask conformance interop"),
     proof("Imported crontabs against Debian's cron", "cargo xtask conformance cron"),
+    proof(
+        "Imported keepalived configurations against Debian's keepalived",
+        "cargo xtask conformance keepalived",
+    ),
     proof("kazoo's test suite against the keeper", "cargo xtask conformance kazoo"),
     proof("Failover demo from the README", "cargo xtask run --demo"),
     Proof {
@@ -60,6 +64,8 @@ const PROOFS: &[Proof] = &[
         "cargo xtask faults --parts jobs --runs 500 --retention 10",
     ),
     proof("Cost of a step in large runs", "cargo xtask bench jobs"),
+    proof("Archive in SeaweedFS under faults", "cargo xtask faults --parts history"),
+    proof("Throughput with the archive, and queries on five million records", "cargo xtask bench history"),
     proof("Progress during each partial failure", "cargo xtask faults --parts progress"),
     proof(
         "Progress sample with each progress mechanism disabled",

@@ -14,6 +14,7 @@ const PYTHON: &[&str] = &[
     "examples/orders",
     "tests/conformance/cron",
     "tests/conformance/interop/python",
+    "tests/conformance/keepalived",
     "tests/workers",
 ];
 /// The projects that mypy checks in strict mode. Their `pyproject.toml` selects the files.
