@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind};
 use proto::runner::OutputChunk;
-use proto::task::{Attempt, TaskView};
+use proto::task::{Attempt, AttemptEnd, TaskView};
 use proto::{AttemptId, job};
 
 use super::{History, LOOKUP_TIMEOUT, details_timeout, timed};
@@ -108,7 +108,12 @@ impl History {
         Range { offset, bytes_max, .. }: Range,
     ) -> Result<Option<OutputChunk>, ApiError> {
         let is_silent = attempt.end.is_some() && SILENT_KINDS.contains(&task.spec.kind.as_str());
-        if is_silent || attempt.usage.as_ref().is_some_and(|usage| usage.output_bytes <= offset) {
+        let never_ran =
+            attempt.started_ms.is_none() && matches!(attempt.end, Some(AttemptEnd::Failed { .. }));
+        if is_silent
+            || (never_ran && task.archived)
+            || attempt.usage.as_ref().is_some_and(|usage| usage.output_bytes <= offset)
+        {
             return Ok(Some(OutputChunk { offset, bytes: Vec::new(), complete: true }));
         }
         if attempt.end.is_none() && self.now_ms.saturating_sub(attempt.assigned_ms) < STARTING_MS {

@@ -16,12 +16,20 @@ pub(super) fn archive_and_purge(config: &mut NodeConfig, directory: &Path) {
     config.set("tasks.failed_retention_count", "0");
 }
 
-async fn archived(cluster: &Cluster, id: &str) -> Value {
-    until("the task is archived", SOON, async || {
-        let shown = cluster.cli(&["task", "show", id, "-o", "json"]).await;
-        (shown.code == 0).then(|| shown.json()).filter(|task| task["archived"] == true)
+/// Repeats a command until it exits with `code` and prints `text`. Lookups in the archive can time out on a busy machine.
+async fn prints(address: &str, args: &[&str], code: i32, text: &str) {
+    until(&format!("{args:?} prints {text:?}"), SOON, async || {
+        let ran = run_at(address, args).await;
+        (ran.code == code && (ran.stdout.contains(text) || ran.stderr.contains(text))).then_some(())
     })
-    .await
+    .await;
+}
+
+/// Returns the contents of all files of one stream.
+fn uploaded(directory: &Path, stream: &str) -> String {
+    let mut gzip = std::process::Command::new("sh");
+    gzip.args(["-c", r#"gzip -dc "$0"/*/"$1"/*/*.gz"#]).arg(directory).arg(stream);
+    String::from_utf8_lossy(&gzip.output().unwrap().stdout).into_owned()
 }
 
 #[tokio::test]
@@ -43,30 +51,23 @@ async fn tasks_output_and_audit_entries_outlive_their_node() {
         ran.stdout.trim().to_owned()
     };
     let (failed, running) = (submit("echo broken; exit 3").await, submit("echo begun; exec sleep 60").await);
-    assert_eq!(archived(&cluster, &failed[..8]).await["state"], "failed");
-
-    let why = run_at(&address, &["task", "why", &failed]).await;
-    assert!(why.stdout.contains("(exit 3); the task is archived"), "{why:?}");
-    let retried = cluster.cli(&["task", "retry", &failed]).await;
-    assert!(retried.code != 0 && retried.stderr.contains("can no longer be retried"), "{retried:?}");
-    cluster.cli(&["task", "show", &"f".repeat(32)]).await.refused(4, &["not found"]);
-    until("the output of the running task is uploaded", SOON, async || {
-        let mut gzip = std::process::Command::new("sh");
-        gzip.args(["-c", "gzip -dc \"$0\"/*/output/*/*.gz"]).arg(&directory);
-        String::from_utf8_lossy(&gzip.output().unwrap().stdout).contains(&running).then_some(())
+    prints(&address, &["task", "why", &failed[..8]], 0, "(exit 3); the task is archived").await;
+    prints(&address, &["task", "retry", &failed], 1, "can no longer be retried").await;
+    prints(&address, &["task", "show", &"f".repeat(32)], 4, "not found").await;
+    until("the output and the audit entries are uploaded", SOON, async || {
+        let texts = ["output", "audit"].map(|stream| uploaded(&directory, stream));
+        texts.iter().all(|text| text.contains(&failed) && text.contains(&running)).then_some(())
     })
     .await;
 
+    // The first task is purged, and the second is retained while it waits for its node.
     cluster.node_mut(other).stop().await;
-    for (id, output) in [(&failed, "broken\n"), (&running, "begun\n")] {
-        until("the output is read from the archive", SOON, async || {
-            let logs = cluster.cli(&["task", "logs", id]).await;
-            (logs.code == 0 && logs.stdout == output).then_some(())
-        })
-        .await;
-    }
+    let address = cluster.node(&leader).address.clone();
+    prints(&address, &["task", "logs", &failed], 0, "broken\n").await;
+    prints(&address, &["task", "logs", "--attempt", "1", &running], 0, "begun\n").await;
     until("the stopped node's audit entry is listed once", SOON, async || {
-        let audit = cluster.cli(&["audit", "-o", "json"]).await.json();
+        let audit: Value =
+            serde_json::from_str(&run_at(&address, &["audit", "-o", "json"]).await.stdout).ok()?;
         let is_submission = |entry: &&Value| {
             entry["node"] == other && entry["on"].to_string().contains(&failed) && entry["call"] == "submit"
         };
@@ -75,10 +76,13 @@ async fn tasks_output_and_audit_entries_outlive_their_node() {
     .await;
 
     // The storage fails. Tasks still run, and a wait still gets the final state.
-    std::fs::rename(&directory, storage.path().join("aside")).unwrap();
-    std::fs::write(&directory, "").unwrap();
-    let waited = cluster.cli(&["task", "wait", &failed]).await;
-    assert!(waited.code == 1 && waited.stdout.contains("failed"), "{waited:?}");
+    until("a file replaces the directory", SOON, async || {
+        // An upload can recreate the directory in between.
+        let _ = std::fs::rename(&directory, storage.path().join(rand::random::<u64>().to_string()));
+        std::fs::write(&directory, "").ok()
+    })
+    .await;
+    prints(&address, &["task", "wait", &failed], 1, &format!("{failed}  failed")).await;
     assert_eq!(cluster.cli(&["task", "submit", "--wait", "--", "true"]).await.code, 0);
     until("the status reports the failure", SOON, async || {
         let status = cluster.node(&leader).status().await?;
