@@ -28,6 +28,8 @@ pub(super) const SECRET: &str = "must-not-be-archived";
 pub(super) const STEPS: [&str; 2] = ["first", "second"];
 
 const SUBMIT_EVERY: Duration = Duration::from_millis(60);
+/// The number of unfinished tasks at which submissions pause, so that waiting clients cannot overload a slow machine.
+const OPEN_TASKS_MAX: usize = 40;
 /// The time between a failure and its retry. It allows the failure to be archived first.
 const RETRY_AFTER: Duration = Duration::from_secs(4);
 const POLL: Duration = Duration::from_millis(200);
@@ -124,6 +126,11 @@ pub(super) async fn join(set: &mut JoinSet<Result<()>>) -> Result<()> {
 async fn generate(shared: Arc<Shared>, seed: u64) -> Result<()> {
     let (mut random, mut clients) = (StdRng::seed_from_u64(seed), JoinSet::new());
     while !shared.stop.is_set() {
+        while clients.len() >= OPEN_TASKS_MAX
+            && let Some(joined) = clients.join_next().await
+        {
+            joined??;
+        }
         let (work, spec) = match random.random_range(0..100) {
             0..75 => (Work::Noop, TaskSpec::new("noop", Vec::new())),
             75..92 => {

@@ -143,7 +143,9 @@ fn use_archive(cluster: &mut Cluster, flush_interval: &str) -> Result<PathBuf> {
 /// Runs the command line, and returns its output.
 fn taskd(cluster: &Cluster, args: &[&str]) -> Result<String> {
     let client = cluster.client();
-    let output = process::output(&mut client.command(&client.addresses, args), WITHIN)?;
+    // The addresses must precede a `--` among the arguments.
+    let (subcommand, rest) = args.split_at(2);
+    let output = process::output(client.command(&client.addresses, subcommand).args(rest), WITHIN)?;
     ensure!(output.status.success(), "taskd {} failed: {}", args.join(" "), output.stderr.trim());
     Ok(output.stdout)
 }
