@@ -311,12 +311,13 @@ mod tests {
     #[tokio::test]
     async fn no_script_runs_where_the_node_permits_none() {
         let dir = tempfile::tempdir().unwrap();
-        let ran = dir.path().join("ran");
         let (_keep, seen) = watch::channel(links(true));
         let mut checks = Checks::start(seen, StallDetector::default());
-        let services =
-            [("iscsi".parse().unwrap(), service(vec![check(&format!("touch {}", ran.display()))]))];
-        for _ in 0..2 {
+        // Each round has its own file, because a script of the previous round can still be running.
+        for round in ["first", "second"] {
+            let ran = dir.path().join(round);
+            let services =
+                [("iscsi".parse().unwrap(), service(vec![check(&format!("touch {}", ran.display()))]))];
             checks.configure(&services.clone().into(), &BTreeMap::new(), false);
             becomes(&checks, "iscsi", unfit).await;
             let why = checks.fitness().borrow()[&"iscsi".parse().unwrap()].clone();
@@ -330,7 +331,9 @@ mod tests {
             // The node's file permits them from now on, and then not any more.
             checks.configure(&services.clone().into(), &BTreeMap::new(), true);
             becomes(&checks, "iscsi", fit).await;
-            std::fs::remove_file(&ran).unwrap();
+            assert!(ran.exists());
+            checks.configure(&services.clone().into(), &BTreeMap::new(), false);
+            becomes(&checks, "iscsi", unfit).await;
         }
     }
 
