@@ -99,6 +99,9 @@ pub(crate) fn address(entry: &Statement, interface: &str, report: &mut Report) -
             ("label", Some(label)) => address.label = Some(label.to_owned()),
             ("brd" | "broadcast", Some(value))
                 if value == "+" || value.parse() == Ok(network.broadcast()) => {}
+            ("brd" | "broadcast", Some(_)) => {
+                report.warn(at, "the broadcast address is derived from the prefix length instead")
+            }
             ("scope", Some("global")) => {}
             ("preferred_lft", Some("0")) if network.addr().is_ipv6() => {}
             _ => report.reject(at, format!("the address option {option} has no equivalent")),

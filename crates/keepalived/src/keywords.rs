@@ -1,10 +1,12 @@
 //! Reports the keywords that are not converted.
 
+use crate::mail;
 use crate::report::Report;
 use crate::report::Severity::{self, NotImported, NotNeeded, Warning};
 use crate::syntax::Statement;
 
-/// The keywords with the reason that they are not converted. A `*` matches any text, and the first matching row applies.
+/// All other keywords of keepalived 2.2, with the reason that they are not converted. A `*` matches any text, and the first
+/// matching row applies.
 const KEYWORDS: &[(&str, Severity, &str)] = &[
     (
         "advert_int",
@@ -36,15 +38,11 @@ const KEYWORDS: &[(&str, Severity, &str)] = &[
         "it applies only to the keepalived process",
     ),
     (
-        "notification_email* smtp_server smtp_helo_name smtp_connect_timeout no_email_faults",
-        NotNeeded,
-        "it has an effect only with smtp_alert",
+        "lvs_sync_daemon* lvs_timeouts lvs_flush* *checker* rs_init_notifies",
+        Warning,
+        "it affects only LVS, which taskd does not configure",
     ),
-    (
-        "lvs_id vrrp_iptables vrrp_ipsets nftables*",
-        NotNeeded,
-        "taskd does not configure LVS or firewall rules",
-    ),
+    ("lvs_id vrrp_iptables *_ipsets nftables*", NotNeeded, "taskd does not configure LVS or firewall rules"),
     (
         "*garp* vrrp_gna_interval",
         Warning,
@@ -64,14 +62,9 @@ const KEYWORDS: &[(&str, Severity, &str)] = &[
         NotImported,
         "taskd has no virtual MAC addresses; it announces the holder's own address",
     ),
-    ("virtual_rules static_*", NotImported, "configure it with the machine's network manager"),
+    ("virtual_rules static_* track_group", NotImported, "configure it with the machine's network manager"),
     (
-        "smtp_alert*",
-        NotImported,
-        "add a notification target for the event vip_moved, or send mail from a hook",
-    ),
-    (
-        "*notify_fifo* *notify_priority_changes notify_master_rx_lower_pri notify_deleted",
+        "*fifo* *notify_priority_changes notify_master_rx_lower_pri notify_deleted",
         NotImported,
         "hooks have no such event",
     ),
@@ -88,18 +81,23 @@ const KEYWORDS: &[(&str, Severity, &str)] = &[
 
 /// Reports a statement that the caller does not convert. Never quotes its arguments.
 pub(crate) fn report(statement: &Statement, report: &mut Report) {
-    let Statement { at, keyword, arguments, .. } = statement;
+    let Statement { at, keyword, .. } = statement;
     let is_keyword = keyword.len() <= 40 && keyword.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let row =
         KEYWORDS.iter().find(|(patterns, ..)| patterns.split_whitespace().any(|it| matches(it, keyword)));
     match row {
+        _ if mail::KEYWORDS.contains(&keyword.as_str()) => {}
         _ if !is_keyword => report.reject(at, "the line does not start with a keyword"),
-        Some(_) if matches!(arguments.as_slice(), [value] if ["off", "false", "no"].contains(&value.as_str())) =>
-        {
+        Some(_) if statement.is_off() => {
             report.add(at, NotNeeded, format!("{keyword}: it is turned off"));
         }
         Some((_, severity, reason)) => report.add(at, *severity, format!("{keyword}: {reason}")),
-        None => report.reject(at, format!("{keyword}: unknown keyword in this block")),
+        None => report.warn(
+            at,
+            format!(
+                "{keyword}: unknown keyword in this block; keepalived 2.2 ignores it, and so does the import"
+            ),
+        ),
     }
 }
 

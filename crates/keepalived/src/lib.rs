@@ -18,6 +18,7 @@ mod addresses;
 mod command;
 mod instance;
 mod keywords;
+mod mail;
 mod merge;
 mod names;
 mod node;
@@ -125,8 +126,9 @@ pub fn convert(files: &[File], includes: &dyn Includes) -> Result<Conversion, Er
     let units =
         names.iter().zip(&nodes).flat_map(|(name, node)| node.units.iter().map(move |unit| (name, unit)));
     let services = merge::services(units, &mut report);
+    let targets = mail::sections(nodes.iter().filter_map(|node| node.mail.as_ref()));
     let (findings, notes) = report.finish();
-    let text = output::document(&services, &findings);
+    let text = output::document(&[services.as_slice(), &targets].concat(), &findings);
     output::validate(&text).map_err(Error::Invalid)?;
     Ok(Conversion { text, findings, notes, services: services.len() })
 }

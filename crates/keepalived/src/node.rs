@@ -3,21 +3,22 @@
 use std::collections::BTreeMap;
 
 use crate::instance::{Reader, Unit, last};
-use crate::keywords;
 use crate::report::Report;
 use crate::syntax::Statement;
 use crate::trackers::{Kind, Trackers};
+use crate::{keywords, mail};
 
 #[derive(Debug, Default)]
 pub(crate) struct Node {
     pub(crate) router_id: Option<String>,
     pub(crate) units: Vec<Unit>,
+    pub(crate) mail: Option<mail::Target>,
     pub(crate) has_instance: bool,
     pub(crate) has_virtual_server: bool,
 }
 
 pub(crate) fn read(statements: &[Statement], report: &mut Report) -> Node {
-    let mut node = Node::default();
+    let mut node = Node { mail: mail::read(statements, report), ..Node::default() };
     let mut reader = Reader { trackers: Trackers::default(), default_interface: "eth0", report };
     let (mut instances, mut groups) = (Vec::new(), Vec::new());
     for statement in statements {

@@ -3,13 +3,13 @@
 use crate::report::{Finding, Severity};
 
 /// Returns the cluster configuration. It lists the statements that were not imported, so that a reviewer sees them.
-pub(crate) fn document(services: &[String], findings: &[Finding]) -> String {
+pub(crate) fn document(sections: &[String], findings: &[Finding]) -> String {
     let mut text = "# Imported from keepalived. Set enabled = true for a service after stopping keepalived on all of its nodes.\n".to_owned();
     for finding in findings.iter().filter(|finding| finding.severity == Severity::NotImported) {
         text.push_str(&format!("# {finding}\n"));
     }
-    for service in services {
-        text.push_str(&format!("\n{service}"));
+    for section in sections {
+        text.push_str(&format!("\n{section}"));
     }
     text
 }

@@ -54,6 +54,11 @@ impl Statement {
         ms.map(u64::from)
     }
 
+    /// Returns whether the statement turns its setting off.
+    pub(crate) fn is_off(&self) -> bool {
+        matches!(self.arguments.as_slice(), [value] if ["off", "false", "no"].contains(&value.as_str()))
+    }
+
     pub(crate) fn words(&self) -> impl Iterator<Item = &str> {
         std::iter::once(&self.keyword).chain(&self.arguments).map(String::as_str)
     }

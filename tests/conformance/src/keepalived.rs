@@ -18,7 +18,7 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
-    install::programs(&[("python3", "python3"), ("unshare", "util-linux"), ("ip", "iproute2")])?;
+    install::programs(&[("python3", "python3"), ("unshare", "util-linux")])?;
     install::keepalived()?;
     let taskd = match &options.taskd {
         Some(taskd) => path::absolute(taskd)?,
