@@ -23,8 +23,6 @@ use crate::pids::Position;
 
 /// Order to send SIGTERM to all processes of the task.
 pub(super) const TERMINATE: u8 = b't';
-/// Order to send SIGKILL to all processes of the task.
-pub(super) const KILL: u8 = b'k';
 
 /// Process id at which the kernel continues after it has reached `pid_max` (`RESERVED_PIDS`).
 const PID_MIN: u32 = 300;
@@ -78,9 +76,6 @@ pub(super) fn run(task: &Task, position: Position, mut link: UnixStream) -> io::
             // The shim has ended, and this process ends too.
             Ok(0) => return Ok(()),
             // Signals all processes of the namespace but this one.
-            Ok(count) if orders[..count].contains(&KILL) => {
-                let _ = kill(Pid::from_raw(-1), Signal::SIGKILL);
-            }
             Ok(count) if orders[..count].contains(&TERMINATE) => {
                 let _ = kill(Pid::from_raw(-1), Signal::SIGTERM);
             }

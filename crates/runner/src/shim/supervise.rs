@@ -19,6 +19,7 @@ use nix::unistd::setsid;
 use proto::runner::{NODE_STOPPED, Outcome};
 use proto::task::{AttemptEnd, Leftovers, Usage};
 
+use super::PROGRESS_FD;
 use super::capture::Capture;
 use super::orders::Orders;
 use super::progress::ProgressPipe;
@@ -27,15 +28,12 @@ use super::tree::{self, End, Tree};
 use super::wire::{
     BEGINNING, LastWords, OUTPUT_LOST, Order, PREPARING, ShimState, ShimStatus, StartFile, Task, line,
 };
-use super::{KILL_ALLOWANCE, PROGRESS_FD};
 use crate::context::ResultError;
 use crate::fault::Fault;
 use crate::{proc, store};
 
 /// Interval between two rounds of SIGKILL for a process tree that may still fork.
 const KILL_INTERVAL: Duration = Duration::from_millis(10);
-/// Time that an init gets to kill and reap the task's processes before it is killed itself. It does not apply near the fence.
-const REAP_TIMEOUT: Duration = Duration::from_millis(200);
 /// Time after which a killed process tree should be gone. Processes that survive it are reported.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between two rounds of SIGKILL after [`KILL_TIMEOUT`].
@@ -248,7 +246,7 @@ impl<'c> Supervisor<'c> {
     fn finish(mut self, leftovers: &mut Option<Leftovers>, usage: &mut Option<Usage>) -> io::Result<End> {
         let clock = BootClock;
         let mut end: Option<End> = None;
-        let (mut killed_since, mut reaping_until) = (None::<Instant>, None::<Instant>);
+        let mut killed_since = None;
         let mut in_grace = false;
         loop {
             self.tree.reap()?;
@@ -282,27 +280,20 @@ impl<'c> Supervisor<'c> {
                     end = Some(AttemptEnd::Cancelled.into());
                 }
             }
-            if step == Step::Kill && killed_since.is_none() {
-                killed_since = Some(now);
-                let has_time = now + REAP_TIMEOUT + KILL_ALLOWANCE < self.termination.fence();
-                reaping_until = (has_time && self.tree.kill_through_init()).then_some(now + REAP_TIMEOUT);
-            }
-            reaping_until = reaping_until.filter(|until| now < *until);
             let mut pause = KILL_INTERVAL;
             match step {
                 Step::Terminate => self.tree.terminate(),
-                Step::Kill if reaping_until.is_none() => {
+                Step::Kill => {
                     let refused = self.tree.kill();
-                    if killed_since.is_some_and(|since| now.since(since) >= KILL_TIMEOUT) {
+                    if now.since(*killed_since.get_or_insert(now)) >= KILL_TIMEOUT {
                         self.progress.set_left((!refused.is_empty()).then(|| proc::names(&refused)));
                         pause = KILL_INTERVAL_MAX;
                     }
                 }
-                Step::Kill | Step::Wait => {}
+                Step::Wait => {}
             }
             let again = (step == Step::Kill && self.tree.kill_again()) || self.tree.awaits_group();
-            let next =
-                [again.then_some(now + pause), reaping_until, self.termination.next(), self.progress.next()];
+            let next = [again.then_some(now + pause), self.termination.next(), self.progress.next()];
             self.orders.answer(ShimStatus { deadline_ns: self.termination.fence().as_nanos() });
             self.alarm.set(next.into_iter().flatten().min())?;
             self.wait()?;

@@ -225,12 +225,6 @@ impl Tree {
         }
     }
 
-    /// Asks the init to send SIGKILL to all other processes, so that it reaps them and their usage is counted. Returns false if
-    /// there is no init to ask.
-    pub(super) fn kill_through_init(&mut self) -> bool {
-        self.link.as_mut().is_some_and(|link| link.write_all(&[init::KILL]).is_ok())
-    }
-
     /// Sends SIGKILL to all processes of the tree. Must be repeated until [`is_gone`](Self::is_gone). Returns the processes that
     /// this process may not signal, because they run as another user, for example through sudo. If they are in the tree's control
     /// group, the kernel kills them nevertheless, a moment later.

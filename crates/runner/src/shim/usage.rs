@@ -16,7 +16,8 @@ use crate::cgroup::Group;
 pub(super) fn measure(group: Option<&Group>, is_reaped: bool) -> Option<Usage> {
     let reaped = getrusage(UsageWho::RUSAGE_CHILDREN).ok()?;
     let group_cpu_us = group.and_then(Group::cpu_us);
-    if !is_reaped && group_cpu_us.is_none() {
+    let group_peak_bytes = group.and_then(Group::peak_memory_bytes);
+    if !is_reaped && (group_cpu_us.is_none() || group_peak_bytes.is_none()) {
         return None;
     }
     let reaped_cpu_us = u64::try_from((reaped.user_time() + reaped.system_time()).num_microseconds()).ok()?;
@@ -24,6 +25,22 @@ pub(super) fn measure(group: Option<&Group>, is_reaped: bool) -> Option<Usage> {
     let mut usage = Usage::default();
     // A process can leave its group, and a process whose parent ignores SIGCHLD is counted only there.
     usage.cpu_ms = group_cpu_us.unwrap_or(0).max(reaped_cpu_us) / 1_000;
-    usage.peak_memory_bytes = group.and_then(Group::peak_memory_bytes).unwrap_or(reaped_peak_bytes);
+    usage.peak_memory_bytes = group_peak_bytes.unwrap_or(reaped_peak_bytes);
     Some(usage)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn discarded_processes_have_usage_only_if_their_group_has_both_figures() {
+        let dir = tempfile::tempdir().unwrap();
+        let group: Group = serde_json::from_value(serde_json::json!(dir.path())).unwrap();
+        assert_eq!(measure(None, false), None);
+        std::fs::write(dir.path().join("cpu.stat"), "usage_usec 1500\n").unwrap();
+        assert_eq!(measure(Some(&group), false), None);
+        std::fs::write(dir.path().join("memory.peak"), "8192\n").unwrap();
+        assert_eq!(measure(Some(&group), false).map(|usage| usage.peak_memory_bytes), Some(8_192));
+    }
 }
