@@ -235,6 +235,7 @@ impl Database {
                 self.finished.archived(end);
             }
         }
+        backlog.is_holding &= !backlog.tasks.is_empty();
         self.save_progress();
     }
 

@@ -153,6 +153,19 @@ fn beyond_the_bound_purged_tasks_are_counted_in_a_gap() {
 }
 
 #[test]
+fn an_empty_backlog_is_not_urgent_after_retention_has_waited_for_a_batch() {
+    let mut cluster = Cluster::new(Some(u64::MAX));
+    cluster.finish(1, TaskState::Succeeded);
+    let batch = cluster.upload().expect("a task is waiting");
+    cluster.expire();
+    cluster.db.confirm_batch(batch);
+    cluster.now_ms += 60_000;
+    cluster.expire();
+    let backlog = cluster.db.archive_backlog().expect("enabled");
+    assert_eq!((backlog.tasks, backlog.is_urgent), (0, false));
+}
+
+#[test]
 fn a_new_archive_receives_the_retained_tasks_and_a_restore_names_its_predecessor() {
     let mut cluster = Cluster::new(None);
     (1..=3).for_each(|id| cluster.finish(id, TaskState::Succeeded));
