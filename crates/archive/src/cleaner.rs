@@ -102,7 +102,6 @@ impl Cleaner {
         let recorded = self.record(context, lineage, trusted_ms).await;
         let is_more = !doomed.is_empty();
         if is_more && context.is_maintainer() {
-            self.swept = None;
             delete(context, doomed).await?;
         } else if self.swept.is_none_or(|swept| now.since(swept) >= HOUR) {
             for cluster in lineage.owned() {

@@ -57,8 +57,11 @@ fn plant(fixture: &Fixture, name: &FileName) -> u64 {
 
 /// Applies the limits until nothing is left to delete.
 async fn clean(context: &Context) {
+    clean_with(context, &mut Cleaner::default()).await;
+}
+
+async fn clean_with(context: &Context, cleaner: &mut Cleaner) {
     let cleaning = async {
-        let mut cleaner = Cleaner::default();
         loop {
             until("the index is complete", || context.index.is_complete()).await;
             let is_more = cleaner.pass(context, &context.current_lineage().unwrap()).await.unwrap();
@@ -144,6 +147,21 @@ async fn output_is_confirmed_once_after_all_of_its_files_are_stored() {
     assert_eq!(column(&fixture, Stream::Output, "text"), json!([["a€b"]]));
     assert_eq!(column(&fixture, Stream::Gaps, "outputs"), json!([[1]]));
     assert_eq!(fixture.fake.supply().confirmed_output, [(piece(1, 0, b"", false).attempt, 5, false)]);
+}
+
+#[tokio::test]
+async fn output_that_an_outage_has_delayed_gets_a_recent_name() {
+    let fixture = Fixture::new();
+    fixture.fake.supply().pieces = vec![piece(1, 0, b"late", true)];
+    let (context, obstacle) = (open(&fixture).await, obstruct(&fixture, Stream::Output));
+    let mut uploader = OutputUploader::default();
+    assert!(uploader.drain(&context, CLUSTER).await.is_err());
+
+    fs::remove_file(obstacle).unwrap();
+    fixture.clock.advance(Duration::from_secs(3_600));
+    uploader.drain(&context, CLUSTER).await.unwrap();
+    let files = context.store.list(CLUSTER, Stream::Output, NOW_MS, u64::MAX).await.unwrap();
+    assert_eq!(files.iter().map(|file| file.name.at_ms).collect::<Vec<_>>(), [NOW_MS + 3_600_000]);
 }
 
 #[tokio::test]
@@ -247,6 +265,22 @@ async fn the_age_limit_deletes_only_own_and_adopted_files() {
     fixture.clock.advance(Duration::from_millis(400 * DAY_MS));
     clean(&open(&fixture).await).await;
     assert!(existing(&fixture, &names)[4], "a clock that has jumped is not trusted at once");
+}
+
+#[tokio::test]
+async fn a_deletion_does_not_cause_a_sweep_of_all_directories() {
+    let fixture = Fixture::new();
+    let (context, mut cleaner) = (open(&fixture).await, Cleaner::default());
+    clean_with(&context, &mut cleaner).await;
+    let name = task_file(CLUSTER, NOW_MS - 31 * DAY_MS, false);
+    plant(&fixture, &name);
+    context.index.invalidate();
+    let days = async || context.store.days(CLUSTER, Stream::Tasks).await.unwrap().len();
+    clean_with(&context, &mut cleaner).await;
+    assert_eq!((existing(&fixture, &[name]), days().await), (vec![false], 1));
+    fixture.clock.advance(Duration::from_secs(3_600));
+    clean_with(&context, &mut cleaner).await;
+    assert_eq!(days().await, 0);
 }
 
 #[tokio::test]

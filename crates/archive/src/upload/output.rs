@@ -18,8 +18,11 @@ use crate::store::Error;
 const UPLOAD_BYTES: usize = 4 << 20;
 /// The number of pieces from which an upload counts as full. The runner also limits their number.
 const FULL_PIECES: usize = 1_000;
+/// The age from which a file that is not stored yet gets a new name, in milliseconds. Other nodes list only recent names between
+/// their reconciliations, so they would report its output as missing.
+const RENAME_AFTER_MS: u64 = 20_000;
 
-/// The state of the output uploads. It outlives a cancelled attempt, so that the next one uses the same names.
+/// The state of the output uploads. It outlives a cancelled attempt, so that the next one stores no file twice.
 #[derive(Debug, Default)]
 pub(crate) struct OutputUploader {
     pending: VecDeque<Upload>,
@@ -66,6 +69,13 @@ impl OutputUploader {
         let is_resumed = !self.pending.is_empty() || !self.ends.is_empty();
         let is_more = is_resumed || self.collect(context, cluster).await?;
         while let Some(upload) = self.pending.front_mut() {
+            if upload.name.stream == Stream::Output
+                && context.now_ms().saturating_sub(upload.name.at_ms) >= RENAME_AFTER_MS
+                && !context.store.exists(&upload.name).await?
+            {
+                self.last_ms = next_time(context, self.last_ms);
+                upload.name.at_ms = self.last_ms;
+            }
             upload.store(context).await?;
             self.pending.pop_front();
         }

@@ -56,7 +56,7 @@ pub(crate) async fn run(context: &Context) {
             tokio::select! {
                 _ = backlog.changed() => {}
                 () = context.flush_requested.notified() => {}
-                () = sleep(POLL_INTERVAL) => {}
+                () = sleep(POLL_INTERVAL), if is_waiting || is_due => {}
             }
         }
     }
