@@ -71,6 +71,7 @@ pub struct LocalService {
     /// The weighted checks that fail on the node, by name, each with the reason. Not set if the service has neither priorities
     /// nor weights, or until all of its checks have a result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(nullable = false))]
     pub failed_checks: Option<BTreeMap<String, String>>,
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use proto::api::{ApiError, ApiErrorKind, ListFilter, TaskPage};
+use proto::filter::Subject;
 use proto::task::TaskView;
 use proto::{FRAME_BYTES_MAX, TaskId};
 
@@ -114,25 +115,14 @@ fn matches_in(block: &Block, text: &str, filter: &ListFilter) -> Vec<(TaskView, 
         .collect()
 }
 
-/// Applies the conditions of `filter` as the task store does, except for those on the finish time.
+/// Applies the conditions of `filter`, except for those on the finish time.
 fn matches(task: &TaskView, filter: &ListFilter) -> bool {
-    let (spec, rules) = (&task.spec, task.spec.rules());
-    let name = spec.name.as_deref().unwrap_or_default();
+    let subject = Subject {
+        spec: &task.spec,
+        attempts: &task.attempts,
+        submitted_ms: task.submitted_ms,
+        is_acknowledged: task.acknowledged.is_some(),
+    };
     let mut states = filter.state.iter().chain(&filter.states).peekable();
-    (states.peek().is_none() || states.any(|state| *state == task.state))
-        && filter.kind.as_ref().is_none_or(|kind| spec.kind == *kind)
-        && filter.name.as_deref().is_none_or(|part| name.contains(part))
-        && filter.name_prefix.as_deref().is_none_or(|prefix| name.starts_with(prefix))
-        && filter.node.as_ref().is_none_or(|node| task.attempts.iter().any(|attempt| attempt.node == *node))
-        && filter.labels.iter().all(|(key, value)| spec.labels.get(key) == Some(value))
-        && filter
-            .schedule
-            .as_ref()
-            .is_none_or(|name| spec.origin.as_ref().is_some_and(|origin| origin.schedule == *name))
-        && filter.job.as_ref().is_none_or(|job| rules.job.as_ref() == Some(job))
-        && filter.run.is_none_or(|run| rules.step.as_ref().is_some_and(|step| step.run == run))
-        && !(filter.without_steps && rules.step.is_some())
-        && !(filter.unacknowledged && task.acknowledged.is_some())
-        && filter.since_ms.is_none_or(|since| task.submitted_ms >= since)
-        && filter.until_ms.is_none_or(|until| task.submitted_ms < until)
+    (states.peek().is_none() || states.any(|state| *state == task.state)) && subject.matches(filter)
 }

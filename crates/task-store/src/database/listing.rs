@@ -8,6 +8,7 @@ use std::str::FromStr;
 
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, ListFilter, TaskPage};
+use proto::filter::Subject;
 use proto::task::TaskState;
 
 use super::Database;
@@ -216,25 +217,13 @@ fn cursor(text: &str, by_end: bool) -> Result<Cursor, ApiError> {
 }
 
 fn matches(task: &Task, filter: &ListFilter, states: &BTreeSet<TaskState>) -> bool {
-    let spec = &task.spec;
-    let name = spec.name.as_deref().unwrap_or_default();
-    let is = |wanted: &Option<String>, holds: &dyn Fn(&str) -> bool| wanted.as_deref().is_none_or(holds);
-    (states.is_empty() || states.contains(&task.state))
-        && is(&filter.kind, &|kind| spec.kind == kind)
-        && is(&filter.name, &|part| name.contains(part))
-        && is(&filter.name_prefix, &|prefix| name.starts_with(prefix))
-        && filter.node.as_ref().is_none_or(|node| task.attempts.iter().any(|attempt| attempt.node == *node))
-        && filter.labels.iter().all(|(key, value)| spec.labels.get(key) == Some(value))
-        && filter
-            .schedule
-            .as_ref()
-            .is_none_or(|name| spec.origin.as_ref().is_some_and(|origin| origin.schedule == *name))
-        && filter.job.as_ref().is_none_or(|job| spec.rules().job.as_ref() == Some(job))
-        && filter.run.is_none_or(|run| task.step_of().is_some_and(|step| step.run == run))
-        && !(filter.without_steps && task.step_of().is_some())
-        && !(filter.unacknowledged && task.acknowledged.is_some())
-        && filter.since_ms.is_none_or(|since| task.submitted_ms >= since)
-        && filter.until_ms.is_none_or(|until| task.submitted_ms < until)
+    let subject = Subject {
+        spec: &task.spec,
+        attempts: &task.attempts,
+        submitted_ms: task.submitted_ms,
+        is_acknowledged: task.acknowledged.is_some(),
+    };
+    (states.is_empty() || states.contains(&task.state)) && subject.matches(filter)
 }
 
 #[cfg(test)]
