@@ -80,7 +80,11 @@ impl From<object_store::Error> for Error {
             _ if has_status(&["400", "401", "403"]) => Kind::Denied,
             _ => Kind::Other,
         };
-        Self { kind, message: cause }
+        // rustls reports this for a response in plain HTTP.
+        let is_plain = cause.contains("InvalidContentType");
+        let hint =
+            if is_plain { "; the endpoint does not use TLS, so its URL must start with http://" } else { "" };
+        Self { kind, message: cause + hint }
     }
 }
 

@@ -56,7 +56,7 @@ fn read(
     };
     let (mut offset, mut room) = (upload.archived.offset, bytes_max);
     let (mut is_complete, mut has_failed) = (false, false);
-    let (has_ended, is_bulk) = (ended_ms.is_some(), ended_ms.is_some() && upload.is_bulk);
+    let (has_ended, is_bulk) = (ended_ms.is_some(), upload.is_bulk);
     while !is_complete && (room > 0 || offset >= upload.end) {
         let (mut from, mut bytes) = (offset, Vec::new());
         if offset < upload.end {

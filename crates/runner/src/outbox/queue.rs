@@ -102,7 +102,10 @@ impl Queue {
         if !has_directory || upload.end == 0 || upload.archived.is_complete {
             return false;
         }
-        upload.is_bulk &= outcome.end.is_success() || outcome.end == AttemptEnd::Cancelled;
+        if upload.is_bulk && !outcome.end.is_success() && outcome.end != AttemptEnd::Cancelled {
+            // The output so far is in bulk files, which the size limit deletes first. It is uploaded again.
+            (upload.is_bulk, upload.archived.offset, upload.offered.offset) = (false, 0, 0);
+        }
         upload.offered.started_ms = upload.offered.started_ms.or(outcome.started_ms);
         upload.ended = Some((outcome.ended_ms, self.next_ended));
         self.ended.insert(self.next_ended, attempt);

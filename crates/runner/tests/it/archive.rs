@@ -59,7 +59,7 @@ async fn output_waits_for_the_archive_across_purges_and_restarts() {
         .await;
     let found = pieces(&node.handle, 3).await;
     assert_eq!(summary(&found[&1]), (0, "old\n", true, false));
-    assert_eq!(summary(&found[&4]), (0, "begun\n", false, false));
+    assert_eq!(summary(&found[&4]), (0, "begun\n", false, true));
     confirm(&node.handle, &[&found[&1], &found[&4]]).await;
     eventually("the offset", || file(4, "archived.json").metadata().ok().filter(|it| it.len() > 0)).await;
     link.with(|leader| leader.forgotten = vec![attempt(2)]);
@@ -86,6 +86,22 @@ async fn output_waits_for_the_archive_across_purges_and_restarts() {
     node.stop().await;
     assert_eq!(pieces(&handle, 1).await[&4], resumed[&4]);
     assert_eq!(handle.take_output_gap().await, None);
+}
+
+#[tokio::test]
+async fn the_output_of_a_failure_is_offered_again_outside_the_bulk_files() {
+    let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
+    let node = boot(dir.path(), &link, 1, true).await;
+    let gate = dir.path().join("gate");
+    let script = format!("echo error; until [ -e {} ]; do sleep 0.02; done; exit 1", gate.display());
+    node.start(attempt(1), sh(&script)).await;
+    let running = pieces(&node.handle, 1).await;
+    assert_eq!(summary(&running[&1]), (0, "error\n", false, true));
+    confirm(&node.handle, &[&running[&1]]).await;
+    std::fs::write(&gate, "").unwrap();
+    eventually("the outcome", || link.outcome(attempt(1))).await;
+    assert_eq!(summary(&pieces(&node.handle, 1).await[&1]), (0, "error\n", true, false));
+    node.stop().await;
 }
 
 #[tokio::test]

@@ -48,9 +48,8 @@ async fn purged_tasks_and_runs_are_listed_read_and_counted() {
     std::fs::write(&path, JOB).unwrap();
     assert_eq!(cluster.cli(&["config", "apply", path.to_str().unwrap()]).await.code, 0);
     let run = succeeds(&cluster, "job run backup").await.stdout.trim().to_owned();
-    // In a PID namespace, the usage is not recorded if a busy machine delays the exit.
-    let task = cluster.submit(&["--pid-namespace", "never", "--name", "greet", "--", "echo", "hello"]).await;
-    let silent = cluster.submit(&["--pid-namespace", "never", "--", "true"]).await;
+    let task = cluster.submit(&["--name", "greet", "--", "echo", "hello"]).await;
+    let silent = cluster.submit(&["--", "true"]).await;
     archived(&cluster, &task, "hello\n").await;
     archived(&cluster, &silent, "").await;
     archived(&cluster, &run, "copy: copying\n").await;
