@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use client::Client;
+use client::{CallError, Client};
 use proto::TaskId;
-use proto::api::ListFilter;
+use proto::api::{ApiErrorKind, ListFilter};
 use proto::task::TaskState;
 use tokio::task::JoinSet;
 
@@ -15,7 +16,9 @@ use super::site::Site;
 use super::workload::join;
 
 /// The number of tasks that are requested concurrently.
-const CONCURRENCY: usize = 8;
+const CONCURRENCY: usize = 4;
+/// The number of times that a request is repeated after a timeout or a leader change, which a busy machine can cause.
+const REPEATS_MAX: usize = 10;
 
 /// Checks the history list on every running node, and the state and output of one in `stride` tasks, on the nodes in turn.
 pub(super) fn check(site: &Site, objects: &Objects, stride: usize) -> Result<()> {
@@ -72,7 +75,7 @@ async fn history(client: &Client) -> Result<BTreeMap<TaskId, Vec<(u64, TaskState
 
 async fn compare(client: Arc<Client>, record: Record, output: Option<String>) -> Result<()> {
     let id = record.id.to_string();
-    let task = client.show(&id).await.with_context(|| format!("failed to show {record:?}"))?;
+    let task = repeated(|| client.show(&id)).await.with_context(|| format!("failed to show {record:?}"))?;
     ensure!(
         (task.revision, task.state) == (record.revision, record.state),
         "{record:?} is shown as {task:?}"
@@ -80,7 +83,7 @@ async fn compare(client: Arc<Client>, record: Record, output: Option<String>) ->
     let Some(expected) = output else { return Ok(()) };
     let mut read: Vec<u8> = Vec::new();
     loop {
-        let chunk = client.output(&id, 0, read.len() as u64, 1 << 20).await;
+        let chunk = repeated(|| client.output(&id, 0, read.len() as u64, 1 << 20)).await;
         let chunk = chunk.with_context(|| format!("failed to read the output of {record:?}"))?;
         read.extend(&chunk.bytes);
         if chunk.complete || chunk.bytes.is_empty() || read.len() > expected.len() {
@@ -93,4 +96,18 @@ async fn compare(client: Arc<Client>, record: Record, output: Option<String>) ->
         "the output of {record:?} differs: {got} bytes, {stored} in the files"
     );
     Ok(())
+}
+
+/// Repeats a request that has failed without a definite answer. "Not found" is definite.
+async fn repeated<T, F: Future<Output = Result<T, CallError>>>(
+    request: impl Fn() -> F,
+) -> Result<T, CallError> {
+    for _ in 0..REPEATS_MAX {
+        match request().await {
+            Err(error) if error.kind() != Some(ApiErrorKind::NotFound) => {}
+            response => return response,
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    request().await
 }

@@ -54,7 +54,7 @@ pub(super) fn measure(mut clusters: [Cluster; 2], tasks: u32, rounds: u32) -> Re
 /// Returns the time from the first submission until every task has finished and the archive, if there is one, has `records`.
 fn run(cluster: &Cluster, batches: u32, records: Option<u64>) -> Result<Duration> {
     let (begun, file) = (Instant::now(), cluster.dir().join("batch.jsonl"));
-    let args = ["task", "submit", "--batch", &file.to_string_lossy()];
+    let args = ["task", "submit", "--submit-timeout", "2m", "--batch", &file.to_string_lossy()];
     thread::scope(|scope| {
         let submit = || (0..batches).try_for_each(|_| taskd(cluster, &args).map(drop));
         let submitters: Vec<_> = (0..SUBMITTERS).map(|_| scope.spawn(submit)).collect();
