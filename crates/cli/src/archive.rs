@@ -27,7 +27,8 @@ pub(super) async fn run(client: &Client, output: Output, command: &ArchiveComman
     match command {
         ArchiveCommand::Status => {
             output.either(|| json(archive), || describe(archive) + &advice(&status, archive))?;
-            Ok(if archive.error.is_some() { Exit::Unhealthy } else { Exit::Ok })
+            let is_healthy = archive.error.is_none() && archive.corrupt_files.is_empty();
+            Ok(if is_healthy { Exit::Ok } else { Exit::Unhealthy })
         }
         ArchiveCommand::Adopt(args) => adopt(client, output, archive, args).await,
     }
@@ -81,6 +82,7 @@ fn describe(archive: &ArchiveStatus) -> String {
         (None, _) if archive.unindexed_files > 0 => {
             format!("indexing, {} left", counted(archive.unindexed_files, "file"))
         }
+        (None, _) if !archive.corrupt_files.is_empty() => "damaged: corrupt files are skipped".to_owned(),
         (None, _) => "ok".to_owned(),
     };
     let mut rows = vec![("url", archive.url.clone()), ("state", state), ("size", size(archive))];
@@ -125,6 +127,11 @@ fn advice(status: &ClusterStatus, archive: &ArchiveStatus) -> String {
     if status.level.is_some_and(|level| level < proto::level::THIRD) {
         text.push_str("\nhint: tasks are archived only after taskd cluster finish-upgrade");
     }
+    if !archive.corrupt_files.is_empty() {
+        text.push_str(
+            "\nhint: restore the corrupt files from a backup and restart the nodes, or delete the files",
+        );
+    }
     for Predecessor { cluster, .. } in archive.predecessors.iter().filter(|earlier| !earlier.is_adopted) {
         text.push_str(&format!(
             "\nhint: to let this cluster's limits delete the predecessor's files: taskd archive adopt {cluster}"
@@ -138,8 +145,11 @@ async fn exists_for_hint(client: &Client) -> Option<bool> {
     if !output::progress_is_seen() {
         return None;
     }
-    let status = tokio::time::timeout(HINT_WITHIN, client.status()).await.ok()?.ok()?;
-    Some(status.archive.is_some())
+    Some(status_for_hint(client).await?.archive.is_some())
+}
+
+async fn status_for_hint(client: &Client) -> Option<ClusterStatus> {
+    tokio::time::timeout(HINT_WITHIN, client.status()).await.ok()?.ok()
 }
 
 /// Prints `hint` on a terminal if the cluster has an archive.
@@ -149,14 +159,15 @@ pub(super) async fn hint(client: &Client, hint: &str) {
     }
 }
 
-/// Points out on a terminal that a list lacks purged tasks: because `--history` was not given, or because there is no archive.
-pub(super) async fn explain_list(client: &Client, is_history: bool) {
-    match (exists_for_hint(client).await, is_history) {
-        (Some(true), false) => {
-            output::say("hint: add --history to include finished tasks that have been purged")
+/// Explains why a list of the history may be incomplete.
+pub(super) async fn explain_history(client: &Client) {
+    let Some(status) = status_for_hint(client).await else { return };
+    match status.archive {
+        None => output::say(&format!("hint: to keep purged tasks, {HOW_TO_ENABLE}")),
+        Some(archive) if !archive.corrupt_files.is_empty() => {
+            output::say("note: corrupt files in the archive were skipped (see taskd archive status)");
         }
-        (Some(false), true) => output::say(&format!("hint: to keep purged tasks, {HOW_TO_ENABLE}")),
-        _ => {}
+        Some(_) => {}
     }
 }
 
@@ -204,6 +215,7 @@ gap           2 outputs from 1970-01-01T00:00:02Z to 1970-01-01T00:00:03Z
 corrupt file  tasks/a.jsonl.gz
 predecessor   00000000000000000000000000000007 (read-only)";
         assert_eq!(describe(&archive), expected);
+        assert!(describe(&ArchiveStatus { error: None, ..archive.clone() }).contains(" damaged: "));
         assert_eq!(
             summary(&archive),
             "s3://b/p, 12,000 records in 1.0 MiB, 1 task in the backlog; failing (see taskd archive status)"

@@ -12,7 +12,7 @@ pub enum Exit {
     /// The command line or the request is invalid.
     Usage,
     /// `cluster status`: the cluster is not healthy. `doctor`: something is wrong. `coordination setup`: ZooKeeper runs on
-    /// without the changes; with `--check`, a member is missing. `archive status`: the storage is failing.
+    /// without the changes; with `--check`, a member is missing. `archive status`: the archive has a problem.
     Unhealthy,
     /// The task or node does not exist, or the id's beginning is not unique.
     NotFound,
@@ -81,7 +81,7 @@ Exit codes:
        configuration cannot be read
     3  `cluster status`: the cluster is not healthy; `doctor`: problems were
        found; `coordination setup`: the changes require --restart, or --check
-       found a missing member; `archive status`: the storage is failing
+       found a missing member; `archive status`: the archive has a problem
     4  task, job, step, schedule, node, service or revision not found, or the ID
        prefix matches several tasks
     5  no node is reachable, there is no leader, or the node has no ZooKeeper

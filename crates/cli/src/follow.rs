@@ -103,8 +103,8 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
         shown => shown.ok(),
     };
     let is_complete = print_stored(client, id, args.attempt.unwrap_or(0), &mut Prefix::default()).await?;
-    if let Some(task) = before.filter(|_| !is_complete) {
-        warn_if_truncated(&task, args.attempt, &Prefix::default());
+    if let Some(task) = before {
+        warn_if_truncated(&task, args.attempt, is_complete, &Prefix::default());
     }
     if let Ok(task) = client.show(id).await {
         warn_of_leftovers(&task, args.attempt);
@@ -139,10 +139,16 @@ pub(super) async fn print_stored(
 
 /// Warns about incomplete output if the attempt had already ended in `before`, a view that precedes the read. The archive has only
 /// what a lost node has uploaded. `number` selects the attempt, by default the latest.
-pub(super) fn warn_if_truncated(before: &TaskView, number: Option<u32>, prefix: &Prefix) {
+pub(super) fn warn_if_truncated(before: &TaskView, number: Option<u32>, is_complete: bool, prefix: &Prefix) {
     let number = number.unwrap_or(before.attempt_count);
-    if has_ended(before, number) {
+    let attempt = before.attempts.iter().find(|attempt| attempt.number == number);
+    if !is_complete && has_ended(before, number) {
         note_unread_rest(before, number, prefix);
+    } else if attempt.is_some_and(|attempt| matches!(attempt.end, Some(AttemptEnd::Lost { .. }))) {
+        let prefix = prefix.text();
+        output::say(&format!(
+            "taskd: {prefix}attempt {number} was lost; the end of its output may be missing"
+        ));
     }
 }
 

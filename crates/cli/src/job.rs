@@ -3,7 +3,7 @@
 mod describe;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::{CallError, Client, JobCalls as _};
@@ -110,13 +110,11 @@ fn spec(args: &RunArgs) -> Result<TaskSpec, String> {
 }
 
 async fn runs(client: &Client, output: Output, args: &RunsArgs) -> Result<Exit, Failure> {
-    let kind = args.job.is_none().then(|| job::KIND.to_owned());
-    let filter = ListFilter { job: args.job.clone(), kind, ..period(args) };
-    let (runs, has_more) = match list::pages(client, filter, args.limit).await {
-        Ok(page) => (page.tasks.iter().filter_map(summary).collect(), page.next.is_some()),
-        // A caller with only the `run` grant cannot list the tasks of all jobs.
-        Err(CallError::Api(error)) if error.is_forbidden() => granted_runs(client, args).await?,
-        Err(error) => return Err(error.into()),
+    list::check_period(args.since, args.until).map_err(|problem| Failure::new(Exit::Usage, problem))?;
+    let period = ListFilter { since_ms: args.since, until_ms: args.until, ..ListFilter::default() };
+    let (runs, has_more) = match args.history {
+        true => matching_runs(client, args, list::history(period)).await?,
+        false => all_runs(client, args, period).await?,
     };
     if runs.is_empty() && args.job.is_some() && !args.history {
         // Reports a misspelled name. The runs of a removed job can still be listed.
@@ -133,26 +131,53 @@ async fn runs(client: &Client, output: Output, args: &RunsArgs) -> Result<Exit, 
     output.either(structured, || describe::runs(runs.iter().map(|(job, run)| (job, run)), args.history))?;
     if has_more && !output.is_json() {
         output::say(&format!("showing the latest {} runs; increase --limit for more", runs.len()));
-    } else if !output.is_json() {
-        archive::explain_list(client, args.history).await;
+    }
+    if args.history && !output.is_json() && output::progress_is_seen() {
+        archive::explain_history(client).await;
     }
     Ok(Exit::Ok)
 }
 
-/// Returns the filter for the period that `taskd job runs` lists.
-fn period(args: &RunsArgs) -> ListFilter {
-    let filter = ListFilter { since_ms: args.since, until_ms: args.until, ..ListFilter::default() };
-    if args.history { list::history(filter) } else { filter }
+/// Runs with their jobs, and whether there are more than the limit.
+type Runs = (Vec<(JobName, RunSummary)>, bool);
+
+/// Lists the retained and the archived runs that were submitted in `period`. Warns if the archive cannot be read.
+async fn all_runs(client: &Client, args: &RunsArgs, period: ListFilter) -> Result<Runs, CallError> {
+    // A run finishes after its submission, which limits the part of the archive that is searched.
+    let finished = ListFilter { history: true, ended_since_ms: period.since_ms, ..period.clone() };
+    let (mut runs, mut has_more) = matching_runs(client, args, period).await?;
+    match matching_runs(client, args, finished).await {
+        Ok((finished, has_more_finished)) => {
+            let retained: BTreeSet<_> = runs.iter().map(|(_, run)| run.id).collect();
+            runs.extend(finished.into_iter().filter(|(_, run)| !retained.contains(&run.id)));
+            runs.sort_by_key(|(_, run)| Reverse(run.submitted_ms));
+            has_more |= has_more_finished || runs.len() > args.limit as usize;
+            runs.truncate(args.limit as usize);
+        }
+        Err(error) => {
+            output::say(&format!("taskd: archived runs are omitted: {}", output::clean(&error.to_string())));
+        }
+    }
+    Ok((runs, has_more))
 }
 
-/// Lists the runs of each job that the caller can see. Also returns whether there are more than the limit.
-async fn granted_runs(
-    client: &Client,
-    args: &RunsArgs,
-) -> Result<(Vec<(JobName, RunSummary)>, bool), CallError> {
+/// Lists the runs that match `filter`.
+async fn matching_runs(client: &Client, args: &RunsArgs, filter: ListFilter) -> Result<Runs, CallError> {
+    let kind = args.job.is_none().then(|| job::KIND.to_owned());
+    match list::pages(client, ListFilter { job: args.job.clone(), kind, ..filter.clone() }, args.limit).await
+    {
+        Ok(page) => Ok((page.tasks.iter().filter_map(summary).collect(), page.next.is_some())),
+        // A caller with only the `run` grant cannot list the tasks of all jobs.
+        Err(CallError::Api(error)) if error.is_forbidden() => granted_runs(client, args, &filter).await,
+        Err(error) => Err(error),
+    }
+}
+
+/// Lists the runs of each job that the caller can see.
+async fn granted_runs(client: &Client, args: &RunsArgs, filter: &ListFilter) -> Result<Runs, CallError> {
     let (mut runs, mut has_more) = (Vec::new(), false);
     for job in client.jobs(args.job.clone()).await?.jobs {
-        let filter = ListFilter { job: Some(job.name), ..period(args) };
+        let filter = ListFilter { job: Some(job.name), ..filter.clone() };
         let page = list::pages(client, filter, args.limit).await?;
         has_more |= page.next.is_some();
         runs.extend(page.tasks.iter().filter_map(summary));

@@ -30,19 +30,28 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
             "--history lists only finished tasks: omit it, or change --state",
         ));
     }
+    let filter = args.filter.filter();
+    let filter = if args.history { history(filter) } else { filter };
+    let periods = check_period(filter.since_ms, filter.until_ms)
+        .and_then(|()| check_period(filter.ended_since_ms, filter.ended_until_ms));
+    match periods {
+        // Scripts may rely on an empty list, which earlier releases print.
+        Err(problem) if !args.history => output::say(&format!("taskd: {problem}")),
+        periods => periods.map_err(|problem| Failure::new(Exit::Usage, problem))?,
+    }
     let run = match &args.run {
-        Some(id) => Some(client.show(id).await?.id),
+        Some(id) => Some(client.show(id).await?),
         None => None,
     };
     let filter = ListFilter {
         job: args.job.clone(),
-        run,
+        run: run.as_ref().map(|run| run.id),
         // Older nodes ignore this, and their clusters have no steps.
         without_steps: !args.steps && run.is_none() && args.job.is_none(),
+        history: args.history || run.as_ref().is_some_and(|run| run.archived),
         after: args.after.clone(),
-        ..args.filter.filter()
+        ..filter
     };
-    let filter = if args.history { history(filter) } else { filter };
     let has_period =
         filter.since_ms.or(filter.until_ms).or(filter.ended_since_ms).or(filter.ended_until_ms).is_some();
     let TaskPage { tasks, total, next } = pages(client, filter, args.limit).await?;
@@ -65,10 +74,31 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
         };
         output::say(&format!("showing {shown}; increase --limit, or use --after {next} for the next page"));
     }
-    if !output.is_json() && next.is_none() && !only_unfinished && (tasks.is_empty() || has_period) {
-        archive::explain_list(client, args.history).await;
+    if output.is_json() {
+        return Ok(Exit::Ok);
+    }
+    if args.history {
+        archive::explain_history(client).await;
+    } else if run.is_none() && next.is_none() && !only_unfinished && (tasks.is_empty() || has_period) {
+        archive::hint(client, "add --history to include finished tasks that have been purged").await;
     }
     Ok(Exit::Ok)
+}
+
+/// Checks that a period, whose end is excluded, is not empty.
+pub(super) fn check_period(since_ms: Option<u64>, until_ms: Option<u64>) -> Result<(), String> {
+    const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+    let Some((since, until)) = since_ms.zip(until_ms).filter(|(since, until)| since >= until) else {
+        return Ok(());
+    };
+    let hint = if since == until && since.is_multiple_of(DAY_MS) {
+        let next = date_in_seconds(since.saturating_add(DAY_MS));
+        format!("to select the whole day, end the period at {}", next.trim_end_matches("T00:00:00Z"))
+    } else {
+        "the start must be earlier than the end, as in --since 2d --until 1d".to_owned()
+    };
+    let (since, until) = (date_in_seconds(since), date_in_seconds(until));
+    Err(format!("the period from {since} to {until} is empty\nhint: {hint}"))
 }
 
 /// Converts a filter for `--history`, which applies `--since` and `--until` to the finish time.
@@ -144,4 +174,18 @@ fn row(task: &TaskView, short_id: bool) -> (Tone, Vec<String>) {
     };
     let cells = vec![id, standing(task), node, ago(task.submitted_ms), title(task), output::duration(task)];
     (Tone::of(task.state), cells)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_period_is_explained() {
+        for (since, until) in [(None, None), (Some(2), None), (None, Some(0)), (Some(1), Some(2))] {
+            assert_eq!(check_period(since, until), Ok(()));
+        }
+        assert!(check_period(Some(0), Some(0)).unwrap_err().ends_with("end the period at 1970-01-02"));
+        assert!(check_period(Some(2), Some(1)).unwrap_err().contains("must be earlier"));
+    }
 }

@@ -5,6 +5,7 @@ use proto::archive::{Figures, Grouping, Series, Trends};
 
 use super::args::TrendsArgs;
 use super::failure::Failure;
+use super::list::check_period;
 use super::output::{self, Output, Tone, bytes, date_in_seconds, json, span, table};
 use crate::exit::Exit;
 
@@ -13,6 +14,7 @@ const FIGURES: [&str; 7] = ["RUNS", "FAILED", "SUCCESS", "P50", "P95", "MEAN CPU
 
 pub(super) async fn run(client: &Client, output: Output, args: &TrendsArgs) -> Result<Exit, Failure> {
     let query = args.query();
+    check_period(query.since_ms, query.until_ms).map_err(|problem| Failure::new(Exit::Usage, problem))?;
     let is_named = query.name.is_some();
     let trends = client.trends(query).await?;
     output.either(|| json(&trends), || describe(&trends, is_named))?;

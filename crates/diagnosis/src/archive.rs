@@ -1,7 +1,8 @@
 //! The archive: storage that fails, members that do not share it, and missing history.
 //!
 //! Tasks run without the archive, so a brief failure is only a note. So is missing output, which any submitter can cause by
-//! writing more than a node can keep until it is uploaded.
+//! writing more than a node can keep until it is uploaded. The intermediate states of a rolling restart that adds the archive are
+//! notes too, because the operator waits for a healthy cluster after each node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,8 +25,30 @@ const GAP_FINDING_AGE: Duration = Duration::from_hours(1);
 /// The age up to which a gap is noted.
 const GAP_NOTE_AGE: Duration = Duration::from_hours(7 * 24);
 
+/// The maximum number of corrupt files that the status names.
+const CORRUPT_FILES_MAX: usize = 20;
+
+const SHARE: &str =
+    "set archive.url on every node to the same S3 bucket or shared directory, and restart taskd";
+
+/// Returns the archive's state for the cluster status: the leader's figures, and the problems of all members that have responded.
+pub(crate) fn summary(input: &StatusInput) -> Option<ArchiveStatus> {
+    let mut summary = reported(input).or_else(|| Some(configured(input).next()?.1))?.clone();
+    summary.corrupt_files = corrupt_files(input).into_iter().take(CORRUPT_FILES_MAX).cloned().collect();
+    if reported(input).is_some_and(|archive| archive.error.is_some()) {
+        return Some(summary);
+    }
+    if let Some((_, Finding { words, .. })) = difference(input).filter(|_| input.level >= THIRD) {
+        (summary.error, summary.failing_since_ms) = (Some(format!("{words}; {SHARE}")), None);
+    } else if let Some((_, first)) = first_failing(input) {
+        summary.error = first.error.as_ref().map(|error| format!("on {}: {error}", failing_names(input)));
+        summary.failing_since_ms = first.failing_since_ms;
+    }
+    Some(summary)
+}
+
 /// Returns the status of the leader's archive, or that of this node's archive if no leader has responded.
-pub(crate) fn reported(input: &StatusInput) -> Option<&ArchiveStatus> {
+fn reported(input: &StatusInput) -> Option<&ArchiveStatus> {
     let of_leader = input.serving.as_ref().and_then(|(leader, _)| input.archives.get(leader));
     of_leader.or_else(|| input.archives.get(&input.node))?.as_ref()
 }
@@ -46,10 +69,11 @@ fn examine(input: &StatusInput) -> Vec<(bool, Finding)> {
         return Vec::new();
     }
     if input.level < THIRD {
-        return vec![awaits_upgrade(input)];
+        return vec![(false, awaits_upgrade(input))];
     }
     let mut found: Vec<_> = failure(input).into_iter().collect();
-    found.extend(difference(input).into_iter().chain(corruption(input)).map(|finding| (true, finding)));
+    found.extend(difference(input));
+    found.extend(corruption(input).map(|finding| (true, finding)));
     if let Some(archive) = reported(input) {
         found.extend(gap(input, archive));
         found.extend(slowness(archive).into_iter().chain(predecessor(archive)).map(|note| (false, note)));
@@ -61,25 +85,40 @@ fn configured(input: &StatusInput) -> impl Iterator<Item = (&NodeId, &ArchiveSta
     input.archives.iter().filter_map(|(node, archive)| Some((node, archive.as_ref()?)))
 }
 
-/// Reports that nothing is archived yet. That is expected while some members run an older release.
-fn awaits_upgrade(input: &StatusInput) -> (bool, Finding) {
+fn failing(input: &StatusInput) -> impl Iterator<Item = (&NodeId, &ArchiveStatus)> {
+    configured(input).filter(|(_, archive)| archive.error.is_some())
+}
+
+fn failing_names(input: &StatusInput) -> String {
+    names(failing(input).map(|(node, _)| node))
+}
+
+/// Returns the member whose archive has been failing for the longest time.
+fn first_failing(input: &StatusInput) -> Option<(&NodeId, &ArchiveStatus)> {
+    failing(input).min_by_key(|(_, archive)| archive.failing_since_ms.unwrap_or(input.wall_ms))
+}
+
+fn corrupt_files(input: &StatusInput) -> BTreeSet<&String> {
+    configured(input).flat_map(|(_, archive)| &archive.corrupt_files).collect()
+}
+
+/// Reports that nothing is archived yet.
+fn awaits_upgrade(input: &StatusInput) -> Finding {
     let can_finish = input.members.iter().all(|member| member.level.unwrap_or(FIRST) >= THIRD);
     let remedy = if can_finish {
         Remedy::typed("taskd cluster finish-upgrade", |finish| format!("run {finish}"))
     } else {
         "upgrade all nodes, then run taskd cluster finish-upgrade".into()
     };
-    (can_finish, Finding::new("finished tasks are not archived until the upgrade is finished", remedy))
+    Finding::new("finished tasks are not archived until the upgrade is finished", remedy)
 }
 
 fn failure(input: &StatusInput) -> Option<(bool, Finding)> {
-    let failing: Vec<_> = configured(input).filter(|(_, archive)| archive.error.is_some()).collect();
-    let since = |archive: &ArchiveStatus| archive.failing_since_ms.unwrap_or(input.wall_ms);
-    let (node, first) = *failing.iter().min_by_key(|(_, archive)| since(archive))?;
-    let duration = age(input, since(first));
+    let (node, first) = first_failing(input)?;
+    let duration = age(input, first.failing_since_ms.unwrap_or(input.wall_ms));
     let mut words = format!(
         "the archive has been failing on {} for {}: {}",
-        names(failing.iter().map(|(node, _)| *node)),
+        failing_names(input),
         span(duration),
         first.error.as_deref().unwrap_or_default()
     );
@@ -89,7 +128,9 @@ fn failure(input: &StatusInput) -> Option<(bool, Finding)> {
         "check the storage at {} and the [archive] settings on {node}; archiving resumes automatically",
         first.url
     );
-    Some((duration >= FAILING_MAX || backlog.is_some_and(is_half_full), Finding::new(words, remedy)))
+    // The other members cannot open a new archive until a leader has created it.
+    let is_lasting = duration >= FAILING_MAX && reported(input).is_some();
+    Some((is_lasting || backlog.is_some_and(is_half_full), Finding::new(words, remedy)))
 }
 
 fn slowness(archive: &ArchiveStatus) -> Option<Finding> {
@@ -114,17 +155,13 @@ fn describe_backlog(archive: &ArchiveStatus) -> String {
 }
 
 /// Reports members that have no archive, or that use different storage.
-fn difference(input: &StatusInput) -> Option<Finding> {
-    const SHARE: &str =
-        "set archive.url on every node to the same S3 bucket or shared directory, and restart taskd";
+fn difference(input: &StatusInput) -> Option<(bool, Finding)> {
     let without: Vec<_> =
         input.archives.iter().filter(|(_, it)| it.is_none()).map(|(node, _)| node).collect();
     if !without.is_empty() {
         let with = names(configured(input).map(|(node, _)| node));
-        return Some(Finding::new(
-            format!("an archive is configured on {with}, but not on {}", names(without)),
-            SHARE,
-        ));
+        let words = format!("an archive is configured on {with}, but not on {}", names(without));
+        return Some((false, Finding::new(words, SHARE)));
     }
     let mut groups: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
     for (node, archive) in configured(input) {
@@ -134,19 +171,22 @@ fn difference(input: &StatusInput) -> Option<Finding> {
     }
     let groups: Vec<_> = groups.into_values().map(names).collect();
     (groups.len() > 1).then(|| {
-        Finding::new(format!("the nodes do not share one archive: {}", groups.join(" versus ")), SHARE)
+        let words = format!("the nodes do not share one archive: {}", groups.join(" versus "));
+        (true, Finding::new(words, SHARE))
     })
 }
 
 fn corruption(input: &StatusInput) -> Option<Finding> {
-    let files: BTreeSet<_> = configured(input).flat_map(|(_, archive)| &archive.corrupt_files).collect();
+    let files = corrupt_files(input);
     let first = files.first()?;
     let words = match files.len() {
         1 => format!("the archive file {first} is corrupt and is skipped"),
         _ => format!("several archive files are corrupt and are skipped, including {first}"),
     };
     let remedy = Remedy::typed("taskd archive status", |status| {
-        format!("restore the corrupt files from a backup, or delete them; {status} lists them")
+        format!(
+            "restore the corrupt files from a backup and restart the nodes, or delete the files; {status} lists them"
+        )
     });
     Some(Finding::new(words, remedy))
 }

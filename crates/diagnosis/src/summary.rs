@@ -22,7 +22,7 @@ pub fn complete(mut status: ClusterStatus, mut input: StatusInput) -> ClusterSta
     if diagnosis.health == Health::Degraded {
         status.findings = findings(&input).into_iter().map(Finding::published).collect();
     }
-    status.archive = crate::archive::reported(&input).cloned().map(Box::new);
+    status.archive = crate::archive::summary(&input).map(Box::new);
     members::finish(&mut input);
     (status.health, status.summary) = (diagnosis.health, diagnosis.summary);
     (status.remedy, status.command) =

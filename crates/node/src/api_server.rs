@@ -510,7 +510,7 @@ impl Api for ApiServer {
             context,
             via,
             Read,
-            |_handle| self.required_archive()?.trends(query.clone()),
+            |_handle| self.archived_trends(query.clone()),
             |client, context| client.trends(context, Via::Peer, query.clone())
         )
     }

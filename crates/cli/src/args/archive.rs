@@ -22,9 +22,9 @@ pub(crate) struct ArchiveArgs {
 pub(crate) enum ArchiveCommand {
     /// Show the location, size, backlog and gaps of the archive
     #[command(after_help = "\
-The state is the leader's, or the responding node's if there is no leader. The
-exit code is 3 while the storage is failing, and 1 if no archive is configured.
-See docs/guides/history.md.
+The figures are the leader's, or the responding node's if there is no leader. The
+exit code is 3 if any node cannot use the archive or a file is corrupt, and 1 if
+no archive is configured. See docs/guides/history.md.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   {\"url\", \"id\", \"error\": text or null, \"failing_since_ms\", \"records\", \"bytes\",
@@ -97,7 +97,7 @@ pub(crate) struct TrendsArgs {
     /// the end]
     #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
     since: Option<u64>,
-    /// End of the period; rounded up to the hour [default: now]
+    /// End of the period, which is excluded; rounded up to the hour [default: now]
     #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
     until: Option<u64>,
 }

@@ -298,8 +298,8 @@ pub(super) fn parse_when(text: &str) -> Result<u64, String> {
     };
     let wrong = || {
         format!(
-            "invalid time {text:?}: expected a timestamp such as 2026-12-01T03:00:00Z, or an age such as \
-             2h or 7d"
+            "invalid time {text:?}: expected a timestamp such as 2026-12-01T03:00:00Z, a date such as \
+             2026-12-01, or an age such as 2h or 7d"
         )
     };
     let since = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).ok_or_else(wrong)?;

@@ -74,7 +74,8 @@ Examples:
   taskd job runs backup
   taskd job runs backup --history --since 2026-12-22 --until 2026-12-23
 
-`taskd job status` and `taskd job logs` also accept the IDs of archived runs.")]
+The list includes archived runs. `taskd job status` and `taskd job logs` also
+accept their IDs.")]
     Runs(RunsArgs),
     /// Show a run and the states of its steps
     #[command(after_help = "\
@@ -132,8 +133,7 @@ pub(crate) struct RunsArgs {
     /// Name of the job [default: all jobs]
     #[arg(value_name = "NAME")]
     pub(crate) job: Option<JobName>,
-    /// List only finished runs, including those in the archive, sorted by finish time; --since and --until then select by finish
-    /// time
+    /// List only finished runs, sorted by finish time; --since and --until then select by finish time
     #[arg(long)]
     pub(crate) history: bool,
     /// Select runs submitted at or after this time, given as a date or timestamp (UTC by default), or an age such as 7d

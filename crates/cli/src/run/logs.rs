@@ -101,9 +101,8 @@ async fn print_task(
             ));
             return Ok(());
         }
-        if !follow::print_stored(client, &id, from.only().unwrap_or(0), prefix).await? {
-            follow::warn_if_truncated(&task, from.only(), prefix);
-        }
+        let is_complete = follow::print_stored(client, &id, from.only().unwrap_or(0), prefix).await?;
+        follow::warn_if_truncated(&task, from.only(), is_complete, prefix);
     }
     crate::task::warn_of_leftovers(&task, from.only());
     Ok(())

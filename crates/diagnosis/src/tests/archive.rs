@@ -5,6 +5,7 @@ use proto::archive::{ArchiveStatus, Gap, Predecessor};
 use proto::status::Health::{self, Degraded, Healthy};
 
 use super::{healthy, node};
+use crate::archive::summary;
 use crate::input::StatusInput;
 use crate::summary::diagnose;
 
@@ -45,10 +46,14 @@ fn gap(tasks: u64, outputs: u64, minutes: u64) -> StatusInput {
     })
 }
 
+/// Removes the archive of one member.
+fn without(member: &str, mut input: StatusInput) -> StatusInput {
+    input.archives.insert(node(member), None);
+    input
+}
+
 #[test]
 fn problems_degrade_the_cluster_and_other_facts_are_notes() {
-    let mut unconfigured = archiving();
-    unconfigured.archives.insert(node("n3"), None);
     let mut mixed = StatusInput { level: 2, ..archiving() };
     mixed.members[2].level = Some(2);
     let restored = |is_adopted| {
@@ -65,7 +70,8 @@ fn problems_degrade_the_cluster_and_other_facts_are_notes() {
         (failing("n1", 5, 51), Degraded, "check the storage at s3://history"),
         (failing("n3", 60, 0), Degraded, "failing on n3"),
         (with("n1", |archive, _| archive.backlog_bytes = 90), Healthy, "falling behind"),
-        (unconfigured, Degraded, "configured on n1 and n2, but not on n3"),
+        (without("n3", archiving()), Healthy, "configured on n1 and n2, but not on n3"),
+        (without("n1", failing("n3", 600, 0)), Healthy, "failing on n3"),
         (with("n3", |archive, _| archive.id = Some("b".to_owned())), Degraded, "n1 and n2 versus n3"),
         (with("n3", |archive, _| archive.id = None), Healthy, ""),
         (
@@ -77,7 +83,7 @@ fn problems_degrade_the_cluster_and_other_facts_are_notes() {
         (gap(2, 1, 61), Healthy, "missing 2 tasks and output of 1 attempt"),
         (gap(0, 3, 10), Healthy, "missing output of 3 attempts"),
         (gap(1, 0, 8 * 24 * 60), Healthy, ""),
-        (StatusInput { level: 2, ..archiving() }, Degraded, "not archived until the upgrade is finished"),
+        (StatusInput { level: 2, ..archiving() }, Healthy, "not archived until the upgrade is finished"),
         (mixed, Healthy, "upgrade all nodes"),
         (restored(false), Healthy, "run taskd archive adopt 0"),
         (restored(true), Healthy, ""),
@@ -94,9 +100,30 @@ fn problems_degrade_the_cluster_and_other_facts_are_notes() {
 }
 
 #[test]
+fn the_status_includes_the_problems_of_all_members() {
+    let rows = [
+        (archiving(), None),
+        (failing("n1", 5, 0), Some("refused")),
+        (failing("n3", 5, 0), Some("on n3: refused")),
+        (without("n1", failing("n2", 5, 0)), Some("an archive is configured on n2 and n3, but not on n1")),
+        (
+            with("n3", |archive, _| archive.id = Some("b".to_owned())),
+            Some("the nodes do not share one archive: n1 and n2 versus n3"),
+        ),
+    ];
+    for (input, expected) in rows {
+        let error = summary(&input).unwrap().error;
+        assert_eq!(error.as_deref().and_then(|error| error.split(';').next()), expected);
+    }
+    let corrupt = with("n3", |archive, _| archive.corrupt_files = vec!["x.gz".to_owned()]);
+    assert_eq!(summary(&corrupt).unwrap().corrupt_files, ["x.gz"]);
+    assert_eq!(summary(&without("n1", healthy())), None);
+}
+
+#[test]
 fn the_status_shows_the_archive_of_the_leader_if_there_is_one() {
     let mut input = with("n1", |archive, _| archive.records = 9);
-    assert_eq!(crate::archive::reported(&input).map(|archive| archive.records), Some(9));
+    assert_eq!(summary(&input).map(|archive| archive.records), Some(9));
     input.serving = None;
-    assert_eq!(crate::archive::reported(&input).map(|archive| archive.records), Some(0));
+    assert_eq!(summary(&input).map(|archive| archive.records), Some(0));
 }

@@ -85,8 +85,17 @@ pub(crate) fn archive(archive: &Archive, config: &Config, context: Context<'_>) 
         report.findings.push(Finding::warning(
             "archive-failing",
             format!("the archive {url} is failing: {error}"),
-            "finished tasks wait in the task log up to archive.backlog_bytes, and are then purged without being archived",
+            "tasks and output that cannot be archived in time are missing from the history",
             "check the storage and the [archive] settings; taskd archive status shows the backlog",
+        ));
+    }
+    if reported.is_some_and(|archive| !archive.corrupt_files.is_empty()) {
+        report.fine.clear();
+        report.findings.push(Finding::warning(
+            "archive-corrupt",
+            "the archive has corrupt files",
+            "their records are missing from the history",
+            "restore the files from a backup and restart the nodes, or delete the files; taskd archive status lists them",
         ));
     }
     report
@@ -260,6 +269,8 @@ mod tests {
         assert!(examine(&config, in_cluster(Some(&working), false)).is_empty());
         assert_eq!(examine(&config, in_cluster(Some(&working), true)), ["archive-not-shared"]);
         assert_eq!(examine(&config, in_cluster(Some(&failing), false)), ["archive-failing"]);
+        let corrupt = ArchiveStatus { corrupt_files: vec!["x.gz".to_owned()], ..ArchiveStatus::default() };
+        assert_eq!(examine(&config, in_cluster(Some(&corrupt), false)), ["archive-corrupt"]);
         config.coordination.embedded = false;
         assert_eq!(examine(&config, Context::default()), ["note"]);
         assert!(examine(&config, in_cluster(Some(&working), true)).is_empty());

@@ -14,7 +14,7 @@
 //! - The keeper exists only in a node that runs its coordination service itself. It starts before the quorum and stops after
 //!   it, so that the session can be closed. Its failure ends the node, which would be cut off forever.
 //! - The archive runs on its own thread from the start. It makes its last upload after the runner has stopped, while the other
-//!   components stop. Nothing waits for it, and it fences nothing, so a storage that hangs never keeps the session open.
+//!   components stop. No component waits for it, and it fences nothing, so a storage that hangs never keeps the session open.
 //! - Only [`Supervisor::run`] ends a component, and only once: the stop consumes the value.
 //! - Addresses that an earlier daemon left are removed before this node joins, its own before it leaves.
 //! - A component that misses its share of the stop deadline is aborted. The session is then abandoned instead of closed,

@@ -16,7 +16,7 @@ mod waits;
 use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind, Why};
-use proto::archive::FinishedTask;
+use proto::archive::{FinishedTask, TrendQuery, Trends};
 use proto::job::{RunQuery, RunView};
 use proto::level;
 use proto::task::{TaskState, TaskView};
@@ -31,6 +31,9 @@ const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Replaces [`DETAILS_TIMEOUT`] while the storage is failing. Reads may still work, for example if the disk is full.
 const FAILING_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The explanation for records that may be missing because of corruption.
+const CORRUPT_FILES: &str = "corrupt files in the archive were skipped (see taskd archive status)";
 
 /// The leader's view of tasks: its dispatcher, and its archive if it has one.
 #[derive(Debug)]
@@ -50,6 +53,14 @@ impl ApiServer {
     pub(super) fn active_archive(&self) -> Option<archive::Handle> {
         let is_enabled = || self.node_state.view().is_some_and(|view| view.level >= level::THIRD);
         self.options.archive.clone().filter(|_| is_enabled())
+    }
+
+    /// Returns the trends from this node's archive.
+    pub(super) async fn archived_trends(&self, query: TrendQuery) -> Result<Trends, ApiError> {
+        let archive = self.required_archive()?;
+        let mut trends = archive.trends(query).await?;
+        trends.notes.extend(has_corrupt_files(archive).then(|| CORRUPT_FILES.to_owned()));
+        Ok(trends)
     }
 
     /// Returns this node's archive, for a request that the leader cannot serve without it.
@@ -112,11 +123,9 @@ impl History {
         let Some(archive) = self.archive_for(&missing) else { return missing };
         let found = timed(details_timeout(archive), self.find(id.to_owned(), missing.clone())).await;
         let Ok(FinishedTask { task, .. }) = found else { return missing };
-        let message = format!(
-            "task {} is archived (state: {}) and can no longer be {changed}; to run it again, submit a \
-             new task",
-            task.id, task.state
-        );
+        let (id, state) = (task.id, task.state);
+        let hint = if changed == "retried" { "; to run it again, submit a new task" } else { "" };
+        let message = format!("task {id} is archived (state: {state}) and can no longer be {changed}{hint}");
         ApiError::new(ApiErrorKind::Conflict, message)
     }
 
@@ -128,28 +137,22 @@ impl History {
     /// Returns the archived task with this ID or prefix, after the dispatcher has responded with the error `missing`.
     ///
     /// # Errors
-    /// Returns `missing` if the archive does not have the task. If the archive cannot be searched, the error is of the kind
-    /// `NotFound` only for a task whose final state is known, because clients then continue with that state.
+    /// Returns `missing` if the archive does not have the task, and an error of the kind `Unknown` if it cannot be searched.
     async fn find(&self, id: String, missing: ApiError) -> Result<FinishedTask, ApiError> {
         let Some(archive) = self.archive_for(&missing) else { return Err(missing) };
-        let is_purged = match id.parse() {
-            Ok(id) => self.current(id).await?.is_some(),
-            Err(_) => false,
-        };
-        let timeout = if is_purged { details_timeout(archive) } else { LOOKUP_TIMEOUT };
-        match timed(timeout, archive.find(id)).await {
+        match timed(LOOKUP_TIMEOUT, archive.find(id)).await {
             Ok(Some(found)) => {
                 // The record is outdated if the ID was reused, or if the task's last outcome was never archived.
                 let current = self.current(found.task.id).await?;
                 let is_latest = current.is_none_or(|it| it.is_purged() && it.state == found.task.state);
                 if is_latest { Ok(found) } else { Err(missing) }
             }
+            Ok(None) if has_corrupt_files(archive) => {
+                Err(ApiError::new(missing.kind, format!("{missing}; {CORRUPT_FILES}")))
+            }
             Ok(None) => Err(missing),
             Err(error) if error.kind == ApiErrorKind::Ambiguous => Err(error),
-            Err(error) => {
-                let kind = if is_purged { ApiErrorKind::NotFound } else { ApiErrorKind::Unknown };
-                Err(ApiError::new(kind, format!("{missing}; {error}")))
-            }
+            Err(error) => Err(ApiError::new(ApiErrorKind::Unknown, format!("{missing}; {error}"))),
         }
     }
 
@@ -160,6 +163,10 @@ impl History {
             views => Ok(views?.pop()),
         }
     }
+}
+
+fn has_corrupt_files(archive: &archive::Handle) -> bool {
+    !archive.status().corrupt_files.is_empty()
 }
 
 fn details_timeout(archive: &archive::Handle) -> Duration {

@@ -7,7 +7,7 @@ use proto::runner::OutputChunk;
 use proto::task::{Attempt, AttemptEnd, TaskView};
 use proto::{AttemptId, job};
 
-use super::{History, LOOKUP_TIMEOUT, details_timeout, timed};
+use super::{CORRUPT_FILES, History, LOOKUP_TIMEOUT, details_timeout, has_corrupt_files, timed};
 
 /// The time after which the archive is read although the node may still respond. A dead machine takes seconds to time out.
 const NODE_DELAY: Duration = Duration::from_millis(500);
@@ -64,9 +64,12 @@ impl History {
         }
     }
 
+    /// Reads output that the attempt's node may still have. Only the recorded size proves that the archive has all of it.
     async fn of_retained(&self, archive: &archive::Handle, id: &str, range: Range) -> Option<OutputChunk> {
         let task = self.live.show(id.to_owned()).await.ok()?;
-        self.read(archive, &task, attempt_of(&task, range.attempt).ok()?, range).await.ok()?
+        let attempt = attempt_of(&task, range.attempt).ok()?;
+        let chunk = self.read(archive, &task, attempt, range).await.ok()??;
+        Some(OutputChunk { complete: chunk.complete && attempt.usage.is_some(), ..chunk })
     }
 
     /// Reads output after the dispatcher has failed with `missing`. That error is kept if the archive has nothing to add.
@@ -88,6 +91,10 @@ impl History {
         };
         let message = match self.read(archive, &task, attempt, range).await {
             Ok(Some(chunk)) => return Ok(chunk),
+            Ok(None) if task.archived && has_corrupt_files(archive) => format!(
+                "task {} is archived, but the output of attempt {} is missing or incomplete; {CORRUPT_FILES}",
+                task.id, attempt.number
+            ),
             Ok(None) if task.archived => format!(
                 "task {} is archived, but the output of attempt {} is missing or incomplete: node {} has \
                  not uploaded it (see archive.flush_interval), or it was deleted (see archive.retention_*)",

@@ -77,6 +77,9 @@ async fn purged_tasks_and_runs_are_listed_read_and_counted() {
     assert!(succeeds(&cluster, &format!("task wait {task}")).await.stdout.contains("succeeded"));
 
     assert_eq!(succeeds(&cluster, "job runs backup --history -o json").await.json()["runs"][0]["id"], run);
+    assert_eq!(succeeds(&cluster, "job runs -o json").await.json()["runs"][0]["id"], run);
+    let steps = succeeds(&cluster, &format!("task list --run {run} -o json")).await.json();
+    assert_eq!(steps["tasks"].as_array().unwrap().len(), 1, "{steps:#}");
     assert_eq!(succeeds(&cluster, &format!("job logs {run} copy")).await.stdout, "copying\n");
     let status = cluster.cli(&["job", "status", &run, "--wait"]).await;
     assert!(status.code == 7 && !status.stderr.contains("task retry"), "{status:?}");
