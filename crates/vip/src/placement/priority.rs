@@ -23,9 +23,12 @@ impl<'a> Ranking<'a> {
         self.nodes.get(node)?.services.get(self.name)?.failed_checks.as_ref()
     }
 
-    /// Returns whether the node has reported all check results that determine its priority.
+    /// Returns whether the node has reported all check results that determine its priority. A report that names a check
+    /// that is not configured predates the configuration.
     pub(crate) fn is_known(&self, node: &NodeId) -> bool {
-        !self.service.is_ranked() || self.failed_checks(node).is_some()
+        let is_configured = |key: &String| self.service.checks.iter().any(|check| check.key() == *key);
+        !self.service.is_ranked()
+            || self.failed_checks(node).is_some_and(|failed| failed.keys().all(is_configured))
     }
 
     /// Returns whether a weighted check fails on the node.

@@ -42,7 +42,7 @@ use proto::{Epoch, NodeId};
 
 pub(crate) use running::RunningPlacer;
 
-use crate::config::Config;
+use crate::config::{Check, Config};
 use crate::handle::OrderError;
 use crate::placement::{Input, Standing};
 use crate::store::{Assignment, Removal, Term};
@@ -209,6 +209,10 @@ struct ServiceMemory {
     better_since: BTreeMap<NodeId, Instant>,
     /// The nodes to which the service must not fail back yet.
     delayed: BTreeSet<NodeId>,
+    /// The service's weighted checks when the leader last looked.
+    weighted: Option<Vec<Check>>,
+    /// The time until which the nodes' reports may describe earlier weighted checks.
+    outdated_until: Option<Instant>,
     /// Write by the leader that is in progress, or whose result was not read back yet.
     pending: Option<Pending>,
     /// Earliest time for the leader's next write about the service.

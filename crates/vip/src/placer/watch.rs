@@ -5,7 +5,7 @@ use std::time::Duration;
 use clock::Instant;
 use proto::vip::{LocalPhase, ServiceName};
 
-use super::{ClusterState, Known, MOVE_MAX, Pending, Placer, RETRY, ServiceMemory, WRITE_MAX};
+use super::{ClusterState, Known, MOVE_MAX, Pending, Placer, RETRY, SETTLE, ServiceMemory, WRITE_MAX};
 use crate::placement::priority::Ranking;
 use crate::placement::{self, Input, Obstacle, Standing};
 use crate::store::Removal;
@@ -37,6 +37,8 @@ impl Placer {
             memory.unheld_since = known.holder().is_none().then(|| memory.unheld_since.unwrap_or(now));
             memory.found_vacant &= known.holder().is_none();
             memory.note_move(now, known);
+            memory.note_checks(now, &input, name);
+            wakes.extend(memory.outdated_until);
             wakes.extend(memory.note_failback(now, &input, name));
             memory.passed_over.retain(|_, until| *until > now);
             memory.put_last.retain(|_, until| *until > now);
@@ -139,6 +141,20 @@ impl ServiceMemory {
         }
     }
 
+    /// Notes a change of the weighted checks. The leader sees it before the nodes report on it, and their earlier reports would
+    /// make a new check appear to pass.
+    fn note_checks(&mut self, now: Instant, input: &Input<'_>, name: &ServiceName) {
+        self.outdated_until.take_if(|until| *until <= now);
+        let Some(service) = input.config.services.get(name) else { return };
+        let weighted = || service.checks.iter().filter(|check| check.weight != 0);
+        if self.weighted.as_ref().is_some_and(|before| before.iter().eq(weighted())) {
+            return;
+        }
+        if self.weighted.replace(weighted().cloned().collect()).is_some() {
+            self.outdated_until = Some(now + SETTLE);
+        }
+    }
+
     /// Determines the nodes to which the service must not fail back yet, and returns when the first of their delays ends.
     fn note_failback(&mut self, now: Instant, input: &Input<'_>, name: &ServiceName) -> Option<Instant> {
         let before = std::mem::take(&mut self.better_since);
@@ -148,7 +164,7 @@ impl ServiceMemory {
         let mut ends = Vec::new();
         for node in input.nodes.keys().filter(|node| ranking.rank(node) < ranking.rank(holder)) {
             // A priority is provisional while a check has no result, for example after the check was changed.
-            if !ranking.is_known(holder) || !ranking.is_known(node) {
+            if self.outdated_until.is_some() || !ranking.is_known(holder) || !ranking.is_known(node) {
                 self.delayed.insert(node.clone());
             } else if placement::obstacle(input, name, node).is_none() {
                 let since = before.get(node).copied().unwrap_or(now);

@@ -70,3 +70,25 @@ fn an_enabled_service_waits_for_the_priorities_of_all_nodes() {
     desk.cluster.weigh([150, 100], [-60, -1], "n1:x");
     assert_eq!(first_after(&mut desk, ms(1)), "n2");
 }
+
+#[test]
+fn a_report_about_a_renamed_check_causes_no_failback() {
+    let mut desk = Desk::new("n1 n2", "a+", "a@n2");
+    desk.cluster.weigh([150, 100], [-60, -1], "n1:old-name");
+    assert_eq!(first_after(&mut desk, ms(0)), "n2");
+    assert_eq!(first_after(&mut desk, ms(60_000)), "n2");
+}
+
+#[test]
+fn failback_waits_for_the_reports_after_the_weighted_checks_change() {
+    for (failures, expected) in [("n1:x", "n2"), ("", "n1")] {
+        let mut desk = Desk::new("n1 n2", "a+", "a@n2");
+        desk.cluster.weigh([90, 100], [0, -1], "");
+        assert_eq!(first_after(&mut desk, ms(0)), "n2");
+        desk.cluster.weigh([150, 100], [-60, -1], "");
+        assert_eq!(first_after(&mut desk, ms(1)), "n2");
+        assert!(desk.placer.wake().is_some_and(|at| at <= desk.now + SETTLE));
+        desk.cluster.weigh([150, 100], [-60, -1], failures);
+        assert_eq!(first_after(&mut desk, SETTLE), expected);
+    }
+}
