@@ -1,7 +1,8 @@
 //! Hooks: the programs in the node configuration, which run after a take or a release, and the scripts of a service.
 //!
-//! Addresses never wait for a hook. The hooks of one service run one after the other, in order. A hook that hangs is killed after
-//! its timeout, by default [`WITHIN`], with its process group.
+//! Addresses never wait for a hook. Each service has one queue for the node's programs and one for its scripts, so that a slow
+//! script cannot delay `vip.on_release`. A queue runs its hooks in order. When it is full, it drops the oldest, so the hook for the
+//! current state always runs. A hook that hangs is killed after its timeout, by default [`WITHIN`], with its process group.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,17 +11,20 @@ use std::time::Duration;
 use ipnet::IpNet;
 use lifecycle::StallDetector;
 use proto::vip::ServiceName;
-use tokio::sync::mpsc;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{broadcast, mpsc};
 use tokio::task::JoinSet;
 use tokio::time;
 
-use crate::config::{Hook, Hooks};
+use crate::config::{HOOKS_MAX, Hook, Hooks};
 use addresses::program::{self, Account};
 
 /// Time after which a hook program that still runs is killed.
 pub const WITHIN: Duration = Duration::from_secs(10);
-/// Upper bound on the hooks of one service that wait for their turn. Further hooks are not run, and reported as failures.
+/// The maximum number of waiting runs of the node's programs for one service.
 pub const QUEUE_MAX: usize = 16;
+/// The maximum number of waiting scripts of one service, which is enough for every event to occur twice.
+const SCRIPT_QUEUE_MAX: usize = 2 * HOOKS_MAX;
 /// Upper bound on the hook failures that were not received yet; further failures are only logged.
 const FAILURES_MAX: usize = 64;
 
@@ -51,8 +55,15 @@ pub struct Failure {
     pub what: String,
 }
 
+/// The configuration that defines a hook.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Origin {
+    Node,
+    Service,
+}
+
 /// A queued run of a hook.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Run {
     argv: Vec<String>,
     env: Vec<(&'static str, String)>,
@@ -65,7 +76,7 @@ struct Run {
 #[derive(Debug)]
 pub struct HookRunner {
     programs: Hooks,
-    queues: BTreeMap<ServiceName, mpsc::Sender<Run>>,
+    queues: BTreeMap<(ServiceName, Origin), broadcast::Sender<Run>>,
     tasks: JoinSet<()>,
     failures: mpsc::Sender<Failure>,
     stalls: StallDetector,
@@ -86,7 +97,7 @@ impl HookRunner {
     /// Starts the hook program for `moment`, if one is configured, and returns at once. Has to be called inside a tokio runtime.
     pub fn run(&mut self, service: &ServiceName, moment: Moment, addresses: &[IpNet]) {
         let Some(argv) = self.argv(service, moment, addresses) else { return };
-        self.enqueue(service, Run { argv, env: Vec::new(), user: None, timeout: WITHIN });
+        self.enqueue(service, Origin::Node, Run { argv, env: Vec::new(), user: None, timeout: WITHIN });
     }
 
     /// Starts a hook from the cluster configuration as `user`, and returns immediately.
@@ -103,24 +114,26 @@ impl HookRunner {
             ("TASKD_VIP_EVENT", hook.on.name().to_owned()),
             ("TASKD_VIP_ADDRESSES", addresses.join(" ")),
         ];
-        self.enqueue(service, Run { argv: hook.script.clone(), env, user, timeout: hook.timeout });
+        self.enqueue(
+            service,
+            Origin::Service,
+            Run { argv: hook.script.clone(), env, user, timeout: hook.timeout },
+        );
     }
 
-    fn enqueue(&mut self, service: &ServiceName, run: Run) {
+    fn enqueue(&mut self, service: &ServiceName, origin: Origin, run: Run) {
         while self.tasks.try_join_next().is_some() {}
         let (tasks, failures, stalls) = (&mut self.tasks, &self.failures, &self.stalls);
-        let queue = self.queues.entry(service.clone()).or_insert_with(|| {
-            let (queue, waiting) = mpsc::channel(QUEUE_MAX);
+        let queue = self.queues.entry((service.clone(), origin)).or_insert_with(|| {
+            let (queue, waiting) = broadcast::channel(match origin {
+                Origin::Node => QUEUE_MAX,
+                Origin::Service => SCRIPT_QUEUE_MAX,
+            });
             tasks.spawn(stalls.watch("service hooks", work(service.clone(), waiting, failures.clone())));
             queue
         });
-        if let Err(error) = queue.try_send(run) {
-            let what = format!(
-                "{} skipped: {QUEUE_MAX} hooks are already queued for this service",
-                shown(&error.into_inner().argv)
-            );
-            tell(&self.failures, Failure { service: service.clone(), what });
-        }
+        // The receiver exists for as long as the sender does.
+        let _ = queue.send(run);
     }
 
     /// Returns the command line that [`run`](Self::run) would start, so that a dry run can show it.
@@ -141,7 +154,7 @@ impl HookRunner {
 
     /// Removes the queues of the services that `keep` rejects. Hooks that wait in a removed queue still run.
     pub fn retain(&mut self, keep: impl Fn(&ServiceName) -> bool) {
-        self.queues.retain(|service, _| keep(service));
+        self.queues.retain(|(service, _), _| keep(service));
     }
 
     /// Waits up to `within` until all hooks have ended, then kills those that still run. Returns whether all of them ended by
@@ -158,8 +171,17 @@ impl HookRunner {
     }
 }
 
-async fn work(service: ServiceName, mut waiting: mpsc::Receiver<Run>, failures: mpsc::Sender<Failure>) {
-    while let Some(Run { argv, env, user, timeout }) = waiting.recv().await {
+async fn work(service: ServiceName, mut waiting: broadcast::Receiver<Run>, failures: mpsc::Sender<Failure>) {
+    loop {
+        let Run { argv, env, user, timeout } = match waiting.recv().await {
+            Ok(run) => run,
+            Err(RecvError::Lagged(count)) => {
+                let what = format!("the hook queue was full: skipped the oldest {count}");
+                tell(&failures, Failure { service: service.clone(), what });
+                continue;
+            }
+            Err(RecvError::Closed) => return,
+        };
         let env: Vec<_> = env.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let ran = match account(user).await {
             Ok(account) => program::run_as(account.as_ref(), &argv, &env, timeout).await,
@@ -203,6 +225,7 @@ mod tests {
     use std::path::{Path, PathBuf};
 
     use super::*;
+    use crate::config::HookEvent;
 
     const SOON: Duration = Duration::from_secs(30);
 
@@ -241,6 +264,28 @@ mod tests {
             on_release.display()
         );
         assert_eq!((what, failures.recv().await), (expected, None));
+    }
+
+    #[tokio::test]
+    async fn the_last_release_runs_despite_a_hanging_script_and_a_full_queue() {
+        let dir = tempfile::tempdir().unwrap();
+        let on_release = script(dir.path(), "release", &format!("touch {}/done", dir.path().display()));
+        let hooks = Hooks { on_take: Some("/bin/true".into()), on_release: Some(on_release) };
+        let (mut runner, mut failures) = HookRunner::new(hooks, StallDetector::default());
+        let script = ["/bin/sleep", "1000"].map(str::to_owned).to_vec();
+        let hook = Hook { on: HookEvent::Take, script, timeout: SOON * 10, nodes: Vec::new() };
+        // The workers do not start before the first await.
+        for _ in 0..HOOKS_MAX {
+            runner.run_script(&service("a"), &hook, &[], None);
+        }
+        for _ in 0..QUEUE_MAX {
+            runner.run(&service("a"), Moment::Take, &[]);
+        }
+        runner.run(&service("a"), Moment::Release, &[]);
+        harness::until("on_release", SOON, async || dir.path().join("done").exists().then_some(())).await;
+        assert!(!runner.finish(Duration::ZERO).await);
+        assert_eq!(failures.recv().await.unwrap().what, "the hook queue was full: skipped the oldest 1");
+        assert_eq!(failures.recv().await, None);
     }
 
     #[tokio::test]

@@ -10,7 +10,7 @@ use super::parse::{HOUR, MS_100, only_on, script};
 use crate::hooks::WITHIN;
 
 /// The maximum number of hooks in a service, which permits separate hooks for each event on a dozen nodes.
-const HOOKS_MAX: usize = 64;
+pub(crate) const HOOKS_MAX: usize = 64;
 
 /// A script that runs when the state of a service on a node changes.
 #[derive(Clone, Debug, PartialEq, Eq)]

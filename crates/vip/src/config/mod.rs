@@ -33,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 pub use diff::{Change, Moved, diff, moved};
 pub use findings::{Findings, check};
+pub(crate) use hook::HOOKS_MAX;
 pub use hook::{Hook, HookEvent};
 pub use level::third_level_feature;
 pub use parse::{parse, take};
