@@ -528,7 +528,13 @@ fn routes_leave_with_their_address_and_foreign_routes_stay() {
         let kernel = Netlink::open().unwrap();
         let link = link(&kernel, "eth1").await;
         kernel.put(link, net(VIP_6), 600).unwrap();
-        let taken = Route::new(net("2001:db8:2::/48"), "2001:db8:77::fe".parse().ok(), link, None);
+        let [beside, taken] = [None, Some(1024)]
+            .map(|metric| Route::new(net("2001:db8:2::/48"), "2001:db8:77::fe".parse().ok(), link, metric));
+        for _ in 0..2 {
+            kernel.set_routes(net(VIP_6).addr(), &[beside], 600).unwrap();
+        }
+        assert!(ours().contains("metric 1023"), "{}", ours());
+        assert_eq!(others(), before);
         let error = kernel.set_routes(net(VIP_6).addr(), &[taken], 600).unwrap_err();
         assert!(error.to_string().ends_with("set a different metric"), "{error}");
         kernel.remove(link, net(VIP_6)).unwrap();

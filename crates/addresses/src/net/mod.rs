@@ -49,7 +49,7 @@ pub struct Route {
     pub via: Option<IpAddr>,
     /// The index of the outgoing interface.
     pub link: u32,
-    /// The metric, or `None` for the kernel's default.
+    /// The metric, or `None` for 0 with IPv4 and 1023 with IPv6.
     pub metric: Option<u32>,
 }
 

@@ -153,10 +153,6 @@ impl Backend for Netlink {
         if let Ok(interface) = writing.name(link) {
             writing.prepare(link, &interface, address);
         }
-        // A route that cannot be removed must not keep the address. The kernel removes it with the address, or when it expires.
-        if let Err(error) = writing.routes.set(&mut writing.exchange, address.addr(), &[], 0) {
-            tracing::warn!(%error, "cannot remove a route before its address");
-        }
         let was = match writing.exchange.change(wire::remove(link, address), 0) {
             Ok(()) => true,
             // ENXIO: the interface never had IPv6, or is gone.
@@ -167,6 +163,10 @@ impl Backend for Netlink {
                 return Err(explain(&format!("remove {address} from {interface}"), &interface, why));
             }
         };
+        // The address goes first, because its removal has a deadline. An IPv6 route that cannot be deleted expires.
+        if let Err(error) = writing.routes.remove(&mut writing.exchange, address.addr()) {
+            tracing::warn!(%error, "cannot remove a route after its address");
+        }
         // The guard, or a restarted daemon, does not know the routes of the address.
         if writing.held.remove(&(link, address)).is_none() && was && address.addr().is_ipv6() {
             routes::remove_orphans(&mut writing.exchange);

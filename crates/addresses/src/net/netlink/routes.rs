@@ -5,7 +5,7 @@
 //!
 //! | The address is removed by | IPv4 route | IPv6 route |
 //! |---|---|---|
-//! | the daemon that added it | deleted first | deleted first |
+//! | the daemon that added it | deleted by the kernel with its source | deleted after the address |
 //! | the guard, or a restarted daemon | deleted by the kernel with its source | loses its source, and is deleted as an orphan |
 //! | the kernel, at the end of its lifetime | deleted by the kernel with its source | expires, because it has the same lifetime |
 
@@ -24,6 +24,10 @@ use super::explain;
 use super::socket::{Exchange, KernelError};
 
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(ADDRESS_PROTO);
+
+/// The default metric of an IPv6 route. Static and advertised routes have 1024, and renewing a route with the same metric would
+/// change their lifetime.
+const IPV6_METRIC: u32 = 1023;
 
 /// The routes that this process has added and not removed, by source address.
 #[derive(Debug, Default)]
@@ -70,6 +74,16 @@ impl Added {
             self.0.insert(source, added);
         }
         first_error.map_or(Ok(()), Err)
+    }
+
+    /// Deletes the remaining routes of an address that was removed. Stops at the first error, so that an unresponsive kernel does
+    /// not delay the removal of other addresses once per route.
+    pub(super) fn remove(&mut self, exchange: &mut Exchange, source: IpAddr) -> Result<(), NetError> {
+        self.0.remove(&source).unwrap_or_default().iter().try_for_each(|route| {
+            delete(exchange, source, route).map_err(|why| {
+                explain(&format!("remove the route to {}", route.to), &format!("index {}", route.link), why)
+            })
+        })
     }
 }
 
@@ -123,7 +137,8 @@ fn message(source: IpAddr, route: &Route) -> RouteMessage {
         RouteAttribute::Oif(route.link),
     ];
     message.attributes.extend(route.via.map(|via| RouteAttribute::Gateway(via.into())));
-    message.attributes.extend(route.metric.map(RouteAttribute::Priority));
+    let metric = route.metric.or(source.is_ipv6().then_some(IPV6_METRIC));
+    message.attributes.extend(metric.map(RouteAttribute::Priority));
     message
 }
 
