@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::output::{quoted, validate_entry};
+use crate::output::{SAMPLE_ADDRESSES, quoted, validate_entry};
 use crate::report::{Place, Report};
 use crate::syntax::Statement;
 
@@ -59,10 +59,11 @@ impl Route {
             report.reject(&self.at, "a route requires a virtual IP of its instance as its source address");
             return false;
         }
-        if self.source.is_none() {
+        if self.source.is_none() || self.to.prefix_len() == 0 {
             report.warn(
                 &self.at,
-                "connections that the holder opens over this route will use the virtual IP as their source",
+                "connections that the holder opens over this route will use the virtual IP as their source; the route must not \
+                 be the one to ZooKeeper or to other nodes",
             );
         }
         let is_on_link = |via| addresses.iter().any(|address| address.network.contains(&via));
@@ -145,12 +146,18 @@ fn parse_route(entry: &Statement) -> Result<Route, String> {
         other => other.and_then(network),
     };
     let to = to.ok_or("the route has no destination")?;
+    if to.prefix_len() == 0 && source.is_none() {
+        return Err("a default route without src would make the virtual IP the source of the holder's own connections, including \
+                    those to ZooKeeper; use a static route, or add src if more specific routes cover ZooKeeper and the other nodes"
+            .to_owned());
+    }
     let route = Route {
         at: entry.at.clone(),
         to,
         via,
         interface,
-        source: None,
+        // The actual source is checked later, against the addresses of the instance.
+        source: Some(SAMPLE_ADDRESSES[usize::from(to.addr().is_ipv6())]),
         metric: metric.filter(|metric| *metric > 0),
     };
     validate_entry("routes", &route.toml(route.interface.as_deref()))?;

@@ -110,6 +110,21 @@ pub(crate) fn argv(at: &Place, command: &str, report: &mut Report) -> Option<Vec
     Some(words)
 }
 
+/// Like [`argv`], for a command that must receive the arguments that the caller appends.
+pub(crate) fn open_argv(at: &Place, command: &str, report: &mut Report) -> Option<Vec<String>> {
+    if !has_shell_syntax(command) {
+        return argv(at, command, report);
+    }
+    if command.replace(">&", ">").replace("&>", ">").contains(['|', '&', ';', '#', '\n']) {
+        report.reject(
+            at,
+            "the state cannot be passed to a compound shell command; move the command into a script",
+        );
+        return None;
+    }
+    argv(at, &format!(r#"{command} "$@""#), report)
+}
+
 fn has_shell_syntax(command: &str) -> bool {
     let mut quote = None;
     let is_special = |c| {

@@ -155,12 +155,13 @@ fn hooks(
     report: &mut Report,
 ) -> Option<Vec<String>> {
     let Statement { at, keyword, arguments, .. } = statement;
-    let argv = command::argv(at, statement.value(report)?, report)?;
+    let is_generic = keyword == "notify";
+    let convert = if is_generic { command::open_argv } else { command::argv };
+    let argv = convert(at, statement.value(report)?, report)?;
     if arguments.len() > 1 {
         report
             .warn(at, "the words after the command name a user, but all scripts run as the node's exec.user");
     }
-    let is_generic = keyword == "notify";
     let events = EVENTS.into_iter().filter(|(_, specific, _)| is_generic || specific == keyword);
     let hooks = events.map(|(event, _, state)| {
         let appended = [kind.as_str(), name, state, priority].into_iter().filter(|_| is_generic);

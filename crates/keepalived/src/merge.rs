@@ -255,7 +255,8 @@ impl<'a> Service<'a> {
             );
         }
         if has_hooks {
-            self.report.note("hooks are killed after 10 s; set timeout on those that take longer");
+            self.report.note("hooks are killed after 10 s; set timeout on those that take longer. When taskd shuts down, all hooks, including \
+                 notify_stop, have 1 s regardless of timeout");
         }
     }
 }

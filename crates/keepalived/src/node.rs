@@ -94,6 +94,14 @@ fn sync_group<'a>(
                 );
                 reader.report.warn(&member.at, message);
             }
+            if !has_weights_of(unit, &member) || !has_weights_of(&member, unit) {
+                let message = format!(
+                    "{} and {} track different weighted checks; keepalived keeps a priority for each instance, but the service \
+                     adds up all weights",
+                    unit.name, member.name
+                );
+                reader.report.reject(&member.at, message);
+            }
             unit.addresses.extend(member.addresses);
             unit.routes.extend(member.routes);
             unit.checks.extend(member.checks);
@@ -115,4 +123,9 @@ fn sync_group<'a>(
         }
     }
     Some(unit)
+}
+
+/// Returns whether `unit` has every weighted check of `other`.
+fn has_weights_of(unit: &Unit, other: &Unit) -> bool {
+    other.checks.iter().all(|check| check.weight == 0 || unit.checks.contains(check))
 }

@@ -1,6 +1,12 @@
 //! Writes TOML in which text from the input remains text, and validates it.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
 use crate::report::{Finding, Severity};
+
+/// The IPv4 and the IPv6 address of the service in which [`validate_entry`] places an entry.
+pub(crate) const SAMPLE_ADDRESSES: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
 /// Returns the cluster configuration. It lists the statements that were not imported, so that a reviewer sees them.
 pub(crate) fn document(sections: &[String], findings: &[Finding]) -> String {
@@ -28,8 +34,8 @@ pub(crate) fn validate(text: &str) -> Result<(), String> {
 /// Validates one entry of a service's list `key`. `entry` is the content of an inline table.
 pub(crate) fn validate_entry(key: &str, entry: &str) -> Result<(), String> {
     let vips =
-        "vips = [{ address = '192.0.2.1', interface = 'a' }, { address = '2001:db8::1', interface = 'a' }]";
-    validate(&format!("[service.a]\n{}\n{key} = [{{ {entry} }}]", if key == "vips" { "" } else { vips }))
+        tables("vips", &SAMPLE_ADDRESSES.map(|address| format!("address = '{address}', interface = 'a'")));
+    validate(&format!("[service.a]\n{}\n{key} = [{{ {entry} }}]", if key == "vips" { "" } else { &vips }))
 }
 
 /// Returns a key with a list of inline tables, or nothing if the list is empty.

@@ -167,7 +167,10 @@ pub(crate) fn statements(
     while let Some(parent) = outer.pop() {
         close(&mut current, parent);
         if let Some(owner) = current.last() {
-            report.warn(&owner.at, "the block has no closing }");
+            report.reject(
+                &owner.at,
+                "the block has no closing }, so statements may have been read as part of the wrong block",
+            );
         }
     }
     Ok(current)

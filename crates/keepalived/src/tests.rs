@@ -151,7 +151,20 @@ fn statements_are_converted_or_reported_with_their_line() {
             "n1:4: not imported: address: 10.0.0.0/24 is the network address",
         ),
         ("virtual_ipaddress { 10.0.0.8 peer 10.0.0.7 }", "not imported: the address option peer"),
-        ("virtual_routes { default via 10.0.0.1 }", r#"routes = [{ to = "0.0.0.0/0", via = "10.0.0.1" }]"#),
+        ("virtual_routes { default via 10.0.0.1 }", "n1:4: not imported: a default route without src"),
+        (
+            "virtual_routes { default via 10.0.0.1 src 10.0.0.9 }",
+            r#"to = "0.0.0.0/0", via = "10.0.0.1", source = "10.0.0.9""#,
+        ),
+        ("virtual_routes { default via 10.0.0.1 src 10.0.0.9 }", "must not be the one to ZooKeeper"),
+        (
+            "notify \"/bin/n >> /log 2>&1\"",
+            r#""/bin/n >> /log 2>&1 \"$@\"", "bash", "INSTANCE", "VI_1", "MASTER""#,
+        ),
+        ("notify \"/bin/n | logger\"", "n1:4: not imported: the state cannot be passed"),
+        ("notify_stop \"/bin/n | logger\"", r#""/bin/n | logger", "bash"]"#),
+        ("notify_stop /bin/n", "notify_stop, have 1 s"),
+        ("authentication { auth_pass x}\npriority 150", "n1:1: not imported: the block has no closing }"),
         ("virtual_routes { 10.1.0.0/16 via 10.0.0.1 table 7 }", "n1:4: not imported: the route option table"),
         ("virtual_routes { src 10.0.0.2 10.1.0.0/16 dev eth0 }", "n1:4: not imported: a route requires"),
     ];
@@ -182,7 +195,13 @@ fn a_sync_group_becomes_one_service_without_the_weights_of_its_members() {
         assert_contains(&plain, part);
     }
     assert!(!plain.contains("weight = 5"));
-    assert_contains(&everything(&[("n1", &text("sync_group_tracking_weight"))]), "weight = 5");
+    let different = text("sync_group_tracking_weight");
+    assert_contains(
+        &everything(&[("n1", &different)]),
+        "not imported: VI_1 and VI_2 track different weighted checks",
+    );
+    let same = everything(&[("n1", &different.replace("VI_1 {", "VI_1 {\ntrack_script { s }"))]);
+    assert_eq!((same.matches("weight = 5").count(), same.contains("not imported")), (1, false), "{same}");
 }
 
 #[test]

@@ -43,6 +43,13 @@ pub fn check(config: &Config, timing: LeaseTiming) -> Findings {
         {
             findings.warnings.push(format!("{key}.spread: no other service is in group {group:?}"));
         }
+        for route in service.routes.iter().filter(|route| route.to.prefix_len() == 0) {
+            findings.warnings.push(format!(
+                "{key}.routes: connections over the default route use {} and break when it moves: make sure that more specific \
+                 routes cover ZooKeeper and the other nodes",
+                route.source
+            ));
+        }
         for check in &service.checks {
             if let Probe::Script(argv) = &check.probe
                 && signals_process(argv)

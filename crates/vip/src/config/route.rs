@@ -23,7 +23,7 @@ pub struct Route {
     pub interface: String,
     /// The address of the service that is the route's preferred source (`source`). The route is removed with this address.
     pub source: IpAddr,
-    /// The metric (`metric`), or `None` for the kernel's default.
+    /// The metric (`metric`), or `None` for 0 with IPv4 and 1023 with IPv6.
     pub metric: Option<u32>,
 }
 
@@ -52,7 +52,7 @@ pub(super) fn parse_all(field: &Field<'_, '_>, vips: &[Vip], problems: &mut Prob
 }
 
 fn parse(field: &Field<'_, '_>, vips: &[Vip], problems: &mut Problems<'_>) -> Option<Route> {
-    const NETWORK: &str = "a network such as \"10.1.0.0/16\" or \"0.0.0.0/0\"";
+    const NETWORK: &str = "a network such as \"10.1.0.0/16\"";
     let mut section =
         field.table(problems, r#"a table such as { to = "10.1.0.0/16", via = "172.0.20.1" }"#)?;
     let problems_before = problems.count();
@@ -103,6 +103,16 @@ fn parse(field: &Field<'_, '_>, vips: &[Vip], problems: &mut Problems<'_>) -> Op
         field.refuse(problems, format!("{what}: a route moves with its source address"));
         return None;
     };
+    if to.prefix_len() == 0 && source.is_none() {
+        let what = format!(
+            "a default route requires source, because the holder's own connections over it, including those to ZooKeeper and \
+             other nodes, would use the virtual IP and break when it moves: use a narrower destination, or set source = \"{}\" \
+             if more specific routes cover those hosts",
+            vip.address.addr()
+        );
+        field.refuse(problems, what);
+        return None;
+    }
     Some(Route {
         to,
         via,

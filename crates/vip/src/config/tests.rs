@@ -230,7 +230,7 @@ fn priorities_routes_hooks_and_labels_appear_in_the_diff() {
         priority = { n1 = 150, n2 = 100 }
         failback_delay = "30s"
         check = [{ process = "haproxy", weight = -60, nodes = ["n1"] }]
-        routes = [{ to = "0.0.0.0/0", via = "10.0.1.1", metric = 5 }, { to = "fd01::/64" }]
+        routes = [{ to = "10.2.0.0/16", via = "10.0.1.1", metric = 5 }, { to = "fd01::/64" }]
         hook = [{ on = "fault", script = ["/bin/alert", "now"] }]"#;
     let changes = diff(&Config::default(), &parse(text).unwrap());
     let expected = [
@@ -241,7 +241,7 @@ fn priorities_routes_hooks_and_labels_appear_in_the_diff() {
         "priority none → n1=150, n2=100",
         "failback_delay 0s → 30s",
         "+ check process haproxy every 1s within 1s, fall 2, rise 2, weight -60, only on n1",
-        "+ route 0.0.0.0/0 via 10.0.1.1 on eth1 source 10.0.1.9 metric 5",
+        "+ route 10.2.0.0/16 via 10.0.1.1 on eth1 source 10.0.1.9 metric 5",
         "+ route fd01::/64 on eth0 source fd00::9",
         "+ hook on fault: /bin/alert now within 10s",
     ];
@@ -256,6 +256,7 @@ fn invalid_priorities_routes_and_hooks_are_rejected() {
         ("check = [{ tcp = 'h:1', weight = 255 }]", "expected a number from -254 to 254"),
         ("check = [{ tcp = 'h:1', nodes = [] }]", "must not be empty"),
         ("routes = [{ to = '10.1.0.1/16' }]", "use 10.1.0.0/16"),
+        ("routes = [{ to = '0.0.0.0/0', via = '10.0.0.1' }]", "a default route requires source"),
         ("routes = [{ to = '::/0' }]", "no address of the same IP version"),
         ("routes = [{ to = '10.1.0.0/16', via = 'fd00::1' }]", "different IP versions"),
         ("routes = [{ to = '10.1.0.0/16', source = '10.0.0.1' }]", "is not an address of this service"),
@@ -280,6 +281,8 @@ fn ineffective_settings_cause_a_warning() {
         ("check = [{ script = ['/usr/bin/xargs', '-0'] }]", None),
         ("check = [{ process = 'x', weight = -1 }]", Some("never moves the service")),
         ("check = [{ process = 'x', weight = -1 }]\nfailback = true", None),
+        ("routes = [{ to = '0.0.0.0/0', source = '10.0.0.9' }]", Some("routes cover ZooKeeper")),
+        ("routes = [{ to = '10.1.0.0/16' }]", None),
         ("failback_delay = '1s'", Some("has no effect")),
         ("priority = { n1 = 1 }\npreferred = ['n2']", Some("n2 is not listed in priority")),
     ];
