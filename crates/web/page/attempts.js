@@ -8,21 +8,25 @@ import { bar, head, last, named } from "./parts.js";
 import { s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 
-/** Returns the number of the attempt whose output is shown. */
+/** Returns the number of the attempt whose output is shown.
+ * @type {(attempts: Attempt[]) => number | undefined} */
 export const chosen = (attempts) => attempts.find(({ number }) => number === s.try)?.number ?? last(attempts)?.number;
 
-/** Describes the leftover processes of an attempt that were killed, as `taskd task show` does. */
+/** Describes the leftover processes of an attempt that were killed, as `taskd task show` does.
+ * @type {(leftovers: Attempt["leftovers"]) => string} */
 function killed(leftovers) {
   if (!leftovers) return "";
   const { count, names } = leftovers;
   return `; killed ${count} leftover process${count === 1 ? "" : "es"}${names.length ? ` (${names.join(", ")})` : ""}`;
 }
 
-/** Attempts on one scale of time: a line while it waited, a bar while it ran. */
+/** Attempts on one scale of time: a line while it waited, a bar while it ran.
+ * @type {(task: TaskView) => Html} */
 export function tries({ submitted_ms, finished_ms, attempts, spec }) {
   const onWorker = spec.rules?.worker;
   const till = finished_ms ?? now();
   const from = Math.min(submitted_ms, attempts[0].assigned_ms);
+  /** @type {(ms: number) => number} */
   const at = (ms) => Math.min(100, Math.max(0, (100 * (ms - from)) / Math.max(1, till - from)));
   const measured = attempts.some(({ usage }) => usage);
   const resources = measured ? [["CPU time", "number"], ["Peak memory", "number"]] : [];
@@ -44,6 +48,7 @@ export function tries({ submitted_ms, finished_ms, attempts, spec }) {
   </table>`;
 }
 
+/** @type {(task: TaskView) => Html} */
 const output = ({ id, attempts }) => html`<section>
   <h2>Output ${attempts.slice(-9).map(({ number }) => html`<button class="quiet" data-do="try" value=${number}
     aria-pressed=${number === chosen(attempts) ? "true" : "false"}>attempt ${number}</button>`)}
@@ -54,22 +59,27 @@ const output = ({ id, attempts }) => html`<section>
 
 const RESULT_MAX = 20_000; // characters that are shown
 
+/** @type {(id: string, name: string, content: unknown) => Html} */
 const box = (id, name, content) => html`<pre id=${id} class="outcome" tabindex="0" role="region" aria-label=${name}>${content}</pre>`;
 
+/** @type {(text: string) => (Html | string)[]} */
 const colored = (text) => new Decoder().decode(text).map(({ text, style }) => (style ? html`<span class=${style.classes} .style=${style.css}>${text}</span>` : text));
 
-/** The result of a task or a run, if it has one. */
+/** The result of a task or a run, if it has one.
+ * @type {(task: TaskView, name?: string) => Html} */
 export const result = ({ id, result: json }, name = "Result") => (typeof json !== "string" ? nothing : html`<section>
   <h2>${name} <a class="raw" href="v1/tasks/${id}" target="_blank">View as JSON</a></h2>
   ${box(name.toLowerCase().replaceAll(" ", "-"), name, json.length > RESULT_MAX ? `${json.slice(0, RESULT_MAX)}…` : json)}
 </section>`);
 
-/** The error of a worker task. */
+/** The error of a worker task.
+ * @type {(task: TaskView) => Html} */
 const workerError = ({ error }) => html`<section>
   ${error ? html`<h2>Error</h2> <p class="outcome">${named([error.type, error.message].filter(Boolean).join(": "))}</p>
     ${error.traceback ? box("traceback", "Traceback", colored(error.traceback)) : nothing}` : nothing}
   <p class="dim">Workers keep their own logs.</p>
 </section>`;
 
-/** The output, result and error of a task that has at least one attempt. */
+/** The output, result and error of a task that has at least one attempt.
+ * @type {(view: TaskView) => Html} */
 export const outcome = (view) => (view.spec.rules?.worker ? html`${result(view)} ${workerError(view)}` : html`${output(view)} ${result(view)}`);

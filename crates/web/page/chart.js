@@ -1,11 +1,23 @@
 // The charts of a trend. They are drawn with uPlot, which is loaded when the first chart is shown.
 import { calendar, count, hour, moment, precise } from "./format.js";
 
+/** @typedef {typeof import("./vendor/uplot/uPlot.esm.js").default} Library */
+/** @typedef {InstanceType<Library>} Plot */
+/** @typedef {{ read: (point: Figures) => number | null | undefined, [option: string]: unknown }} Drawn */
+/**
+ * @typedef {object} Kind
+ * @property {number[]} steps
+ * @property {(value: number) => string} label
+ * @property {(point: Figures) => string} describe
+ * @property {(uPlot: Library, color: (token: string) => string, points: Figures[]) => Drawn[]} series
+ */
+
 const HEIGHT = 220;
 const FONT = "12px system-ui, sans-serif";
 const MARKERS_MAX = 60; // points of a line, beyond which they are not marked
 const [SECOND, MINUTE, HOUR, DAY] = [1_000, 60_000, 3_600_000, 86_400_000];
 
+/** @type {(unit: number, factors: number[]) => number[]} */
 const multiples = (unit, factors) => factors.map((factor) => unit * factor);
 const WHOLE_STEPS = Array.from({ length: 10 }, (_, power) => multiples(10 ** power, [1, 2, 5])).flat();
 const DURATION_STEPS = [
@@ -15,13 +27,15 @@ const DURATION_STEPS = [
   ...multiples(DAY, WHOLE_STEPS),
 ];
 
-/** The kinds of charts, by the `data-chart` attribute of their element. Later series are drawn over earlier ones. */
+/** The kinds of charts, by the `data-chart` attribute of their element. Later series are drawn over earlier ones.
+ * @type {Record<string, Kind>} */
 const KINDS = {
   durations: {
     steps: DURATION_STEPS,
     label: (ms) => (ms === 0 ? "0" : precise(ms)),
-    describe: ({ p50_ms, p95_ms }) => (Number.isFinite(p50_ms) ? `p50 ${precise(p50_ms)}, p95 ${precise(p95_ms)}` : "no successful tasks"),
+    describe: ({ p50_ms, p95_ms }) => (typeof p50_ms === "number" && typeof p95_ms === "number" ? `p50 ${precise(p50_ms)}, p95 ${precise(p95_ms)}` : "no successful tasks"),
     series(_, color, points) {
+      /** @param {string} stroke */
       const line = (stroke) => ({ stroke, width: 1.5, spanGaps: true, points: { show: points.length <= MARKERS_MAX, size: 5, fill: stroke } });
       return [
         { read: (point) => point.p95_ms, ...line(color("fill")), dash: [5, 4] },
@@ -35,6 +49,7 @@ const KINDS = {
     describe: ({ succeeded, failed }) => `${count(succeeded)} succeeded, ${count(failed)} failed`,
     // The bars appear stacked, with the failures on the axis, where they are easiest to compare.
     series(uPlot, color) {
+      /** @param {string} fill */
       const bars = (fill) => ({ fill, width: 0, paths: uPlot.paths.bars({ size: [0.8, 40, 1] }), points: { show: false } });
       return [
         { read: (point) => point.succeeded + point.failed, ...bars(color("fill")) },
@@ -44,8 +59,10 @@ const KINDS = {
   },
 };
 
+/** @type {Promise<Library> | null} */
 let library = null;
 
+/** @type {() => Promise<Library>} */
 function load() {
   library ??= Promise.all([import("./vendor/uplot/uPlot.esm.js"), new Promise((onload, onerror) => {
     const href = new URL("vendor/uplot/uPlot.min.css", import.meta.url);
@@ -54,16 +71,19 @@ function load() {
   return library;
 }
 
+/** @type {Map<Element, Plot>} */
 const plots = new Map(); // by element
+/** @type {{ trend: LoadedTrends | null, elements: HTMLElement[] }} */
 let shown = { trend: null, elements: [] };
 
 const sizes = new ResizeObserver((entries) => {
   for (const { target } of entries) plots.get(target)?.setSize({ width: target.clientWidth, height: HEIGHT });
 });
 
-/** Draws `trend` into the chart elements of the page, unless it is already shown. Call this after rendering. */
+/** Draws `trend` into the chart elements of the page, unless it is already shown. Call this after rendering.
+ * @type {(trend: LoadedTrends | null) => void} */
 export function showCharts(trend) {
-  const elements = [...document.querySelectorAll("[data-chart]")];
+  const elements = /** @type {HTMLElement[]} */ ([...document.querySelectorAll("[data-chart]")]);
   if (trend === shown.trend && elements[0] === shown.elements[0]) return;
   shown = { trend, elements };
   rebuild();
@@ -72,6 +92,7 @@ export function showCharts(trend) {
 // A canvas does not follow the style sheet.
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", rebuild);
 
+/** @type {() => Promise<void>} */
 async function rebuild() {
   const uPlot = shown.elements.length > 0 && (await load().catch(() => null));
   sizes.disconnect();
@@ -80,12 +101,13 @@ async function rebuild() {
   for (const element of shown.elements) {
     element.textContent = uPlot ? "" : "The chart could not be loaded. The table below contains the same data.";
     if (!uPlot) continue;
-    plots.set(element, create(uPlot, element, shown.trend));
+    plots.set(element, create(uPlot, element, /** @type {Trends} */ (shown.trend)));
     sizes.observe(element);
   }
 }
 
-/** Returns the value of a color token in the current theme. */
+/** Returns the value of a color token in the current theme.
+ * @type {(element: HTMLElement, token: string) => string} */
 function resolve(element, token) {
   element.style.color = `var(--${token})`;
   const { color } = getComputedStyle(element);
@@ -93,8 +115,10 @@ function resolve(element, token) {
   return color;
 }
 
+/** @type {(uPlot: Library, element: HTMLElement, trend: Trends) => Plot} */
 function create(uPlot, element, { since_ms, until_ms, step_ms, series: [{ points }] }) {
-  const kind = KINDS[element.dataset.chart];
+  const kind = KINDS[/** @type {string} */ (element.dataset.chart)];
+  /** @type {(token: string) => string} */
   const color = (token) => resolve(element, token);
   const series = kind.series(uPlot, color, points);
 
@@ -102,17 +126,20 @@ function create(uPlot, element, { since_ms, until_ms, step_ms, series: [{ points
   const first = points[0].at_ms - Math.ceil((points[0].at_ms - since_ms) / step_ms) * step_ms;
   const starts = Array.from({ length: Math.ceil((until_ms - first) / step_ms) }, (_, at) => first + at * step_ms);
   const byStart = new Map(points.map((point) => [point.at_ms, point]));
-  const values = series.map(({ read }) => starts.map((start) => (byStart.has(start) ? read(byStart.get(start)) ?? null : null)));
+  const values = series.map(({ read }) => starts.map((start) => byStart.get(start)).map((point) => (point ? read(point) ?? null : null)));
 
-  const readout = element.closest("figure").querySelector(".readout");
+  const readout = /** @type {Element} */ (element.closest("figure")?.querySelector(".readout"));
+  /** @type {(plot: Plot) => void} */
   function describeNearest(plot) {
     const { left } = plot.cursor;
+    /** @type {(point: Figures) => number} */
     const distance = ({ at_ms }) => Math.abs(at_ms + step_ms / 2 - plot.posToVal(left, "x"));
     const point = left >= 0 && points.reduce((best, other) => (distance(other) < distance(best) ? other : best));
     readout.textContent = point ? `${moment(point.at_ms)}: ${kind.describe(point)}` : "";
   }
 
   const axis = { stroke: color("dim"), font: FONT, ticks: { show: false }, grid: { stroke: color("line"), width: 1 } };
+  /** @type {(ms: number) => string} */
   const timeLabel = (ms) => (hour(ms) === "00:00" ? calendar(ms) : hour(ms));
   return new uPlot({
     width: element.clientWidth,

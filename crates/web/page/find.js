@@ -3,29 +3,39 @@ import { count, plural } from "./format.js";
 import { draw, s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 
+/** @typedef {{ node: HTMLElement, version: number }} Block */
+/** @typedef {{ node: HTMLElement, start: number }} Match */
+
 const SLICE_MS = 10; // of searching, after which the browser can handle input again
 const PAINTED_MAX = 2_000; // matches per block
 const QUERY_MAX = 200; // characters
 
+/** @type {HTMLElement | null} */
 let pane = null;
-let blocks = []; // the pane's content, as `{ node, version }`; the version changes with the text
+/** @type {Block[]} */
+let blocks = []; // the pane's content; the version changes with the text
 let query = "";
+/** @type {WeakMap<HTMLElement, { version: number, starts: number[] }>} */
 let scanned = new WeakMap(); // by node: the version that was searched, and the offsets of its matches
-let current = null; // the selected match, as `{ node, start }`
+/** @type {Match | null} */
+let current = null; // the selected match
 let selectsFirst = false; // true until the search for a new query has finished
 let status = "";
 let timer = 0;
 
+/** @type {(node: HTMLElement) => number[]} */
 const startsIn = (node) => scanned.get(node)?.starts ?? [];
 
-/** Searches `element` from now on. Call this whenever its blocks change. */
+/** Searches `element` from now on. Call this whenever its blocks change.
+ * @type {(element: HTMLElement | null, content: Block[]) => void} */
 export function searchIn(element, content) {
   if (element !== pane) element?.addEventListener("scroll", paint, { passive: true });
   [pane, blocks] = [element, content];
   scan();
 }
 
-/** Searches the blocks that have changed, in slices. */
+/** Searches the blocks that have changed, in slices.
+ * @type {() => void} */
 function scan() {
   clearTimeout(timer);
   if (query !== s.outputQuery) [query, scanned, current] = [s.outputQuery, new WeakMap(), null];
@@ -33,7 +43,7 @@ function scan() {
   const deadline = performance.now() + SLICE_MS;
   const stale = query ? blocks.filter(({ node, version }) => scanned.get(node)?.version !== version) : [];
   while (stale.length > 0) {
-    const { node, version } = stale.shift();
+    const { node, version } = /** @type {Block} */ (stale.shift());
     scanned.set(node, { version, starts: Array.from(node.textContent.matchAll(pattern), ({ index }) => index) });
     if (performance.now() > deadline) break;
   }
@@ -43,7 +53,8 @@ function scan() {
   update();
 }
 
-/** Returns the number of matches, and the index of the selected one or -1. */
+/** Returns the number of matches, and the index of the selected one or -1.
+ * @type {() => { total: number, index: number }} */
 function position() {
   let [total, index] = [0, -1];
   for (const { node } of blocks) {
@@ -53,18 +64,20 @@ function position() {
   return { total, index };
 }
 
-/** Selects the next (1) or previous (-1) match and scrolls to it. The search wraps around. */
+/** Selects the next (1) or previous (-1) match and scrolls to it. The search wraps around.
+ * @type {(by: 1 | -1) => void} */
 export function step(by) {
   selectsFirst = false;
   const { total, index } = position();
   let rest = index < 0 ? (by > 0 ? 0 : total - 1) : (index + by + total) % total;
   const block = blocks.find(({ node }) => (rest -= startsIn(node).length) < 0);
-  current = total > 0 ? { node: block.node, start: startsIn(block.node).at(rest) } : null;
-  if (current) reveal();
+  current = block ? { node: block.node, start: /** @type {number} */ (startsIn(block.node).at(rest)) } : null;
+  if (pane && current) reveal(pane, current);
   update();
 }
 
-function reveal() {
+/** @type {(pane: HTMLElement, current: Match) => void} */
+function reveal(pane, current) {
   // A block outside the pane may not be laid out, and the pane could not scroll to the end of its lines.
   pane.querySelector(".revealed")?.classList.remove("revealed");
   current.node.classList.add("revealed");
@@ -73,16 +86,20 @@ function reveal() {
   range.setStart(startContainer, startOffset);
   range.setEnd(endContainer, endOffset);
   const [match, frame] = [range.getBoundingClientRect(), pane.getBoundingClientRect()];
+  /** @type {(start: "left" | "top", end: "right" | "bottom", size: number) => number} */
   const offset = (start, end, size) => (match[start] < frame[start] || match[end] > frame[start] + size ? (match[start] + match[end] - size) / 2 - frame[start] : 0);
   pane.scrollBy(offset("left", "right", pane.clientWidth), offset("top", "bottom", pane.clientHeight));
 }
 
-/** Returns the ranges of the matches that begin at these ascending offsets. A match can span several text nodes. */
+/** Returns the ranges of the matches that begin at these ascending offsets. A match can span several text nodes.
+ * @type {(block: HTMLElement, starts: number[]) => StaticRange[]} */
 function ranges(block, starts) {
   const texts = document.createTreeWalker(block, NodeFilter.SHOW_TEXT);
-  let [text, passed] = [texts.nextNode(), 0];
+  const nextText = () => /** @type {Text} */ (texts.nextNode());
+  let [text, passed] = [nextText(), 0];
+  /** @type {(offset: number) => [Text, number]} */
   const locate = (offset) => {
-    while (offset >= passed + text.length) [passed, text] = [passed + text.length, texts.nextNode()];
+    while (offset >= passed + text.length) [passed, text] = [passed + text.length, nextText()];
     return [text, offset - passed];
   };
   return starts.map((start) => {
@@ -92,7 +109,8 @@ function ranges(block, starts) {
   });
 }
 
-/** Highlights the matches in the blocks that are scrolled into view. Browsers without the API only count and scroll. */
+/** Highlights the matches in the blocks that are scrolled into view. Browsers without the API only count and scroll.
+ * @type {() => void} */
 function paint() {
   if (!CSS.highlights) return;
   CSS.highlights.clear();
@@ -106,9 +124,10 @@ function paint() {
   const all = new Highlight();
   for (const { node } of visible) for (const range of ranges(node, startsIn(node).slice(0, PAINTED_MAX))) all.add(range);
   CSS.highlights.set("match", all);
-  if (visible.some(({ node }) => node === current?.node)) CSS.highlights.set("current-match", new Highlight(...ranges(current.node, [current.start])));
+  if (current && visible.some(({ node }) => node === current?.node)) CSS.highlights.set("current-match", new Highlight(...ranges(current.node, [current.start])));
 }
 
+/** @type {() => void} */
 function update() {
   paint();
   const { total, index } = position();
@@ -117,12 +136,14 @@ function update() {
   status = text;
 }
 
+/** @type {(text: string) => void} */
 function setQuery(text) {
   s.outputQuery = text;
   selectsFirst = true;
   scan();
 }
 
+/** @type {(event: On<HTMLInputElement, KeyboardEvent>) => void} */
 function onKey(event) {
   const { key, shiftKey, target, isComposing } = event;
   if (isComposing || (key !== "Enter" && key !== "Escape")) return;
@@ -132,12 +153,16 @@ function onKey(event) {
   else pane?.focus();
 }
 
-/** The search field with its buttons and the number of matches. */
+/** The search field with its buttons and the number of matches.
+ * @type {() => Html} */
 export function searchField() {
+  /** @type {(label: string, by: 1 | -1) => Html} */
   const button = (label, by) => html`<button class="quiet" aria-label="${label} match" @click=${() => step(by)}>${label}</button>`;
+  /** @type {(event: On<HTMLInputElement>) => void} */
+  const onInput = ({ target }) => setQuery(target.value);
   return html`<span class="search">
       <input id="find" type="search" .value=${s.outputQuery} maxlength=${QUERY_MAX} placeholder="Search output" aria-label="Search output" autocomplete="off"
-        spellcheck="false" @input=${({ target }) => setQuery(target.value)} @keydown=${onKey} />${s.outputQuery ? nothing : html`<kbd class="wide">f</kbd>`}
+        spellcheck="false" @input=${onInput} @keydown=${onKey} />${s.outputQuery ? nothing : html`<kbd class="wide">f</kbd>`}
     </span>
     ${s.outputQuery ? html`${button("Previous", -1)} ${button("Next", 1)}` : nothing}
     <span id="matches" role="status">${status}</span>`;

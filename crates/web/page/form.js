@@ -7,21 +7,27 @@ import { canStart, drawNow, may, s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
-/** Returns a random task ID. Unlike `crypto.randomUUID`, this also works without HTTPS. */
+/** Returns a random task ID. Unlike `crypto.randomUUID`, this also works without HTTPS.
+ * @type {() => string} */
 const newId = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
 
+/** @type {(param: Param) => string} */
 const fieldId = ({ name }) => `param-${name}`;
+/** @type {(param: Param) => boolean} */
 const isRequired = (param) => typeof param.default !== "string";
+/** @type {(value: Param["default"]) => string[]} */
 const listOf = (value) => (value ? value.split(",") : []);
 
-/** Returns the kind of control for a parameter. A required boolean is a menu, because a checkbox cannot be left unanswered. */
+/** Returns the kind of control for a parameter. A required boolean is a menu, because a checkbox cannot be left unanswered.
+ * @type {(param: Param) => "checkbox" | "checkboxes" | "select" | "number" | "text"} */
 function controlOf(param) {
   if (param.type === "boolean") return isRequired(param) ? "select" : "checkbox";
-  if (param.choices?.length > 0) return param.type === "list" ? "checkboxes" : "select";
+  if (param.choices?.length) return param.type === "list" ? "checkboxes" : "select";
   return param.type === "integer" ? "number" : "text";
 }
 
-/** Returns the value of a parameter as a string, or undefined if the job's default applies. */
+/** Returns the value of a parameter as a string, or undefined if the job's default applies.
+ * @type {(param: Param, data: FormData) => string | undefined} */
 function valueOf(param, data) {
   const values = data.getAll(fieldId(param));
   const control = controlOf(param);
@@ -30,9 +36,10 @@ function valueOf(param, data) {
   return value === param.default ? undefined : value;
 }
 
+/** @type {(event: On<HTMLFormElement>, job: JobView) => Promise<void>} */
 async function submit(event, job) {
   event.preventDefault();
-  const { form } = s;
+  const form = /** @type {RunForm} */ (s.form);
   const why = may(undefined, job.name);
   if (why) return tell(why, { bad: true });
   if (form.busy) return;
@@ -44,39 +51,44 @@ async function submit(event, job) {
   Object.assign(form, { busy: true, problem: "", invalid: "" });
   drawNow();
   try {
+    /** @type {{ id: string }} */
     const { id } = await post(`jobs/${part(job.name)}/runs`, { id: form.id, params });
     if (s.form === form) location.hash = toTask(id);
-  } catch ({ status, message }) {
+  } catch (error) {
+    const { status, message } = /** @type {Problem} */ (error);
     const name = status === 400 && /\bparameter "?([a-z]\w*)/.exec(message)?.[1];
     const param = job.params.find((one) => one.name === name);
     const problem = status === 0 || status === 504 ? "No response was received. Submit the form again; this cannot start a second run." : message;
     Object.assign(form, { busy: false, problem, invalid: param?.name ?? "" });
     drawNow();
-    if (param) event.target.querySelector(`[name="${fieldId(param)}"]`)?.focus();
+    if (param) /** @type {HTMLElement | null} */ (event.target.querySelector(`[name="${fieldId(param)}"]`))?.focus();
   }
 }
 
-/** Describes the constraints of a parameter. Only the server checks patterns, because its syntax differs from JavaScript's. */
+/** Describes the constraints of a parameter. Only the server checks patterns, because its syntax differs from JavaScript's.
+ * @type {(param: Param) => unknown[]} */
 function constraints({ type, choices, pattern, min, max }) {
   const range = min !== undefined && max !== undefined ? `From ${min} to ${max}.` : min !== undefined ? `At least ${min}.` : max !== undefined && `At most ${max}.`;
   const list = type === "list" && !choices?.length && "Separate items with commas.";
   return [range, list, pattern && html`${type === "list" ? "Each item must" : "Must"} match <code>${pattern}</code>`].filter(Boolean);
 }
 
-const problem = () => html`<p id="form-problem" class="bad" role="alert">${sign("failed")}${named(s.form.problem)}</p>`;
+/** @type {(form: RunForm) => Html} */
+const problem = (form) => html`<p id="form-problem" class="bad" role="alert">${sign("failed")}${named(form.problem)}</p>`;
 
-/** The values are set as attributes, so rendering again does not overwrite what the user has entered. */
-function field(param) {
+/** The values are set as attributes, so rendering again does not overwrite what the user has entered.
+ * @type {(param: Param, form: RunForm) => Html} */
+function field(param, form) {
   const id = fieldId(param);
-  const value = (Object.hasOwn(s.form.initial, param.name) ? s.form.initial[param.name] : param.default) ?? "";
+  const value = (Object.hasOwn(form.initial, param.name) ? form.initial[param.name] : param.default) ?? "";
   const required = isRequired(param);
-  const invalid = s.form.invalid === param.name;
+  const invalid = form.invalid === param.name;
   const hints = constraints(param);
   const about = `${id}-hint${invalid ? " form-problem" : ""}`;
   const flag = invalid ? "true" : nothing;
   const name = html`${param.name}${required ? html` <small>required</small>` : nothing}`;
   const label = html`<label for=${id}>${name}</label>`;
-  const choices = param.type === "boolean" ? ["true", "false"] : param.choices;
+  const choices = param.type === "boolean" ? ["true", "false"] : param.choices ?? [];
   const controls = {
     checkbox: () => html`<label><input type="checkbox" name=${id} ?checked=${value === "true"} aria-describedby=${about} /> ${name}</label>`,
     checkboxes: () => html`<fieldset aria-describedby=${about}><legend>${name}</legend>
@@ -96,25 +108,29 @@ function field(param) {
   return html`<div class="field">
     ${controls[controlOf(param)]()}
     <p id="${id}-hint" class="dim">${param.description ? named(param.description) : nothing}${hints.length > 0 ? html`<span>${hints.map((hint) => html`${hint} `)}</span>` : nothing}</p>
-    ${invalid ? problem() : nothing}
+    ${invalid ? problem(form) : nothing}
   </div>`;
 }
 
-/** Replaces the form for a caller who cannot start the job. The server hides defaults and choices from such a caller. */
+/** Replaces the form for a caller who cannot start the job. The server hides defaults and choices from such a caller.
+ * @type {(job: JobView) => Html} */
 const readOnly = ({ params }) => html`<div class="parameters">
   ${params.length > 0 ? html`<h2>Parameters</h2> ${factList(params.map((param) => [param.name, named(param.description || param.type)]))}` : nothing}
   <div class="empty"><p class="dim">Starting this job requires the operator role or a <code>run</code> grant.</p> <button data-do="login">Log in</button></div>
 </div>`;
 
+/** @type {(job: JobView) => Html} */
 export function runForm(job) {
   if (!canStart(job.name)) return readOnly(job);
-  s.form ??= { initial: s.draft?.job === job.name ? s.draft.params : {}, busy: false, problem: "", invalid: "" };
+  const form = (s.form ??= { initial: s.draft?.job === job.name ? s.draft.params : {}, busy: false, problem: "", invalid: "" });
   s.draft = null;
   const why = may(undefined, job.name);
-  return html`<form class="run-form" autocomplete="off" aria-labelledby="form-title" @submit=${(event) => submit(event, job)}>
+  /** @param {On<HTMLFormElement>} event */
+  const onSubmit = (event) => submit(event, job);
+  return html`<form class="run-form" autocomplete="off" aria-labelledby="form-title" @submit=${onSubmit}>
     <h2 id="form-title">New run</h2>
-    ${job.params.length > 0 ? repeat(job.params, ({ name }) => name, field) : html`<p class="dim">This job has no parameters.</p>`}
-    ${s.form.problem && !s.form.invalid ? problem() : nothing}
-    <button class="primary" aria-disabled=${why || s.form.busy ? "true" : nothing} title=${why || nothing}>${s.form.busy ? "Starting…" : "Start run"}</button>
+    ${job.params.length > 0 ? repeat(job.params, ({ name }) => name, (param) => field(param, form)) : html`<p class="dim">This job has no parameters.</p>`}
+    ${form.problem && !form.invalid ? problem(form) : nothing}
+    <button class="primary" aria-disabled=${why || form.busy ? "true" : nothing} title=${why || nothing}>${form.busy ? "Starting…" : "Start run"}</button>
   </form>`;
 }

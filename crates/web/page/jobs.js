@@ -15,7 +15,8 @@ const SCHEDULES_SHOWN = 3; // in a row of the list
 const RECENT_MAX = 10;
 const PAGES_MAX = 5; // that are searched for the caller's own runs
 
-/** Reads a resource. An error that repeating the request cannot fix, such as a feature level that is too low, is returned. */
+/** Reads a resource. An error that repeating the request cannot fix, such as a feature level that is too low, is returned.
+ * @type {<T>(path: string) => Promise<OrFailure<T>>} */
 const read = (path) => get(path).catch((failure) => ([400, 403, 404, 409].includes(failure.status) ? { failure } : Promise.reject(failure)));
 
 reads("jobs", async () => {
@@ -23,11 +24,15 @@ reads("jobs", async () => {
   if (s.view === "jobs") want("schedules");
 });
 
-/** Returns a delegated caller's latest runs. The job lists only those that are among the latest runs of all callers. */
+/** Returns a delegated caller's latest runs. The job lists only those that are among the latest runs of all callers.
+ * @type {(name: string) => Promise<RunSummary[]>} */
 async function ownRuns(name) {
+  /** @type {RunSummary[]} */
   const found = [];
+  /** @type {string | null} */
   let after = "";
   for (let page = 0; page < PAGES_MAX && after !== null && found.length < RECENT_MAX; page += 1) {
+    /** @type {TaskPage} */
     const { tasks, next } = await get(`tasks?job=${part(name)}&limit=100${after && `&cursor=${part(after)}`}`);
     found.push(...tasks.map((task) => ({ ...task, owner: task.spec.owner, started_ms: task.run_started_ms })));
     after = next ?? null;
@@ -37,34 +42,40 @@ async function ownRuns(name) {
 
 reads("job", async () => {
   const name = s.filter.name ?? "";
+  /** @type {OrFailure<JobView>} */
   const found = await read(`jobs/${part(name)}`);
   if (delegated() && !found.failure && found.recent.length < RECENT_MAX) found.recent = await ownRuns(name);
   if (s.view === "job" && (s.filter.name ?? "") === name) s.job = found;
 });
 
+/** @type {(run: Timed) => number} */
 const took = ({ started_ms, finished_ms }) => (started_ms ? Math.max(0, (finished_ms ?? now()) - started_ms) : 0);
 
-/** Lists schedules by name. A delegated caller cannot open them. */
+/** Lists schedules by name. A delegated caller cannot open them.
+ * @type {(names: string[]) => Html[]} */
 const scheduleLinks = (names) => names.map((name, at) => html`${at > 0 ? ", " : ""}${delegated() ? name : html`<a href=${toSchedule(name)}>${name}</a>`}`);
 
-/** Returns the time of the next run that a schedule starts for the job, if it is known. */
+/** Returns the time of the next run that a schedule starts for the job, if it is known.
+ * @type {(name: string) => string} */
 function nextRun(name) {
   const times = (s.schedules ?? []).filter(({ spec }) => spec.task.rules?.job === name).flatMap(({ next_ms }) => next_ms);
   return times.length > 0 ? when(Math.min(...times), now()) : "";
 }
 
+/** @type {() => Html} */
 export function jobs() {
   if (!s.jobs) return loading("The jobs");
-  const { failure, jobs: all } = s.jobs;
   return html`<h1 class="unseen">Jobs</h1>
-    ${failure ? empty(named(failure.message)) : all.length > 0 ? table(all) : none()}
+    ${s.jobs.failure ? empty(named(s.jobs.failure.message)) : s.jobs.jobs.length > 0 ? table(s.jobs.jobs) : none()}
     ${schedules()}`;
 }
 
+/** @type {() => Html} */
 const none = () => (delegated()
-  ? empty("No jobs are available to you.", `You can run jobs that match ${s.me.run.join(", ")}, but none is defined.`)
+  ? empty("No jobs are available to you.", `You can run jobs that match ${s.me?.run?.join(", ")}, but none is defined.`)
   : empty("No jobs are defined.", html`To define one, add a <code>[job.NAME]</code> table to the cluster configuration and run <code>taskd config apply</code>.`));
 
+/** @type {(all: JobView[]) => Html} */
 function table(all) {
   const [shown, more] = some("jobs", all, ({ recent }) => BAD.includes(recent[0]?.state));
   return html`<section>
@@ -77,6 +88,7 @@ function table(all) {
   </section>`;
 }
 
+/** @type {(job: JobView) => Html} */
 function row({ name, description, schedules: names, recent }) {
   const [last] = recent;
   return html`<tr>
@@ -89,8 +101,10 @@ function row({ name, description, schedules: names, recent }) {
   </tr>`;
 }
 
+/** @type {(step: StepOutline) => { detail: string }} */
 const describe = (step) => ({ detail: [step.kind !== "exec" && step.kind, fanOut(step)].filter(Boolean).join(" ") || "command" });
 
+/** @type {() => Html} */
 export function job() {
   if (!s.job) return loading("This job");
   if (s.job.failure) return empty(named(s.job.failure.message), html`<a href="#jobs">All jobs</a>`);
@@ -112,6 +126,7 @@ export function job() {
   </article>`;
 }
 
+/** @type {(recent: RunSummary[]) => Html} */
 function runs(recent) {
   const longest = Math.max(1, ...recent.map(took));
   return html`<table class="bars recent">

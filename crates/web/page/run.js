@@ -3,7 +3,7 @@ import { get, now } from "./api.js";
 import { reads, seek } from "./cluster.js";
 import { clock, count, duration, plural } from "./format.js";
 import { fanOut, graph } from "./graph.js";
-import { depths } from "./layout.js";
+import { depths, lookup } from "./layout.js";
 import { factList, head, loading } from "./parts.js";
 import { sign, state } from "./states.js";
 import { counts, selectedStep, timeScale, toSelection } from "./step.js";
@@ -15,20 +15,24 @@ const STATES = ["failed", "running", "succeeded", "cancelled", "skipped", "pendi
 reads("run", async () => {
   const id = s.task?.view.id;
   if (!id) return;
+  /** @type {RunView} */
   const run = await get(`runs/${id}`);
   if (s.task?.view.id !== id) return;
   s.run = run;
   seek("step");
 });
 
+/** @type {(name: string) => string} */
 const toStep = (name) => toSelection({ step: name, item: "", from: "" });
 
+/** @type {() => Html} */
 export function steps() {
   if (!s.run) return loading("The steps");
   // A task on all nodes has a single step, whose panel shows everything.
   if (!s.run.task.spec.rules?.job) return nothing;
   const all = s.run.steps;
   const asTimeline = s.filter.as === "timeline";
+  /** @type {(name: string, as: string, current: boolean) => Html} */
   const tab = (name, as, current) => html`<a class="select" href=${toSelection({ as })} aria-current=${current ? "true" : "false"}>${name}</a>`;
   return html`<section class="steps">
     <div class="heading">
@@ -40,18 +44,22 @@ export function steps() {
   </section>`;
 }
 
-/** The number of steps in a state. The link selects the next of them, which helps to find them in a large graph. */
+/** The number of steps in a state. The link selects the next of them, which helps to find them in a large graph.
+ * @type {(all: StepView[], name: string) => Html} */
 function total(all, name) {
   const matching = all.filter((view) => view.state === name);
   if (matching.length === 0) return nothing;
-  const next = matching[(matching.indexOf(selectedStep()) + 1) % matching.length];
+  const selected = selectedStep();
+  const next = matching[(matching.findIndex((view) => view === selected) + 1) % matching.length];
   return html`<a class="select" href=${toStep(next.step.name)} title="Select the next ${name} step">${state(name, `${count(matching.length)} ${name}`)}</a>`;
 }
 
+/** @type {(all: StepView[]) => Html} */
 function stepGraph(all) {
   const byName = new Map(all.map((view) => [view.step.name, view]));
+  /** @type {(step: StepOutline) => import("./graph.js").Description} */
   const describe = ({ name }) => {
-    const view = byName.get(name);
+    const view = lookup(byName, name);
     const more = !fanOut(view.step) ? duration(view, now()) : view.total > 0 ? `${count(view.succeeded)}/${count(view.total)}` : "";
     const detail = view.failed > 0 && fanOut(view.step)
       ? `${count(view.failed)} of ${count(view.total)} failed`
@@ -61,11 +69,13 @@ function stepGraph(all) {
   return graph(all.map(({ step }) => step), describe, selectedStep()?.step.name);
 }
 
-/** One row for each step. The rows are in dependency order, so they do not move while the run progresses. */
+/** One row for each step. The rows are in dependency order, so they do not move while the run progresses.
+ * @type {(all: StepView[]) => Html} */
 function timeline(all) {
   const depth = depths(all.map(({ step }) => step));
   const { from, till, barOf } = timeScale(all);
   const selected = selectedStep();
+  /** @type {(view: StepView) => Html} */
   const row = (view) => html`<tr class=${view === selected ? "on" : ""}>
     <th scope="row"><a class="open select" href=${toStep(view.step.name)} aria-current=${view === selected ? "step" : nothing}>${view.step.name}</a></th>
     <td>${state(view.state)}</td>
@@ -75,11 +85,12 @@ function timeline(all) {
   </tr>`;
   return html`<div class="timeline"><table class="bars">
     ${head(["Step"], ["State"], ["Tasks", "wide"], ["Duration", "number"], [from ? html`<span>${clock(from)}</span><span class="wide">${clock(till)}</span>` : "Time", "bar"])}
-    <tbody>${all.toSorted((one, two) => depth.get(one.step.name) - depth.get(two.step.name)).map(row)}</tbody>
+    <tbody>${all.toSorted((one, two) => lookup(depth, one.step.name) - lookup(depth, two.step.name)).map(row)}</tbody>
   </table></div>`;
 }
 
-/** The values of the run's parameters. */
+/** The values of the run's parameters.
+ * @type {() => Html} */
 export function parameters() {
   const all = Object.entries(s.run?.params ?? {});
   if (all.length === 0) return nothing;
@@ -88,16 +99,19 @@ export function parameters() {
   </section>`;
 }
 
+/** @type {Element | null} */
 let revealed = null;
 
-/** Scrolls the graph or the timeline to a newly selected step. Call this after rendering. */
+/** Scrolls the graph or the timeline to a newly selected step. Call this after rendering.
+ * @type {() => void} */
 export function revealStep() {
   const selected = document.querySelector('.steps [aria-current="step"]');
   if (selected === revealed) return;
   revealed = selected;
   const frame = selected?.closest(".graph, .timeline");
-  if (!frame) return;
+  if (!selected || !frame) return;
   const [inner, outer] = [selected.getBoundingClientRect(), frame.getBoundingClientRect()];
+  /** @type {(start: "left" | "top", end: "right" | "bottom") => number} */
   const offset = (start, end) => (inner[start] < outer[start] || inner[end] > outer[end] ? (inner[start] + inner[end] - outer[start] - outer[end]) / 2 : 0);
   frame.scrollBy(offset("left", "right"), offset("top", "bottom"));
 }

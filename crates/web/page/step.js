@@ -15,22 +15,29 @@ import { repeat } from "./vendor/directives/repeat.js";
 
 const PAGE = 100; // items
 
-/** Returns the URL of the current run with a changed selection. Empty values are removed. */
-export const toSelection = (change) => `#task?${new URLSearchParams(Object.entries({ ...s.filter, ...change }).filter(([, value]) => value !== ""))}`;
+/** Returns the URL of the current run with a changed selection. Empty values are removed.
+ * @type {(change: Record<string, string | number>) => string} */
+export const toSelection = (change) => `#task?${new URLSearchParams(Object.entries({ ...s.filter, ...change })
+  .filter(([, value]) => value !== "").map(([name, value]) => [name, String(value)]))}`;
 
+/** @type {(name: string) => number | undefined} */
 const indexIn = (name) => (/^\d{1,9}$/.test(s.filter[name] ?? "") ? Number(s.filter[name]) : undefined);
 
-/** Returns the step that the URL names. The default is the step that is already shown, the only step, or the first failed one. */
+/** Returns the step that the URL names. The default is the step that is already shown, the only step, or the first failed one.
+ * @type {() => StepView | undefined} */
 export function selectedStep() {
   const all = s.run?.steps ?? [];
+  /** @type {(name: string | undefined) => StepView | undefined} */
   const find = (name) => all.find(({ step }) => step.name === name);
   return find(s.filter.step) ?? find(s.step?.name) ?? (all.length === 1 ? all[0] : all.find((view) => view.state === "failed"));
 }
 
-/** Returns what has been read for the selected step, if anything. */
+/** Returns what has been read for the selected step, if anything.
+ * @type {() => LoadedStep | null} */
 const loaded = () => (s.step?.name === selectedStep()?.step.name ? s.step : null);
 
-/** Returns the task whose output is shown, or null while another one is being read. */
+/** Returns the task whose output is shown, or null while another one is being read.
+ * @type {() => TaskView | null} */
 export function stepTask() {
   const step = loaded();
   return step && (indexIn("item") ?? step.index) === step.index ? step.task : null;
@@ -39,28 +46,34 @@ export function stepTask() {
 reads("step", async () => {
   const { run } = s;
   const view = selectedStep();
-  if (!view) return;
+  if (!run || !view) return;
   const { name } = view.step;
   const before = loaded();
-  const list = async (offset) => (await get(`runs/${run.task.id}`, { step: name, offset })).steps.find(({ step }) => step.name === name)?.tasks ?? [];
+  /** @type {(offset: number) => Promise<StepTask[]>} */
+  const list = async (offset) => /** @type {RunView} */ (await get(`runs/${run.task.id}`, { step: name, offset }))
+    .steps.find(({ step }) => step.name === name)?.tasks ?? [];
 
   // A finished step changes only if the run is resumed.
   const version = view.finished_ms && `${run.round} ${view.finished_ms}`;
   const unchanged = Boolean(version) && before?.version === version;
   const from = indexIn("from");
-  const page = from === undefined ? null : unchanged && before.from === from ? before.page : (await list(from)).filter(({ index }) => index < from + PAGE);
+  const page = from === undefined ? null : unchanged && before?.from === from ? before.page : (await list(from)).filter(({ index }) => index < from + PAGE);
 
   // The default item is chosen once, so that the output does not switch while it is being read.
   const index = indexIn("item") ?? before?.index ?? view.tasks[0]?.index;
+  /** @type {(tasks: StepTask[] | null) => StepTask | undefined} */
   const find = (tasks) => tasks?.find((task) => task.index === index);
   const known = before?.index === index && before?.round === run.round ? before.task : null;
   const id = (find(page) ?? find(view.tasks))?.id ?? known?.id ?? (index < view.total ? find(await list(index))?.id : undefined);
+  /** @type {TaskView | null} */
   const task = id && known?.id === id && isFinal(known.state) ? known : id ? await get(`tasks/${id}`) : null;
+  /** @type {Why | null} */
   const why = task && task.attempts.length === 0 ? await get(`tasks/${id}/why`) : null;
   if (s.run?.task.id === run.task.id && selectedStep()?.step.name === name) s.step = { name, version, round: run.round, from, page, index, task, why };
 });
 
-/** Summarizes the items or nodes of a step: "10 items: 7 succeeded, 1 failed, 2 not started". */
+/** Summarizes the items or nodes of a step: "10 items: 7 succeeded, 1 failed, 2 not started".
+ * @type {(view: StepView) => string} */
 export function counts({ step, total, running, succeeded, failed }) {
   if (total === 0) return fanOut(step);
   const parts = { succeeded, failed, "in progress": running, "not started": total - running - succeeded - failed };
@@ -68,16 +81,20 @@ export function counts({ step, total, running, succeeded, failed }) {
   return `${plural(total, step.all_nodes ? "node" : "item")}: ${listed.join(", ")}`;
 }
 
-/** Returns the time span of steps or tasks, and a function that draws one of them on that scale. */
+/** Returns the time span of steps or tasks, and a function that draws one of them on that scale.
+ * @type {(all: Timed[]) => { from: number, till: number, barOf: (one: Timed) => Html }} */
 export function timeScale(all) {
   const started = all.filter(({ started_ms }) => started_ms);
-  const from = started.length > 0 ? Math.min(...started.map(({ started_ms }) => started_ms)) : 0;
+  const from = started.length > 0 ? Math.min(...started.map(({ started_ms }) => Number(started_ms))) : 0;
   const till = Math.max(...started.map(({ finished_ms }) => finished_ms ?? now()));
+  /** @type {(ms: number) => number} */
   const at = (ms) => Math.min(100, (100 * (ms - from)) / Math.max(1, till - from));
+  /** @type {(one: Timed) => Html} */
   const barOf = (one) => (one.started_ms ? bar(at(one.started_ms), at(one.finished_ms ?? till), BAD.includes(one.state)) : nothing);
   return { from, till, barOf };
 }
 
+/** @type {Partial<Record<string, string>>} */
 const WITHOUT_TASKS = {
   pending: "This step has not started yet.",
   skipped: "This step was skipped because the condition of a dependency was not met.",
@@ -85,6 +102,7 @@ const WITHOUT_TASKS = {
   succeeded: "This step had no items or nodes to run on.",
 };
 
+/** @type {() => Html} */
 export function stepPanel() {
   if (!s.run) return nothing;
   const view = selectedStep();
@@ -98,15 +116,17 @@ export function stepPanel() {
       ${task && !fanOut(step) ? details(task) : nothing}
     </div>
     ${view.tasks.length === 0 ? html`<p class="dim">${WITHOUT_TASKS[view.state] ?? nothing}</p>` : fanOut(step) ? items(view) : nothing}
-    ${view.remaining_nodes?.length > 0 ? html`<p class="dim more">Not started on ${view.remaining_nodes.join(", ")}</p>` : nothing}
+    ${view.remaining_nodes?.length ? html`<p class="dim more">Not started on ${view.remaining_nodes.join(", ")}</p>` : nothing}
     ${task ? taskPanel(view, task) : nothing}
   </section>`;
 }
 
+/** @type {(task: TaskView) => Html} */
 const details = ({ id }) => html`<a class="raw" href=${toTask(id)}>Task details</a>`;
 
+/** @type {(view: StepView, task: TaskView) => Html} */
 function taskPanel({ step, tasks }, task) {
-  const { index, page, why } = loaded();
+  const { index, page, why } = /** @type {LoadedStep} */ (loaded());
   const item = [...(page ?? []), ...tasks].find((one) => one.index === index)?.item;
   return html`
     ${fanOut(step) ? html`<div class="heading">
@@ -116,6 +136,7 @@ function taskPanel({ step, tasks }, task) {
     ${task.attempts.length > 0 ? html`${tries(task)} ${outcome(task)}` : html`<p>${advice(why?.reason ?? task.note ?? "")}</p>`}`;
 }
 
+/** @type {(view: StepView) => Html} */
 function items(view) {
   const step = loaded();
   const from = indexIn("from");
@@ -126,6 +147,7 @@ function items(view) {
   const selected = indexIn("item") ?? step?.index;
   const { barOf } = timeScale([view]);
   const { all_nodes } = view.step;
+  /** @type {(task: StepTask) => Html} */
   const row = (task) => html`<tr class=${task.index === selected ? "on" : ""}>
     <th scope="row"><a class="open select" href=${toSelection({ step: view.step.name, item: task.index })} aria-current=${task.index === selected ? "step" : nothing}>
       ${all_nodes ? task.node : html`<span class="dim">[${task.index}]</span> ${named(task.item ?? "")}`}</a></th>
@@ -142,13 +164,18 @@ function items(view) {
     </table>`}</div>`;
 }
 
+/** @type {(view: StepView, from: number) => Html} */
 function pager({ total }, from) {
   const starts = Array.from({ length: Math.ceil(total / PAGE) }, (_, at) => at * PAGE);
+  /** @param {number} start */
   const go = (start) => start >= 0 && start < total && location.replace(toSelection({ from: start }));
+  /** @type {(name: string, start: number) => Html} */
   const button = (name, start) => html`<button aria-disabled=${start < 0 || start >= total ? "true" : nothing} @click=${() => go(start)}>${name}</button>`;
+  /** @param {On<HTMLSelectElement>} event */
+  const onChange = (event) => go(Number(event.target.value));
   return html`<p class="pager">
     ${button("Previous", from - PAGE)}
-    <select aria-label="Range of items" @change=${({ target }) => go(Number(target.value))}>
+    <select aria-label="Range of items" @change=${onChange}>
       ${starts.map((start) => html`<option value=${start} .selected=${start <= from && from < start + PAGE}>${start}–${Math.min(total, start + PAGE) - 1}</option>`)}
     </select>
     ${button("Next", from + PAGE)}

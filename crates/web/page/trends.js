@@ -14,31 +14,39 @@ const PERIODS = [["24 hours", "1"], ["7 days", "7"], ["30 days", "30"], ["90 day
 const DEFAULT_DAYS = "7";
 const GROUPINGS = new Map([["job", "Job"], ["schedule", "Schedule"], ["kind", "Kind"]]);
 
+/** @type {() => boolean} */
 const hasDates = () => Boolean(s.filter.from || s.filter.to);
+/** @type {() => string} */
 const days = () => (PERIODS.some(([, value]) => value === s.filter.days) ? s.filter.days : DEFAULT_DAYS);
+/** @type {() => { by: string, name: string } | { by?: undefined, name?: undefined }} */
 const selection = () => (s.filter.name && GROUPINGS.has(s.filter.by) ? { by: s.filter.by, name: s.filter.name } : {});
 
-/** Identifies the request that the URL describes. */
+/** Identifies the request that the URL describes.
+ * @type {() => string} */
 const key = () => JSON.stringify([selection(), days(), s.filter.from, s.filter.to]);
 
-/** Returns the response for the current URL, or null if it has not arrived. */
+/** Returns the response for the current URL, or null if it has not arrived.
+ * @type {() => LoadedTrends | null} */
 export const currentTrends = () => (s.view === "trends" && s.trends?.key === key() ? s.trends : null);
 
 reads("trends", async () => {
   const { since, until, problem } = dateRange();
   if (problem) return;
   const requested = key();
-  const period = hasDates() ? { since_ms: since, until_ms: until < now() ? until : null } : { since_ms: now() - days() * 24 * HOUR };
+  const period = hasDates() ? { since_ms: since, until_ms: until && until < now() ? until : null } : { since_ms: now() - Number(days()) * 24 * HOUR };
+  /** @type {OrFailure<Trends>} */
   const response = await get("trends", { ...selection(), ...period }).catch((failure) => ({ failure }));
   if (key() === requested) s.trends = { key: requested, ...response };
 });
 
+/** @type {() => Html} */
 export function trends() {
   const { by, name } = selection();
+  /** @type {(period: string[]) => Html} */
   const period = ([label, value]) => html`<a class="select" href=${toTrends({ by, name, days: value })}
     aria-current=${!hasDates() && days() === value ? "true" : "false"}>${label}</a>`;
   const response = currentTrends();
-  if (response?.failure?.status === 409 && !s.status.archive) return html`<h1 class="unseen">Trends</h1> ${withoutArchive()}`;
+  if (response?.failure?.status === 409 && !s.status?.archive) return html`<h1 class="unseen">Trends</h1> ${withoutArchive()}`;
   return html`<article class="trends">
     ${name ? html`<header><h1 tabindex="-1"><small>${GROUPINGS.get(by)} trend</small> ${named(name)}</h1> ${links(by, name, response)}</header>` : html`<h1 class="unseen">Trends</h1>`}
     <div class="modes"><nav aria-label="Period">${PERIODS.map(period)}</nav> ${dateFields()}</div>
@@ -46,9 +54,11 @@ export function trends() {
   </article>`;
 }
 
+/** @type {() => Html} */
 const withoutArchive = () => empty("Trends require an archive, and this cluster has none.", html`To configure one, set <code>archive.url</code> to the same
   shared directory or <code>s3://BUCKET/PREFIX</code> in the configuration file of every node, and restart the nodes.`);
 
+/** @type {(by: string, name: string, response: LoadedTrends | null) => Html} */
 function links(by, name, response) {
   const dates = hasDates() ? { from: s.filter.from, to: s.filter.to } : { from: response?.since_ms && dayOf(response.since_ms) };
   return html`<span class="acts">
@@ -57,6 +67,7 @@ function links(by, name, response) {
   </span>`;
 }
 
+/** @type {(response: LoadedTrends | null, name: string | undefined) => Html} */
 function content(response, name) {
   const { problem } = dateRange();
   if (problem) return empty(problem);
@@ -68,12 +79,15 @@ function content(response, name) {
     ${series.length === 0 ? empty("No archived tasks finished in this period.") : name ? detail(response) : [...GROUPINGS].map((grouping) => table(grouping, series))}`;
 }
 
-/** Formats the success rate. It is rounded down, so that 100% means that nothing failed. */
+/** Formats the success rate. It is rounded down, so that 100% means that nothing failed.
+ * @type {(figures: Figures) => string} */
 const successRate = ({ succeeded, failed }) => (succeeded + failed > 0 ? `${Math.floor((1000 * succeeded) / (succeeded + failed)) / 10}%` : "–");
 
-const optional = (format, value) => (Number.isFinite(value) ? format(value) : "–");
+/** @type {(format: (value: number) => string, value: number | null | undefined) => string} */
+const optional = (format, value) => (typeof value === "number" ? format(value) : "–");
 
-/** The figures of a series or a step: the heading, the formatted value, and whether a narrow table omits it. */
+/** The figures of a series or a step: the heading, the formatted value, and whether a narrow table omits it.
+ * @type {[string, (figures: Figures) => Html | string, string?][]} */
 const FIGURES = [
   ["Succeeded", ({ succeeded }) => count(succeeded), "wide"],
   ["Failed", ({ failed }) => html`<span class=${failed > 0 ? "bad" : "dim"}>${count(failed)}</span>`, "wide"],
@@ -85,6 +99,7 @@ const FIGURES = [
   ["Peak memory", ({ peak_memory_bytes }) => optional(bytes, peak_memory_bytes), "wide"],
 ];
 
+/** @type {(grouping: [string, string], series: Series[]) => Html} */
 function table([by, heading], series) {
   const all = series.filter((one) => one.by === by);
   if (all.length === 0) return nothing;
@@ -102,11 +117,13 @@ function table([by, heading], series) {
   </section>`;
 }
 
+/** @type {(kind: string, title: string, description: string, legend: [string, string][]) => Html} */
 const chart = (kind, title, description, legend) => html`<figure>
   <figcaption><h2>${title}</h2> ${legend.map(([style, label]) => html`<span class="key ${style}">${label}</span>`)} <span class="readout dim"></span></figcaption>
   <div data-chart=${kind} role="img" aria-label="${description} The table below the charts contains the same data."></div>
 </figure>`;
 
+/** @type {(trends: Trends) => Html} */
 function detail({ step_ms, series: [{ total, points }] }) {
   const step = step_ms === HOUR ? "hour" : plural(step_ms / HOUR, "hour");
   return html`<ul class="figures">${FIGURES.map(([label, format]) => html`<li><b>${format(total)}</b> <small>${label}</small></li>`)}</ul>

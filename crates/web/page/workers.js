@@ -11,6 +11,7 @@ import { repeat } from "./vendor/directives/repeat.js";
 
 reads("workers", async () => (s.workers = await get("workers")));
 
+/** @type {() => Html} */
 export function workers() {
   if (!s.workers) return loading("The workers");
   const { kinds, total, oldest_result_ms } = s.workers;
@@ -20,8 +21,10 @@ export function workers() {
     ${typeof oldest_result_ms === "number" ? html`<section><p class="dim">The oldest retained result is ${span(oldest_result_ms)} old.</p></section>` : nothing}`;
 }
 
+/** @type {(kind: KindView) => boolean} */
 const isStranded = ({ workers, queued }) => workers === 0 && queued > 0;
 
+/** @type {(kinds: KindView[]) => Html} */
 function backlog(kinds) {
   const [shown, more] = some("kinds", kinds, isStranded);
   return html`<section>
@@ -41,6 +44,7 @@ function backlog(kinds) {
   </section>`;
 }
 
+/** @type {(list: WorkerList) => Html} */
 function sessions({ workers: all, total }) {
   const [shown, more] = some("workers", all, (worker) => worker.state === "unresponsive");
   return html`<section>

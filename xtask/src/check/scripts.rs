@@ -1,5 +1,6 @@
 //! `cargo xtask check scripts`: checks Python with ruff and mypy, and JavaScript and TypeScript with ESLint and tsc.
 
+use std::path::Path;
 use std::process::Command;
 use std::thread;
 
@@ -23,16 +24,21 @@ const TYPED_PYTHON: &[&str] = &["clients/python", "tests/workers"];
 const JAVASCRIPT: &[&str] = &[
     "clients/typescript/src",
     "clients/typescript/test",
+    "crates/web/page",
+    PAGE_TYPES,
     "tests/conformance/interop/typescript",
+    "tests/page",
     "tests/workers/apps",
     LINTERS,
 ];
+/// The type declarations of the web UI. Its `tsconfig.json` lists the files that tsc and ESLint skip.
+const PAGE_TYPES: &str = "crates/web/types";
 /// The pinned versions and the settings of both linters.
 const LINTERS: &str = "xtask/lint";
 
 /// Runs the checks concurrently, because installing them takes most of the time.
 pub(super) fn run(workspace: &Workspace) -> Result<()> {
-    let checks: [fn(&Workspace) -> Result<()>; 4] = [ruff, mypy, eslint, tsc];
+    let checks: [fn(&Workspace) -> Result<()>; 4] = [ruff, mypy, javascript, tsc];
     thread::scope(|scope| {
         let threads = checks.map(|check| scope.spawn(move || check(workspace)));
         threads.map(shell::join).into_iter().collect()
@@ -67,8 +73,21 @@ fn tsc(workspace: &Workspace) -> Result<()> {
     sdks::build_typescript(workspace).map(drop)
 }
 
-fn eslint(workspace: &Workspace) -> Result<()> {
+/// Runs ESLint and the type check of the web UI, which share one installation.
+fn javascript(workspace: &Workspace) -> Result<()> {
     let project = install::npm_project(workspace, LINTERS, "eslint")?;
+    thread::scope(|scope| {
+        let types = scope.spawn(|| page_types(workspace, &project));
+        eslint(workspace, &project).and(shell::join(types))
+    })
+}
+
+fn page_types(workspace: &Workspace, project: &Path) -> Result<()> {
+    let mut command = Command::new(project.join("node_modules/.bin/tsc"));
+    shell::run("tsc for the web UI", command.current_dir(&workspace.root).args(["--project", PAGE_TYPES]))
+}
+
+fn eslint(workspace: &Workspace, project: &Path) -> Result<()> {
     let mut command = Command::new(project.join("node_modules/.bin/eslint"));
     // The copy of the configuration is next to the packages that it imports.
     command.current_dir(&workspace.root).arg("--config").arg(project.join("eslint.config.js"));

@@ -1,0 +1,186 @@
+// The objects of the HTTP API, with the fields that the checked files use. `docs/openapi.json` describes them in full.
+
+/** A failed request. The status is 0 if no response was received. */
+interface Problem extends Error {
+  status: number;
+}
+
+/** A response, or the error that is shown in its place. */
+type OrFailure<T> = (T & { failure?: undefined }) | { failure: Problem };
+
+/** The state and the times of a run, a step or a task. */
+interface Timed {
+  state: string;
+  started_ms?: number | null;
+  finished_ms?: number | null;
+}
+
+interface Progress {
+  percent?: number | null;
+  message?: string | null;
+}
+
+type AttemptEnd = string | Record<string, object>;
+
+interface Attempt {
+  number: number;
+  node: string;
+  assigned_ms: number;
+  started_ms?: number | null;
+  ended_ms?: number | null;
+  end?: AttemptEnd | null;
+  leftovers?: { count: number; names: string[] } | null;
+  usage?: { cpu_ms: number; peak_memory_bytes: number } | null;
+}
+
+interface TaskSpec {
+  owner?: string | null;
+  rules?: { job?: string | null; worker?: boolean; step?: { node?: string | null } | null } | null;
+}
+
+interface TaskView {
+  id: string;
+  state: string;
+  spec: TaskSpec;
+  attempts: Attempt[];
+  submitted_ms: number;
+  run_started_ms?: number | null;
+  finished_ms?: number | null;
+  note?: string | null;
+  progress?: Progress | null;
+  result?: string | null;
+  error?: { type?: string; message?: string; traceback?: string | null } | null;
+}
+
+interface TaskPage {
+  tasks: TaskView[];
+  next?: string | null;
+}
+
+interface Why {
+  reason: string;
+}
+
+interface ScheduleView {
+  spec: { task: TaskSpec };
+  next_ms: number[];
+}
+
+interface Param {
+  name: string;
+  type?: "string" | "integer" | "boolean" | "list";
+  description?: string;
+  default?: string | null;
+  choices?: string[];
+  pattern?: string;
+  min?: number;
+  max?: number;
+}
+
+interface StepOutline {
+  name: string;
+  kind: string;
+  after: { step: string; on?: string }[];
+  for_each: boolean;
+  all_nodes: boolean;
+}
+
+interface RunSummary extends Timed {
+  id: string;
+  owner?: string | null;
+  submitted_ms: number;
+}
+
+interface JobView {
+  name: string;
+  description: string;
+  params: Param[];
+  steps: StepOutline[];
+  schedules: string[];
+  recent: RunSummary[];
+  timeout_ms?: number | null;
+}
+
+interface JobList {
+  jobs: JobView[];
+}
+
+interface StepTask extends Timed {
+  id: string;
+  index: number;
+  item?: string | null;
+  node?: string | null;
+  progress?: Progress | null;
+  reason?: string | null;
+  result?: string | null;
+}
+
+interface StepView extends Timed {
+  step: StepOutline;
+  tasks: StepTask[];
+  total: number;
+  running: number;
+  succeeded: number;
+  failed: number;
+  remaining_nodes?: string[];
+}
+
+interface RunView {
+  task: TaskView;
+  round: number;
+  params: Record<string, string>;
+  steps: StepView[];
+}
+
+interface Figures {
+  at_ms: number;
+  succeeded: number;
+  failed: number;
+  cancelled: number;
+  p50_ms?: number | null;
+  p95_ms?: number | null;
+  cpu_mean_ms?: number | null;
+  peak_memory_bytes?: number | null;
+}
+
+interface Series {
+  by: string;
+  name: string;
+  total: Figures;
+  points: Figures[];
+}
+
+interface Trends {
+  since_ms: number;
+  until_ms: number;
+  step_ms: number;
+  series: Series[];
+  notes: string[];
+}
+
+interface KindView {
+  kind: string;
+  workers: number;
+  slots: number;
+  running: number;
+  queued: number;
+  deferred: number;
+}
+
+interface WorkerView {
+  worker: string;
+  state: string;
+  slots: number;
+  used: number;
+  kinds: string[];
+  kind_count: number;
+  principal?: string | null;
+  last_seen_ms: number;
+}
+
+interface WorkerList {
+  kinds: KindView[];
+  workers: WorkerView[];
+  total: number;
+  oldest_result_ms?: number | null;
+}

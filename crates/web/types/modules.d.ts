@@ -1,0 +1,163 @@
+// Declarations for the modules that `tsconfig.json` excludes. Its `noResolve` option makes tsc use these instead of the files.
+
+/** A lit-html template, or its `nothing`. */
+type Html = { strings: TemplateStringsArray; values: unknown[] } | symbol;
+
+/** The parameters of a URL. Empty values are omitted. */
+type Query = Record<string, string | number | null | undefined>;
+
+/** An event whose listener is attached to an element of type `T`. */
+type On<T extends Element, E extends Event = Event> = E & { target: T; currentTarget: T };
+
+declare module "*/api.js" {
+  export function now(): number;
+  export function get<T>(path: string, query?: Query): Promise<T>;
+  export function post<T>(path: string, body?: object): Promise<T>;
+  export function part(name: string): string;
+}
+
+declare module "*/cluster.js" {
+  export function reads(name: string, read: () => Promise<unknown>): void;
+  export function want(...names: string[]): void;
+  export function seek(...names: string[]): void;
+}
+
+declare module "*/format.js" {
+  export const zone: string;
+  export function bytes(size: number): string;
+  export function calendar(ms: number): string;
+  export function clock(ms: number): string;
+  export function count(number: number): string;
+  export function duration(timed: Timed, now: number): string;
+  export function end(how: AttemptEnd): string;
+  export function hour(ms: number): string;
+  export function moment(ms: number): string;
+  export function plural(number: number, word: string, words?: string): string;
+  export function precise(ms: number): string;
+  export function span(ms: number): string;
+  export function succeeded(how: AttemptEnd): boolean;
+  export function when(ms: number, now: number): string;
+}
+
+declare module "*/orders.js" {
+  export function tell(words: string, more?: { bad?: boolean }): void;
+}
+
+declare module "*/output.js" {
+  export function partialRemark(): Html;
+}
+
+declare module "*/parts.js" {
+  export function advice(reason: string, remedy?: string): Html;
+  export function archiveLinks(by: string, name: string): Html;
+  export function bar(from: number, to: number, bad: unknown, waited?: number): Html;
+  export function factList(all: [name: string, fact: unknown][]): Html;
+  export function head(...columns: (string | Html)[][]): Html;
+  export function last<T>(list: T[]): T | undefined;
+  export function loading(what: string): Html;
+  export function named(text: string | number | undefined): Html;
+  export function nothing(why: string | Html, more?: string | Html): Html;
+  export function progress(progress: Progress): Html;
+  export function some<T>(name: string, all: T[], urgent: (one: T) => boolean): [shown: T[], more: Html];
+  export function toHistory(filter: Query): string;
+  export function toJob(name: string): string;
+  export function toSchedule(name: string): string;
+  export function toTask(id: string): string;
+  export function toTasks(filter: Query): string;
+  export function toTrends(filter: Query): string;
+}
+
+declare module "*/places.js" {
+  export function slots(of: { slots: number; used: number }): Html | string;
+}
+
+declare module "*/schedules.js" {
+  export function history(runs: { state: string; took_ms: number }[]): Html;
+  export function schedules(): Html;
+}
+
+declare module "*/states.js" {
+  export const BAD: string[];
+  export function isFinal(name: string): boolean;
+  export function sign(name: string): Html;
+  export function state(name: string, word?: string | Html): Html;
+}
+
+/** The state of a job's run form. `id` is the task ID under which `values` were last submitted. */
+interface RunForm {
+  initial: Record<string, string>;
+  busy: boolean;
+  problem: string;
+  invalid: string;
+  values?: string;
+  id?: string;
+}
+
+/** The data that has been read for the selected step. */
+interface LoadedStep {
+  name: string;
+  version: string | 0 | null | undefined;
+  round: number;
+  from: number | undefined;
+  page: StepTask[] | null;
+  index: number | undefined;
+  task: TaskView | null;
+  why: Why | null;
+}
+
+/** A response to a request for trends, with the key of the request. */
+type LoadedTrends = { key: string } & ((Trends & { failure?: undefined }) | { failure: Problem; since_ms?: undefined });
+
+declare module "*/store.js" {
+  export const s: {
+    me: { run?: string[] } | null;
+    status: { archive?: object | null } | null;
+    known: Partial<Record<string, number>>;
+    view: string;
+    filter: Record<string, string>;
+    schedules: ScheduleView[] | null;
+    task: { view: TaskView } | null;
+    try?: number | null;
+    workers: WorkerList | null;
+    trends: LoadedTrends | null;
+    jobs: OrFailure<JobList> | null;
+    job: OrFailure<JobView> | null;
+    form: RunForm | null;
+    draft: { job: string; params: Record<string, string> } | null;
+    run: RunView | null;
+    step: LoadedStep | null;
+    outputQuery: string;
+  };
+  export function canStart(job: string): boolean;
+  export function delegated(): boolean;
+  export function draw(): void;
+  export function drawNow(): void;
+  export function may(owner?: string, job?: string): string;
+}
+
+declare module "*/vendor/lit-html.js" {
+  export const nothing: symbol;
+  export function html(strings: TemplateStringsArray, ...values: unknown[]): Html;
+  export function svg(strings: TemplateStringsArray, ...values: unknown[]): Html;
+}
+
+declare module "*/vendor/directives/repeat.js" {
+  export function repeat<T>(items: Iterable<T>, key: (item: T) => unknown, template: (item: T) => Html): unknown;
+}
+
+declare module "*/vendor/uplot/uPlot.esm.js" {
+  interface Options {
+    [option: string]: unknown;
+    scales: Record<string, { range(plot: uPlot, min: number, max: number): [number, number] }>;
+    axes: { [option: string]: unknown; values(plot: uPlot, ticks: number[]): string[] }[];
+  }
+
+  export default class uPlot {
+    static paths: { bars(options: { size: number[] }): unknown };
+    constructor(options: Options, data: (number | null)[][], element: HTMLElement);
+    cursor: { left: number };
+    destroy(): void;
+    posToVal(position: number, scale: string): number;
+    setSize(size: { width: number; height: number }): void;
+  }
+}
