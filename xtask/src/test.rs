@@ -11,7 +11,7 @@ use crate::workspace::Workspace;
 use crate::{install, sdks, shell};
 
 /// The tests that are left out by default, and the packages whose simulations grow with `TASKD_LONG`.
-const LONG: &str = "not default() | package(dispatcher) | package(task-store)";
+const LONG: &str = "not default() | package(dispatcher) | package(task-store) | package(vip)";
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {

@@ -158,11 +158,9 @@ impl Context {
     }
 
     pub(crate) fn status(&self) -> ArchiveStatus {
-        let mut status = ArchiveStatus {
-            url: self.options.location.to_string(),
-            backlog_outputs: self.backlog_outputs.load(Ordering::Relaxed),
-            ..ArchiveStatus::default()
-        };
+        let mut status = ArchiveStatus::default();
+        status.url = self.options.location.to_string();
+        status.backlog_outputs = self.backlog_outputs.load(Ordering::Relaxed);
         self.health.report(&mut status);
         self.index.report(&mut status);
         if let Some(lineage) = self.lineage.borrow().clone() {

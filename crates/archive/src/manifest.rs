@@ -243,7 +243,7 @@ async fn ancestry(
             newest_first.push(ancestor);
         }
     }
-    Ok(newest_first.into_iter().rev().map(|cluster| Predecessor { cluster, is_adopted: false }).collect())
+    Ok(newest_first.into_iter().rev().map(|cluster| proto::archive::predecessor(cluster, false)).collect())
 }
 
 /// Returns the archive's directory, if it could be on a volume that is not always mounted.

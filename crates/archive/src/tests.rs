@@ -18,7 +18,7 @@ use crate::testing::{CLUSTER, Fixture, NOW_MS, audit_entry, finished, piece, tas
 use crate::upload::{AuditUploader, OutputUploader, tasks};
 use crate::{Location, manifest};
 
-const GAP: Gap = Gap { tasks: 2, outputs: 1, from_ms: 3, until_ms: 4 };
+const GAP: Gap = proto::archive::gap(2, 1, 3..=4);
 
 /// Returns the state of a node that has just started and tried to read the manifest.
 async fn try_open(fixture: &Fixture) -> (Context, Result<bool, String>) {

@@ -97,7 +97,7 @@ fn describe(archive: &ArchiveStatus) -> String {
     rows.push(("backlog", backlog));
     rows.extend(archive.gaps.iter().map(|missing| ("gap", gap(missing))));
     rows.extend(archive.corrupt_files.iter().map(|name| ("corrupt file", name.clone())));
-    for Predecessor { cluster, is_adopted } in &archive.predecessors {
+    for Predecessor { cluster, is_adopted, .. } in &archive.predecessors {
         rows.push((
             "predecessor",
             format!("{cluster} ({})", if *is_adopted { "adopted" } else { "read-only" }),
@@ -191,20 +191,18 @@ mod tests {
 
     #[test]
     fn the_status_shows_every_problem() {
-        let archive = ArchiveStatus {
-            url: "s3://b/p".to_owned(),
-            error: Some("connection\nrefused".to_owned()),
-            records: 12_000,
-            bytes: 1 << 20,
-            oldest_ms: Some(1_000),
-            corrupt_files: vec!["tasks/a.jsonl.gz".to_owned()],
-            backlog_tasks: 1,
-            backlog_bytes: 300,
-            backlog_bytes_max: 64 << 20,
-            gaps: vec![Gap { tasks: 0, outputs: 2, from_ms: 2_000, until_ms: 3_000 }],
-            predecessors: vec![Predecessor { cluster: ClusterId::from_u128(7), is_adopted: false }],
-            ..ArchiveStatus::default()
-        };
+        let mut archive = ArchiveStatus::default();
+        archive.url = "s3://b/p".to_owned();
+        archive.error = Some("connection\nrefused".to_owned());
+        archive.records = 12_000;
+        archive.bytes = 1 << 20;
+        archive.oldest_ms = Some(1_000);
+        archive.corrupt_files = vec!["tasks/a.jsonl.gz".to_owned()];
+        archive.backlog_tasks = 1;
+        archive.backlog_bytes = 300;
+        archive.backlog_bytes_max = 64 << 20;
+        archive.gaps = vec![proto::archive::gap(0, 2, 2_000..=3_000)];
+        archive.predecessors = vec![proto::archive::predecessor(ClusterId::from_u128(7), false)];
         let expected = "\
 url           s3://b/p
 state         failing: connection refused
@@ -215,7 +213,9 @@ gap           2 outputs from 1970-01-01T00:00:02Z to 1970-01-01T00:00:03Z
 corrupt file  tasks/a.jsonl.gz
 predecessor   00000000000000000000000000000007 (read-only)";
         assert_eq!(describe(&archive), expected);
-        assert!(describe(&ArchiveStatus { error: None, ..archive.clone() }).contains(" damaged: "));
+        let mut reachable = archive.clone();
+        reachable.error = None;
+        assert!(describe(&reachable).contains(" damaged: "));
         assert_eq!(
             summary(&archive),
             "s3://b/p, 12,000 records in 1.0 MiB, 1 task in the backlog; failing (see taskd archive status)"

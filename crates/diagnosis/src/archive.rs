@@ -193,7 +193,8 @@ fn corruption(input: &StatusInput) -> Option<Finding> {
 
 fn gap(input: &StatusInput, archive: &ArchiveStatus) -> Option<(bool, Finding)> {
     let recent = || archive.gaps.iter().filter(|gap| age(input, gap.until_ms) <= GAP_NOTE_AGE);
-    let Gap { tasks, outputs, until_ms, .. } = recent().fold(None, |all, gap| Some(gap.merge(all)))?;
+    let Gap { tasks, outputs, until_ms, .. } =
+        recent().fold(None, |all, gap| Some(proto::archive::merge_gaps(*gap, all)))?;
     let (missing, key) = match (tasks, outputs) {
         (0, _) => (format!("output of {}", count(outputs, "attempt")), "tasks.output_retention_bytes"),
         (_, 0) => (count(tasks, "task"), "archive.backlog_bytes"),

@@ -15,6 +15,7 @@
 //! |---|---|
 //! | `config` | [`Config`], its defaults, and the sections that are only data |
 //! | `node`, `access`, `tls`, `http`, `coordination`, `archive`, `vip`, `log` | one section each, and the values derived from it |
+//! | `effective_archive` | the archive that a node uses, including the default one |
 //! | `load` | [`load()`] and [`Flags`]: combines the sources |
 //! | `file` | parses the TOML file within size limits |
 //! | `layers` | the precedence of the sources, and the source of each value |
@@ -31,6 +32,7 @@ mod check;
 mod config;
 mod coordination;
 mod duration;
+mod effective_archive;
 mod error;
 mod extract;
 mod file;
@@ -49,10 +51,11 @@ mod vip;
 
 pub use self::access::Access;
 pub use self::applied::{Accepted, Applied, Change};
-pub use self::archive::{Archive, EffectiveArchive, is_eligible_for_default_archive};
+pub use self::archive::Archive;
 pub use self::check::exposed_ports;
 pub use self::config::{Config, Election, Exec, OnStop, PidNamespace, Stop, Tasks};
 pub use self::coordination::{Acl, COORDINATION_PORT, Coordination, protection};
+pub use self::effective_archive::{EffectiveArchive, is_eligible_for_default_archive};
 pub use self::error::{ConfigError, Problem};
 pub use self::http::{HTTP_PORT, Http, http_certificate};
 pub use self::keys::{is_confidential_key, is_encryption_key, is_vip_key, leaves};

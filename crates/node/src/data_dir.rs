@@ -27,7 +27,7 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::geteuid;
 
 /// Files directly in the directory, and what they are called while they are written. Other users may not read them.
-const FILES: [&str; 10] = [
+const FILES: [&str; 12] = [
     "lock",
     "machine-id",
     "machine-id.new",
@@ -36,6 +36,8 @@ const FILES: [&str; 10] = [
     "identity.json",
     "identity.new",
     "mark",
+    "archive-cursor",
+    "archive-seen",
     "vips.json",
     "vips.tmp",
 ];

@@ -2,6 +2,8 @@
 
 mod transfer;
 
+use std::ops::RangeInclusive;
+
 use serde::{Deserialize, Serialize};
 
 pub use self::transfer::{Backlog, Batch, BatchId, FinishedTask, OutputBacklog, OutputPiece};
@@ -12,17 +14,18 @@ pub const SERIES_MAX: usize = 500;
 /// The maximum number of points in a [`Series`].
 pub const POINTS_MAX: usize = 200;
 
-/// The state of one node's access to the archive.
+/// The state of the archive, as the leader sees it or, without a leader, the responding node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(default)]
+#[non_exhaustive]
 pub struct ArchiveStatus {
     /// The location of the archive, without credentials.
     pub url: String,
     /// A random ID that is stored in the archive. Nodes that report different IDs do not share their storage. Not set until the
     /// node has read it.
     pub id: Option<String>,
-    /// The latest error of the storage, unless the failed operation has succeeded since.
+    /// The current problem: an error of the storage on any member, or members that do not share the archive.
     pub error: Option<String>,
     /// The time at which the errors began, in Unix milliseconds.
     pub failing_since_ms: Option<u64>,
@@ -54,6 +57,7 @@ pub struct ArchiveStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(default)]
+#[non_exhaustive]
 pub struct Gap {
     /// The number of missing tasks.
     pub tasks: u64,
@@ -65,27 +69,35 @@ pub struct Gap {
     pub until_ms: u64,
 }
 
-impl Gap {
-    /// Returns the gap that covers this one and `other`.
-    #[must_use]
-    pub fn merge(self, other: Option<Self>) -> Self {
-        other.map_or(self, |other| Self {
-            tasks: self.tasks.saturating_add(other.tasks),
-            outputs: self.outputs.saturating_add(other.outputs),
-            from_ms: self.from_ms.min(other.from_ms),
-            until_ms: self.until_ms.max(other.until_ms),
-        })
-    }
+/// Creates a [`Gap`] of `tasks` and `outputs` that finished within `period_ms`.
+pub const fn gap(tasks: u64, outputs: u64, period_ms: RangeInclusive<u64>) -> Gap {
+    Gap { tasks, outputs, from_ms: *period_ms.start(), until_ms: *period_ms.end() }
+}
+
+/// Returns the gap that covers `one` and `other`.
+pub fn merge_gaps(one: Gap, other: Option<Gap>) -> Gap {
+    other.map_or(one, |other| Gap {
+        tasks: one.tasks.saturating_add(other.tasks),
+        outputs: one.outputs.saturating_add(other.outputs),
+        from_ms: one.from_ms.min(other.from_ms),
+        until_ms: one.until_ms.max(other.until_ms),
+    })
 }
 
 /// An earlier cluster whose history this cluster reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct Predecessor {
     /// The ID of the earlier cluster.
     pub cluster: ClusterId,
     /// Whether an operator has adopted its files, so that this cluster's age and size limits apply to them.
     pub is_adopted: bool,
+}
+
+/// Creates a [`Predecessor`].
+pub const fn predecessor(cluster: ClusterId, is_adopted: bool) -> Predecessor {
+    Predecessor { cluster, is_adopted }
 }
 
 /// The property by which tasks are grouped in [`Trends`].

@@ -126,5 +126,5 @@ impl Index {
 }
 
 fn gap(row: &Row<'_>) -> rusqlite::Result<Gap> {
-    Ok(Gap { tasks: uint(row, 0)?, outputs: uint(row, 1)?, from_ms: uint(row, 2)?, until_ms: uint(row, 3)? })
+    Ok(proto::archive::gap(uint(row, 0)?, uint(row, 1)?, uint(row, 2)?..=uint(row, 3)?))
 }

@@ -90,7 +90,7 @@ impl OutputUploader {
     async fn collect(&mut self, context: &Context, cluster: ClusterId) -> Result<bool, Error> {
         let (node, sources) = (&context.options.node, &context.options.sources);
         if let Some(gap) = within("reading output", sources.take_output_gap()).await? {
-            self.gap = Some(gap.merge(self.gap));
+            self.gap = Some(proto::archive::merge_gaps(gap, self.gap));
         }
         let pieces = within("reading output", sources.unarchived_output(UPLOAD_BYTES)).await?;
         let bytes: usize = pieces.iter().map(|piece| piece.bytes.len()).sum();

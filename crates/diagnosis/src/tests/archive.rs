@@ -1,7 +1,7 @@
 //! The findings and notes about the archive.
 
 use proto::ClusterId;
-use proto::archive::{ArchiveStatus, Gap, Predecessor};
+use proto::archive::ArchiveStatus;
 use proto::status::Health::{self, Degraded, Healthy};
 
 use super::{healthy, node};
@@ -12,12 +12,10 @@ use crate::summary::diagnose;
 /// Returns a healthy cluster whose members share an archive.
 fn archiving() -> StatusInput {
     let mut input = StatusInput { level: 3, ..healthy() };
-    let status = ArchiveStatus {
-        url: "s3://history".to_owned(),
-        id: Some("a".to_owned()),
-        backlog_bytes_max: 100,
-        ..ArchiveStatus::default()
-    };
+    let mut status = ArchiveStatus::default();
+    status.url = "s3://history".to_owned();
+    status.id = Some("a".to_owned());
+    status.backlog_bytes_max = 100;
     for member in &mut input.members {
         member.level = Some(3);
         input.archives.insert(member.node.clone(), Some(status.clone()));
@@ -42,7 +40,7 @@ fn failing(member: &str, seconds: u64, backlog_bytes: u64) -> StatusInput {
 
 fn gap(tasks: u64, outputs: u64, minutes: u64) -> StatusInput {
     with("n1", |archive, now_ms| {
-        archive.gaps = vec![Gap { tasks, outputs, from_ms: 0, until_ms: now_ms - minutes * 60_000 }]
+        archive.gaps = vec![proto::archive::gap(tasks, outputs, 0..=now_ms - minutes * 60_000)]
     })
 }
 
@@ -57,7 +55,7 @@ fn problems_degrade_the_cluster_and_other_facts_are_notes() {
     let mut mixed = StatusInput { level: 2, ..archiving() };
     mixed.members[2].level = Some(2);
     let restored = |is_adopted| {
-        let predecessor = Predecessor { cluster: ClusterId::from_u128(7), is_adopted };
+        let predecessor = proto::archive::predecessor(ClusterId::from_u128(7), is_adopted);
         with("n1", |archive, _| archive.predecessors = vec![predecessor])
     };
     let rows: Vec<(StatusInput, Health, &str)> = vec![

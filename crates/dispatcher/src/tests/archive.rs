@@ -31,8 +31,8 @@ async fn a_batch_is_committed_before_it_is_returned_and_repeated_until_it_is_con
     drop(term);
 
     let term = lead_with(&log, clock, 2, &runners, with_archive).await;
-    // The task is beyond the age limit of retention.
-    tokio::time::sleep(Duration::from_secs(1_100)).await;
+    // A new leader retains all tasks for 30 s.
+    tokio::time::sleep(Duration::from_secs(40)).await;
     let second = term.handle.archive_batch().await.expect("leads").expect("unconfirmed");
     assert_eq!((second.id, second.is_repeated, &second.tasks), (first.id, true, &first.tasks));
     term.handle.batch_archived(first.id).await.expect("leads");

@@ -265,11 +265,13 @@ mod tests {
             ..Context::default()
         };
         let working = ArchiveStatus::default();
-        let failing = ArchiveStatus { error: Some("disk full".to_owned()), ..ArchiveStatus::default() };
+        let mut failing = ArchiveStatus::default();
+        failing.error = Some("disk full".to_owned());
         assert!(examine(&config, in_cluster(Some(&working), false)).is_empty());
         assert_eq!(examine(&config, in_cluster(Some(&working), true)), ["archive-not-shared"]);
         assert_eq!(examine(&config, in_cluster(Some(&failing), false)), ["archive-failing"]);
-        let corrupt = ArchiveStatus { corrupt_files: vec!["x.gz".to_owned()], ..ArchiveStatus::default() };
+        let mut corrupt = ArchiveStatus::default();
+        corrupt.corrupt_files = vec!["x.gz".to_owned()];
         assert_eq!(examine(&config, in_cluster(Some(&corrupt), false)), ["archive-corrupt"]);
         config.coordination.embedded = false;
         assert_eq!(examine(&config, Context::default()), ["note"]);

@@ -76,7 +76,7 @@ pub struct OutputPiece {
     pub bytes: Vec<u8>,
     /// Whether the attempt has ended and no output follows.
     pub is_last: bool,
-    /// Whether the attempt has succeeded or was cancelled, and belongs to neither a schedule nor a run.
+    /// Whether the attempt belongs to neither a schedule nor a run, and has not failed.
     pub is_bulk: bool,
 }
 

@@ -130,7 +130,7 @@ impl Queue {
             && let Some((at_ms, _)) = upload.ended
             && !std::mem::replace(&mut upload.is_in_gap, true)
         {
-            self.gap = Some(Gap { tasks: 0, outputs: 1, from_ms: at_ms, until_ms: at_ms }.merge(self.gap));
+            self.gap = Some(proto::archive::merge_gaps(proto::archive::gap(0, 1, at_ms..=at_ms), self.gap));
         }
     }
 

@@ -118,8 +118,8 @@ impl Unarchived {
     /// Counts a purged task in the gap, if it was waiting.
     pub(super) fn purged(&mut self, task: &Task, finished_ms: u64) {
         if self.remove(task) {
-            let gap = Gap { tasks: 1, outputs: 0, from_ms: finished_ms, until_ms: finished_ms };
-            self.progress.gap = Some(gap.merge(self.progress.gap));
+            let gap = proto::archive::gap(1, 0, finished_ms..=finished_ms);
+            self.progress.gap = Some(proto::archive::merge_gaps(gap, self.progress.gap));
             self.is_gap_unsaved = true;
         }
     }
@@ -189,7 +189,7 @@ impl Database {
             bytes: backlog.bytes,
             bytes_max: backlog.bytes_max,
             is_urgent: open.is_some() || is_full || is_awaited || backlog.numbered(0..=0).next().is_some(),
-            gap: gap.map(|gap| gap.merge(reported)).or(reported),
+            gap: gap.map(|gap| proto::archive::merge_gaps(gap, reported)).or(reported),
             predecessors: predecessors.clone(),
         })
     }

@@ -232,7 +232,7 @@ impl Sim {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: super::sized(40, 200), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn everything_comes_to_rest_where_it_should_be(acts in prop::collection::vec(any_act(), 1..60)) {

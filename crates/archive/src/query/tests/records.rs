@@ -1,7 +1,7 @@
 //! Lookups, lists and trends.
 
 use proto::api::ApiErrorKind;
-use proto::archive::{Gap, Grouping, TrendQuery};
+use proto::archive::{Grouping, TrendQuery};
 use proto::job::{RunQuery, RunView};
 use proto::task::TaskState::{Cancelled, Failed, Succeeded};
 
@@ -161,7 +161,7 @@ async fn trends_report_percentiles_and_what_they_lack() {
     let points: Vec<_> = points.iter().map(|point| (point.at_ms, point.succeeded)).collect();
     assert_eq!(points, [(NOW_MS - HOUR_MS, 10), (NOW_MS, 10)]);
 
-    let gap = Gap { tasks: 5, outputs: 0, from_ms: NOW_MS - 9, until_ms: NOW_MS };
+    let gap = proto::archive::gap(5, 0, NOW_MS - 9..=NOW_MS);
     node.plant(CLUSTER, NOW_MS, format::Rows::Gaps(vec![gap]));
     node.index.invalidate();
     node.index.set_scope(scope(vec![CLUSTER], Some(NOW_MS - 1)));

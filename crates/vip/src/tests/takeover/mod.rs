@@ -15,9 +15,6 @@ mod simulation;
 use failpoints::{Bug, Failpoints};
 use simulation::{Setup, Simulation};
 
-/// Runs of the suite; each is a minute and a half of simulated time.
-const RUNS: u64 = 120;
-
 /// Runs within which a planted bug has to be found.
 const HUNT: u64 = 1500;
 
@@ -30,7 +27,9 @@ fn run(seed: u64, failpoints: &Failpoints) -> Result<Simulation, String> {
 #[test]
 fn no_two_kernels_have_the_address_and_everything_recovers() {
     let (mut takes, mut waits, mut puts, mut dead) = (0, 0, 0, 0);
-    for seed in 0..RUNS {
+    // Each run is a minute and a half of simulated time.
+    let runs = super::sized(40, 120);
+    for seed in 0..runs {
         match run(seed, &Failpoints::none()) {
             Ok(simulation) => {
                 takes += simulation.counts.takes;
@@ -42,10 +41,10 @@ fn no_two_kernels_have_the_address_and_everything_recovers() {
         }
     }
     // It is no proof of anything if nothing happened.
-    assert!(takes > RUNS * 5, "{takes} takes");
-    assert!(waits > RUNS * 2, "{waits} of them waited for a term that was not free");
-    assert!(puts > RUNS * 30, "{puts} writings of the address");
-    assert!(dead > RUNS / 4, "{dead} addresses were removed by the kernel alone");
+    assert!(takes > runs * 5, "{takes} takes");
+    assert!(waits > runs * 2, "{waits} of them waited for a term that was not free");
+    assert!(puts > runs * 30, "{puts} writings of the address");
+    assert!(dead > runs / 4, "{dead} addresses were removed by the kernel alone");
 }
 
 #[test]
