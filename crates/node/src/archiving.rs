@@ -13,6 +13,7 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::archive::{Backlog, Batch, BatchId, Gap, OutputBacklog, OutputPiece};
 use proto::audit::AuditEntry;
 use proto::{AttemptId, ClusterId};
+use runner::OutputCalls as _;
 
 use crate::config::{Config, Problem};
 use crate::node_state::StateWatch;

@@ -155,31 +155,44 @@ impl Handle {
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
     }
+}
 
+/// The calls of the archive. They form a trait so that they are not part of the public API of [`Handle`].
+pub trait OutputCalls {
     /// Returns the output that waits for the archive, or `None` unless [`archives_output`](crate::Options::archives_output) is
     /// set. Each call measures the output of up to 64 running attempts, and uses the last known size for the others.
-    pub async fn output_backlog(&self) -> Option<OutputBacklog> {
-        Some(self.outbox.as_ref()?.backlog().await)
-    }
+    fn output_backlog(&self) -> impl Future<Output = Option<OutputBacklog>> + Send;
 
     /// Returns up to `bytes_max` of unarchived output, of running and ended attempts. The pieces of an attempt are in order, and are
     /// returned again until [`output_archived`](Self::output_archived) confirms them. Returns nothing if the disk does not respond
     /// within 10 s.
-    pub async fn unarchived_output(&self, bytes_max: usize) -> Vec<OutputPiece> {
+    fn unarchived_output(&self, bytes_max: usize) -> impl Future<Output = Vec<OutputPiece>> + Send;
+
+    /// Confirms archived pieces, each by its attempt, its end offset and [`OutputPiece::is_last`]. A piece also confirms the earlier
+    /// pieces of its attempt.
+    fn output_archived(&self, pieces: Vec<(AttemptId, u64, bool)>) -> impl Future<Output = ()> + Send;
+
+    /// Returns the attempts whose output was removed or became unreadable before it was archived, since the previous call.
+    fn take_output_gap(&self) -> impl Future<Output = Option<Gap>> + Send;
+}
+
+impl OutputCalls for Handle {
+    async fn output_backlog(&self) -> Option<OutputBacklog> {
+        Some(self.outbox.as_ref()?.backlog().await)
+    }
+
+    async fn unarchived_output(&self, bytes_max: usize) -> Vec<OutputPiece> {
         let Some(outbox) = &self.outbox else { return Vec::new() };
         outbox.read(bytes_max).await
     }
 
-    /// Confirms archived pieces, each by its attempt, its end offset and [`OutputPiece::is_last`]. A piece also confirms the earlier
-    /// pieces of its attempt.
-    pub async fn output_archived(&self, pieces: Vec<(AttemptId, u64, bool)>) {
+    async fn output_archived(&self, pieces: Vec<(AttemptId, u64, bool)>) {
         if let Some(outbox) = &self.outbox {
             outbox.confirm(pieces).await;
         }
     }
 
-    /// Returns the attempts whose output was removed or became unreadable before it was archived, since the previous call.
-    pub async fn take_output_gap(&self) -> Option<Gap> {
+    async fn take_output_gap(&self) -> Option<Gap> {
         self.outbox.as_ref()?.queue().take_gap()
     }
 }

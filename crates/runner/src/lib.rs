@@ -79,7 +79,7 @@ mod trash;
 mod users;
 
 pub use error::BootFailure;
-pub use handle::{Handle, Status};
+pub use handle::{Handle, OutputCalls, Status};
 pub use ledger::Retention;
 pub use link::{LeaderLink, LinkError};
 pub use metrics::Metrics;

@@ -50,9 +50,8 @@ pub struct Options {
     pub output_bytes_max: u64,
     /// Limits on the stored output of acknowledged attempts.
     pub retention: Retention,
-    /// Keeps output until [`Handle::output_archived`](crate::Handle::output_archived) confirms it, even if its task was purged or
-    /// it exceeds the retention limits of count and age. The limit of bytes still applies, and at most 50,000 attempts are kept
-    /// for this reason.
+    /// Keeps output until the archive has confirmed it, even if its task was purged or it exceeds the retention limits of count
+    /// and age. The limit of bytes still applies, and at most 50,000 attempts are kept for this reason.
     pub archives_output: bool,
     /// Time between SIGTERM and SIGKILL for tasks without a stop grace; at most 1 h. Before a fence, at most 2 s apply.
     pub kill_grace: Duration,

@@ -94,7 +94,7 @@ def from_corpus(file):
     The second node has the same file with a priority that is lower by 1. No command of the file is kept.
     """
     text = re.sub(r"[#!].*", "", file.read_text(errors="replace"))
-    text = re.sub(r"(?m)^\s*(notify\w*|\w*user|\w+_src_ip|enable_script_security)\b.*", "", text)
+    text = re.sub(r"(?m)^\s*(notify\w*|lvs_\w+|\w*user|\w+_src_ip|enable_script_security)\b.*", "", text)
     text = re.sub(r"unicast_peer\s*\{[^}]*\}", "", text)
     text, scripts = re.subn(r"(?m)^\s*script\s.*", 'script "${LAB}/check ${_INSTANCE} a"', text)
     words = text.split()

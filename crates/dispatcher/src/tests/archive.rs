@@ -5,7 +5,7 @@ use super::*;
 fn with_archive(config: &mut Config) {
     config.levels = watch::channel(Arc::new(Levels { cluster: 3, members: Vec::new() })).1;
     config.archive_backlog_bytes = Some(1 << 20);
-    config.retention.count = 0;
+    config.retention.age = Duration::ZERO;
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proto::archive::OutputPiece;
 use proto::runner::{Refusal, Start, StartReply};
-use runner::Handle;
+use runner::{Handle, OutputCalls as _};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{Link, MODES, Node, PATIENCE, attempt, eventually, options, sh};

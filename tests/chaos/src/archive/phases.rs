@@ -32,6 +32,8 @@ pub(super) fn overflow(site: &mut Site, objects: &mut Objects) -> Result<String>
         let states = TaskState::ALL.into_iter().filter(|state| !state.is_final()).collect();
         let open = site.runtime.block_on(client.list(ListFilter { states, ..ListFilter::default() }))?;
         ensure!(open.tasks.is_empty(), "tasks do not finish while the backlog is full");
+        // Retention first spares new tasks for a few seconds.
+        ensure!(!site.status()?.gaps.is_empty(), "the status reports no gap");
         Ok(())
     })?;
     site.proxies.iter().for_each(|proxy| proxy.replace(|_| ()));
