@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 
 use super::update::Contents;
-use super::{Error, Index, Rows, off_thread};
+use super::{Error, Index, Rows, background, off_thread};
 use crate::format;
 use crate::layout::{FileName, Stream};
 
@@ -14,6 +14,8 @@ const BATCH_FILES_MAX: usize = 256;
 /// The size at which a batch is full, in compressed bytes. It bounds the memory and the log that a transaction needs.
 const BATCH_BYTES_MAX: u64 = 1 << 20;
 
+/// The size from which a batch yields the CPU to tasks while no query waits for it, in compressed bytes.
+const BACKGROUND_BYTES_MIN: u64 = 32 << 10;
 /// The number of concurrent downloads.
 const DOWNLOADS_MAX: usize = 8;
 
@@ -79,8 +81,11 @@ impl Index {
         if files.is_empty() {
             return Ok(());
         }
-        let parse_all =
-            move || files.into_iter().map(|(name, size, bytes)| parse(name, size, bytes)).collect();
+        let index = self.clone();
+        let parse_all = move || {
+            let is_awaited = || bytes < BACKGROUND_BYTES_MIN || index.0.state.borrow().is_awaited();
+            background::map(files, is_awaited, |(name, size, bytes)| parse(name, size, bytes))
+        };
         self.insert(off_thread(parse_all).await?).await
     }
 

@@ -15,8 +15,9 @@
 //! | `database`, `update` | The SQLite file, and changes to its tables |
 //! | `search`, `catalog`, `rollups` | Queries for blocks, files and trends |
 //! | `blocks`, `revisions` | Reading records from the storage; tasks with several records |
-//! | `state`, `follow`, `load` | Synchronization with the storage |
+//! | `state`, `follow`, `load`, `background` | Synchronization with the storage |
 
+mod background;
 mod blocks;
 mod catalog;
 mod database;

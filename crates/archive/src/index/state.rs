@@ -59,6 +59,11 @@ impl State {
         self.catch_up_error.as_ref().or(self.reconcile_error.as_ref())
     }
 
+    /// Returns `true` if a query, a new leader or a rebuild waits for files to be indexed.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.requested > self.attempted || !self.has_all_files()
+    }
+
     fn has_all_files(&self) -> bool {
         self.indexed_since_ms == Some(0)
     }
