@@ -114,6 +114,8 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "the election is without IO"
             } else if from == "reachability" && own.contains(to) && !["clock", "election"].contains(&to) {
                 "reachability is without IO: the node runs the probes"
+            } else if from == "promises" && own.contains(to) && !["clock", "proto"].contains(&to) {
+                "promises is without IO: the crate failsafe sends and stores them"
             } else if from == "task-store" && own.contains(to) && !["coord", "proto", "text"].contains(&to) {
                 "the task database is without IO, and does not know its users"
             } else if to == "taskd" && from != "xtask" && !proof && !EXAMPLES.contains(&from) {

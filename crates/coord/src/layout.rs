@@ -13,6 +13,7 @@
 //! | `terms` | persistent | recent terms, failed ones, hold-downs |
 //! | `history` | persistent | where recent terms began in the task log, and a rollback that is not resolved yet |
 //! | `nodes` | persistent | the nodes that the cluster remembers, and since when one is away |
+//! | `roster` | persistent | the nodes whose promises are required in failsafe mode |
 //! | `probes/<node>` | persistent | that node's lease probes; nothing watches it |
 //! | `tasks/log-<sequence>`, `bodies/` | persistent | segments of the task log, parts of large payloads |
 //! | `config`, `config/<revision>` | persistent | configuration of the virtual IPs, and earlier ones |
@@ -99,6 +100,11 @@ impl Layout {
     /// Persistent node that lists the cluster's known nodes, including those that are away.
     pub fn nodes(&self) -> String {
         self.under("nodes")
+    }
+
+    /// Persistent node that lists the nodes whose promises are required in failsafe mode. The `failsafe` crate creates it.
+    pub fn roster(&self) -> String {
+        self.under("roster")
     }
 
     /// Parent of the nodes that leases write to, to prove that their sessions are alive.

@@ -56,6 +56,8 @@ pub enum Bug {
     RestartFence,
     /// The status is healthy although commits are stalled or members are unreachable.
     HideStall,
+    /// In failsafe mode, a holder accepts the promises of a majority of the roster instead of all nodes.
+    MajorityPromise,
 }
 
 impl Bug {
@@ -87,6 +89,7 @@ impl Bug {
         Self::NoQuarantine,
         Self::RestartFence,
         Self::HideStall,
+        Self::MajorityPromise,
     ];
 
     /// The first 18 bugs of [`Bug::EVERY`]. This array never grows, because its length is part of its type and existing programs
@@ -125,6 +128,7 @@ impl Bug {
             Self::NoQuarantine => "no-quarantine",
             Self::RestartFence => "restart-fence",
             Self::HideStall => "hide-stall",
+            Self::MajorityPromise => "majority-promise",
         }
     }
 

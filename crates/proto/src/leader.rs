@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::failsafe::{PromiseRequest, PromiseResponse};
 use crate::progress::AttemptReport;
 use crate::runner::{Capacity, Outcome};
 use crate::{AttemptId, FencingToken, Grant, Incarnation, NodeId};
@@ -24,6 +25,10 @@ pub trait LeaderRpc {
     /// Checks that large messages pass in both directions. With `call_back`, the node first makes the same call to that node
     /// at that address, over a new connection. Every node responds, whether it leads or not. Since release 0.3.0.
     async fn probe(padding: Padding, call_back: Option<(NodeId, String)>) -> Result<Padding, String>;
+
+    /// Asks the node not to take over virtual IPs or attempts for a limited time. Every node responds, even without ZooKeeper.
+    /// Since release 0.3.0.
+    async fn promise(request: PromiseRequest) -> PromiseResponse;
 }
 
 /// Bytes that only give a message its size.
@@ -86,6 +91,10 @@ pub struct HeartbeatReply {
     /// Ended attempts whose tasks the leader has deleted, so that the runner can delete their output.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forgotten: Vec<AttemptId>,
+    /// The longest disconnect tolerance of the cluster's unfinished tasks, in milliseconds. After a rollback, nodes wait that much
+    /// longer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tolerance_ms: Option<u64>,
 }
 
 /// Ended attempts that a runner reports for acknowledgement.

@@ -78,6 +78,7 @@ pub fn third_level_feature(spec: &TaskSpec) -> Option<&'static str> {
         (rules.job.is_some() || rules.step.is_some(), JOBS_ARE),
         (rules.fan_out.is_some(), "tasks on all nodes"),
         (has_timing, "the options jitter, stop_grace and warn_after"),
+        (rules.disconnect_tolerance_ms.is_some(), "disconnect tolerances"),
     ];
     features.into_iter().find_map(|(is_used, what)| is_used.then_some(what))
 }

@@ -17,6 +17,7 @@ pub mod audit;
 pub mod bulk;
 pub mod change;
 pub mod config;
+pub mod failsafe;
 pub mod filter;
 pub mod finding;
 pub mod hello;

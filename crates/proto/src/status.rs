@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::ArchiveStatus;
+use crate::failsafe::FailsafeStatus;
 use crate::finding::{Finding, StalledWork};
 use crate::operate::{Drain, Said};
 use crate::runner::NodeFault;
@@ -85,6 +86,9 @@ pub struct ClusterStatus {
     /// The state of the archive. Omitted if no archive is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<Box<ArchiveStatus>>,
+    /// The state of failsafe mode on the responding node. Releases before 0.3.0 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failsafe: Option<Box<FailsafeStatus>>,
 }
 
 /// Failures that prevent the leader from making progress even though it holds its lease. Each has persisted for several seconds.

@@ -118,6 +118,7 @@ impl TaskSpec {
             jitter_ms: None,
             stop_grace_ms: None,
             warn_after_ms: None,
+            disconnect_tolerance_ms: None,
         };
         self.rules.as_deref().unwrap_or(&NONE)
     }

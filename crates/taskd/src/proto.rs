@@ -95,6 +95,7 @@ pub mod schedule {
 
 /// The cluster's status, as `taskd cluster status` reports it.
 pub mod status {
+    pub use ::proto::failsafe::FailsafeStatus;
     pub use ::proto::finding::{Finding, StalledWork};
     pub use ::proto::status::{
         AbsentNode, AccessStatus, ClusterStatus, Condition, ConditionKind, CoordinationKind,

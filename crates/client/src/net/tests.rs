@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use proto::hello::{Hello, MAGIC, PROTOCOL, Service, Welcome};
+use proto::failsafe::{PromiseRequest, PromiseResponse};
 use proto::leader::{Heartbeat, HeartbeatReply, LeaderRpc, NotLeading, OutcomeReport, Padding};
 use proto::{AttemptId, ClusterId, NodeId};
 use tarpc::context::Context;
@@ -58,6 +59,10 @@ impl LeaderRpc for Follower {
         _: Option<(NodeId, String)>,
     ) -> Result<Padding, String> {
         Ok(padding)
+    }
+
+    async fn promise(self, _: Context, _: PromiseRequest) -> PromiseResponse {
+        unreachable!("no test requests a promise")
     }
 
     async fn outcomes(self, _: Context, report: OutcomeReport) -> Result<Vec<AttemptId>, NotLeading> {

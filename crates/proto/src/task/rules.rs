@@ -71,6 +71,10 @@ pub struct Rules {
     /// The duration after which an attempt or a run is reported to notification targets as overlong, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warn_after_ms: Option<u64>,
+    /// The time for which an attempt continues beyond the fence when its node cannot reach a leader, in milliseconds. The task is
+    /// not rescheduled, and keeps its locks, until this time has passed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disconnect_tolerance_ms: Option<u64>,
 }
 
 impl Rules {

@@ -6,8 +6,11 @@ use crate::job::{self, ITEMS_MAX, PARAMS_MAX, PAYLOAD_BYTES_MAX};
 /// The longest stop grace, in milliseconds. It bounds the time for which a cancelled attempt occupies its slot.
 const STOP_GRACE_MS_MAX: u64 = 3_600_000;
 
-/// Validates the options `job`, `all_nodes`, `parallel`, `stop_on_failure`, `jitter`, `stop_grace` and `warn_after`. `has_items` is
-/// true for a step that runs for each item of a list.
+/// The longest disconnect tolerance that a node can permit, in milliseconds (30 days).
+const TOLERANCE_MS_MAX: u64 = 30 * 24 * 3_600_000;
+
+/// Validates the options `job`, `all_nodes`, `parallel`, `stop_on_failure`, `jitter`, `stop_grace`, `warn_after` and
+/// `disconnect_tolerance`. `has_items` is true for a step that runs for each item of a list.
 ///
 /// # Errors
 /// Returns a message that describes the first invalid value or combination.
@@ -16,6 +19,7 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String>
     let fan_out = rules.fan_out.unwrap_or_default();
     let is_unique = rules.keys.as_ref().is_some_and(|keys| keys.unique.is_some());
     let out_of_range = |ms: Option<u64>, max| ms.is_some_and(|ms| !(1..=max).contains(&ms));
+    let is_tolerant = rules.disconnect_tolerance_ms.is_some();
     let problems = [
         (rules.step.is_some(), "step can be set only on tasks created by a run"),
         (rules.jitter_ms > Some(Rules::DELAY_MS_MAX), "the jitter must not exceed 10 years"),
@@ -27,6 +31,15 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String>
         (
             out_of_range(fan_out.parallel.map(u64::from), ITEMS_MAX as u64),
             "parallel is out of range: expected 1 to 10000",
+        ),
+        (
+            out_of_range(rules.disconnect_tolerance_ms, TOLERANCE_MS_MAX),
+            "disconnect_tolerance is out of range: expected 1ms to 30 days",
+        ),
+        (is_tolerant && rules.worker, "disconnect_tolerance applies to tasks on nodes, not to worker tasks"),
+        (
+            is_tolerant && spec.on_lost == LostPolicy::RequeueNow,
+            "cannot combine disconnect_tolerance with on_lost requeue-now",
         ),
         (fan_out.all_nodes && has_items, "cannot combine all_nodes with for_each"),
         (fan_out.all_nodes && rules.worker, "all_nodes applies to nodes, not to workers"),
@@ -65,6 +78,7 @@ fn check_job_call(spec: &TaskSpec) -> Result<(), String> {
         (!spec.labels.is_empty() || rules.placing.is_some(), "placement options"),
         (rules.progress_timeout_ms.is_some(), "progress_timeout"),
         (rules.stop_grace_ms.is_some(), "stop_grace"),
+        (rules.disconnect_tolerance_ms.is_some(), "disconnect_tolerance"),
         (rules.worker, "worker"),
         (rules.keys.is_some(), "rate, fair or unique"),
         (rules.fan_out.is_some(), "all_nodes"),

@@ -1,0 +1,127 @@
+//! Requests for promises to every node on the roster.
+
+use std::time::Duration;
+
+use clock::Instant;
+use failpoints::Bug;
+use futures::future::{BoxFuture, join_all};
+use promises::{Promisers, Promises, ROSTER_MAX, conclude};
+use proto::failsafe::{Denial, Peers, PromiseRequest, PromiseResponse, Subject};
+use proto::{ClusterId, NodeId};
+use tokio::time::timeout;
+
+use crate::handle::Handle;
+
+/// The timeout of one request, including a new connection.
+const TIMEOUT: Duration = Duration::from_millis(900);
+
+/// The timeout of a request while a test plants [`Bug::MajorityPromise`], which must not wait for silent nodes.
+const MAJORITY_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The timeout of all rounds together.
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The maximum number of trials. Each further trial includes the nodes that the previous responses named.
+const TRIALS_MAX: usize = 3;
+
+/// The result of one request to all nodes.
+struct Round {
+    promises: Promises,
+    unasked: Peers,
+}
+
+impl Promisers for Handle {
+    fn ask(&self, subjects: Vec<Subject>) -> BoxFuture<'_, Promises> {
+        Box::pin(async move {
+            let Some((cluster, peers)) = self.ledger().lock().roster().cloned() else {
+                return denied(subjects.len(), "this node does not take part in failsafe mode");
+            };
+            let now = self.options().clock.now();
+            let promises = timeout(TOTAL_TIMEOUT, self.collect(cluster, peers, &subjects)).await;
+            let promises =
+                promises.unwrap_or_else(|_| denied(subjects.len(), "the request for promises timed out"));
+            let denial = promises.iter().find_map(|promise| promise.as_ref().err());
+            self.published().failure = denial.map(|denial| (denial.reason.clone(), now));
+            promises
+        })
+    }
+}
+
+impl Handle {
+    /// Requests binding promises for the subjects whose trial has succeeded.
+    async fn collect(&self, cluster: ClusterId, mut peers: Peers, subjects: &[Subject]) -> Promises {
+        let mut promises = Vec::new();
+        for _ in 0..TRIALS_MAX {
+            if peers.len() > ROSTER_MAX {
+                return denied(subjects.len(), "the roster has too many nodes");
+            }
+            let trial = self.round(cluster, &peers, subjects.to_vec(), false).await;
+            promises = trial.promises;
+            if trial.unasked.is_empty() {
+                break;
+            }
+            peers.extend(trial.unasked);
+        }
+        let passed = subjects.iter().zip(&promises).filter(|(_, trial)| trial.is_ok());
+        let passed: Vec<Subject> = passed.map(|(subject, _)| subject.clone()).collect();
+        if !passed.is_empty() {
+            let binding = self.round(cluster, &peers, passed, true).await.promises;
+            promises
+                .iter_mut()
+                .filter(|trial| trial.is_ok())
+                .zip(binding)
+                .for_each(|(trial, it)| *trial = it);
+        }
+        promises
+    }
+
+    async fn round(
+        &self,
+        cluster: ClusterId,
+        peers: &Peers,
+        subjects: Vec<Subject>,
+        is_binding: bool,
+    ) -> Round {
+        let options = self.options();
+        let asked = peers.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect();
+        let request = PromiseRequest { cluster, asked, is_binding, subjects };
+        let has_bug = options.failpoints.injects(Bug::MajorityPromise);
+        let (within, required) =
+            if has_bug { (MAJORITY_TIMEOUT, peers.len() / 2 + 1) } else { (TIMEOUT, peers.len()) };
+
+        let sent = options.clock.now();
+        let calls = peers.iter().map(|(node, peer)| self.call(node, &peer.address, &request, sent, within));
+        let responses = join_all(calls).await;
+
+        let leader = responses.iter().flatten().find(|response| response.is_serving);
+        self.published().leader = leader.and_then(|it| peers.get(&it.node)).map(|peer| peer.address.clone());
+        let unasked = responses.iter().flatten().flat_map(|response| response.unasked.clone()).collect();
+        Round { promises: conclude(sent, request.subjects.len(), &responses, required), unasked }
+    }
+
+    async fn call(
+        &self,
+        node: &NodeId,
+        address: &str,
+        request: &PromiseRequest,
+        sent: Instant,
+        within: Duration,
+    ) -> Result<PromiseResponse, Denial> {
+        let options = self.options();
+        if *node == options.settings.node {
+            return Ok(self.ledger().lock().promise_own(request, sent));
+        }
+        let error = match timeout(within, options.transport.promise(address, request.clone())).await {
+            Ok(Ok(response)) if response.node == *node => return Ok(response),
+            Ok(Ok(response)) => format!("{} responded at its address", response.node),
+            Ok(Err(error)) => error,
+            Err(_) => "timed out".to_owned(),
+        };
+        options.transport.disconnect(address);
+        Err(Denial { reason: format!("{node} is not responding ({error})"), is_superseded: false })
+    }
+}
+
+fn denied(subjects: usize, reason: &str) -> Promises {
+    vec![Err(Denial { reason: reason.to_owned(), is_superseded: false }); subjects]
+}

@@ -1,0 +1,33 @@
+//! Failsafe mode: keeps virtual IPs and running attempts alive while ZooKeeper is unavailable. The crate `promises` has the rules,
+//! and ADR 25 the rationale.
+//!
+//! ```text
+//! Failsafe<Ready> ──start──▶ Failsafe<Running> ──stop──▶ Failsafe<Stopped>
+//!
+//!  ZooKeeper <root>/roster ◀──▶ driver ──▶ file `roster.json`
+//!                                 │
+//!  runner, vip, workers ─ask─▶ Handle ◀──▶ ledger ◀── dispatcher, vip (may this node take over?)
+//!                                 └─────▶ every node on the roster
+//! ```
+//!
+//! Requests for promises are sent and answered in the tasks of their callers. They never wait for the driver, for ZooKeeper or
+//! for the disk.
+//!
+//! **Invariant:** the node promises only while its file tells the next daemon to wait for those promises.
+//!
+//! **Invariant:** the node sponsors another one only after its file lists that node.
+//!
+//! **Invariant:** the roster shows the node as abstaining only while its file has no copy of the roster.
+
+mod asking;
+mod driver;
+mod file;
+mod handle;
+mod options;
+mod phase;
+mod store;
+
+pub use handle::{Handle, Removal};
+pub use options::{Observation, Options, Session, Transport};
+pub use phase::{EDGES, Edge, Failsafe, MERMAID, Phase, PhaseId, Ready, Running, Stopped};
+pub use store::StoreError;

@@ -1,0 +1,82 @@
+//! The inputs of failsafe mode.
+
+use std::fmt::Debug;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clock::SharedClock;
+use coord::{Layout, Link};
+use failpoints::Failpoints;
+use futures::future::BoxFuture;
+use lifecycle::StallDetector;
+use proto::ClusterId;
+use proto::failsafe::{PromiseRequest, PromiseResponse};
+
+/// The settings of failsafe mode on one node.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The node's name and the durations of its promises.
+    pub settings: promises::Settings,
+    /// The address at which other nodes reach this one.
+    pub address: String,
+    /// False if the node neither makes nor requests promises. It is on the roster in either case.
+    pub is_enabled: bool,
+    /// The node's data directory, in which only `roster.json` is used.
+    pub data_dir: PathBuf,
+    /// A random number that becomes the node's identity if the data directory has none.
+    pub identity: u32,
+    /// The paths in ZooKeeper.
+    pub layout: Layout,
+    /// The connections to other nodes.
+    pub transport: Arc<dyn Transport>,
+    /// The clock for promises.
+    pub clock: SharedClock,
+    /// The detector for tasks that block a thread.
+    pub stalls: StallDetector,
+    /// The faults that tests inject.
+    pub failpoints: Failpoints,
+}
+
+/// Sends requests to other nodes.
+pub trait Transport: Debug + Send + Sync {
+    /// Sends a request to the node at `address`. The caller drops the future at its timeout.
+    fn promise<'a>(
+        &'a self,
+        address: &'a str,
+        request: PromiseRequest,
+    ) -> BoxFuture<'a, Result<PromiseResponse, String>>;
+
+    /// Closes the connection to `address` after a request has failed or timed out.
+    fn disconnect(&self, address: &str);
+}
+
+/// The state of the node that failsafe mode depends on.
+#[derive(Clone, Debug, Default)]
+pub struct Observation {
+    /// The node's membership, if it has one.
+    pub session: Option<Session>,
+    /// True while a rollback is unresolved.
+    pub is_rolled_back: bool,
+    /// True if the node is the leader, its dispatcher is running and its lease is valid.
+    pub is_serving: bool,
+}
+
+/// A node's membership in the cluster.
+#[derive(Clone, Debug)]
+pub struct Session {
+    /// The session that owns the membership.
+    pub link: Link,
+    /// The path of the node's member znode.
+    pub member: String,
+    /// The ID of the cluster.
+    pub cluster: ClusterId,
+    /// The feature level of the cluster.
+    pub level: u32,
+}
+
+impl Session {
+    /// Returns the values that identify this membership and its level.
+    pub(crate) fn key(&self) -> (&str, u32) {
+        (&self.member, self.level)
+    }
+}

@@ -1,0 +1,179 @@
+//! A node's record of the promises that bind it.
+
+mod promising;
+mod taking;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clock::Instant;
+use proto::failsafe::Peers;
+use proto::vip::ServiceName;
+use proto::{ClusterId, Incarnation, NodeId};
+
+pub use self::taking::Blocked;
+use crate::{SERVICE_GRACE, SERVICE_PROMISE};
+
+/// The longest pause between two requests for the same subject that count as one outage.
+const EPISODE_GAP: Duration = Duration::from_secs(10);
+
+/// The values of a [`Ledger`] that never change.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Settings {
+    /// The name of this node.
+    pub node: NodeId,
+    /// This run of the node's daemon.
+    pub incarnation: Incarnation,
+    /// The duration of this node's promises for attempts.
+    pub fence: Duration,
+    /// The allowance for clock drift during such a promise.
+    pub drift: Duration,
+    /// The time for which a serving leader continues to promise, so that all nodes can reconnect after an outage.
+    pub patience: Duration,
+}
+
+/// This node's position on the roster, as far as it is confirmed in the current session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Standing {
+    /// The node has no session, or has not updated its entry yet.
+    Unknown,
+    /// The node waits for a sponsor.
+    Pending,
+    /// The node may take over.
+    Admitted,
+}
+
+/// A subject without the details of its holder.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Key {
+    Attempts(NodeId),
+    Service(ServiceName),
+}
+
+/// The requests for one subject.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Episode {
+    first: Instant,
+    last: Instant,
+    /// The end of the latest promise, or the default if there was none.
+    until: Instant,
+}
+
+/// A service that this node is taking or has taken.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Claim {
+    /// The version of the service's term. Not set until the take has succeeded.
+    term: Option<i32>,
+    is_superseded: bool,
+}
+
+/// Decides what a node may promise and what it may take. All methods take the current time, read before the ledger was locked.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Ledger {
+    settings: Settings,
+    /// The copy of the roster. The node promises nothing without one.
+    roster: Option<(ClusterId, Peers)>,
+    standing: Standing,
+    is_rolled_back: bool,
+    /// The newest revision of the cluster configuration that this node has seen.
+    revision: u64,
+    serving_since: Option<Instant>,
+    episodes: BTreeMap<Key, Episode>,
+    claims: BTreeMap<ServiceName, Claim>,
+    /// The holders whose attempts this node has abandoned, and when.
+    given_up: BTreeMap<NodeId, Instant>,
+    /// The end of the unknown promises for attempts, made before a crash or by nodes that are gone.
+    assumed_attempts: Instant,
+    /// The same for services.
+    assumed_services: Instant,
+    bound_until: Instant,
+}
+
+impl Ledger {
+    /// Creates a ledger without a roster and without promises.
+    pub fn new(settings: Settings) -> Self {
+        Self {
+            settings,
+            roster: None,
+            standing: Standing::Unknown,
+            is_rolled_back: false,
+            revision: 0,
+            serving_since: None,
+            episodes: BTreeMap::new(),
+            claims: BTreeMap::new(),
+            given_up: BTreeMap::new(),
+            assumed_attempts: Instant::default(),
+            assumed_services: Instant::default(),
+            bound_until: Instant::default(),
+        }
+    }
+
+    /// Returns the values that the ledger was created with.
+    pub const fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Replaces the copy of the roster, which must list this node. With `None`, the node stops promising.
+    pub fn set_roster(&mut self, roster: Option<(ClusterId, Peers)>) {
+        self.roster = roster;
+    }
+
+    /// Returns the copy of the roster.
+    pub const fn roster(&self) -> Option<&(ClusterId, Peers)> {
+        self.roster.as_ref()
+    }
+
+    /// Sets the node's position on the roster.
+    pub const fn set_standing(&mut self, standing: Standing) {
+        self.standing = standing;
+    }
+
+    /// Returns the node's position on the roster.
+    pub const fn standing(&self) -> Standing {
+        self.standing
+    }
+
+    /// Records whether a rollback is unresolved.
+    pub const fn set_rolled_back(&mut self, is_rolled_back: bool) {
+        self.is_rolled_back = is_rolled_back;
+    }
+
+    /// Records the revision of the cluster configuration that this node has read last.
+    pub const fn set_revision(&mut self, revision: u64) {
+        self.revision = revision;
+    }
+
+    /// Records whether this node is the leader and holds its lease.
+    pub fn set_serving(&mut self, is_serving: bool, now: Instant) {
+        self.serving_since = is_serving.then(|| self.serving_since.unwrap_or(now));
+    }
+
+    /// Binds this node as if it had just promised every service, and all attempts for `longest`.
+    pub fn assume_promises(&mut self, longest: Duration, now: Instant) {
+        self.assumed_attempts = self.assumed_attempts.max(now + longest + self.settings.drift);
+        self.assumed_services = self.assumed_services.max(now + SERVICE_PROMISE);
+        self.bound_until =
+            self.bound_until.max(self.assumed_attempts).max(self.assumed_services + SERVICE_GRACE);
+    }
+
+    /// Returns the time at which nothing depends on the promises that this node has made so far, including those to itself.
+    pub const fn bound_until(&self) -> Instant {
+        self.bound_until
+    }
+
+    /// Returns true if this node has made a promise that is in force, and that a holder is still renewing.
+    pub fn is_active(&self, now: Instant) -> bool {
+        self.episodes.values().any(|episode| now < episode.until && now.since(episode.last) < EPISODE_GAP)
+    }
+
+    /// Returns true if no other node can take over, so that this node needs only its own promise.
+    pub fn is_alone(&self) -> bool {
+        !self.is_rolled_back && self.roster.as_ref().is_some_and(|(_, peers)| peers.len() == 1)
+    }
+
+    /// Removes the records that no longer have an effect. Call this at intervals.
+    pub fn prune(&mut self, now: Instant) {
+        self.episodes.retain(|_, it| now < it.until + SERVICE_GRACE || now.since(it.last) < EPISODE_GAP);
+        self.given_up.retain(|_, at| now.since(*at) < taking::GIVEN_UP_RETENTION);
+    }
+}

@@ -1,0 +1,129 @@
+//! The responses to requests for promises.
+
+use std::time::Duration;
+
+use clock::Instant;
+use proto::failsafe::{Denial, Peers, PromiseRequest, PromiseResponse, Subject};
+
+use super::{EPISODE_GAP, Episode, Key, Ledger};
+use crate::{ROSTER_MAX, SERVICE_GRACE, SERVICE_PROMISE};
+
+/// The maximum number of services, nodes and workers for which requests are tracked.
+pub(super) const SUBJECTS_MAX: usize = 16_384;
+
+impl Ledger {
+    /// Responds to a request from another node.
+    pub fn promise(&mut self, request: &PromiseRequest, now: Instant) -> PromiseResponse {
+        self.respond(request, false, now)
+    }
+
+    /// Responds to this node's own request, which its claims do not contradict.
+    pub fn promise_own(&mut self, request: &PromiseRequest, now: Instant) -> PromiseResponse {
+        self.respond(request, true, now)
+    }
+
+    /// Returns until when this node may run its attempts, if it [is alone](Self::is_alone). Unlike a promise from other nodes,
+    /// this also applies to attempts whose deadline has passed.
+    pub fn renew_alone(&mut self, now: Instant) -> Option<Instant> {
+        let own = Key::Attempts(self.settings.node.clone());
+        self.is_alone().then(|| now + self.bind(own, now))
+    }
+
+    fn respond(&mut self, request: &PromiseRequest, is_own: bool, now: Instant) -> PromiseResponse {
+        let peers = self.roster.iter().flat_map(|(_, peers)| peers);
+        let unasked: Peers = peers
+            .filter(|(node, peer)| request.asked.get(*node) != Some(&peer.identity))
+            .map(|(node, peer)| (node.clone(), peer.clone()))
+            .collect();
+        let obstacle = match &self.roster {
+            None => Some("does not take part in failsafe mode"),
+            Some((cluster, _)) if *cluster != request.cluster => Some("belongs to another cluster"),
+            Some((_, peers)) if peers.len() > ROSTER_MAX => Some("has too many nodes on its roster"),
+            Some(_) if self.is_rolled_back => Some("has detected a rollback"),
+            Some(_) if !unasked.is_empty() => Some("has a different roster"),
+            Some(_) => None,
+        };
+        let answers = request.subjects.iter().map(|subject| match obstacle {
+            Some(obstacle) => Err(self.denial(obstacle)),
+            None => self.answer(subject, request.is_binding, is_own, now),
+        });
+        let answers = answers.collect();
+        PromiseResponse {
+            node: self.settings.node.clone(),
+            is_serving: self.serving_since.is_some(),
+            unasked,
+            answers,
+        }
+    }
+
+    fn answer(
+        &mut self,
+        subject: &Subject,
+        is_binding: bool,
+        is_own: bool,
+        now: Instant,
+    ) -> Result<u64, Denial> {
+        let key = match subject {
+            Subject::Attempts(holder) if self.given_up.contains_key(holder) => {
+                return Err(self.denial("has abandoned the attempts"));
+            }
+            Subject::Attempts(holder) => Key::Attempts(holder.clone()),
+            Subject::Service { name, term, revision } => {
+                if let Some(claim) = self.claims.get_mut(name).filter(|_| !is_own) {
+                    claim.is_superseded |= claim.term.is_some_and(|own| own < *term);
+                    let is_superseded = claim.term > Some(*term);
+                    return Err(Denial { is_superseded, ..self.denial("has taken the service") });
+                }
+                if *revision < self.revision {
+                    return Err(self.denial("has a newer cluster configuration"));
+                }
+                Key::Service(name.clone())
+            }
+        };
+        if self.episodes.len() >= SUBJECTS_MAX && !self.episodes.contains_key(&key) {
+            return Err(self.denial("has too many promises in force"));
+        }
+        let first = self.episode(key.clone(), now).first;
+        if self.serving_since.is_some_and(|since| now.since(since.max(first)) >= self.settings.patience) {
+            return Err(self.denial("is the leader and can reach ZooKeeper"));
+        }
+        let duration = if is_binding { self.bind(key, now) } else { self.duration(&key) };
+        Ok(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Records a request for a subject.
+    fn episode(&mut self, key: Key, now: Instant) -> &mut Episode {
+        let episode =
+            self.episodes.entry(key).or_insert(Episode { first: now, last: now, until: Instant::default() });
+        if now.since(episode.last) >= EPISODE_GAP {
+            episode.first = now;
+        }
+        episode.last = episode.last.max(now);
+        episode
+    }
+
+    /// Records a promise and returns its duration.
+    fn bind(&mut self, key: Key, now: Instant) -> Duration {
+        let duration = self.duration(&key);
+        // The lifetime of an address already allows for drift.
+        let (until, aftermath) = match key {
+            Key::Attempts(_) => (now + duration + self.settings.drift, Duration::ZERO),
+            Key::Service(_) => (now + duration, SERVICE_GRACE),
+        };
+        self.bound_until = self.bound_until.max(until + aftermath);
+        let episode = self.episode(key, now);
+        episode.until = episode.until.max(until);
+        duration
+    }
+
+    const fn duration(&self, key: &Key) -> Duration {
+        match key {
+            Key::Attempts(_) => self.settings.fence,
+            Key::Service(_) => SERVICE_PROMISE,
+        }
+    }
+
+    fn denial(&self, predicate: &str) -> Denial {
+        Denial { reason: format!("{} {predicate}", self.settings.node), is_superseded: false }
+    }
+}

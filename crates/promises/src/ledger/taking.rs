@@ -1,0 +1,114 @@
+//! The conditions for taking a service and for abandoning attempts.
+
+use std::time::Duration;
+
+use clock::Instant;
+use proto::vip::ServiceName;
+use proto::{Incarnation, NodeId};
+
+use super::promising::SUBJECTS_MAX;
+use super::{Claim, Key, Ledger, Standing};
+use crate::SERVICE_GRACE;
+
+/// The time for which a node promises nothing to a holder whose attempts it has abandoned. Such a holder asks only if its clock
+/// stopped while its machine was paused.
+pub(super) const GIVEN_UP_RETENTION: Duration = Duration::from_secs(3_600);
+
+/// The reason why a node may not take over yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Blocked {
+    /// The node is not admitted to the roster in its current session.
+    Unadmitted,
+    /// A promise is in force until this time, unless it is renewed.
+    Promised(Instant),
+}
+
+impl Ledger {
+    /// Claims a service before the node takes it in ZooKeeper. Returns the earliest time for adding the addresses. The node
+    /// promises the service to no other node until [`unclaim`](Self::unclaim) is called.
+    ///
+    /// # Errors
+    /// The node must not take the service yet.
+    pub fn claim(&mut self, service: &ServiceName, now: Instant) -> Result<Instant, Blocked> {
+        let until = self.promised_until(&Key::Service(service.clone())).max(self.assumed_services);
+        self.check(until, now)?;
+        self.claims.insert(service.clone(), Claim::default());
+        Ok(if until == Instant::default() { now } else { now.max(until + SERVICE_GRACE) })
+    }
+
+    /// Records the version of the term under which this node has taken a claimed service.
+    pub fn claimed(&mut self, service: &ServiceName, term: i32) {
+        self.claims.insert(service.clone(), Claim { term: Some(term), is_superseded: false });
+    }
+
+    /// Ends a claim. The addresses must be gone, and the node must not add them again without a new claim.
+    pub fn unclaim(&mut self, service: &ServiceName) {
+        self.claims.remove(service);
+    }
+
+    /// Returns true if a node with a later term has asked for a service that this node claims. This node must then give it up.
+    pub fn is_superseded(&self, service: &ServiceName) -> bool {
+        self.claims.get(service).is_some_and(|claim| claim.is_superseded)
+    }
+
+    /// Returns the end of the promise for a service, if a holder has one that is in force.
+    pub fn service_promise(&self, service: &ServiceName, now: Instant) -> Option<Instant> {
+        Some(self.promised_until(&Key::Service(service.clone()))).filter(|until| now < *until)
+    }
+
+    /// Returns the end of the promise for the attempts of a node or a worker, if that holder has one that is in force.
+    pub fn attempts_promise(&self, holder: &NodeId, now: Instant) -> Option<Instant> {
+        Some(self.promised_until(&Key::Attempts(holder.clone()))).filter(|until| now < *until)
+    }
+
+    /// Checks whether this node may abandon attempts of a holder once their fence has expired.
+    ///
+    /// # Errors
+    /// The attempts may still be running.
+    pub fn may_give_up(
+        &self,
+        holder: &NodeId,
+        incarnation: Incarnation,
+        now: Instant,
+    ) -> Result<(), Blocked> {
+        let settings = &self.settings;
+        if self.is_alone() && (holder, incarnation) == (&settings.node, settings.incarnation) {
+            return Err(Blocked::Promised(now + settings.fence));
+        }
+        self.check(self.promised_until(&Key::Attempts(holder.clone())).max(self.assumed_attempts), now)
+    }
+
+    /// Like [`may_give_up`](Self::may_give_up), and records that the attempts are abandoned.
+    ///
+    /// # Errors
+    /// The attempts may still be running.
+    pub fn give_up(
+        &mut self,
+        holder: &NodeId,
+        incarnation: Incarnation,
+        now: Instant,
+    ) -> Result<(), Blocked> {
+        self.may_give_up(holder, incarnation, now)?;
+        if self.given_up.len() < SUBJECTS_MAX {
+            self.given_up.insert(holder.clone(), now);
+        }
+        Ok(())
+    }
+
+    /// Records that this node, as the leader, has told a holder which of its attempts must stop.
+    pub fn reconciled(&mut self, holder: &NodeId) {
+        self.given_up.remove(holder);
+    }
+
+    fn promised_until(&self, key: &Key) -> Instant {
+        self.episodes.get(key).map_or_else(Instant::default, |episode| episode.until)
+    }
+
+    fn check(&self, until: Instant, now: Instant) -> Result<(), Blocked> {
+        match self.standing {
+            Standing::Unknown | Standing::Pending => Err(Blocked::Unadmitted),
+            Standing::Admitted if now < until => Err(Blocked::Promised(until)),
+            Standing::Admitted => Ok(()),
+        }
+    }
+}
