@@ -22,7 +22,7 @@ tests:
       exp_annotations: &no_leader
         summary: Cluster taskd has no leader
         description: >-
-          Tasks are not being accepted or started. Running tasks are terminated when their nodes' grants expire.
+          Tasks are not being accepted or started. Running tasks are terminated unless failsafe mode is active.
           Run taskd cluster status to find the cause.
         runbook: docs/guides/monitoring.md#taskdnoleader
   - {eval_time: 100s, alertname: TaskdNoLeader, exp_alerts: []}
@@ -108,7 +108,7 @@ tests:
       exp_annotations:
         summary: Cluster taskd-b has no leader
         description: >-
-          Tasks are not being accepted or started. Running tasks are terminated when their nodes' grants expire.
+          Tasks are not being accepted or started. Running tasks are terminated unless failsafe mode is active.
           Run taskd cluster status to find the cause.
         runbook: docs/guides/monitoring.md#taskdnoleader
   - eval_time: 80s

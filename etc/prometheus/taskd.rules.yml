@@ -10,7 +10,7 @@ groups:
     annotations:
       summary: Cluster {{ $labels.job }} has no leader
       description: >-
-        Tasks are not being accepted or started. Running tasks are terminated when their nodes' grants expire.
+        Tasks are not being accepted or started. Running tasks are terminated unless failsafe mode is active.
         Run taskd cluster status to find the cause.
       runbook: docs/guides/monitoring.md#taskdnoleader
 

@@ -1,6 +1,7 @@
 //! `taskd cluster status`, `handover`, `priority` and `finish-upgrade`.
 
 use client::Client;
+use proto::failsafe::FailsafeStatus;
 use proto::level::UpgradeFinished;
 use proto::status::{ClusterStatus, CoordinationStatus, Health, MemberStatus};
 
@@ -55,6 +56,7 @@ fn describe(status: &ClusterStatus) -> String {
         ("cluster", status.cluster.map_or_else(|| "-".to_owned(), |cluster| cluster.to_string())),
         ("reported by", status.answered_by.to_string()),
     ];
+    rows.extend(status.failsafe.as_deref().map(|status| ("failsafe", failsafe(status))));
     if let Some(access) = &status.access {
         rows.push(("access", access.words.clone()));
     }
@@ -97,6 +99,15 @@ fn describe(status: &ClusterStatus) -> String {
         text.push_str("\n\nrun taskd doctor for details");
     }
     text
+}
+
+fn failsafe(status: &FailsafeStatus) -> String {
+    match &status.problem {
+        _ if !status.enabled => "off".to_owned(),
+        Some(problem) => format!("unavailable: {}", clean(problem)),
+        None if status.active => "active".to_owned(),
+        None => "ready".to_owned(),
+    }
 }
 
 /// Lists the coordination service's servers with the state in which the answering node sees each of them.

@@ -15,10 +15,15 @@ pub fn is_live(input: &StatusInput) -> Result<String, String> {
 /// Checks that this node has joined the cluster and is neither stopping nor blocked.
 ///
 /// A node that has lost its connection for a moment stays ready: it is still a member, and clients learn from it what is wrong.
+/// A node whose session has expired stays ready while failsafe mode is active, so that load balancers still forward workers' syncs.
 pub fn is_ready(input: &StatusInput) -> Result<String, String> {
     let has_joined = matches!(input.link, Link::Connected | Link::Lost(_));
-    if has_joined && input.own.ending.is_none() && input.own.wedged.is_none() {
+    let is_running = input.own.ending.is_none() && input.own.wedged.is_none();
+    if is_running && has_joined {
         return Ok(format!("{} has joined the cluster", input.node));
+    }
+    if is_running && matches!(input.link, Link::Over { .. }) && crate::failsafe::is_working(input) {
+        return Ok(format!("{} is in failsafe mode", input.node));
     }
     let why = own_condition(input).map(|condition| condition.words);
     Err(format!(

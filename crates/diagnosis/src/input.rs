@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::archive::ArchiveStatus;
+use proto::failsafe::FailsafeStatus;
 use proto::finding::StalledWork;
 use proto::operate::{Drain, Said};
 use proto::schedule::SchedulesAhead;
@@ -70,6 +71,10 @@ pub struct StatusInput {
     pub archives: BTreeMap<NodeId, Option<ArchiveStatus>>,
     /// Nodes that have joined repeatedly.
     pub flapping: Vec<Flapping>,
+    /// State of failsafe mode on this node, without regard to absent members.
+    pub failsafe: Option<FailsafeStatus>,
+    /// Time for which each pending node has been waiting for its admission to the roster.
+    pub pending_for: BTreeMap<NodeId, Duration>,
     /// State of the virtual IPs.
     pub vips: Vips,
     /// Timeouts of this node.

@@ -22,6 +22,7 @@
 //! | `exclusion` | members that are denied or lack required TLS |
 //! | `stalled_work` | schedules and tasks that do not start |
 //! | `archive` | failures, gaps and differing settings of the archive |
+//! | `failsafe` | the availability of failsafe mode, and nodes that are not admitted to the roster |
 //! | `notes` | facts that are not problems |
 //! | [`health`] | liveness, readiness and leadership checks |
 //! | `finding`, `remedy`, `phrases` | the parts of which sentences are built |
@@ -33,6 +34,7 @@ mod archive;
 mod condition;
 mod encryption;
 mod exclusion;
+mod failsafe;
 mod finding;
 mod leaderless;
 mod log_space;
@@ -47,6 +49,7 @@ mod summary;
 #[cfg(test)]
 mod tests;
 
+pub use failsafe::failsafe_status;
 pub use members::{TWINS, adopt_members, merge_response};
 pub use remedy::is_plain;
 pub use summary::{complete, why_no_leader};

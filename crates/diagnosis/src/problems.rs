@@ -72,6 +72,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
             findings.push(of_member(&member.node, condition));
         }
     }
+    findings.extend(crate::failsafe::finding(input));
     findings.extend(missing(input));
     findings.extend(included().filter_map(|member| unfit(input, member)));
     findings.extend(input.members.iter().filter_map(unrecorded));
@@ -94,9 +95,14 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
             _ if one => "it will be rescheduled",
             _ => "the first will be rescheduled",
         };
-        let words = format!(
-            "{count} {tasks} on {node} {wait} waiting for the node's fence to expire; {then} in {left}"
-        );
+        let words = match crate::failsafe::pending_leader(input) {
+            Some(leader) => format!(
+                "{count} {tasks} on {node} {wait} waiting until {leader} is admitted to the failsafe roster"
+            ),
+            None => format!(
+                "{count} {tasks} on {node} {wait} waiting for the node's fence to expire; {then} in {left}"
+            ),
+        };
         // A node that is running cannot be released, and need not be started.
         let responds = |member: &MemberStatus| {
             exclusion::covers(input, member) || input.asked && member.phase != UNREACHABLE

@@ -23,6 +23,7 @@ pub fn complete(mut status: ClusterStatus, mut input: StatusInput) -> ClusterSta
         status.findings = findings(&input).into_iter().map(Finding::published).collect();
     }
     status.archive = crate::archive::summary(&input).map(Box::new);
+    status.failsafe = crate::failsafe::status(&input).map(Box::new);
     members::finish(&mut input);
     (status.health, status.summary) = (diagnosis.health, diagnosis.summary);
     (status.remedy, status.command) =
@@ -64,7 +65,7 @@ pub(crate) struct Diagnosis {
 pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
     let mut settings = operator_settings(input);
     let Some((leader, epoch)) = input.serving_leader() else {
-        let Finding { words, remedy } = leaderless(input);
+        let Finding { words, remedy } = crate::failsafe::during_outage(input, leaderless(input));
         let is_informed = input.is_connected() && crate::exclusion::cut_off(input).is_none();
         let known_here = if is_informed || is_own(input) { "" } else { " known to this node" };
         let span = match input.leaderless_for {

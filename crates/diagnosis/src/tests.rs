@@ -1,6 +1,7 @@
 //! Every sentence that `cluster status` can say, one situation after the other: `snapshots/` is there to be read.
 
 mod archive;
+mod failsafe;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -104,6 +105,8 @@ fn healthy() -> StatusInput {
         stalls: proto::status::Stalls::default(),
         archives: BTreeMap::new(),
         flapping: Vec::new(),
+        failsafe: None,
+        pending_for: BTreeMap::new(),
         vips: Vips::default(),
         timing: Timing {
             session: s(4.0),

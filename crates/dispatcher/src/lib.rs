@@ -104,6 +104,9 @@ mod retry;
 mod users;
 pub use users::asks_for_abilities;
 
+mod sessions;
+pub use sessions::worker_name;
+
 // The owners of the term's state, each with private fields.
 mod attempts;
 mod changes;
@@ -113,7 +116,6 @@ mod fleet;
 mod hook_slots;
 mod queue;
 mod rates;
-mod sessions;
 mod waiting;
 mod watch;
 

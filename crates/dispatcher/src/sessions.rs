@@ -46,6 +46,11 @@ impl WorkerId {
     }
 }
 
+/// Returns the name under which leaders know a worker's session. `name` is the name that the worker has chosen.
+pub fn worker_name(session: &Session, name: &str) -> Option<NodeId> {
+    WorkerId::new(session, name).map(|id| id.name)
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 struct Usage {
     sessions: usize,

@@ -156,6 +156,11 @@ impl Config {
             ),
         );
         unless(
+            tasks.disconnect_tolerance_max <= Duration::from_secs(30 * 24 * 60 * 60),
+            "tasks.disconnect_tolerance_max",
+            format!("{:?} is too long: use 30d or less", tasks.disconnect_tolerance_max),
+        );
+        unless(
             tasks.restart_extension <= Duration::from_secs(600),
             "tasks.restart_extension",
             format!(

@@ -102,6 +102,10 @@ pub struct Tasks {
     /// again on other nodes.
     #[serde(with = "crate::duration")]
     pub fence_after: Duration,
+    /// Maximum disconnect tolerance that a task can request. At most 30 days; zero forbids tolerances. Only the leader's setting
+    /// applies.
+    #[serde(with = "crate::duration")]
+    pub disconnect_tolerance_max: Duration,
     /// Maximum clock drift between two machines over `fence_after`.
     #[serde(with = "crate::duration")]
     pub drift: Duration,
@@ -242,6 +246,7 @@ impl Config {
             },
             tasks: Tasks {
                 fence_after: Duration::from_secs(30),
+                disconnect_tolerance_max: Duration::from_secs(24 * 60 * 60),
                 drift: Duration::from_secs(1),
                 heartbeat: Duration::from_secs(1),
                 kill_grace: Duration::from_secs(2),

@@ -43,6 +43,9 @@ pub struct Coordination {
     /// Timeout for joining the cluster.
     #[serde(with = "crate::duration")]
     pub join_deadline: Duration,
+    /// Whether virtual IPs and running tasks continue during an outage of the coordination service, for as long as all nodes
+    /// respond to each other. Disabling this on one node disables it for the whole cluster.
+    pub failsafe: bool,
     /// File that contains the ZooKeeper credentials on one line, as `SCHEME:CREDENTIALS`, for example `digest:user:password`.
     /// Once every node has the credentials, only clients that present them can access the cluster's data.
     pub auth_file: Option<PathBuf>,
@@ -74,6 +77,7 @@ impl Default for Coordination {
             margin: None,
             call_deadline: Duration::from_secs(2),
             join_deadline: Duration::from_secs(60),
+            failsafe: true,
             auth_file: None,
             tls: false,
             acl: None,

@@ -10,6 +10,7 @@ mod forward;
 mod history;
 mod leadership;
 mod rollback;
+mod sync;
 mod upgrade;
 mod vips;
 mod workers;
@@ -72,6 +73,7 @@ pub(crate) struct Options {
     pub(crate) status: status::Reporter,
     pub(crate) audit: Audit,
     pub(crate) archive: Option<archive::Handle>,
+    pub(crate) failsafe: failsafe::Handle,
     pub(crate) coordination: Coordination,
     pub(crate) settler: SettlerHandle,
     pub(crate) notifier: NotifierHandle,

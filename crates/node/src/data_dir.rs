@@ -6,6 +6,7 @@
 //!            owner.json     the last node that used it, so that a copy of a live one's directory is known for what it is
 //!            identity.json  what the node's session in ZooKeeper owned, fsynced before it was created
 //!            mark           the newest epoch and log position that the node has seen, by which it detects a rollback
+//!            roster.json    the nodes whose promises are required in failsafe mode, and this node's identity among them
 //!            access         exists if the node was private when it began, see `config::Access::open`
 //!            applied-config the settings that `taskd serve` has applied from its file, for `taskd doctor`
 //!            audit/         who changed what, and who was refused
@@ -27,7 +28,7 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::geteuid;
 
 /// Files directly in the directory, and what they are called while they are written. Other users may not read them.
-const FILES: [&str; 12] = [
+const FILES: [&str; 14] = [
     "lock",
     "machine-id",
     "machine-id.new",
@@ -36,6 +37,8 @@ const FILES: [&str; 12] = [
     "identity.json",
     "identity.new",
     "mark",
+    "roster.json",
+    "roster.tmp",
     "archive-cursor",
     "archive-seen",
     "vips.json",

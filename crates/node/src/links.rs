@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use clock::SharedClock;
 use futures::future::BoxFuture;
+use proto::failsafe::{PromiseRequest, PromiseResponse};
 use proto::leader::{
     Heartbeat, HeartbeatReply, LeaderRpc, LeaderRpcClient, NotLeading, OutcomeReport, Padding,
 };
@@ -34,9 +35,11 @@ fn context_for(within: Duration) -> Context {
     context
 }
 
-/// Records the epoch and the fence that `reply` grants, so that both are known after a rollback.
+/// Records the epoch, the fence and the longest tolerance that `reply` grants, so that they are known after a rollback.
 async fn record_grant(marks: &Marks, clock: &SharedClock, reply: &HeartbeatReply) -> std::io::Result<()> {
-    marks.record_grant(reply.token, Duration::from_millis(reply.fence_after_ms), clock.now()).await
+    let fence = Duration::from_millis(reply.fence_after_ms);
+    let tolerance = Duration::from_millis(reply.tolerance_ms.unwrap_or(0));
+    marks.record_grant(reply.token, fence, tolerance, clock.now()).await
 }
 
 /// The runner's link to the leader, in this process or on another node.
@@ -67,7 +70,7 @@ impl ToLeader {
     }
 
     async fn find(&self) -> Result<Found, LinkError> {
-        if let Some(handle) = self.node_state.dispatcher() {
+        if let Some(handle) = self.node_state.dispatcher().filter(|_| !self.node_state.has_leader_hint()) {
             // This node leads now, so the former leader's silence no longer matters.
             self.node_state.peer_history().leader_answered();
             return Ok(Found::Here(handle));
@@ -202,6 +205,7 @@ pub(crate) struct LeaderServer {
     pub(crate) address: String,
     pub(crate) standby: StandbyHandle,
     pub(crate) probe: MemberProbe,
+    pub(crate) failsafe: failsafe::Handle,
     pub(crate) marks: Arc<Marks>,
     pub(crate) clock: SharedClock,
 }
@@ -256,6 +260,10 @@ impl LeaderRpc for LeaderServer {
         call_back: Option<(NodeId, String)>,
     ) -> Result<Padding, String> {
         self.probe.respond(call_back).await
+    }
+
+    async fn promise(self, _: Context, request: PromiseRequest) -> PromiseResponse {
+        self.failsafe.promise(&request)
     }
 
     async fn outcomes(self, _: Context, report: OutcomeReport) -> Result<Vec<AttemptId>, NotLeading> {

@@ -1,11 +1,12 @@
 //! The node's state as the supervisor publishes it: handles of the components, never the components themselves.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use clock::Instant;
 use diagnosis::input::Work;
-use proto::Epoch;
 use proto::status::CoordinationService;
+use proto::{Epoch, NodeId};
 use tokio::sync::watch;
 
 use crate::peer_history::PeerHistory;
@@ -60,6 +61,10 @@ pub(crate) struct NodeState {
     pub(crate) dispatcher: Option<(Epoch, dispatcher::Handle)>,
     /// Handle of the component for virtual IPs. `None` until it has started, or if the node does not manage virtual IPs.
     pub(crate) vips: Option<vip::Handle>,
+    /// Address of another node that has reported that it leads. Set only while this node has no connection to ZooKeeper.
+    pub(crate) leader_hint: Option<String>,
+    /// The pending nodes on the roster, each with the time at which this node first saw it pending.
+    pub(crate) pending_since: BTreeMap<NodeId, Instant>,
     /// Reason why the node cannot join the cluster or lead it at the moment.
     pub(crate) trouble: Option<String>,
     /// Problem that a person has to solve before this node can join the cluster, and what to do: "PROBLEM: REMEDY".
@@ -124,9 +129,16 @@ impl StateWatch {
         self.0.borrow().peer_history.clone()
     }
 
-    /// Returns the address of the leader. `None` if this node knows no leader.
+    /// Returns the address of the leader. `None` if this node knows no leader. Without a connection to ZooKeeper, the view may be
+    /// outdated, so a leader that has responded directly takes precedence.
     pub(crate) fn leader_address(&self) -> Option<String> {
-        Some(self.0.borrow().view.as_ref()?.leader.as_ref()?.address.clone())
+        let state = self.0.borrow();
+        state.leader_hint.clone().or_else(|| Some(state.view.as_ref()?.leader.as_ref()?.address.clone()))
+    }
+
+    /// Returns true if another node has reported that it leads while this node has no connection to ZooKeeper.
+    pub(crate) fn has_leader_hint(&self) -> bool {
+        self.0.borrow().leader_hint.is_some()
     }
 
     /// Returns the addresses of the coordination service, `HOST:PORT,…`.

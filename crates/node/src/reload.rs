@@ -21,7 +21,8 @@ pub struct Reloader {
     facts: watch::Sender<vip::Facts>,
     gate: Gate,
     encryption: Encryption,
-    peers: Peers,
+    /// The connection pools, which are emptied when the TLS settings change.
+    pools: Vec<Peers>,
 }
 
 // Its parts are consistent after a panic, as those of the first release were: programs may rely on it.
@@ -43,9 +44,9 @@ impl Reloader {
         facts: watch::Sender<vip::Facts>,
         gate: Gate,
         encryption: Encryption,
-        peers: Peers,
+        pools: Vec<Peers>,
     ) -> Self {
-        Self { running: Arc::new(Mutex::new(config)), facts, gate, encryption, peers }
+        Self { running: Arc::new(Mutex::new(config)), facts, gate, encryption, pools }
     }
 
     /// Applies the changes in `new` that do not require a restart: the labels, interfaces, hooks and script permission used for
@@ -98,7 +99,7 @@ impl Reloader {
             Ok(()) => {
                 self.gate.certify(self.encryption.is_required());
                 if running.tls != wanted.tls || running.node.insecure != wanted.node.insecure {
-                    self.peers.forget_all();
+                    self.pools.iter().for_each(Peers::forget_all);
                 }
                 *running = wanted;
                 true
@@ -202,7 +203,7 @@ mod tests {
         let encryption = Encryption::new(Tcp::shared(), running).unwrap();
         let identity = Identity::node(running.node.id.clone());
         let peers = Peers::new(encryption.network(), identity, std::time::Duration::from_secs(1));
-        Reloader::new(running.clone(), facts, Gate::new(mode, running).await, encryption, peers)
+        Reloader::new(running.clone(), facts, Gate::new(mode, running).await, encryption, vec![peers])
     }
 
     #[tokio::test]

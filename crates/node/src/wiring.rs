@@ -1,15 +1,14 @@
 //! The composition root: builds each part of a node from its configuration, and passes it only the values that it uses.
 
-use std::path::absolute;
+mod options;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::net::{Identity as NetIdentity, Peers, SharedNetwork};
 use clock::SharedClock;
 use failpoints::Failpoints;
-use lifecycle::StallDetector;
 use proto::Incarnation;
-use proto::schedule::ScheduleSpec;
 use rand::RngExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -18,11 +17,11 @@ use tunnel::Tunnel;
 
 use crate::api_server::{self, ApiServer};
 use crate::archiving;
-use crate::config::{Config, PidNamespace};
+use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::dispatchers::Dispatchers;
 use crate::encryption::Encryption;
-use crate::guard::{Gate, Mode};
+use crate::guard::Gate;
 use crate::handle::NodeHandle;
 use crate::links::{LeaderServer, ToLeader};
 use crate::listeners::Listeners;
@@ -40,10 +39,6 @@ use crate::supervisor::stall_detectors::StallDetectors;
 use crate::supervisor::watchdog::Watchdog;
 use crate::supervisor::{self, Components, KeeperStart, StopRequester, Supervisor};
 use crate::vips::{self, AddressAccess};
-
-/// Largest payload that is stored inside of the task log, in bytes. Larger payloads are stored separately, which schedules cannot
-/// do.
-const PAYLOAD_INLINE_MAX: usize = ScheduleSpec::PAYLOAD_BYTES_MAX;
 
 /// Timeout of connecting to a peer.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
@@ -92,6 +87,7 @@ impl Resources {
         let (publisher, node_state) = watch::channel(NodeState { hosts, ..NodeState::default() });
         let node_state = StateWatch(node_state);
         let peers = Peers::new(self.encryption.network(), self.net_identity.clone(), CONNECT_WITHIN);
+        let roster_peers = Peers::new(self.encryption.network(), self.net_identity.clone(), CONNECT_WITHIN);
         let membership = MembershipFeed::new(self.net_identity.clone());
         let marks = self.marks();
         let facts = watch::Sender::new(vips::facts(config));
@@ -104,16 +100,21 @@ impl Resources {
             .archive_options(&node_state, rng.random())
             .map(|options| archive::Archive::new(options).start());
         let archive_handle = archive.as_ref().map(|archive| archive.handle());
+        let failsafe_ready =
+            failsafe::Failsafe::new(self.failsafe_options(roster_peers.clone(), rng.random()));
+        let failsafe = failsafe_ready.handle();
+        let to_leader = ToLeader::new(
+            node_state.clone(),
+            peers.clone(),
+            address.clone(),
+            Arc::clone(clock),
+            Arc::clone(&marks),
+        );
         let components = Components {
+            failsafe: failsafe_ready,
             keeper: self.keeper_options().map(|options| KeeperStart { options, seed: rng.random() }),
-            runner: runner::Runner::new(self.runner_options(ToLeader::new(
-                node_state.clone(),
-                peers.clone(),
-                address.clone(),
-                Arc::clone(clock),
-                Arc::clone(&marks),
-            ))),
-            vips: self.vip_options(rng_seed).map(vip::Vip::new),
+            runner: runner::Runner::new(self.runner_options(to_leader, &failsafe)),
+            vips: self.vip_options(rng_seed, &failsafe).map(vip::Vip::new),
             archive,
         };
         let quorum = quorum::Options {
@@ -121,7 +122,7 @@ impl Resources {
             ..self.quorum_options(rng_seed, vips_gone.subscribe())
         };
         let dispatchers = Dispatchers::new(
-            self.dispatcher_options(rng_seed, &membership),
+            self.dispatcher_options(rng_seed, &membership, &failsafe),
             membership.members(),
             peers.clone(),
             node_state.clone(),
@@ -142,8 +143,9 @@ impl Resources {
 
         // Servers of incoming connections.
         let prober = self.prober(&node_state);
-        let metrics = self.metrics(&node_state, &prober, settler.targets(), archive_handle.clone());
-        let handles = (standby.clone(), settles, notifier, &prober);
+        let metrics =
+            self.metrics(&node_state, &prober, settler.targets(), archive_handle.clone(), &failsafe);
+        let handles = (standby.clone(), settles, notifier, &prober, &failsafe);
         let servers = self.servers(&node_state, &peers, handles, metrics.clone(), marks, archive_handle);
 
         // The supervisor, and the task that runs it.
@@ -159,6 +161,8 @@ impl Resources {
                 stalls: self.stalls.clone(),
                 network: self.network,
                 peers: peers.clone(),
+                roster_peers: roster_peers.clone(),
+                failsafe,
                 quorum,
                 dispatchers,
                 standby,
@@ -169,8 +173,9 @@ impl Resources {
             self.watchdog.handle(),
             publisher,
         );
+        let pools = vec![peers.clone(), roster_peers];
         let reloader =
-            Reloader::new(config.clone(), facts, self.gate.clone(), self.encryption.clone(), peers.clone());
+            Reloader::new(config.clone(), facts, self.gate.clone(), self.encryption.clone(), pools);
         let stop_within = config.stop.deadline;
         let reporter = servers.api.options.status.clone();
         let task = NodeTask {
@@ -204,7 +209,13 @@ impl Resources {
         &self,
         node_state: &StateWatch,
         peers: &Peers,
-        (standby, settler, notifier, prober): (StandbyHandle, SettlerHandle, NotifierHandle, &Prober),
+        (standby, settler, notifier, prober, failsafe): (
+            StandbyHandle,
+            SettlerHandle,
+            NotifierHandle,
+            &Prober,
+            &failsafe::Handle,
+        ),
         metrics: Metrics,
         marks: Arc<quorum::Marks>,
         archive: Option<archive::Handle>,
@@ -223,6 +234,7 @@ impl Resources {
             ways: self.tunnel.as_ref().map(tunnel::routes).unwrap_or_default().into(),
             audit: self.audit.audit(),
             archive: archive.clone(),
+            failsafe: failsafe.clone(),
             machine: status::Machine::default(),
             stalls: prober.stalls.subscribe(),
         };
@@ -235,6 +247,7 @@ impl Resources {
             status,
             audit: self.audit.audit(),
             archive,
+            failsafe: failsafe.clone(),
             coordination: config.coordination.clone(),
             settler,
             notifier,
@@ -249,6 +262,7 @@ impl Resources {
                 address,
                 standby,
                 probe: prober.members.clone(),
+                failsafe: failsafe.clone(),
                 marks,
                 clock: Arc::clone(clock),
             },
@@ -285,11 +299,13 @@ impl Resources {
         prober: &Prober,
         targets: watch::Receiver<notify::Targets>,
         archive: Option<archive::Handle>,
+        failsafe: &failsafe::Handle,
     ) -> Metrics {
         let sources = metrics::Sources {
             leader_stalls: prober.stalls.subscribe(),
             targets,
             archive,
+            failsafe: failsafe.clone(),
             node_state: node_state.clone(),
             gate: self.gate.clone(),
             encryption: self.encryption.clone(),
@@ -298,202 +314,5 @@ impl Resources {
             clock: Arc::clone(&self.clock),
         };
         Metrics::new(&self.counters, sources)
-    }
-
-    fn keeper_options(&self) -> Option<keeper::server::Options> {
-        let coordination = &self.config.coordination;
-        coordination.embedded.then(|| {
-            let data_dir = self.data_dir.path().join("keeper");
-            let mut options = keeper::server::Options::new(data_dir, coordination.embedded_listen);
-            options.tick = coordination.tick;
-            // Whoever reads the tasks there sees what the API hides.
-            options.private = *self.gate.mode() != Mode::Open;
-            options
-        })
-    }
-
-    fn archive_options(&self, node_state: &StateWatch, rng_seed: u64) -> Option<archive::Options> {
-        let settings = self.archive.as_ref()?;
-        Some(archive::Options {
-            node: self.config.node.id.clone(),
-            location: settings.location.clone(),
-            data_dir: self.data_dir.path().to_owned(),
-            retention_age: self.config.archive.retention_age,
-            retention_bytes: settings.retention_bytes,
-            flush_interval: self.config.archive.flush_interval,
-            sources: Arc::new(archiving::Sources {
-                node_state: node_state.clone(),
-                audit: self.audit.audit(),
-            }),
-            clock: Arc::clone(&self.clock),
-            rng_seed,
-            metrics: self.counters.archive.clone(),
-        })
-    }
-
-    fn runner_options(&self, leader: ToLeader) -> runner::Options {
-        let tasks = &self.config.tasks;
-        runner::Options {
-            slots: self.config.node.slots(),
-            labels: node_config::all_labels(&self.config.node),
-            output_bytes_max: tasks.output_bytes_max,
-            retention: runner::Retention {
-                attempts_max: tasks.output_retention_count,
-                bytes_max: tasks.output_retention_bytes,
-                age_max: tasks.output_retention_age,
-            },
-            archives_output: self.archive.is_some(),
-            kill_grace: tasks.kill_grace,
-            heartbeat: tasks.heartbeat,
-            pid_namespace: match self.config.exec.pid_namespace {
-                PidNamespace::Auto => runner::PidNamespace::Auto,
-                PidNamespace::Never => runner::PidNamespace::Never,
-            },
-            machine_processes: self.config.exec.machine_processes,
-            user: self.config.exec.user.clone(),
-            supplementary_groups: self.config.exec.supplementary_groups,
-            // Supervisors of tasks have another working directory.
-            secrets: self
-                .config
-                .exec
-                .secrets
-                .as_ref()
-                .map(|dir| absolute(dir).unwrap_or_else(|_| dir.clone())),
-            seed: Some(rand::rng().random()),
-            exit_policy: Some(self.exit_policy.clone()),
-            pulse: self.stalls.runner.clone(),
-            drill: self.failpoints.clone(),
-            metrics: self.counters.runner.clone(),
-            ..runner::Options::new(
-                self.config.node.id.clone(),
-                self.config.node.address(),
-                self.incarnation,
-                self.data_dir.machine_id().to_owned(),
-                self.data_dir.path().to_owned(),
-                self.services.clone(),
-                self.shim.clone(),
-                Arc::clone(&self.clock),
-                Arc::new(leader),
-            )
-        }
-    }
-
-    fn vip_options(&self, rng_seed: u64) -> Option<vip::Options> {
-        let machine = self.vips.as_ref()?;
-        let config = &self.config.vip;
-        Some(vip::Options {
-            node: self.config.node.id.clone(),
-            incarnation: self.incarnation,
-            data_dir: self.data_dir.path().to_owned(),
-            backend: Arc::clone(&machine.backend),
-            why_dry: machine.why_dry.clone(),
-            announcer: Arc::clone(&machine.announcer),
-            facts: vips::facts(&self.config),
-            probe: vip::announce::ProbePolicy { count: config.probe_count, interval: config.probe_interval },
-            announce: vip::AnnouncePolicy {
-                refresh: config.announce_refresh,
-                jitter: config.announce_refresh / 10,
-                ..vip::AnnouncePolicy::default()
-            },
-            clock: Arc::clone(&self.clock),
-            rng_seed,
-            pulse: self.stalls.vip.clone(),
-            drill: self.failpoints.clone(),
-            guard: machine.guard.clone(),
-            script_user: self.config.exec.user.clone(),
-            metrics: self.counters.vip.clone(),
-        })
-    }
-
-    fn marks(&self) -> Arc<quorum::Marks> {
-        let tasks = &self.config.tasks;
-        // Only a restarting node and its leader know of an extension, and both may be absent after a rollback.
-        let fence = tasks.fence_after + tasks.restart_extension;
-        Arc::new(quorum::Marks::new(self.data_dir.path().join("mark"), fence, tasks.drift))
-    }
-
-    fn quorum_options(&self, rng_seed: u64, vips_gone: watch::Receiver<bool>) -> quorum::Options {
-        let election = &self.config.election;
-        let identity_file = self.data_dir.path().join("identity.json");
-        quorum::Options {
-            labels: node_config::all_labels(&self.config.node),
-            version: client::net::VERSION.to_owned(),
-            eligible: self.config.node.eligible,
-            eligible_max: election.eligible_max,
-            claim_grace: election.claim_grace,
-            serve_deadline: election.serve_deadline,
-            hold_down: quorum::HoldDown { first: election.hold_down, max: election.hold_down_max },
-            clock_offset_max: self.config.tasks.clock_offset_max,
-            join_deadline: self.config.coordination.join_deadline,
-            tls: self.encryption.state(),
-            vips_gone,
-            stalls: self.stalls.quorum.clone(),
-            ..quorum::Options::new(
-                self.config.node.id.clone(),
-                self.config.node.address(),
-                self.incarnation,
-                self.coord_options(&self.stalls.quorum),
-                Arc::clone(&self.clock),
-                rng_seed,
-                Arc::new(quorum::FileIdentity::new(identity_file)),
-                Arc::clone(&self.runtime),
-            )
-        }
-    }
-
-    fn dispatcher_options(&self, rng_seed: u64, membership: &MembershipFeed) -> dispatcher::Options {
-        let tasks = &self.config.tasks;
-        dispatcher::Options {
-            node: self.config.node.id.clone(),
-            fence_after: tasks.fence_after,
-            drift: tasks.drift,
-            heartbeat: tasks.heartbeat,
-            retention: dispatcher::Retention {
-                count: tasks.retention_count,
-                age: tasks.retention_age,
-                // The other half is reserved for unfinished tasks.
-                bytes: tasks.retention_bytes.min(tasks.log_bytes_budget / 2),
-                failed_count: tasks.failed_retention_count,
-                failed_age: tasks.failed_retention_age,
-                schedule_count: tasks.schedule_retention_count,
-                idempotency_age: tasks.idempotency_retention,
-                idempotency_count: tasks.idempotency_count,
-                state_count: tasks.state_retention_count,
-                state_age: tasks.state_retention_age,
-            },
-            archive_backlog_bytes: self.archive.as_ref().map(|archive| archive.backlog_bytes),
-            queue_tasks_max: tasks.queue_tasks_max,
-            priority_ageing: tasks.priority_ageing,
-            on_failure: dispatcher::OnFailure {
-                command: tasks.on_failure.clone().filter(|command| !command.is_empty()),
-                retries: tasks.on_failure_retries,
-            },
-            levels: membership.levels(),
-            absent: membership.absent(),
-            payload_inline_max: PAYLOAD_INLINE_MAX,
-            log: coord::log::LogOptions {
-                budget_bytes: tasks.log_bytes_budget,
-                reserve_bytes: tasks.log_bytes_reserve,
-                ..coord::log::LogOptions::default()
-            },
-            coord: self.coord_options(&self.stalls.dispatcher),
-            runtime: Arc::clone(&self.runtime),
-            clock: Arc::clone(&self.clock),
-            rng_seed,
-            stalls: self.stalls.dispatcher.clone(),
-            metrics: self.counters.dispatcher.clone(),
-        }
-    }
-
-    fn coord_options(&self, stalls: &StallDetector) -> coord::Options {
-        let coordination = &self.config.coordination;
-        coord::Options {
-            auth: self.auth.clone(),
-            protection: self.protection.clone(),
-            failpoints: self.failpoints.clone(),
-            stalls: stalls.clone(),
-            metrics: self.counters.coord.clone(),
-            ..coordination.options(self.ensemble(), coordination.root.clone())
-        }
     }
 }

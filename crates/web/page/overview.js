@@ -75,8 +75,8 @@ const failures = () => {
 };
 
 /** Attempts on nodes that are not heard of; counts down between two answers. */
-const fences = () => s.status.fences.map(({ node, attempts, run_again, over_in_ms }) => ({
-  id: `fence-${node}`,
+const fences = () => s.status.fences.map(({ node, attempts, run_again, over_in_ms }, at) => ({
+  id: `fence-${node}-${at}`,
   sign: "retrying",
   subject: plural(attempts, "task"),
   what: `on ${node} will be ${run_again > 0 ? "rescheduled" : "abandoned"} when the node's fence expires`,

@@ -39,7 +39,14 @@ export function nodes() {
     </tr>`)}</tbody>
   </table>
   ${more}
+  ${s.status.failsafe ? html`<p class="dim">Failsafe mode: ${failsafe(s.status.failsafe)}</p>` : nothing}
 </section>`;
+}
+
+function failsafe({ enabled, active, problem }) {
+  if (!enabled) return "off";
+  if (problem) return named(`unavailable: ${problem}`);
+  return active ? "active" : "ready";
 }
 
 /** What is special about a node, in the words of whoever knows. */

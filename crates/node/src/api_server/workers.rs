@@ -1,32 +1,13 @@
-//! The checks for feature level 3 on the receiving node, and the forwarding of workers' syncs.
+//! The checks for feature level 3 on the receiving node.
 
 use proto::api::{ApiError, ApiErrorKind, ListFilter, Via};
 use proto::level;
-use proto::worker::{Session, SyncRequest, SyncResponse};
 use tarpc::context::Context;
 
 use super::ApiServer;
-use super::forward::{CallKind, Leader};
+use super::forward::CallKind;
 
 impl ApiServer {
-    /// Passes a sync to the leader exactly once. The worker retries with a new sequence number and its current state.
-    pub(super) async fn sync(
-        &self,
-        context: Context,
-        via: Via,
-        session: Session,
-        request: SyncRequest,
-    ) -> Result<SyncResponse, ApiError> {
-        let kind = CallKind::Sync;
-        self.require_third_level(&context, via, kind, level::WORKERS_ARE).await?;
-        match self.leader(&context, via, kind).await? {
-            Leader::Here(handle) => handle.worker_sync(session, request).await,
-            Leader::There(client, context, address) => {
-                self.forward(&address, client.worker_sync(context, Via::Peer, session, request), kind).await
-            }
-        }
-    }
-
     /// Rejects a filter that an older leader would ignore, and so apply a request to all tasks. `without_steps` and
     /// `unacknowledged` need no check: below level 3, they match every task. Also rejects `history` in a write.
     pub(super) async fn check_filter(

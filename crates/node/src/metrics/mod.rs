@@ -68,6 +68,7 @@ pub(crate) struct Sources {
     pub(crate) node_state: StateWatch,
     pub(crate) targets: tokio::sync::watch::Receiver<notify::Targets>,
     pub(crate) archive: Option<::archive::Handle>,
+    pub(crate) failsafe: failsafe::Handle,
     pub(crate) gate: Gate,
     pub(crate) encryption: Encryption,
     pub(crate) stalls: StallDetectors,

@@ -136,6 +136,8 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
         let services = view.own.services.iter().filter(move |(service, _)| enabled(service));
         services.map(|(service, local)| (service.as_str().to_owned(), yes(local.phase == LocalPhase::Held)))
     });
+    let members: Vec<_> = view.iter().flat_map(|view| &view.members).map(|member| &member.node).collect();
+    let failsafe = diagnosis::failsafe_status(sources.failsafe.status(), &members);
     vec![
         by("build_info", "Version of the running taskd binary", "version", [(client::net::VERSION, 1.0)]),
         one(
@@ -153,6 +155,16 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
             "rollback_pending",
             "1 from the detection of a cluster state rollback until the cluster resumes",
             Some(yes(view.is_some_and(|view| view.rollback.is_some()))),
+        ),
+        one(
+            "failsafe_active",
+            "1 while this node makes or uses promises that keep virtual IPs or tasks without a leader",
+            Some(yes(failsafe.active)),
+        ),
+        one(
+            "failsafe_ready",
+            "1 if failsafe mode is enabled and this node knows of nothing that prevents it",
+            Some(yes(failsafe.enabled && failsafe.problem.is_none())),
         ),
         one(
             "right_to_run_seconds",

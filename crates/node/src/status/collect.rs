@@ -10,6 +10,7 @@ use diagnosis::input::{
     EndingFor, Excluded, Holder, InLine, Link, Own, OwnTerm, Rollback, Service, StatusInput, TermState,
     Timing, VipProblem, Vips, WedgedFor,
 };
+use proto::failsafe::FailsafeStatus;
 use quorum::{Pause, Role, View};
 
 use super::Identity;
@@ -17,7 +18,12 @@ use crate::encryption::ENDS_SOON;
 use crate::node_state::NodeState;
 
 /// Collects what this node knows itself, without asking other nodes.
-pub(super) fn input(identity: &Identity, published: &NodeState, now: Instant) -> StatusInput {
+pub(super) fn input(
+    identity: &Identity,
+    published: &NodeState,
+    failsafe: FailsafeStatus,
+    now: Instant,
+) -> StatusInput {
     let view = published.view.as_deref();
     let leader = view.and_then(|view| {
         let leader = view.leader.as_ref()?;
@@ -65,6 +71,12 @@ pub(super) fn input(identity: &Identity, published: &NodeState, now: Instant) ->
         stalls: proto::status::Stalls::default(),
         archives: BTreeMap::new(),
         flapping: published.peer_history.flapping(now),
+        failsafe: Some(failsafe),
+        pending_for: published
+            .pending_since
+            .iter()
+            .map(|(node, since)| (node.clone(), now.since(*since)))
+            .collect(),
         vips: vips(published),
         timing: Timing {
             session: view.map_or(identity.session_timeout, |view| view.session_timeout),

@@ -4,12 +4,12 @@ use diagnosis::health::{is_live, is_ready, leads};
 use proto::vip::{LocalPhase, ServiceName};
 use web::Check;
 
-use super::{Reporter, collect};
+use super::Reporter;
 
 impl Reporter {
     /// Answers a health check with a sentence: `Ok` if it passes.
     pub(crate) fn check(&self, check: Check<'_>) -> Result<String, String> {
-        let input = collect::input(&self.identity, &self.node_state.snapshot(), self.clock.now());
+        let input = self.input(&self.node_state.snapshot(), self.clock.now());
         match check {
             Check::Live => is_live(&input),
             Check::Ready => is_ready(&input),

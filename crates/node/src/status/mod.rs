@@ -93,6 +93,7 @@ pub(crate) struct Reporter {
     pub(crate) ways: Arc<[(String, String)]>,
     pub(crate) audit: Audit,
     pub(crate) archive: Option<archive::Handle>,
+    pub(crate) failsafe: failsafe::Handle,
     pub(crate) machine: Machine,
     /// Failures that this node has as the leader.
     pub(crate) stalls: watch::Receiver<Stalls>,
@@ -103,7 +104,7 @@ impl Reporter {
     pub(crate) async fn report(&self, via: Via) -> ClusterStatus {
         let published = self.node_state.snapshot();
         let now = self.clock.now();
-        let mut input = collect::input(&self.identity, &published, now);
+        let mut input = self.input(&published, now);
         input.wall_ms = self.clock.wall().0;
         input.stalls.clone_from(&self.stalls.borrow());
         input.archives.insert(input.node.clone(), self.archive.as_ref().map(archive::Handle::status));
@@ -239,11 +240,12 @@ impl Reporter {
 
     /// Explains why the cluster has no leader, as far as this node knows without asking other nodes.
     pub(crate) fn why_no_leader(&self) -> String {
-        diagnosis::why_no_leader(&collect::input(
-            &self.identity,
-            &self.node_state.snapshot(),
-            self.clock.now(),
-        ))
+        diagnosis::why_no_leader(&self.input(&self.node_state.snapshot(), self.clock.now()))
+    }
+
+    /// Returns what this node knows without asking other nodes.
+    fn input(&self, published: &NodeState, now: Instant) -> StatusInput {
+        collect::input(&self.identity, published, self.failsafe.status(), now)
     }
 }
 
@@ -284,6 +286,7 @@ fn frame(identity: &Identity, published: &NodeState, now: Instant) -> ClusterSta
         access: None,
         stalls: None,
         archive: None,
+        failsafe: None,
     }
 }
 

@@ -78,6 +78,7 @@ impl Supervisor {
     pub(super) fn follow_view(&mut self) {
         let Some(receiver) = &mut self.view else { return };
         let view = Arc::clone(&receiver.borrow_and_update());
+        self.feed_failsafe(&view);
         if let coord::LinkState::Connected { since, .. } = view.link
             && self.stopping.is_none()
         {

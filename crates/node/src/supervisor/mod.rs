@@ -15,6 +15,8 @@
 //!   it, so that the session can be closed. Its failure ends the node, which would be cut off forever.
 //! - The archive runs on its own thread from the start. It makes its last upload after the runner has stopped, while the other
 //!   components stop. No component waits for it, and it fences nothing, so a storage that hangs never keeps the session open.
+//! - Failsafe mode starts as soon as leftover addresses are gone, learns of each session and term before any other component, and
+//!   stops alongside the virtual IPs.
 //! - Only [`Supervisor::run`] ends a component, and only once: the stop consumes the value.
 //! - Addresses that an earlier daemon left are removed before this node joins, its own before it leaves.
 //! - A component that misses its share of the stop deadline is aborted. The session is then abandoned instead of closed,
@@ -31,6 +33,7 @@
 
 pub(crate) mod decide;
 pub(crate) mod follow;
+mod roster;
 pub(crate) mod slot;
 pub(crate) mod stall_detectors;
 mod stop;
@@ -71,6 +74,7 @@ type RunningRunner = runner::Runner<runner::Running>;
 type RunningQuorum = quorum::Quorum<quorum::Running>;
 type Dispatching = dispatcher::Dispatcher<dispatcher::Dispatching>;
 type RunningArchive = archive::Archive<archive::Running>;
+type RunningFailsafe = failsafe::Failsafe<failsafe::Running>;
 type Keeper = keeper::server::Server;
 type ServingVips = vip::Vip<vip::Serving>;
 
@@ -114,6 +118,7 @@ enum Returned {
     QuorumStopped { clean: bool },
     DispatcherBooted(Epoch, Result<Box<Dispatching>, dispatcher::RecoverFailure>),
     DispatcherStopped,
+    FailsafeStopped,
     CoordinationAsked(Option<CoordinationService>),
     BackgroundDone,
 }
@@ -126,6 +131,7 @@ enum Part {
     Vips,
     Quorum,
     Dispatcher,
+    Failsafe,
     /// No component. The task is a small request whose result is not needed.
     Background,
 }
@@ -138,6 +144,7 @@ impl Part {
             Self::Vips => "VIP driver",
             Self::Quorum => "quorum",
             Self::Dispatcher => "dispatcher",
+            Self::Failsafe => "failsafe mode",
             Self::Background => "background call",
         }
     }
@@ -201,6 +208,9 @@ pub(crate) struct Options {
     pub(crate) stalls: StallDetectors,
     pub(crate) network: SharedNetwork,
     pub(crate) peers: Peers,
+    /// The connections of failsafe mode.
+    pub(crate) roster_peers: Peers,
+    pub(crate) failsafe: failsafe::Handle,
     /// Options for each attempt to join the cluster.
     pub(crate) quorum: quorum::Options,
     /// Builds a dispatcher each time that this node becomes the leader.
@@ -216,6 +226,7 @@ pub(crate) struct Options {
 /// Components that are built and that the supervisor has yet to start.
 #[derive(Debug)]
 pub(crate) struct Components {
+    pub(crate) failsafe: failsafe::Failsafe<failsafe::Ready>,
     /// The embedded coordination service. `None` if the node uses ZooKeeper.
     pub(crate) keeper: Option<KeeperStart>,
     pub(crate) runner: runner::Runner<runner::Booting>,
@@ -246,6 +257,11 @@ pub(crate) struct Supervisor {
     vips: Slot<Box<ServingVips>>,
     quorum: Slot<Box<RunningQuorum>>,
     dispatcher: Slot<Box<Dispatching>>,
+    /// Failsafe mode, until it is started.
+    unstarted_failsafe: Option<failsafe::Failsafe<failsafe::Ready>>,
+    failsafe: Slot<RunningFailsafe>,
+    /// Time at which the pending nodes on the roster are read again.
+    pending_due: Instant,
     /// The archive, until its stop begins.
     archive: Option<RunningArchive>,
     /// Term of leadership that the present dispatcher serves.
@@ -294,6 +310,9 @@ impl Supervisor {
             vips: Slot::Idle,
             quorum: Slot::Idle,
             dispatcher: Slot::Idle,
+            unstarted_failsafe: None,
+            failsafe: Slot::Idle,
+            pending_due: Instant::default(),
             archive: None,
             term: None,
             gave_up: None,
@@ -317,6 +336,7 @@ impl Supervisor {
     pub(crate) async fn run(mut self, components: Components, request: StopRequester) -> StopReport {
         let StopRequester { stop, on_stop } = request;
         self.options.stalls.supervisor.phase("Running", self.clock.now());
+        self.unstarted_failsafe = Some(components.failsafe);
         self.archive = components.archive;
         self.start_keeper(components.keeper);
         self.clean_vips(components.vips);
@@ -347,6 +367,8 @@ impl Supervisor {
             self.publish_vips_gone();
             self.tell_vip_moves();
             self.follow_view();
+            self.publish_leader_hint();
+            self.publish_pending();
             self.check_components();
             self.stop_leaving_tasks(*on_stop.borrow());
             self.advance_drain(*on_stop.borrow());
@@ -360,6 +382,7 @@ impl Supervisor {
             }
             if let Some(report) = self.finished() {
                 self.options.peers.close().await;
+                self.options.roster_peers.close().await;
                 return report;
             }
         }

@@ -153,8 +153,8 @@ impl Supervisor {
         }
     }
 
-    /// Takes the next step of the stop. The components end in this order: dispatcher, runner, virtual IPs, quorum, embedded
-    /// coordination service.
+    /// Takes the next step of the stop. The components end in this order: dispatcher, runner, virtual IPs and failsafe mode,
+    /// quorum, embedded coordination service.
     pub(super) fn advance_stop(&mut self) {
         if self.stopping.is_none() {
             return;
@@ -176,7 +176,8 @@ impl Supervisor {
         self.stop_archive();
         self.abort_if_late(Part::Vips, VIPS_BY);
         self.stop_vips();
-        if !self.vips.is_at_rest() {
+        self.stop_failsafe();
+        if !self.vips.is_at_rest() || !self.failsafe.is_at_rest() {
             return;
         }
         self.abort_if_late(Part::Quorum, QUORUM_BY);
@@ -232,7 +233,7 @@ impl Supervisor {
             Part::Vips => (self.vips.is_at_rest(), &|| self.vips.abort()),
             Part::Quorum => (self.quorum.is_at_rest(), &|| self.quorum.abort()),
             Part::Dispatcher => (self.dispatcher.is_at_rest(), &|| self.dispatcher.abort()),
-            Part::Background => return,
+            Part::Failsafe | Part::Background => return,
         };
         if !at_rest && !stopping.abandoned.contains(&part.name()) {
             tracing::error!(part = part.name(), "component missed its shutdown deadline; aborting it");

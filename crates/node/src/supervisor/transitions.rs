@@ -113,7 +113,7 @@ impl Supervisor {
             Part::Keeper => &stalls.keeper,
             Part::Runner => &stalls.runner,
             Part::Vips => &stalls.vip,
-            Part::Quorum => &stalls.quorum,
+            Part::Quorum | Part::Failsafe => &stalls.quorum,
             Part::Dispatcher => &stalls.dispatcher,
             Part::Background => &stalls.supervisor,
         };
@@ -472,6 +472,7 @@ impl Supervisor {
                 }
             }
             Returned::DispatcherStopped => self.dispatcher_gone(),
+            Returned::FailsafeStopped => self.failsafe = Slot::Done,
             Returned::CoordinationAsked(Some(service)) => self.publish_service(service),
             Returned::CoordinationAsked(None) => {
                 tracing::debug!("cannot determine the type of the coordination service");
@@ -488,11 +489,12 @@ impl Supervisor {
             Part::Vips => self.vips_gone(),
             Part::Quorum => self.quorum = Slot::Done,
             Part::Dispatcher => self.dispatcher_gone(),
+            Part::Failsafe => self.failsafe = Slot::Done,
             Part::Background => {}
         }
         if error.is_panic() {
             self.begin_stop(StopCause::Failed(format!("the {} panicked: {error}", part.name())));
-            if part != Part::Background {
+            if !matches!(part, Part::Failsafe | Part::Background) {
                 self.abandon(part);
             }
         }

@@ -25,6 +25,7 @@ impl Supervisor {
     pub(super) fn clean_vips(&mut self, vips: Option<vip::Vip<vip::Cleaning>>) {
         let Some(cleaning) = vips else {
             self.vips = Slot::Done;
+            self.start_failsafe();
             return;
         };
         let cancel = CancellationToken::new();
@@ -42,6 +43,7 @@ impl Supervisor {
                 self.published.send_modify(|published| published.vips = Some(handle));
                 self.record("open", "vips");
                 self.vips = Slot::Running(serving);
+                self.start_failsafe();
                 // Pass on settings that were reloaded during the cleaning.
                 self.hand_over_facts();
                 self.publish_vips_gone();

@@ -22,6 +22,7 @@ mod doctor;
 mod embedded;
 mod encryption;
 mod explain;
+mod failsafe;
 mod failures;
 mod farewell;
 mod faults;

@@ -322,6 +322,7 @@ impl Api for Fake {
             level: Some(2),
             access: None,
             archive: None,
+            failsafe: None,
             absent: Vec::new(),
             leader: Some(LeaderStatus {
                 node: node(),

@@ -317,7 +317,7 @@ pub(crate) fn is_known(file: &str) -> bool {
     let attempts = file.strip_prefix("runner/attempts/").and_then(|file| file.split_once('/'));
     match (file, attempts) {
         ("lock" | "machine-id" | "identity.json" | "mark" | "owner.json" | "vips.json", _) => true,
-        ("applied-config" | "runner/lock" | "runner/incarnations.json", _) => true,
+        ("applied-config" | "roster.json" | "runner/lock" | "runner/incarnations.json", _) => true,
         ("runner/refused/current" | "runner/refused/previous", _) => true,
         (_, Some((_, name))) => {
             ["exit.json", "done.json", "start.json", "start.called-off", "shim.json", "ctl"].contains(&name)

@@ -1,0 +1,108 @@
+//! Failsafe mode: whether it is available, its effect during an outage, and nodes that are not admitted to the roster.
+
+use std::time::Duration;
+
+use proto::NodeId;
+use proto::failsafe::FailsafeStatus;
+use proto::level::names;
+
+use crate::finding::Finding;
+use crate::input::{Link, StatusInput};
+use crate::members::UNREACHABLE;
+use crate::phrases::span;
+use crate::remedy::Remedy;
+
+/// The time after which a pending node is reported. With the default fence, a sponsor that has just crashed needs half of it.
+const PENDING_MAX: Duration = Duration::from_secs(60);
+
+/// Adds the nodes on the roster that are not `present` to the problem of `status`. An empty list means that the members are unknown.
+pub fn failsafe_status(mut status: FailsafeStatus, present: &[&NodeId]) -> FailsafeStatus {
+    // Promises prove that all nodes respond, including those that started during an outage and are not members.
+    let is_proven = status.active && status.problem.is_none();
+    if !status.enabled || is_proven || present.is_empty() {
+        return status;
+    }
+    let absent: Vec<_> = status.roster.iter().filter(|node| !present.contains(node)).collect();
+    if !absent.is_empty() {
+        let verb = if absent.len() == 1 { "is" } else { "are" };
+        status.problem = Some(format!("{} {verb} absent", names(absent)));
+    }
+    status
+}
+
+/// Returns the state of failsafe mode, taking the members' responses into account.
+pub(crate) fn status(input: &StatusInput) -> Option<FailsafeStatus> {
+    let present = input.members.iter().filter(|member| member.phase != UNREACHABLE);
+    let present: Vec<_> = present.map(|member| &member.node).collect();
+    Some(failsafe_status(input.failsafe.clone()?, &present))
+}
+
+/// Returns true if promises are currently keeping virtual IPs or attempts.
+pub(crate) fn is_working(input: &StatusInput) -> bool {
+    input.failsafe.as_ref().is_some_and(|status| status.active && status.problem.is_none())
+}
+
+/// Adds the consequences for virtual IPs and running tasks to the explanation of why there is no leader.
+pub(crate) fn during_outage(input: &StatusInput, mut finding: Finding) -> Finding {
+    let is_outage = matches!(input.link, Link::Lost(_) | Link::Over { .. }) || is_working(input);
+    let is_relevant = is_outage && input.rollback.is_none() && input.own.ending.is_none();
+    let Some(status) = status(input).filter(|_| is_relevant) else { return finding };
+    let lost = "so virtual IPs are removed, and running tasks continue only until their fence expires";
+    let effect = match &status.problem {
+        _ if !status.enabled => format!("failsafe mode is off, {lost}"),
+        Some(problem) => format!("failsafe mode is unavailable because {problem}, {lost}"),
+        None => {
+            if let Some(remedy) = finding.remedy.as_mut().filter(|_| status.roster.len() > 1) {
+                remedy.words.push_str(
+                    "; do not stop any node in the meantime, because failsafe mode needs all of them",
+                );
+            }
+            "failsafe mode is keeping virtual IPs and running tasks".to_owned()
+        }
+    };
+    finding.words = format!("{}; {effect}", finding.words);
+    finding
+}
+
+/// Returns the leader if it cannot reschedule the tasks of failed nodes because it is not admitted to the roster.
+pub(crate) fn pending_leader(input: &StatusInput) -> Option<&NodeId> {
+    let (leader, _) = input.serving_leader()?;
+    input.failsafe.as_ref()?.pending.contains(leader).then_some(leader)
+}
+
+/// Reports members that cannot take over because they are not admitted to the roster.
+pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
+    let FailsafeStatus { roster, pending, .. } = input.failsafe.as_ref()?;
+    let is_member = |node: &&NodeId| input.member(node).is_some();
+    let admitted: Vec<_> = roster.iter().filter(|node| !pending.contains(node)).collect();
+    let waiting = pending.iter().filter(is_member);
+    let effect = "cannot take over virtual IPs or the tasks of failed nodes";
+    if let Some(first) = admitted.first().filter(|_| !admitted.iter().any(is_member)) {
+        let waiting: Vec<_> = waiting.collect();
+        let absent = names(admitted.iter().copied());
+        let words = format!(
+            "{} {effect}: only {absent} can admit new nodes to the failsafe roster, and {} absent",
+            names(waiting.iter().copied()),
+            if admitted.len() == 1 { "it is" } else { "they are" }
+        );
+        let remedy = Remedy::typed(format!("taskd node release {first}"), |release| match admitted.len() {
+            1 => format!("start taskd on {first} or, if it is powered off, run {release}"),
+            _ => format!(
+                "start taskd on one of {absent} or, if all are powered off, run {release} and repeat for the others"
+            ),
+        });
+        return (!waiting.is_empty()).then(|| Finding::new(words, remedy));
+    }
+    let waited = |node| input.pending_for.get(node).copied().filter(|waited| *waited > PENDING_MAX);
+    let overdue: Vec<_> = waiting.filter_map(|node| Some((node, waited(node)?))).collect();
+    let longest = overdue.iter().map(|(_, waited)| *waited).max()?;
+    Some(Finding::new(
+        format!(
+            "{} {effect}: admission to the failsafe roster has been pending for {}",
+            names(overdue.iter().map(|(node, _)| *node)),
+            span(longest)
+        ),
+        "check the logs of the other nodes for errors about the roster; a node admits others only if it can write to \
+         its data directory, and no sooner than tasks.fence_after after a crash",
+    ))
+}

@@ -1,0 +1,66 @@
+//! The status of failsafe mode.
+
+use proto::failsafe::FailsafeStatus;
+use proto::status::Health;
+
+use super::{healthy, node, s, silent};
+use crate::health::is_ready;
+use crate::input::{Link, StatusInput};
+use crate::summary::diagnose;
+
+fn with_roster(mut input: StatusInput, change: impl FnOnce(&mut FailsafeStatus)) -> StatusInput {
+    let mut status = FailsafeStatus::default();
+    status.enabled = true;
+    status.roster = ["n1", "n2", "n3"].map(node).into();
+    change(&mut status);
+    input.failsafe = Some(status);
+    input
+}
+
+fn outage(change: impl FnOnce(&mut FailsafeStatus)) -> StatusInput {
+    let link = Link::Over { why: "the session expired".to_owned(), since: s(40.0), tries: 9 };
+    with_roster(StatusInput { link, leader: None, serving: None, ..healthy() }, change)
+}
+
+#[test]
+fn an_outage_reports_what_happens_to_addresses_and_tasks() {
+    let mut partitioned = outage(|_| ());
+    silent(&mut partitioned.members[2]);
+    let rows = [
+        // input, part of the summary, is ready
+        (outage(|it| it.active = true), "; failsafe mode is keeping virtual IPs and running tasks", true),
+        (outage(|it| it.enabled = false), "; failsafe mode is off, so virtual IPs are removed", false),
+        (outage(|it| it.problem = Some("it is off on n1".to_owned())), "because it is off on n1, so", false),
+        (partitioned, "; failsafe mode is unavailable because n3 is absent, so", false),
+    ];
+    for (input, expected, ready) in rows {
+        let diagnosis = diagnose(&input);
+        assert!(diagnosis.summary.contains(expected), "{}", diagnosis.summary);
+        assert_eq!(diagnosis.remedy.unwrap().words.contains("do not stop any node"), ready, "{expected}");
+        assert_eq!(is_ready(&input).is_ok(), ready, "{expected}");
+    }
+}
+
+#[test]
+fn an_absent_node_makes_it_unavailable_without_changing_the_health() {
+    let input = with_roster(healthy(), |it| it.roster.push(node("n4")));
+    assert_eq!(crate::failsafe::status(&input).unwrap().problem.as_deref(), Some("n4 is absent"));
+    assert_eq!(diagnose(&input).health, Health::Healthy);
+}
+
+#[test]
+fn a_pending_node_is_reported_after_a_minute_or_without_a_sponsor() {
+    let mut input = with_roster(healthy(), |it| it.pending = vec![node("n3")]);
+    input.pending_for.insert(node("n3"), s(59.0));
+    assert_eq!(diagnose(&input).health, Health::Healthy);
+    input.pending_for.insert(node("n3"), s(61.0));
+    let summary = diagnose(&input).summary;
+    assert!(summary.contains("n3 cannot take over") && summary.contains("pending for 61"), "{summary}");
+
+    let diagnosis = diagnose(&with_roster(healthy(), |it| {
+        it.pending = it.roster.clone();
+        it.roster.push(node("old"));
+    }));
+    assert_eq!(diagnosis.health, Health::Degraded);
+    assert_eq!(diagnosis.remedy.unwrap().command.unwrap().line, "taskd node release old");
+}

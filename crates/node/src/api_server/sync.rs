@@ -1,0 +1,116 @@
+//! The syncs of workers: forwards them to the leader, and renews a lease with promises while no leader responds.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use proto::api::{ApiError, ApiErrorKind, Via};
+use proto::failsafe::Subject;
+use proto::worker::{SYNC_WAIT_MS_MAX, Session, SyncRequest, SyncResponse};
+use proto::{NodeId, level};
+use tarpc::context::Context;
+use tokio::time::{Instant, timeout_at};
+
+use super::ApiServer;
+use super::forward::{CallKind, Leader};
+
+/// Divisor of the lease for the time that a leader has to respond, in addition to the request's own wait. The SDKs time out
+/// after a quarter of the lease, which leaves time to collect the promises.
+const TIMEOUTS_PER_LEASE: u32 = 10;
+
+/// The lower bound of that time. A renewal by promises never responds sooner, because workers repeat a request immediately.
+const TIMEOUT_MIN: Duration = Duration::from_millis(100);
+
+/// The upper bound of that time. The SDKs time out after at most 5 s, and the promises can take 2 s.
+const TIMEOUT_MAX: Duration = Duration::from_secs(2);
+
+impl ApiServer {
+    /// Responds to a sync with the leader's response. If there is none in time and the worker has attempts, responds with a lease
+    /// that all nodes have promised, and with nothing else.
+    pub(super) async fn sync(
+        &self,
+        context: Context,
+        via: Via,
+        session: Session,
+        request: SyncRequest,
+    ) -> Result<SyncResponse, ApiError> {
+        let (fence, has_roster) = {
+            let ledger = self.options.failsafe.ledger().lock();
+            (ledger.settings().fence, ledger.roster().is_some())
+        };
+        let has_attempts = !request.holding.is_empty() || !request.ends.is_empty();
+        let may_renew = via == Via::Client && has_roster && has_attempts && request.check().is_ok();
+        let worker = may_renew.then(|| dispatcher::worker_name(&session, &request.name)).flatten();
+        let wait = Duration::from_millis(request.wait_ms.min(SYNC_WAIT_MS_MAX));
+        let mut forwarded = Box::pin(self.sync_at_leader(context, via, session, request));
+        let Some(worker) = worker else { return forwarded.await };
+
+        let due = Instant::now() + (fence / TIMEOUTS_PER_LEASE).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+        let leader = self.node_state.leader_address();
+        let mut renewal = pin!(self.renew_by_promises(worker));
+        match timeout_at(due + wait, &mut forwarded).await {
+            // After an ordinary change of leader, the worker must retry without delay.
+            Ok(Err(error)) if is_unanswered(&error) => {
+                match timeout_at(due, self.next_leader(leader)).await {
+                    Ok(()) => Err(error),
+                    Err(_) => renewal.await.ok_or(error),
+                }
+            }
+            Ok(response) => response,
+            Err(_) => tokio::select! {
+                biased;
+                response = &mut forwarded => match response {
+                    Err(error) if is_unanswered(&error) => renewal.await.ok_or(error),
+                    response => response,
+                },
+                renewed = &mut renewal => match renewed {
+                    Some(response) => Ok(response),
+                    None => forwarded.await,
+                },
+            },
+        }
+    }
+
+    /// Passes a sync to the leader exactly once. The worker retries with a new sequence number and its current state.
+    async fn sync_at_leader(
+        &self,
+        context: Context,
+        via: Via,
+        session: Session,
+        request: SyncRequest,
+    ) -> Result<SyncResponse, ApiError> {
+        let kind = CallKind::Sync;
+        self.require_third_level(&context, via, kind, level::WORKERS_ARE).await?;
+        match self.leader(&context, via, kind).await? {
+            Leader::Here(handle) => handle.worker_sync(session, request).await,
+            Leader::There(client, context, address) => {
+                self.forward(&address, client.worker_sync(context, Via::Peer, session, request), kind).await
+            }
+        }
+    }
+
+    /// Waits until a leader at an address other than `former` is known.
+    async fn next_leader(&self, former: Option<String>) {
+        let mut node_state = self.node_state.clone();
+        while node_state.leader_address().is_none_or(|leader| Some(leader) == former) {
+            node_state.changed().await;
+        }
+    }
+
+    /// Returns a response that only renews the worker's lease, or `None` if any node has not promised.
+    async fn renew_by_promises(&self, worker: NodeId) -> Option<SyncResponse> {
+        let promisers = self.options.failsafe.access().promisers;
+        let until = promisers.ask(vec![Subject::Attempts(worker.clone())]).await.pop()?.ok()?;
+        // The worker counts from when it sent the request, which is earlier than now.
+        let lease_ms = u64::try_from(until.since(self.options.clock.now()).as_millis()).ok()?;
+        (lease_ms > 0).then(|| SyncResponse {
+            worker: worker.to_string(),
+            lease_ms,
+            ..SyncResponse::default()
+        })
+    }
+}
+
+/// Returns true if the error means that no leader has responded, as opposed to a leader's rejection.
+fn is_unanswered(error: &ApiError) -> bool {
+    matches!(error.kind, ApiErrorKind::NoLeader | ApiErrorKind::Unknown)
+}

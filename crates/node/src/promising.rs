@@ -1,0 +1,49 @@
+//! The node's side of failsafe mode: the durations of its promises, and the connections over which it requests them.
+
+use std::time::Duration;
+
+use client::net::Peers;
+use futures::future::BoxFuture;
+use proto::Incarnation;
+use proto::failsafe::{PromiseRequest, PromiseResponse};
+
+use crate::config::Config;
+
+/// The time for which a serving leader continues to promise. It covers the reconnection of all nodes after an outage.
+const PATIENCE_MAX: Duration = Duration::from_secs(15);
+
+/// The same for short fences. Reconnecting takes a few seconds regardless of the fence.
+const PATIENCE_MIN: Duration = Duration::from_secs(5);
+
+/// Returns the settings for this node's promises.
+pub(crate) fn settings(config: &Config, incarnation: Incarnation) -> promises::Settings {
+    let fence = config.tasks.fence_after;
+    promises::Settings {
+        node: config.node.id.clone(),
+        incarnation,
+        fence,
+        drift: config.tasks.drift,
+        patience: (fence / 2).clamp(PATIENCE_MIN, PATIENCE_MAX),
+    }
+}
+
+/// Sends requests for promises. The pool must not be shared, so that they neither wait behind other calls nor disconnect them.
+#[derive(Debug)]
+pub(crate) struct ToRoster(pub(crate) Peers);
+
+impl failsafe::Transport for ToRoster {
+    fn promise<'a>(
+        &'a self,
+        address: &'a str,
+        request: PromiseRequest,
+    ) -> BoxFuture<'a, Result<PromiseResponse, String>> {
+        Box::pin(async move {
+            let client = self.0.leader(address).await.map_err(|error| error.to_string())?;
+            client.promise(tarpc::context::current(), request).await.map_err(|error| error.to_string())
+        })
+    }
+
+    fn disconnect(&self, address: &str) {
+        self.0.forget(address);
+    }
+}

@@ -1,0 +1,89 @@
+//! Failsafe mode in the node's life cycle: it starts before the node joins, follows the node's session and role, and stops before
+//! the session is closed.
+
+use std::time::Duration;
+
+use coord::LinkState;
+use failsafe::{Observation, Session};
+use quorum::{Role, View};
+
+use super::slot::Slot;
+use super::{Part, Returned, Supervisor, VIPS_BY};
+
+/// Part of the stop deadline, in percent, that failsafe mode may use. It needs one write to the disk and one to ZooKeeper.
+const STOP_SHARE: u32 = 15;
+
+/// The interval at which the list of pending nodes is read.
+const PENDING_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Supervisor {
+    /// Starts failsafe mode. The previous daemon's addresses must be gone, because a promise tells a holder that this machine does
+    /// not have them.
+    pub(super) fn start_failsafe(&mut self) {
+        if let Some(ready) = self.unstarted_failsafe.take() {
+            self.failsafe = Slot::Running(ready.start());
+        }
+    }
+
+    /// Passes the node's state to failsafe mode. Must be called before any other component receives the session or term of `view`.
+    pub(super) fn feed_failsafe(&self, view: &View) {
+        let session = view.control.clone().zip(view.member.clone()).zip(view.cluster);
+        let holds_lease = matches!(
+            &view.role,
+            Role::Elected(term) if Some(term.token.epoch) == self.term && term.lease.holds()
+        );
+        self.options.failsafe.observe(Observation {
+            session: session.map(|((link, member), cluster)| Session {
+                link,
+                member,
+                cluster,
+                level: view.level,
+            }),
+            is_rolled_back: view.rollback.is_some(),
+            is_serving: holds_lease && matches!(self.dispatcher, Slot::Running(_)),
+        });
+    }
+
+    /// Publishes the leader that has responded to a request for promises, while ZooKeeper cannot name one.
+    pub(super) fn publish_leader_hint(&self) {
+        let is_connected = self.published.borrow().view.as_ref().is_some_and(|view| {
+            view.sessionless.is_none() && matches!(view.link, LinkState::Connected { .. })
+        });
+        let hint = self.options.failsafe.leader_address();
+        let hint = hint.filter(|address| !is_connected && *address != self.options.quorum.address);
+        self.published.send_if_modified(|published| {
+            let is_changed = published.leader_hint != hint;
+            published.leader_hint = hint;
+            is_changed
+        });
+    }
+
+    /// Publishes since when each pending node has been waiting for its admission.
+    pub(super) fn publish_pending(&mut self) {
+        let now = self.clock.now();
+        if now < self.pending_due {
+            return;
+        }
+        self.pending_due = now + PENDING_INTERVAL;
+        let pending = self.options.failsafe.status().pending;
+        self.published.send_if_modified(|published| {
+            published.pending_since.retain(|node, _| pending.contains(node));
+            for node in pending {
+                published.pending_since.entry(node).or_insert(now);
+            }
+            // Only the status reads this, so no task has to wake up.
+            false
+        });
+    }
+
+    /// Stops failsafe mode. A stop that times out is as safe as a crash, so it is never reported as unclean.
+    pub(super) fn stop_failsafe(&mut self) {
+        let Some(running) = self.failsafe.take_running() else { return };
+        let within = self.share(STOP_SHARE).min(self.stop_timeout(VIPS_BY));
+        let abort = self.begin(Part::Failsafe, "shutdown", async move {
+            running.stop(within).await;
+            Returned::FailsafeStopped
+        });
+        self.failsafe = Slot::Stopping { abort };
+    }
+}
