@@ -22,8 +22,9 @@ const TICK: Duration = Duration::from_secs(1);
 /// The interval at which a node checks which nodes on the roster are absent.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The time after which an absent node is removed from the roster.
-const ABSENCE_MAX: Duration = Duration::from_secs(3_600);
+/// The time after which an absent node is removed from the roster. It exceeds the longest gap after which a holder restores its
+/// addresses, so that such a holder still asks every node that may have taken the service during the gap.
+const ABSENCE_MAX: Duration = Duration::from_secs(1_800);
 
 /// The number of admitted members that must remain after such a removal. The removed node needs one of them to return.
 const SPONSORS_MIN: usize = 2;
@@ -51,8 +52,8 @@ struct Driver {
     may_promise: bool,
     /// The pending nodes in the stored copy, each with the time at which it may be admitted.
     sponsored: BTreeMap<(NodeId, u32), Instant>,
-    /// The time since which each absent node has been absent.
-    absent: BTreeMap<NodeId, Instant>,
+    /// The time since which each absent node has been absent, by its name and its last membership.
+    absent: BTreeMap<(NodeId, String), Instant>,
     sweep_at: Instant,
     was_active: bool,
     warnings: LogLimiter,
@@ -111,7 +112,7 @@ impl Driver {
             self.tick();
             self.store().await;
             if let (Some(session), Some(found)) = (&session, &found)
-                && session.link.state().borrow().connection().is_some()
+                && session.is_connected()
             {
                 match self.reconcile(session, found).await {
                     // The follower reports the version that has won.
@@ -170,6 +171,7 @@ impl Driver {
         let error = self.file.write(content).await.err().map(|error| error.to_string());
         self.handle.published().disk_error.clone_from(&error);
         if let Some(error) = error {
+            self.sponsored.clear();
             self.warn(&format!("cannot store the roster for failsafe mode: {error}"));
             return false;
         }
@@ -194,6 +196,7 @@ impl Driver {
         };
         let mut roster = roster.clone();
         if roster.register(own) {
+            self.sponsored.clear();
             let fence = options.settings.fence;
             self.handle.ledger().lock().assume_promises(fence, self.now());
             self.promise_ms = self.promise_ms.max(u64::try_from(fence.as_millis()).unwrap_or(u64::MAX));
@@ -206,10 +209,7 @@ impl Driver {
         let handle = self.handle.clone();
         let (options, link) = (handle.options(), &session.link);
         let node = &options.settings.node;
-        {
-            let mut published = handle.published();
-            (published.roster, published.level) = (found.roster.clone(), Some(session.level));
-        }
+        self.publish(&found.roster, session.level);
         let own = found.roster.get(node).filter(|own| own.member == session.member);
         let standing = match own {
             None => Standing::Unknown,
@@ -230,6 +230,20 @@ impl Driver {
         found.replace(link, &options.layout, &roster).await
     }
 
+    fn publish(&self, roster: &Roster, level: u32) {
+        let previous = {
+            let mut published = self.handle.published();
+            published.level = Some(level);
+            std::mem::replace(&mut published.roster, roster.clone())
+        };
+        // A node that has rejoined learns from the current leader which of its attempts were abandoned.
+        let has_rejoined =
+            |entry: &&Entry| previous.get(&entry.node).is_some_and(|it| it.member != entry.member);
+        for entry in roster.nodes.iter().filter(has_rejoined) {
+            self.handle.ledger().lock().reconciled(&entry.node);
+        }
+    }
+
     /// Admits the pending nodes that every holder now has to ask. The stored copy must match `roster`.
     fn sponsor(&mut self, roster: &mut Roster) {
         let (now, bound_until) = (self.now(), self.handle.ledger().lock().bound_until());
@@ -242,7 +256,7 @@ impl Driver {
         }
     }
 
-    /// Removes nodes that have been absent for a long time, or that make the roster too large.
+    /// Removes nodes that have been absent for a long time.
     async fn sweep(
         &mut self,
         session: &Session,
@@ -257,10 +271,12 @@ impl Driver {
         let options = self.handle.options();
         let absent = found.absent(&session.link, &options.layout).await?;
         let sponsors = roster.nodes.iter().filter(|it| it.is_admitted && !absent.contains(&it.node)).count();
-        self.absent =
-            absent.into_iter().map(|node| (node.clone(), *self.absent.get(&node).unwrap_or(&now))).collect();
-        for (node, since) in &self.absent {
-            if roster.nodes.len() > ROSTER_MAX || sponsors >= SPONSORS_MIN && now.since(*since) >= ABSENCE_MAX
+        let absent = roster.nodes.iter().filter(|entry| absent.contains(&entry.node));
+        let absent = absent.map(|entry| (entry.node.clone(), entry.member.clone()));
+        self.absent = absent.map(|key| (key.clone(), *self.absent.get(&key).unwrap_or(&now))).collect();
+        for ((node, _), since) in &self.absent {
+            if now.since(*since) >= ABSENCE_MAX
+                && (sponsors >= SPONSORS_MIN || roster.nodes.len() > ROSTER_MAX)
             {
                 roster.forget(&options.settings.node, node);
             }
@@ -276,8 +292,7 @@ impl Driver {
             return;
         }
         let session = handle.sessions().borrow().clone();
-        let Some(session) = session.filter(|session| session.link.state().borrow().connection().is_some())
-        else {
+        let Some(session) = session.filter(Session::is_connected) else {
             // The next daemon needs the copy if ZooKeeper is still unavailable.
             let content = Stored { identity: self.identity, roster: self.copy.clone(), promise_ms: 0 };
             return drop(self.file.write(content).await);

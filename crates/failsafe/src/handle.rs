@@ -18,15 +18,6 @@ const TRIES_MAX: usize = 8;
 /// The time for which the status reports a failed request for promises.
 const FAILURE_SHOWN: Duration = Duration::from_secs(10);
 
-/// The operator's statement about a node that is removed from the roster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Removal {
-    /// The node has left the cluster, but may still be running.
-    Forget,
-    /// The node is powered off.
-    Release,
-}
-
 /// The state that the driver and the requests for promises publish.
 #[derive(Debug, Default)]
 pub(crate) struct Published {
@@ -78,6 +69,9 @@ impl Handle {
     pub fn observe(&self, observation: Observation) {
         let Observation { session, is_rolled_back, is_serving } = observation;
         let now = self.options().clock.now();
+        if session.as_ref().is_some_and(Session::is_connected) {
+            self.published().leader = None;
+        }
         self.0.session.send_if_modified(|known| {
             let mut ledger = self.ledger().lock();
             ledger.set_rolled_back(is_rolled_back);
@@ -103,25 +97,24 @@ impl Handle {
         self.published().leader.clone()
     }
 
-    /// Removes a node from the roster. Does nothing if it is a member or is not listed, or if this node is pending and `removal`
-    /// is [`Removal::Forget`].
+    /// Removes a node from the roster because the operator has stated that it is powered off. Does nothing if it is a member or
+    /// is not listed.
     ///
     /// # Errors
     /// ZooKeeper is unavailable. Repeating the call is safe.
     ///
     /// # Cancel safety
     /// The node may still be removed.
-    pub async fn remove(&self, node: &NodeId, removal: Removal) -> Result<(), StoreError> {
+    pub async fn release(&self, node: &NodeId) -> Result<(), StoreError> {
         let link = self.0.session.borrow().as_ref().map(|session| session.link.clone());
         let link = link.ok_or(StoreError::Write(coord::WriteError::Unknown))?;
         let Options { layout, settings, .. } = self.options();
         for _ in 0..TRIES_MAX {
             let found = Found::read(&link, layout).await?;
             let mut roster = found.roster.clone();
-            match removal {
-                _ if !found.absent(&link, layout).await?.contains(node) => {}
-                Removal::Forget => roster.forget(&settings.node, node),
-                Removal::Release => roster.release(node),
+            // An empty roster would admit the next node without waiting for the released node's promises.
+            if roster.get(&settings.node).is_some() && found.absent(&link, layout).await?.contains(node) {
+                roster.release(node);
             }
             match found.replace(&link, layout, &roster).await {
                 Err(StoreError::Contended) => {}

@@ -27,7 +27,7 @@ mod options;
 mod phase;
 mod store;
 
-pub use handle::{Handle, Removal};
+pub use handle::Handle;
 pub use options::{Observation, Options, Session, Transport};
 pub use phase::{EDGES, Edge, Failsafe, MERMAID, Phase, PhaseId, Ready, Running, Stopped};
 pub use store::StoreError;

@@ -75,6 +75,10 @@ pub struct Session {
 }
 
 impl Session {
+    pub(crate) fn is_connected(&self) -> bool {
+        self.link.state().borrow().connection().is_some()
+    }
+
     /// Returns the values that identify this membership and its level.
     pub(crate) fn key(&self) -> (&str, u32) {
         (&self.member, self.level)
