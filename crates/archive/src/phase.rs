@@ -11,7 +11,7 @@ mod machine {
     use crate::handle::Handle;
     use crate::options::Options;
 
-    /// One node's connection to the archive. The type parameter is its phase.
+    /// The component that writes and queries the archive on a node. The type parameter is its phase.
     #[machine(initial = Ready, terminal = [Stopped])]
     #[derive(Debug)]
     pub struct Archive<P> {

@@ -35,7 +35,7 @@ pub(crate) enum Rows {
     Gaps(Vec<Gap>),
 }
 
-/// One gzip member of a file.
+/// A block of rows, which is stored as one gzip member of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Block {
     /// The position of the compressed bytes in the file.

@@ -28,7 +28,7 @@ pub(super) type Key = (u64, u128);
 /// Records with their positions, newest first.
 pub(super) type Page<T> = Vec<(Key, T)>;
 
-/// One page of a search, in progress. The caller reads the blocks that [`Self::next_blocks`] returns, and adds their matches.
+/// Collects one page of search results. The caller reads the blocks that [`Self::next_blocks`] returns, and adds their matches.
 #[derive(Debug)]
 pub(super) struct Walk<T> {
     index: Index,

@@ -22,7 +22,7 @@ impl Core {
     /// Returns the finished tasks that wait for the archive.
     ///
     /// # Errors
-    /// This node has no archive, or the cluster's level is too low.
+    /// Fails if this node has no archive, or if the cluster is below feature level 3.
     pub(crate) fn archive_backlog(&mut self) -> Result<Backlog, ApiError> {
         self.require(level::THIRD, level::HISTORY_ARE)?;
         self.enable_archive();

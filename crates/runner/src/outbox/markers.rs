@@ -1,6 +1,6 @@
 //! The files in an attempt's directory from which the next daemon resumes an upload. Blocking.
 //!
-//! They are not synced. Without them, output is uploaded again, and the archive's size limit deletes it later than necessary.
+//! The markers are not synced. If they are lost, output is uploaded again, and the archive's size limit deletes it later than necessary.
 //! Earlier releases remove them as scratch files.
 
 use std::io;
