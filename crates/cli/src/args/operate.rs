@@ -77,7 +77,9 @@ each task concurrently, and both attempts would hold the task's locks.
 
 Every unfinished attempt on the node counts as lost, including attempts with
 processes that the node could not kill. Their locks are freed, and each task
-continues according to its --on-lost policy. Virtual IPs are not affected.
+continues according to its --on-lost policy. Virtual IPs are not affected. The
+node is also removed from the roster of failsafe mode. Do not start it again
+while it cannot reach ZooKeeper.
 
 The command is rejected while the node is a member or is sending heartbeats. A
 node remains a member for a few seconds after it loses power. The command is safe

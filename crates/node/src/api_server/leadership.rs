@@ -2,7 +2,6 @@
 
 use std::time::Instant;
 
-use failsafe::Removal;
 use proto::NodeId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::operate::NodeReleased;
@@ -12,39 +11,12 @@ use super::ApiServer;
 use crate::links;
 
 impl ApiServer {
-    /// Removes a node from the cluster's list of known nodes, and from the roster.
+    /// Removes a node from the cluster's list of known nodes.
     pub(super) async fn forget(&self, node: NodeId) -> Result<(), ApiError> {
         let Some(quorum) = self.node_state.quorum() else {
             return Err(ApiError::new(ApiErrorKind::NoLeader, "this node has left the cluster"));
         };
-        let failsafe = self.options.failsafe.status();
-        let is_on_roster = failsafe.roster.contains(&node);
-        let is_member = quorum.view().borrow().members.iter().any(|member| member.node == node);
-        match quorum.forget_node(node.clone()).await {
-            Ok(()) => {}
-            Err(ForgetError::NotKnown { .. }) if is_on_roster && !is_member => {}
-            Err(error) => return Err(forget_failed(&error)),
-        }
-        let leader = &self.options.node;
-        if is_on_roster && failsafe.pending.contains(leader) {
-            let message = format!(
-                "{node} is no longer listed as missing, but remains on the failsafe roster because the leader \
-                 {leader} is not admitted to it yet; try again later or, if {node} is powered off, run taskd \
-                 node release {node}"
-            );
-            return Err(ApiError::new(ApiErrorKind::Conflict, message));
-        }
-        self.remove_from_roster(&node, Removal::Forget, "is no longer listed as missing").await
-    }
-
-    /// Removes an absent node from the roster. `done` describes the part of the command that has already succeeded.
-    async fn remove_from_roster(&self, node: &NodeId, removal: Removal, done: &str) -> Result<(), ApiError> {
-        self.options.failsafe.remove(node, removal).await.map_err(|error| {
-            let message = format!(
-                "{node} {done}, but may still be on the failsafe roster: {error}; it is safe to retry the command"
-            );
-            ApiError::new(ApiErrorKind::Unknown, message)
-        })
+        quorum.forget_node(node).await.map_err(|error| forget_failed(&error))
     }
 
     /// Abandons the attempts on an absent node, and removes it from the roster. A name that has no attempts and is not known is
@@ -63,7 +35,13 @@ impl ApiServer {
             );
             return Err(ApiError::new(ApiErrorKind::NotFound, message));
         }
-        self.remove_from_roster(node, Removal::Release, "has no unfinished attempts left").await?;
+        self.options.failsafe.release(node).await.map_err(|error| {
+            let message = format!(
+                "the attempts on {node} were released, but the node may still be on the failsafe roster: \
+                 {error}; it is safe to retry the command"
+            );
+            ApiError::new(ApiErrorKind::Unknown, message)
+        })?;
         Ok(released)
     }
 

@@ -176,12 +176,13 @@ async fn a_new_node_is_pending_after_a_crash_but_not_after_a_graceful_stop() {
     })
     .await;
     reports(&cluster, json!({ "pending": ["n2"], "problem": "n1 is absent" })).await;
-    let at_n2 = async |command| run_at(&cluster.nodes[1].address, &["node", command, "n1"]).await;
-    until("forget reports that n1 remains", SOON, async || {
-        at_n2("forget").await.stderr.contains("remains on the failsafe roster").then_some(())
-    })
-    .await;
-    until("n1 is released", SOON, async || (at_n2("release").await.code == 0).then_some(())).await;
+    let release = async |cluster: &Cluster, node: &str| {
+        until("the node is released", SOON, async || {
+            (cluster.cli(&["node", "release", node]).await.code == 0).then_some(())
+        })
+        .await;
+    };
+    release(&cluster, "n1").await;
     ready(&cluster, &["n2"]).await;
 
     // A node cannot abstain while it assumes that the released node's promises are in force: for the fence and the drift.
@@ -192,6 +193,8 @@ async fn a_new_node_is_pending_after_a_crash_but_not_after_a_graceful_stop() {
     cluster.healthy(1).await;
     let forgotten = cluster.cli(&["node", "forget", "n2"]).await;
     assert_eq!(forgotten.code, 0, "{forgotten:?}");
+    // Only the roster still lists n2.
+    release(&cluster, "n2").await;
     ready(&cluster, &["n3"]).await;
 }
 
