@@ -22,6 +22,7 @@
 mod act;
 pub mod archive;
 mod batch;
+pub mod failsafe;
 pub mod history;
 mod kind;
 mod lab;

@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use chaos::{Interrupted, archive, planted, progress, tasks, vips};
+use chaos::{Interrupted, archive, failsafe, planted, progress, tasks, vips};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use harness::cluster::Kind;
 use tooling::workspace::{Profile, Workspace};
@@ -66,7 +66,7 @@ struct Options {
     /// Build without optimisation, and only inject faults: the rest is among the tests
     #[arg(long)]
     dev: bool,
-    /// Number of runs with `--parts vips` and `--parts jobs`
+    /// Number of runs with `--parts vips,jobs,failsafe`
     #[arg(long, default_value_t = 100)]
     runs: usize,
     /// Number of tasks with `--parts tasks`
@@ -75,14 +75,14 @@ struct Options {
     /// Number of finished tasks, failed tasks and outputs that the nodes retain with `--parts tasks,jobs` [default: all]
     #[arg(long, value_name = "COUNT")]
     retention: Option<usize>,
-    /// Switch something on with `--parts network,tasks,jobs,progress` in every node, as in `plant:early-unlock`; the run has to fail then
+    /// Switch something on with `--parts network,tasks,jobs,progress,failsafe` in every node, as in `plant:early-unlock`; the run has to fail then
     #[arg(long, value_name = "SPEC")]
     failpoints: Option<String>,
     /// Inject only these kinds, or with `--parts vips` scenarios; an unknown name lists them. With `--parts progress`, patterns
     /// of case names, as in `leader-*/mtu`
     #[arg(long, value_delimiter = ',', value_name = "KIND,…")]
     only: Vec<String>,
-    /// Clusters at a time [default: 2; with `--parts progress`: up to 32, while the CPUs have idle time]
+    /// Clusters at a time [default: 2; with `--parts progress`: up to 32, while the CPUs have idle time; with `--parts failsafe`: 16]
     #[arg(long)]
     labs: Option<usize>,
     /// Faults on one cluster before it is taken down and a new one starts
@@ -109,15 +109,15 @@ struct Options {
     /// With `--parts progress`: run only the sample for CI, with a fence of 15 s
     #[arg(long, requires = "parts")]
     sample: bool,
-    /// With `--parts progress`: run the sample once for each injected bug, and fail unless each is detected
+    /// With `--parts progress,failsafe`: run with each related planted bug, and fail unless each is detected
     #[arg(long, requires = "parts", conflicts_with = "failpoints")]
     each_bug: bool,
     /// With `--parts history`: the number of leaders to kill before the outage of the store
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u32).range(1..=1000))]
     kills: u32,
-    /// With `--parts history`: the duration of the outage of the store
-    #[arg(long, default_value_t = 120, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=3600))]
-    outage: u64,
+    /// Duration of the outage of the store with `--parts history` [default: 120], or of ZooKeeper with `--parts outage` [default: 300]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=3600))]
+    outage: Option<u64>,
     /// With `--parts progress,history`: use the keeper instead of ZooKeeper
     #[arg(long, requires = "parts")]
     keeper: bool,
@@ -140,6 +140,10 @@ enum Part {
     History,
     /// Partial failures that outlast the fence, during which work has to start and the status has to be accurate
     Progress,
+    /// A long outage of ZooKeeper, which neither a client of a virtual IP nor a running task may notice
+    Outage,
+    /// Short outages combined with partitions, kills, pauses, restarts and joins, one for each seed from `--seed` on
+    Failsafe,
     /// Every state that the election can reach, within large bounds
     Model,
     /// Planted bugs, each of which has to be found
@@ -195,10 +199,16 @@ fn run_parts(workspace: &Workspace, options: &Options) -> Result<()> {
         let done = match part {
             Part::Network => network(workspace, options),
             Part::Vips => virtual_ips(workspace, options),
-            Part::Tasks => workload(workspace, options, options.tasks, tasks::run),
-            Part::Jobs => workload(workspace, options, options.runs, tasks::pipelines::run),
+            Part::Tasks => workload(workspace, options, options.tasks, &tasks::run),
+            Part::Jobs => workload(workspace, options, options.runs, &tasks::pipelines::run),
             Part::History => history(workspace, options),
             Part::Progress => lasting_faults(workspace, options),
+            Part::Outage => workload(workspace, options, 0, &|suite| {
+                failsafe::outage(suite, Duration::from_secs(options.outage.unwrap_or(300)))
+            }),
+            Part::Failsafe => workload(workspace, options, options.runs, &|suite| {
+                failsafe::runs(suite, options.labs, options.each_bug)
+            }),
             Part::Model => model(workspace, options),
             Part::Planted => planted::run(workspace),
         };
@@ -240,7 +250,7 @@ fn workload(
     workspace: &Workspace,
     options: &Options,
     count: usize,
-    run: fn(&tasks::Options) -> Result<tasks::TaskResults>,
+    run: &dyn Fn(&tasks::Options) -> Result<tasks::TaskResults>,
 ) -> Result<()> {
     let options = tasks::Options {
         only: options.only()?,
@@ -263,7 +273,7 @@ fn history(workspace: &Workspace, options: &Options) -> Result<()> {
         coordination: if options.keeper { Kind::Keeper } else { Kind::ZooKeeper },
         seed: options.seed,
         kills: options.kills,
-        outage: Duration::from_secs(options.outage),
+        outage: Duration::from_secs(options.outage.unwrap_or(120)),
     };
     archive::run(workspace, &options).map(|summary| println!("\n{summary}"))
 }
@@ -370,6 +380,8 @@ mod tests {
         for line in [
             "faults --dev --faults 40 --only node-cut,pair --keep-logs logs",
             "faults --parts model,planted",
+            "faults --parts outage --outage 40",
+            "faults --dev --parts failsafe --runs 8 --each-bug",
             "faults --parts jobs --runs 500 --retention 10",
             "faults --parts history --keeper --kills 3 --outage 10",
             "faults --dev --parts progress --sample --failpoints plant:hide-stall",

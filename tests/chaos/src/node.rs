@@ -17,7 +17,7 @@ use crate::lab::ZOOKEEPER_PORT;
 use crate::machine::Machine;
 use crate::time::boot_ns;
 
-const PORT: u16 = 10601;
+pub(crate) const PORT: u16 = 10601;
 /// A node's own promise is 5 s. After this it is killed, and that is a violation, too.
 const STOP_MAX: Duration = Duration::from_secs(15);
 /// Time for a copy of a node's data directory to be refused, which takes a fraction of a second on a quiet machine.
@@ -129,6 +129,11 @@ impl Node {
             node,
             machine,
         })
+    }
+
+    /// Changes the configuration of its next start.
+    pub(crate) fn configure(&mut self, change: &dyn Fn(&mut NodeConfig)) -> Result<()> {
+        self.node.configure(change)
     }
 
     /// Starts its next life.

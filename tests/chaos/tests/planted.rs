@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use failpoints::Bug;
 
@@ -88,6 +89,17 @@ fn every_bug_is_found_by_a_test() {
         .map(|bug| format!("{bug:?}: no test `finds_planted_{}`", bug.name().replace('-', "_")))
         .collect();
     assert!(missing.is_empty(), "{missing:#?}");
+}
+
+/// Runs the same seeds with `plant:majority-promise`, which must be detected, and without it.
+#[test]
+fn finds_planted_majority_promise() {
+    let suite = Path::new(env!("CARGO_BIN_EXE_chaos"));
+    for bug in [Some("--each-bug"), None] {
+        let mut command = Command::new(suite);
+        command.args(["--parts", "failsafe", "--runs", "5", "--taskd"]).arg(suite.with_file_name("taskd"));
+        assert!(command.args(bug).status().unwrap().success(), "{bug:?}");
+    }
 }
 
 #[test]

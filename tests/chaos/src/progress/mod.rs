@@ -38,6 +38,7 @@ use self::play::Outcome;
 pub use self::report::ProgressResults;
 use self::rules::Rule;
 use self::site::Site;
+pub(crate) use self::user::SCRIPT;
 use crate::batch::copy_logs;
 use crate::noise::Noise;
 

@@ -34,6 +34,8 @@ pub(super) struct Expectation {
     pub(super) leaders: Vec<Peer>,
     /// The nodes that each of these leaders reaches. Their tasks must survive.
     pub(super) reached: BTreeSet<Peer>,
+    /// True if all nodes reach each other, so that failsafe mode keeps every task running without a leader.
+    pub(super) is_connected: bool,
     /// The quality of each node's heartbeats. A start can be revoked before the fence only on a node whose heartbeats work.
     pub(super) heartbeats: [Path; 3],
     /// Upper bound on leader changes; `None` if the case requests them.
@@ -60,7 +62,10 @@ pub(super) fn expect(case: Case) -> Expectation {
         paths.min().unwrap_or(Path::Broken)
     });
     let changes_max = (case != Case::Dead).then_some(if stays { 0 } else { CHANGES_MAX });
-    Expectation { leaders, reached: reached.unwrap_or_default(), heartbeats, changes_max }
+    let reaches_all =
+        |from| Peer::NODES.into_iter().all(|to| call(case, from, to, Size::Large) == Path::Works);
+    let is_connected = Peer::NODES.into_iter().all(reaches_all);
+    Expectation { leaders, reached: reached.unwrap_or_default(), is_connected, heartbeats, changes_max }
 }
 
 /// Returns the quality of calls on connections that `from` opens to `to`.

@@ -24,7 +24,7 @@ pub(super) enum Rule {
     Status,
     /// Attempts and terms do not overlap, and acknowledged tasks succeed.
     Safety,
-    /// No task is killed on a node that a working leader could reach.
+    /// No task is killed on a node that a working leader could reach, or while all nodes reach each other.
     Survival,
     /// The number of leader changes is bounded.
     Stability,
@@ -127,7 +127,9 @@ impl Rules<'_> {
     }
 
     fn survival(&self) -> Vec<String> {
-        let is_reached = |name: &str| self.expected.reached.iter().any(|node| node.name() == name);
+        let is_reached = |name: &str| {
+            self.expected.is_connected || self.expected.reached.iter().any(|node| node.name() == name)
+        };
         let killed = self
             .record
             .tasks
@@ -245,6 +247,7 @@ mod tests {
             |changes| Record { changes: vec![("n3".to_owned(), 9.0); changes], ..of(&[killed.clone()]) };
         assert_eq!(broken("leader-follower/both/drop", record(2), 0.0), [Rule::Survival]);
         assert_eq!(broken("leader-follower/both/drop", record(3), 0.0), [Rule::Survival, Rule::Stability]);
+        assert_eq!(broken("nodes-zookeeper/both/drop", record(1), 0.0), [Rule::Survival]);
         assert_eq!(broken("follower-nodes/both/drop", record(0), 0.0), []);
         assert_eq!(broken("follower-nodes/both/drop", record(1), 0.0), [Rule::Stability]);
         assert_eq!(broken("power/follower/handovers", record(5), 0.0), [Rule::Fence]);

@@ -30,7 +30,7 @@ const SUBMIT_WITHIN: Duration = Duration::from_secs(300);
 
 /// A variant of [`crate::tasks::SCRIPT`] that forks nothing while it runs. Arguments: the history, the job, and optionally a file
 /// for whose creation it waits.
-const SCRIPT: &str = r#"history=$1 job=$2 release=$3
+pub(crate) const SCRIPT: &str = r#"history=$1 job=$2 release=$3
 say() { read -r up _ </proc/uptime; echo "$1 $TASKD_TASK_ID $TASKD_ATTEMPT $job $up $TASKD_NODE $2" >>"$history" || exit 9; }
 say S
 if [ -n "$release" ]; then

@@ -65,7 +65,7 @@ pub struct Job {
 
 impl Job {
     /// Renders the job as a line of a batch.
-    pub(super) fn line(&self, script: &str, history: &str, run: &str) -> Value {
+    pub(crate) fn line(&self, script: &str, history: &str, run: &str) -> Value {
         let ms = |ms: u64| format!("{ms}ms");
         let mut line = json!({
             "name": self.name,

@@ -79,7 +79,7 @@ const SCHEDULES: [(&str, u64, &[&str]); 3] = [
 pub struct Options {
     /// The daemon, built with fault injection
     pub taskd: PathBuf,
-    /// Number of tasks, or of runs for [`pipelines`]
+    /// Number of tasks, or of runs for [`pipelines`] and [`crate::failsafe`]
     pub tasks: usize,
     /// Seed of everything that is drawn
     pub seed: u64,
@@ -96,8 +96,8 @@ pub struct Options {
 /// Results of a run.
 #[derive(Debug, Default)]
 pub struct TaskResults {
-    violations: Vec<String>,
-    table: String,
+    pub(crate) violations: Vec<String>,
+    pub(crate) table: String,
 }
 
 impl TaskResults {
@@ -117,14 +117,14 @@ impl TaskResults {
 /// # Errors
 /// The cluster could not be brought up or taken down, or somebody pressed Ctrl-C ([`Interrupted`](crate::Interrupted)).
 pub fn run(options: &Options) -> Result<TaskResults> {
-    in_scratch_dir(options, play)
+    in_scratch_dir(options, &play)
 }
 
+/// A suite, which receives its temporary directory.
+type Suite<'a> = &'a dyn Fn(&Options, &Program, &Path, &Interrupt) -> Result<TaskResults>;
+
 /// Runs a suite in a temporary directory, and keeps the logs if it fails.
-fn in_scratch_dir(
-    options: &Options,
-    play: fn(&Options, &Program, &Path, &Interrupt) -> Result<TaskResults>,
-) -> Result<TaskResults> {
+pub(crate) fn in_scratch_dir(options: &Options, play: Suite<'_>) -> Result<TaskResults> {
     let interrupt = Interrupt::install()?;
     machine::sweep();
     let memory = Path::new("/dev/shm");

@@ -11,7 +11,7 @@ use super::cluster::{Cluster, SERVICES, Services};
 use super::ground::{ASKED, FIRST, FOREIGN, Ground, INTERFACE, SECOND, VIPS};
 use super::observer::Observer;
 use super::play::{Played, STEADY, Side, taken_over};
-use super::scenario::{Bounds, Scenario};
+use super::scenario::{Bounds, GRACE, PROMISE, Scenario};
 use crate::time::boot_ns;
 
 /// Longest wait for any effect of a fault.
@@ -61,6 +61,7 @@ impl Side for Cluster {
         let mut played = Played { what, victim, both, fault_ns: boot_ns(), ..Played::default() };
         match scenario {
             Scenario::ZookeeperGone => self.zookeeper_gone(eyes, hold, &mut played)?,
+            Scenario::ZookeeperAndNodeGone => self.zookeeper_and_node_gone(eyes, hold, &mut played)?,
             Scenario::RemovedWhileDown => self.removed_while_down(eyes, hold, &mut played)?,
             Scenario::AddressRemoved => self.address_removed(hold, &mut played)?,
             Scenario::Foreign => self.foreign(eyes, hold, &mut played)?,
@@ -73,6 +74,9 @@ impl Side for Cluster {
                 played.healed_ns = boot_ns();
             }
             _ => self.lost(scenario, eyes, hold, &mut played)?,
+        }
+        if scenario.leaves_promises() {
+            self.interrupt.sleep(PROMISE + GRACE)?;
         }
         Ok(played)
     }
@@ -97,6 +101,7 @@ impl Cluster {
             Scenario::LinkDown => self.ground.link(victim, false)?,
             Scenario::CarrierLoss => self.ground.carrier(victim, false)?,
             Scenario::Partition => self.ground.isolate(victim, true)?,
+            Scenario::CutZookeeper => self.ground.cut_servers(victim)?,
             _ => self.ground.cut_coordination(victim, true)?,
         }
         let taker = taken_over(eyes, &self.interrupt, Some(victim), PATIENCE)?;
@@ -112,6 +117,7 @@ impl Cluster {
             Scenario::CarrierLoss => self.ground.carrier(victim, true)?,
             Scenario::Partition => self.ground.isolate(victim, false)?,
             Scenario::CutCoordination => self.ground.cut_coordination(victim, false)?,
+            Scenario::CutZookeeper => self.ground.restore_servers()?,
             _ => self.start_node(victim)?,
         }
         // It is fit again, and what it had is not taken back.
@@ -137,8 +143,28 @@ impl Cluster {
     }
 
     fn zookeeper_gone(&mut self, eyes: &Observer, hold: Duration, played: &mut Played) -> Result<()> {
-        played.both = true;
         self.servers.kill()?;
+        self.interrupt.sleep(self.timing.timeout + GRACE + hold)?;
+        self.servers.start(&self.interrupt)?;
+        played.healed_ns = boot_ns();
+        played.wrong.extend(self.whole(eyes)?.err());
+        let lacked = eyes.record()?.lacked(played.victim, FIRST, played.fault_ns, boot_ns());
+        if !lacked.is_zero() {
+            played.wrong.push(format!("the holder lacked its addresses for {lacked:.3?}"));
+        }
+        Ok(())
+    }
+
+    fn zookeeper_and_node_gone(
+        &mut self,
+        eyes: &Observer,
+        hold: Duration,
+        played: &mut Played,
+    ) -> Result<()> {
+        let other = (played.victim + 1) % self.nodes.len();
+        self.nodes[other].kill()?;
+        self.servers.kill()?;
+        (played.both, played.gone_from_ns) = (true, Some(boot_ns()));
         let gone = self.interrupt.until(PATIENCE, || Ok(eyes.nowhere(FIRST | SECOND).then_some(())))?;
         if gone.is_none() {
             played.wrong.push(format!("addresses are there {PATIENCE:?} after ZooKeeper went"));
@@ -146,6 +172,7 @@ impl Cluster {
         self.interrupt.sleep(hold)?;
         self.servers.start(&self.interrupt)?;
         played.healed_ns = boot_ns();
+        self.start_node(other)?;
         self.back(eyes, played)
     }
 

@@ -99,6 +99,17 @@ impl Ground {
     pub(crate) fn cut_coordination(&self, node: usize, cut: bool) -> Result<()> {
         self.net.ip("net", &port(&self.nodes[node].0, "br0", cut))
     }
+
+    /// Drops the packets between a node and the coordination servers. The other nodes still reach it.
+    pub(crate) fn cut_servers(&self, node: usize) -> Result<()> {
+        let [from, to] = ["saddr", "daddr"].map(|field| format!("ip {field} {} drop", self.nodes[node].1));
+        self.servers.iter().try_for_each(|(name, _)| self.net.filter(name, &[("in", &from), ("out", &to)]))
+    }
+
+    /// Undoes [`cut_servers`](Self::cut_servers) for all nodes.
+    pub(crate) fn restore_servers(&self) -> Result<()> {
+        self.servers.iter().try_for_each(|(name, _)| self.net.pass(name))
+    }
 }
 
 fn port(name: &str, bridge: &str, cut: bool) -> String {

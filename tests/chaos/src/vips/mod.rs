@@ -22,13 +22,13 @@
 mod acts;
 mod addresses;
 mod arp;
-mod cluster;
-mod ground;
+pub(crate) mod cluster;
+pub(crate) mod ground;
 mod keepalived;
-mod observer;
+pub(crate) mod observer;
 mod page;
 mod play;
-mod record;
+pub(crate) mod record;
 mod report;
 mod scenario;
 
@@ -107,7 +107,7 @@ pub fn missing(options: &Options) -> Option<String> {
 }
 
 /// Timing of a cluster with ZooKeeper's defaults; [`QUICK`] is that of an ensemble that is set up for virtual IPs.
-const DEFAULT: Timing = Timing {
+pub(crate) const DEFAULT: Timing = Timing {
     timeout: Duration::from_secs(4),
     margin: Duration::from_millis(2_100),
     tick: Duration::from_secs(2),
@@ -365,10 +365,11 @@ mod tests {
 
     #[test]
     fn every_scenario_is_dealt_before_any_again_and_the_same_seed_deals_the_same() {
-        let dealt = || stages(&Options { runs: 30, seed: 7, ..with_taskd() });
+        let dealt =
+            || stages(&Options { runs: 2 * Scenario::value_variants().len(), seed: 7, ..with_taskd() });
         let stages = dealt();
         let mut all: Vec<_> = stages[0].iter().flat_map(|stage| stage.scenarios.clone()).collect();
-        assert_eq!((stages.len(), stages[0].len(), all.len()), (1, 2, 30));
+        assert_eq!((stages.len(), stages[0].len(), all.len()), (1, 2, 34));
         all.sort();
         let twice: Vec<_> = Scenario::value_variants().iter().flat_map(|one| [*one, *one]).collect();
         assert_eq!(all, twice);

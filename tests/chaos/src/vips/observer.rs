@@ -53,7 +53,7 @@ pub(crate) struct Observer {
 impl Observer {
     /// Starts watching, and a responder on every node.
     pub(crate) fn start(ground: &Ground) -> Result<Self> {
-        let mut observer = Self { seen: Arc::default(), stop: Interrupt::default(), threads: Vec::new() };
+        let mut observer = Self::addresses(ground, LOOK_EVERY)?;
         for (index, (name, _)) in ground.nodes.iter().enumerate() {
             let socket = socket(ground, name, PORT)?;
             observer.spawn(move |_, stop| respond(&socket, u8::try_from(index).unwrap_or(u8::MAX), stop));
@@ -64,10 +64,16 @@ impl Observer {
         observer.spawn(move |seen, stop| hear(&hearing, seen, stop));
         let asker = Asker::open(&ground.net, OBSERVER, INTERFACE)?;
         observer.spawn(move |seen, stop| probe(&asker, seen, stop));
+        Ok(observer)
+    }
+
+    /// Starts to read the nodes' addresses at an interval, and sends no packets.
+    pub(crate) fn addresses(ground: &Ground, interval: Duration) -> Result<Self> {
+        let mut observer = Self { seen: Arc::default(), stop: Interrupt::default(), threads: Vec::new() };
         let names = ground.nodes.iter();
         let tables: Vec<Tables> =
             names.map(|(name, _)| Tables::open(&ground.net, name)).collect::<Result<_>>()?;
-        observer.spawn(move |seen, stop| look(tables, seen, stop));
+        observer.spawn(move |seen, stop| look(tables, interval, seen, stop));
         Ok(observer)
     }
 
@@ -245,7 +251,7 @@ fn probe(asker: &Asker, seen: &Mutex<Seen>, stop: &Interrupt) -> Result<()> {
 }
 
 /// Looks at the addresses of every node.
-fn look(mut tables: Vec<Tables>, seen: &Mutex<Seen>, stop: &Interrupt) -> Result<()> {
+fn look(mut tables: Vec<Tables>, interval: Duration, seen: &Mutex<Seen>, stop: &Interrupt) -> Result<()> {
     let mut next = Instant::now();
     let mut last = Vec::new();
     while !stop.is_set() {
@@ -263,7 +269,7 @@ fn look(mut tables: Vec<Tables>, seen: &Mutex<Seen>, stop: &Interrupt) -> Result
             lock(seen).record.sights.push(Sight { at_ns: boot_ns(), has: has.clone() });
             last = has;
         }
-        next = pause(next, LOOK_EVERY);
+        next = pause(next, interval);
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use super::arp::Mac;
 use crate::time::between;
 
 /// Number of requests without an answer that make a gap. One may be late on a busy machine.
-const UNANSWERED: usize = 3;
+pub(crate) const UNANSWERED: usize = 3;
 
 /// The client got an answer.
 #[derive(Clone, Copy, Debug)]

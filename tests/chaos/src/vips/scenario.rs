@@ -10,6 +10,10 @@ use crate::history::Timing;
 pub(crate) const PROBE: Duration = Duration::from_millis(80);
 /// Time for which a taker waits whose predecessor did not release; the configuration sets it.
 pub(crate) const GRACE: Duration = Duration::from_secs(2);
+/// The duration of a promise for a service in failsafe mode.
+pub(crate) const PROMISE: Duration = Duration::from_secs(2);
+/// The time for which a serving leader promises to a node without a session, with the fence of this suite.
+const LEADER_PATIENCE: Duration = Duration::from_secs(5);
 /// A look at the addresses every 5 ms sees a change that much later, and one more while it looks.
 pub(crate) const SIGHT: Duration = Duration::from_millis(10);
 /// No black hole may be longer where nothing is wrong.
@@ -34,14 +38,18 @@ pub enum Scenario {
     CarrierLoss,
     /// The node is cut off from everything
     Partition,
-    /// The node is cut off from ZooKeeper only
+    /// The node is cut off from ZooKeeper and the other nodes, but not from clients
     CutCoordination,
+    /// The node is cut off from ZooKeeper only
+    CutZookeeper,
     /// `kill -9` of everything, and started again at once
     Restart,
     /// `kill -9` of everything; the addresses leave the configuration before it starts again
     RemovedWhileDown,
     /// ZooKeeper is gone as a whole, and comes back
     ZookeeperGone,
+    /// The same while another node is down, so that failsafe mode is unavailable
+    ZookeeperAndNodeGone,
     /// Two services that prefer each other's other node; one of the nodes stops
     Opposite,
     /// The addresses are removed from the holder's interface
@@ -63,13 +71,21 @@ impl Scenario {
             Self::CarrierLoss => "carrier-loss",
             Self::Partition => "partition",
             Self::CutCoordination => "cut-coordination",
+            Self::CutZookeeper => "cut-zookeeper",
             Self::Restart => "restart",
             Self::RemovedWhileDown => "removed-while-down",
             Self::ZookeeperGone => "zookeeper-gone",
+            Self::ZookeeperAndNodeGone => "zookeeper-and-node-gone",
             Self::Opposite => "opposite",
             Self::AddressRemoved => "address-removed",
             Self::Foreign => "foreign",
         }
+    }
+
+    /// Returns true if promises may be in force afterwards, or a node assumes so after a crash. They would delay the next takeover.
+    pub(crate) const fn leaves_promises(self) -> bool {
+        use Scenario::{AddressRemoved, CarrierLoss, Foreign, LinkDown, Opposite, Stop};
+        !matches!(self, Stop | Opposite | LinkDown | CarrierLoss | AddressRemoved | Foreign)
     }
 
     /// Scenarios that a daemon without ZooKeeper has, too.
@@ -92,9 +108,16 @@ impl Scenario {
             Self::PauseDaemon | Self::Partition | Self::CutCoordination => {
                 Bounds { gap: lost, gone: Some(timing.term() + ms(50) + SIGHT), ..none }
             }
-            // From when all servers serve again: a session that is over, and a grace.
-            Self::ZookeeperGone => {
-                Bounds { gap: None, gone: Some(timing.term() + ms(50) + SIGHT), back: lost }
+            // The holder may have been the leader. It keeps the addresses until the next leader stops promising.
+            Self::CutZookeeper => {
+                let gone = timing.failover() + LEADER_PATIENCE + PROMISE + ms(50) + SIGHT;
+                Bounds { gap: lost, gone: Some(gone), ..none }
+            }
+            Self::ZookeeperGone => Bounds { gap: Some(BLACK_HOLE), ..none },
+            // From when all servers serve again: a session that is over, the promise that a crashed node assumes, and a grace.
+            Self::ZookeeperAndNodeGone => {
+                let back = lost.map(|lost| lost + PROMISE);
+                Bounds { gap: None, gone: Some(timing.term() + ms(50) + SIGHT), back }
             }
             // The kernel, which looks about once a second; before a taker's grace is over.
             Self::KillAll | Self::PauseAll => Bounds { gap: lost, gone: Some(timing.term() + GRACE), ..none },

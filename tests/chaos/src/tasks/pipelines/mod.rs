@@ -35,7 +35,7 @@ const SCHEDULES: [(&str, u64, bool); 2] = [("every-tick", 2, true), ("serial", 3
 /// # Errors
 /// The cluster cannot be started or queried, or the suite is [interrupted](crate::Interrupted).
 pub fn run(options: &Options) -> Result<TaskResults> {
-    super::in_scratch_dir(options, play)
+    super::in_scratch_dir(options, &play)
 }
 
 fn play(options: &Options, program: &Program, dir: &Path, interrupt: &Interrupt) -> Result<TaskResults> {

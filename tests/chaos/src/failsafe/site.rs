@@ -1,0 +1,270 @@
+//! A cluster with virtual IPs and long commands, which both suites use.
+
+use std::fs::{self, File, Permissions};
+use std::io::Write as _;
+use std::net::SocketAddrV4;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow};
+use harness::cluster::{Host, Kind, NodeConfig, Service, Settings};
+use harness::{Interrupt, process};
+use nix::sys::stat::Mode;
+use serde_json::{Value, json};
+
+use super::plan::NEW_NODE;
+use crate::lab::{PEOPLE, ZOOKEEPER_PORT};
+use crate::node::{Node, Program};
+use crate::progress::SCRIPT;
+use crate::tasks::{self, Evidence, Job, Lost, Report, View, facts};
+use crate::vips::cluster::{Cluster, Services};
+use crate::vips::ground::{Ground, VIPS};
+use crate::vips::observer::Observer;
+
+/// The timeout of each wait for the cluster. It includes TCP's backoff after a partition.
+const WITHIN: Duration = Duration::from_secs(90);
+/// The interval between two queries. Each starts the command line, in up to 16 clusters.
+const QUERY_INTERVAL: Duration = Duration::from_millis(700);
+/// The prefix of the names of tasks with a disconnect tolerance.
+pub(super) const TOLERANT: &str = "tolerant";
+
+/// The process of an attempt, with times on the boot-time clock.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) job: String,
+    pub(super) node: String,
+    pub(super) started_ns: u64,
+    pub(super) last_seen_ns: u64,
+    pub(super) is_finished: bool,
+}
+
+/// A running cluster and its tasks. Dropping it kills everything.
+#[derive(Debug)]
+pub(super) struct Site {
+    pub(super) cluster: Cluster,
+    /// The daemons that have exited with an error, and were restarted.
+    pub(super) exits: Vec<String>,
+    jobs: Vec<Job>,
+}
+
+impl Site {
+    /// Starts the coordination service and the first three nodes, with the default session timeout.
+    pub(super) fn start(
+        ground: Ground,
+        dir: &Path,
+        (program, kind): (&Program, Kind),
+        configure: &dyn Fn(&mut NodeConfig),
+        interrupt: &Interrupt,
+    ) -> Result<Self> {
+        let program = Program { faketime: None, holds_addresses: true, ..program.clone() };
+        let (net, timing) = (&ground.net, crate::vips::DEFAULT);
+        let people = Host::on(net, PEOPLE);
+        let places = ground.servers.iter();
+        let places: Vec<_> =
+            places.map(|(name, ip)| (Host::on(net, name), SocketAddrV4::new(*ip, ZOOKEEPER_PORT))).collect();
+        let mut servers = match kind {
+            Kind::Keeper => Service::keeper(&program.taskd, dir, &places[0], people.clone()),
+            Kind::ZooKeeper => Service::zookeeper(dir, &places, people.clone(), Settings::DEFAULT)?,
+        };
+        servers.start(interrupt)?;
+        let mut nodes = Vec::new();
+        for host in &ground.nodes {
+            let mut node =
+                Node::prepare(dir, &program, host, Host::on(net, &host.0), servers.hosts(), timing)?;
+            node.configure(configure)?;
+            nodes.push(node);
+        }
+        nodes[..NEW_NODE].iter_mut().try_for_each(Node::start)?;
+        let addresses = nodes[..NEW_NODE].iter().map(|node| node.listen().to_owned()).collect();
+        let client = people.client(&program.taskd, addresses, WITHIN);
+        let (dir, interrupt, services) = (dir.to_owned(), interrupt.clone(), Services::Both);
+        let cluster = Cluster { dir, timing, nodes, servers, client, interrupt, services, ground };
+        Ok(Self { cluster, exits: Vec::new(), jobs: Vec::new() })
+    }
+
+    /// Applies the services, and waits until they are held and the tasks are running. A second task waits for each lock.
+    pub(super) fn load(
+        &mut self,
+        services: Services,
+        tolerance: Option<&str>,
+        eyes: &Observer,
+    ) -> Result<()> {
+        let unready = |reason| anyhow!("the cluster is not ready after {WITHIN:?}: {reason}");
+        self.healthy(NEW_NODE)?.map_err(unready)?;
+        self.cluster.apply(services)?;
+        fs::write(self.file("sh"), SCRIPT)?;
+        fs::write(self.file("log"), "")?;
+        nix::unistd::mkfifo(&self.file("fifo"), Mode::empty())?;
+        for shared in ["log", "fifo"] {
+            fs::set_permissions(self.file(shared), Permissions::from_mode(0o666))?;
+        }
+        let mut holders = Vec::new();
+        for (node, lost) in [("n1", Lost::Requeue), ("n2", Lost::RequeueNow), ("n3", Lost::Requeue)] {
+            for (prefix, tolerance) in
+                [("plain", None)].into_iter().chain(tolerance.map(|it| (TOLERANT, Some(it))))
+            {
+                let name = format!("{prefix}-{node}");
+                let job = Job { limits: vec![(name.clone(), 1)], name, lost, retries: 20, ..Job::default() };
+                holders.push((
+                    job,
+                    json!({ "prefer": [format!("node={node}")], "disconnect_tolerance": tolerance }),
+                ));
+            }
+        }
+        self.submit(&holders)?;
+        self.wait(&mut |site| {
+            let started = site.attempts()?.len();
+            Ok(if started >= holders.len() {
+                Ok(())
+            } else {
+                Err(format!("only {started} tasks have started"))
+            })
+        })?
+        .map_err(unready)?;
+        for (job, options) in &mut holders {
+            (job.name, *options) = (format!("after-{}", job.name), json!({}));
+        }
+        self.submit(&holders)?;
+        self.held(eyes)?.map_err(unready)
+    }
+
+    /// Returns the path of the tasks' history for `log`, and otherwise of a file beside it.
+    fn file(&self, extension: &str) -> PathBuf {
+        self.cluster.dir.join(if extension == "log" {
+            "tasks".to_owned()
+        } else {
+            format!("tasks.{extension}")
+        })
+    }
+
+    fn submit(&mut self, jobs: &[(Job, Value)]) -> Result<()> {
+        let mut lines = String::new();
+        for (job, options) in jobs {
+            let mut line = job.line("", "", "");
+            line["command"] =
+                json!(["/bin/bash", self.file("sh"), self.file("log"), job.name, self.file("release")]);
+            for (key, value) in
+                options.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null())
+            {
+                line[key] = value.clone();
+            }
+            lines += &format!("{line}\n");
+            self.jobs.push(job.clone());
+        }
+        let client = &self.cluster.client;
+        let mut command =
+            client.command(&client.addresses, &["task", "submit", "--batch", "-", "-o", "json"]);
+        let response: Value = serde_json::from_str(&process::run(&mut command, &lines)?)?;
+        let mut history = File::options().append(true).open(self.file("log"))?;
+        for task in response["tasks"].as_array().into_iter().flatten() {
+            let (name, id) = task["ref"].as_str().zip(task["id"].as_str()).context("a task was rejected")?;
+            history.write_all(format!("A {name} {id}\n").as_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Runs a command and returns its JSON output, or null if it has none.
+    pub(super) fn query(&self, args: &[&str], within: Duration) -> Value {
+        let client = &self.cluster.client;
+        let response = process::ask(client.command(&client.addresses, args).args(["-o", "json"]), within);
+        response.and_then(|(_, text)| serde_json::from_str(&text).ok()).unwrap_or_default()
+    }
+
+    pub(super) fn status(&self) -> Value {
+        self.query(&["cluster", "status"], Duration::from_secs(10))
+    }
+
+    /// Starts a node again if its daemon has exited or was killed, as an init system would. Returns true if it was running.
+    pub(super) fn restart(&mut self, node: usize) -> Result<bool> {
+        let node = &mut self.cluster.nodes[node];
+        if let Some(status) = node.ended()?.filter(|status| !status.success()) {
+            self.exits.push(format!("{} exited ({status})", node.name));
+        }
+        if node.runs() { Ok(true) } else { node.start().map(|()| false) }
+    }
+
+    /// Repeats `check` until it succeeds, or returns its last complaint at the timeout.
+    fn wait(
+        &mut self,
+        check: &mut dyn FnMut(&mut Self) -> Result<Result<(), String>>,
+    ) -> Result<Result<(), String>> {
+        let begun = Instant::now();
+        loop {
+            self.cluster.interrupt.sleep(QUERY_INTERVAL)?;
+            let result = check(self)?;
+            if result.is_ok() || begun.elapsed() >= WITHIN {
+                return Ok(result);
+            }
+        }
+    }
+
+    /// Waits until the first `nodes` nodes form a healthy cluster, and all of them are admitted to the roster.
+    pub(super) fn healthy(&mut self, nodes: usize) -> Result<Result<(), String>> {
+        self.wait(&mut |site| {
+            (0..nodes).try_for_each(|node| site.restart(node).map(drop))?;
+            let status = site.status();
+            let failsafe = &status["failsafe"];
+            let counts = [&status["members"], &failsafe["roster"], &failsafe["pending"]];
+            let counts = counts.map(|list| list.as_array().map_or(0, Vec::len));
+            let is_healthy = status["health"] == "healthy" && counts == [nodes, nodes, 0];
+            Ok(if is_healthy { Ok(()) } else { Err(format!("{}; failsafe: {failsafe}", status["summary"])) })
+        })
+    }
+
+    /// Waits until each configured address is on exactly one node.
+    pub(super) fn held(&mut self, eyes: &Observer) -> Result<Result<(), String>> {
+        let mask = self.cluster.services.mask();
+        self.wait(&mut |_| {
+            let wrong = (0..VIPS.len()).find(|vip| mask & (1 << vip) != 0 && eyes.owners(*vip).len() != 1);
+            Ok(wrong
+                .map_or(Ok(()), |vip| Err(format!("{} is on the nodes {:?}", VIPS[vip], eyes.owners(vip)))))
+        })
+    }
+
+    /// Returns the attempts that have started so far.
+    pub(super) fn attempts(&self) -> Result<Vec<Attempt>> {
+        let text = fs::read_to_string(self.file("log"))?;
+        let lines: Vec<_> = text.lines().collect();
+        let time = |line: usize| {
+            let uptime = lines[line - 1].split(' ').nth(4).and_then(|field| field.parse::<f64>().ok());
+            (uptime.unwrap_or_default() * 1e9) as u64
+        };
+        let attempt = |run: facts::Run| Attempt {
+            started_ns: time(run.started),
+            last_seen_ns: time(run.heard),
+            is_finished: run.code.is_some(),
+            job: run.job,
+            node: run.node,
+        };
+        Ok(facts::parse(&text).runs.into_iter().map(attempt).collect())
+    }
+
+    /// Lets the tasks finish and checks their history. Adds what is wrong with the tasks or the daemons to `violations`.
+    pub(super) fn finish(&mut self, violations: &mut Vec<String>) -> Result<(Report, Vec<View>)> {
+        fs::write(self.file("release"), "")?;
+        let mut views: Vec<View> = Vec::new();
+        let finished = self.wait(&mut |site| {
+            let mut page = site.query(&["task", "list"], Duration::from_secs(10));
+            views = serde_json::from_value(page["tasks"].take()).unwrap_or_default();
+            let is_done = !views.is_empty() && views.iter().all(View::is_final);
+            Ok(if is_done { Ok(()) } else { Err(format!("the tasks are not finished after {WITHIN:?}")) })
+        })?;
+        violations.extend(finished.err());
+        let history = fs::read_to_string(self.file("log"))?;
+        let report =
+            tasks::check(Evidence { jobs: &self.jobs, history: &history, views: &views, schedules: &[] });
+        violations.extend(report.violations.iter().map(ToString::to_string));
+        let failed = views.iter().filter(|view| view.is_final() && view.state != "succeeded");
+        violations.extend(failed.map(|view| format!("task {} is {}", view.id, view.state)));
+        for node in &self.cluster.nodes {
+            let log = fs::read_to_string(node.log()).unwrap_or_default();
+            violations.extend(
+                log.lines()
+                    .find(|line| line.contains("panicked"))
+                    .map(|line| format!("{}: {line}", node.name)),
+            );
+        }
+        Ok((report, views))
+    }
+}
