@@ -4,7 +4,7 @@
 //! it answers with the deadline of its process tree. An adopted attempt is supervised like any other, with three differences:
 //!
 //! - Its end is observed through a pidfd, since its shim is not a child of this daemon.
-//! - It keeps the deadline that it had, until a leader has answered a heartbeat of this daemon. Every heartbeat lists it.
+//! - It keeps the deadline that it had, until a leader's response or a promise extends it. Every heartbeat lists it.
 //! - If that deadline approaches first, the attempt is ended by its shim and by this daemon, whichever comes first.
 
 use std::os::fd::OwnedFd;
@@ -42,6 +42,8 @@ pub(crate) struct Adopted {
     pub(crate) pid_position: Option<Position>,
     /// The attempt's stop grace in milliseconds. Not set if an older release started the attempt.
     pub(crate) stop_grace_ms: Option<u64>,
+    /// The task's disconnect tolerance in milliseconds, which `until` already includes.
+    pub(crate) tolerance_ms: Option<u64>,
 }
 
 /// The shim process, which supervises the processes of one attempt. This daemon or an earlier one has started it.

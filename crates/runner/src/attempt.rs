@@ -9,6 +9,7 @@ use proto::runner::Outcome;
 use proto::task::AttemptEnd;
 use tokio::sync::watch;
 
+use crate::deadline::Permit;
 use crate::fault::Fault;
 
 /// Upper bound on the length of a failure message in an outcome, in bytes. Keeps a report of many outcomes below the size of a
@@ -24,29 +25,26 @@ pub(crate) struct EndRequest {
     pub(crate) grace: Duration,
     /// Time at which the daemon kills the attempt's processes itself, if their shim has not done so.
     pub(crate) hard_at: Instant,
-    /// True if the attempt must not receive a later deadline, because a leader may rely on the one that it has.
-    pub(crate) is_fenced: bool,
 }
 
 impl EndRequest {
     /// Merges a later request into this one. The first reason counts, and the end can only come earlier. Returns true if anything
     /// has changed.
     pub(crate) fn merge(&mut self, later: &Self) -> bool {
-        let (is_earlier, was_fenced) = (later.hard_at < self.hard_at, self.is_fenced);
+        let is_earlier = later.hard_at < self.hard_at;
         if is_earlier {
             self.hard_at = later.hard_at;
             self.grace = self.grace.min(later.grace);
         }
-        self.is_fenced |= later.is_fenced;
-        is_earlier || self.is_fenced != was_fenced
+        is_earlier
     }
 }
 
 /// What the runner's owner loop tells the task that supervises one attempt.
 #[derive(Debug)]
 pub(crate) struct Control {
-    /// Deadline until which the node may run attempts; none without a leader's permission. All attempts share it.
-    pub(crate) fence: watch::Receiver<Option<Instant>>,
+    /// The attempt's deadline; none once it has lapsed.
+    pub(crate) permit: watch::Receiver<Option<Permit>>,
     pub(crate) end: watch::Receiver<Option<EndRequest>>,
     pub(crate) clock: SharedClock,
 }
@@ -66,23 +64,14 @@ impl Control {
         self.end.borrow().clone()
     }
 
-    /// Returns the node's current deadline, unless the attempt must keep an earlier one.
-    pub(crate) fn extension(&mut self) -> Option<Instant> {
-        // The order matters: the owner loop fences attempts before it publishes the deadline of a new grant.
-        let deadline = *self.fence.borrow_and_update();
-        deadline.filter(|_| self.end.borrow().as_ref().is_none_or(|request| !request.is_fenced))
-    }
-
     /// Checks right before the start that the attempt may still run. Returns the attempt's deadline, or else the end to report
-    /// for the attempt. The leader's permission can have expired since the start was accepted, and a later permission does not
-    /// cover the attempt.
-    pub(crate) fn check_start(&mut self) -> Result<Instant, AttemptEnd> {
-        // The order matters: the owner loop requests the end of attempts before it publishes the deadline of a new grant.
-        let deadline = *self.fence.borrow_and_update();
+    /// for the attempt, which can have lapsed since the start was accepted.
+    pub(crate) fn check_start(&mut self) -> Result<Permit, AttemptEnd> {
+        let permit = *self.permit.borrow_and_update();
         if let Some(request) = self.request() {
             return Err(request.end);
         }
-        deadline.filter(|deadline| self.clock.now() < *deadline).ok_or_else(|| AttemptEnd::Lost {
+        permit.filter(|permit| self.clock.now() < permit.until).ok_or_else(|| AttemptEnd::Lost {
             reason: "the node's permission to run attempts expired before the attempt started".to_owned(),
         })
     }
@@ -156,32 +145,18 @@ pub(crate) fn shortened(mut message: String) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clock::BootClock;
-
     use super::*;
 
-    /// The shim's deadline is all that stops an attempt if the daemon dies during its grace period.
     #[test]
-    fn a_stopping_attempt_receives_deadlines_until_it_is_fenced() {
+    fn a_later_request_keeps_the_reason_and_can_only_bring_the_end_forward() {
         let at = |seconds| Instant::default() + Duration::from_secs(seconds);
-        let request = |end, seconds, is_fenced| EndRequest {
-            end,
-            grace: Duration::from_secs(seconds),
-            hard_at: at(seconds),
-            is_fenced,
-        };
-        let extension = |request: &EndRequest| {
-            let (fence, end) = (watch::channel(Some(at(30))).1, watch::channel(Some(request.clone())).1);
-            Control { fence, end, clock: BootClock::shared() }.extension()
-        };
-        let mut current = request(AttemptEnd::Cancelled, 60, false);
-        assert_eq!(extension(&current), Some(at(30)));
-        for (seconds, is_fenced, changes, hard_at) in
-            [(90, true, true, 60), (90, false, false, 60), (2, false, true, 2)]
-        {
-            assert_eq!(current.merge(&request(AttemptEnd::TimedOut, seconds, is_fenced)), changes);
-            assert_eq!((&current.end, current.hard_at), (&AttemptEnd::Cancelled, at(hard_at)));
-            assert_eq!(extension(&current), None);
+        let request =
+            |end, seconds| EndRequest { end, grace: Duration::from_secs(seconds), hard_at: at(seconds) };
+        let mut current = request(AttemptEnd::Cancelled, 60);
+        for (seconds, changes, left) in [(90, false, 60), (2, true, 2)] {
+            assert_eq!(current.merge(&request(AttemptEnd::TimedOut, seconds)), changes);
+            assert_eq!((&current.end, current.hard_at), (&AttemptEnd::Cancelled, at(left)));
+            assert_eq!(current.grace, Duration::from_secs(left));
         }
     }
 }

@@ -6,7 +6,9 @@
 mod adoption;
 mod calls;
 mod capacity;
+mod deadlines;
 mod ends;
+mod failsafe;
 mod health;
 mod heartbeats;
 mod outcomes;
@@ -28,10 +30,12 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tokio::time;
 
+use self::failsafe::Failsafe;
 use self::heartbeats::Heartbeats;
 use self::outcomes::{Cleanup, OutcomeReports};
 use crate::attempt::{EndRequest, Ended};
 use crate::boot::BootState;
+use crate::deadline::Deadline;
 use crate::fault::Fault;
 use crate::fence::Fence;
 use crate::fitness::Fitness;
@@ -93,6 +97,12 @@ enum Job {
         parting: bool,
         result: Result<HeartbeatReply, LinkError>,
     },
+    Promises {
+        /// The attempts that were running when the request was sent.
+        attempts: Vec<AttemptId>,
+        /// The end of the promises, or the reason for a denial.
+        result: Result<Instant, String>,
+    },
     OutcomesReported {
         attempts: Vec<AttemptId>,
         result: Result<Vec<AttemptId>, LinkError>,
@@ -123,6 +133,9 @@ struct LiveAttempt {
     /// Kind of the attempt's task.
     kind: String,
     end: watch::Sender<Option<EndRequest>>,
+    deadline: Deadline,
+    /// The reason for the latest denial of promises since the deadline was last extended.
+    denial: Option<Arc<str>>,
     /// Time between SIGTERM and SIGKILL, unless the fence expires first.
     stop_grace: Duration,
     /// True if the work runs inside the daemon, and so ends with it.
@@ -133,9 +146,6 @@ struct LiveAttempt {
     reports: Reports,
     /// The leader that has received reports of this attempt, by its token, and the number of reports that it has received.
     sent_reports: Option<(FencingToken, u64)>,
-    /// Deadline that an adopted attempt has from the earlier daemon. Applies until a leader has answered a heartbeat of this
-    /// daemon.
-    adopted_until: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -145,9 +155,12 @@ pub(crate) struct Driver {
     ended_incarnations: Vec<Incarnation>,
     machine_boot: Option<Boot>,
     fence: Fence,
-    /// Time until which the node may run attempts, published to all attempts; none without a leader's permission.
-    deadline: watch::Sender<Option<Instant>>,
-    /// Deadlines that running attempts hold from earlier grants, and that may be later than `deadline`.
+    failsafe: Failsafe,
+    /// No attempt lapses or overruns before this time. It spares most turns of the loop a visit to every attempt.
+    deadlines_due_at: Option<Instant>,
+    /// The value of [`Handle::may_run_until`].
+    may_run_until: watch::Sender<Option<Instant>>,
+    /// Deadlines, without tolerances, that running attempts hold from earlier grants, and that may be later than the present one.
     earlier_deadlines: HashMap<AttemptId, Instant>,
     ledger: Ledger,
     /// The output that waits for the archive, if there is one.
@@ -172,8 +185,6 @@ pub(crate) struct Driver {
     reading: usize,
     /// Number of running disk writes that record refused attempts.
     refusing: usize,
-    /// Time by which all attempts must be gone, because the leader's permission to run them has expired.
-    overrun_at: Option<Instant>,
     requests: mpsc::Receiver<Request>,
     observed: watch::Receiver<Option<FencingToken>>,
     mode_seen: watch::Receiver<Mode>,
@@ -245,11 +256,13 @@ impl Driver {
         let processes = runs_commands && options.user.is_some();
         let mut driver = Self {
             fence: Fence::new(options.incarnation, options.fence_grace(), options.drill.clone()),
+            failsafe: Failsafe::new(&options, now),
             options,
             shims,
             ended_incarnations: booted.ended,
             machine_boot: booted.machine_boot,
-            deadline: watch::channel(None).0,
+            deadlines_due_at: None,
+            may_run_until: watch::channel(None).0,
             earlier_deadlines: HashMap::new(),
             ledger: booted.ledger,
             outbox: booted.outbox,
@@ -268,7 +281,6 @@ impl Driver {
             cleanup: Cleanup::default(),
             reading: 0,
             refusing: 0,
-            overrun_at: None,
             requests,
             observed,
             mode_seen,
@@ -283,7 +295,7 @@ impl Driver {
         };
         driver.adopt(booted.adopted);
         driver.forget(booted.purged);
-        let deadline = driver.deadline.subscribe();
+        let deadline = driver.may_run_until.subscribe();
         let handle = Handle {
             requests: request_sender,
             observed: observed_sender,
@@ -377,6 +389,7 @@ impl Driver {
                 self.parting_answered(parting, &result);
                 self.heartbeat_answered(sent, leaving, result);
             }
+            Job::Promises { attempts, result } => self.promises_answered(&attempts, result),
             Job::OutcomesReported { attempts, result } => self.outcomes_reported(&attempts, result),
             Job::LeaderChanged => self.leader_changed(),
             Job::Refused { attempts } => {
@@ -418,9 +431,14 @@ impl Driver {
     }
 
     /// Handles the end of an attempt.
-    fn ended(&mut self, ended: Ended) {
+    fn ended(&mut self, mut ended: Ended) {
         if let Some(live) = self.live.remove(&ended.outcome.attempt) {
+            live.explain(&mut ended.outcome.end);
             self.options.metrics.ended(&live.kind, &ended.outcome);
+        }
+        // With a grant, the next heartbeat does this.
+        if self.fence.deadline().is_none() {
+            self.deadlines_changed();
         }
         tracing::debug!(attempt = %ended.outcome.attempt, end = %ended.outcome.end, "attempt finished");
         self.learn_from(&ended);
@@ -443,7 +461,6 @@ impl Driver {
     /// Does everything whose time has come. Idempotent.
     fn run_due(&mut self) {
         let now = self.options.clock.now();
-        self.lapse_adopted(now);
         self.enforce_fence(now);
         self.check(now);
         self.send_heartbeat(now);
@@ -453,7 +470,7 @@ impl Driver {
     /// Returns the time of the next timer.
     fn next_timer(&self) -> time::Instant {
         let (now, clock_now) = (time::Instant::now(), self.options.clock.now());
-        let fence = [self.fence.lapse_at(), self.overrun_at, self.adopted_lapse_at()];
+        let fence = [self.fence.lapse_at(), self.deadlines_due_at, self.promises_due_at()];
         let looks = [self.users.look_up_at(), self.secrets.look_at()];
         let health =
             [self.inspect_at, self.fitness.check_at(), self.fitness.overdue_at()].into_iter().chain(looks);

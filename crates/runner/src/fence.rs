@@ -1,4 +1,4 @@
-//! The runner's fence: decides which leader's calls are accepted, and until when attempts may run. Does no IO.
+//! The runner's fence: decides which leader's calls are accepted, and tracks the node's grant. Does no IO.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use proto::{FencingToken, Grant, Incarnation};
 
 use crate::shim::KILL_ALLOWANCE;
 
-/// Decides which leaders' calls the runner accepts, and until when attempts may run.
+/// Decides which leaders' calls the runner accepts, and until when its grant lasts.
 #[derive(Debug)]
 pub(crate) struct Fence {
     incarnation: Incarnation,
@@ -115,8 +115,7 @@ impl Fence {
         Some(std::mem::replace(&mut held.deadline, deadline))
     }
 
-    /// Gives up the leader's permission to run attempts when it is time to end them. Returns the deadline by which all attempts
-    /// must be gone, but only once.
+    /// Gives up the grant when it is time to end the attempts that depend on it alone. Returns its deadline, but only once.
     pub(crate) fn lapse(&mut self, now: Instant) -> Option<Instant> {
         let held = self.held.filter(|held| now >= self.lapse_before(held.deadline))?;
         self.held = None;
@@ -134,7 +133,7 @@ impl Fence {
         self.held.filter(|held| now < self.lapse_before(held.deadline)).map(|held| held.grant)
     }
 
-    /// Returns the deadline until which attempts may run.
+    /// Returns the deadline of the grant, without tolerances and promises.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.held.map(|held| held.deadline)
     }
@@ -177,7 +176,14 @@ mod tests {
 
     fn reply(epoch: u64, n: u32) -> HeartbeatReply {
         let (token, grant) = (token(1, epoch), grant(epoch, n));
-        HeartbeatReply { token, grant, fence_after_ms: 30_000, end: vec![], forgotten: vec![] }
+        HeartbeatReply {
+            token,
+            grant,
+            fence_after_ms: 30_000,
+            end: vec![],
+            forgotten: vec![],
+            tolerance_ms: None,
+        }
     }
 
     fn fence() -> Fence {

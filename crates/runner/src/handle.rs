@@ -147,6 +147,9 @@ impl Handle {
     }
 
     /// Returns the time until which this node may run attempts if no leader answers any more. None if it may run nothing.
+    ///
+    /// While attempts run, this is the earliest of their deadlines, which include disconnect tolerances and the promises of
+    /// failsafe mode.
     pub fn may_run_until(&self) -> Option<Instant> {
         *self.deadline.borrow()
     }

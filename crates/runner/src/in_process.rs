@@ -22,13 +22,16 @@ use futures::future::BoxFuture;
 use proto::AttemptId;
 use proto::runner::Outcome;
 use proto::task::AttemptEnd;
+use tokio::sync::watch;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 
 use crate::attempt::{Control, Ended, NodeProblem, shortened};
 use crate::blocking::blocking;
+use crate::deadline::Permit;
 use crate::service::{Holds, Reports, WorkError};
 use crate::store::Store;
+use crate::suspend::{WAKE_INTERVAL, suspended};
 
 /// Parameters of an attempt inside the daemon.
 #[derive(Debug)]
@@ -121,6 +124,7 @@ pub(crate) async fn run(
         return Ended::never_started(inside.attempt, end, &clock);
     }
     let started_ms = clock.wall().0;
+    let permit = control.permit.clone();
     let (end, grace) = tokio::select! {
         biased;
         request = control.ended() => (request.end, Some(request.grace)),
@@ -132,7 +136,7 @@ pub(crate) async fn run(
             Err(error) => (failed(error), None),
         },
         () = after(inside.run_timeout) => (AttemptEnd::TimedOut, Some(inside.grace)),
-        after_ms = inside.progress_timed_out() => (AttemptEnd::NoProgress { after_ms }, Some(inside.grace)),
+        after_ms = inside.progress_timed_out(&permit) => (AttemptEnd::NoProgress { after_ms }, Some(inside.grace)),
     };
     inside.cancelled.cancel();
     // The work may clean up during the grace period; its result no longer counts.
@@ -165,11 +169,21 @@ impl InProcessAttempt {
         self.holds.released().await;
     }
 
-    /// Waits until the attempt has reported nothing for its progress timeout. Returns the timeout in milliseconds.
-    async fn progress_timed_out(&self) -> u64 {
+    /// Waits until the attempt has reported nothing for its progress timeout. Returns the timeout in milliseconds. On a node that
+    /// is alone, suspended time does not count.
+    async fn progress_timed_out(&self, permit: &watch::Receiver<Option<Permit>>) -> u64 {
         let Some(timeout) = self.progress_timeout else { return std::future::pending().await };
         let mut said = self.reports.subscribe();
-        while time::timeout(timeout, said.changed()).await.is_ok() {}
+        let mut left = timeout;
+        while !left.is_zero() {
+            let before = time::Instant::now();
+            if time::timeout(left.min(WAKE_INTERVAL), said.changed()).await.is_ok() {
+                left = timeout;
+                continue;
+            }
+            let (gap, is_alone) = (before.elapsed(), permit.borrow().is_some_and(|permit| permit.is_alone));
+            left = left.saturating_sub(if is_alone { gap - suspended(gap) } else { gap });
+        }
         u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)
     }
 
@@ -220,7 +234,6 @@ mod tests {
     use clock::{Clock, ManualClock, SharedClock};
     use proto::TaskId;
     use proto::progress::{Checkpoint, Progress};
-    use tokio::sync::watch;
 
     use super::*;
     use crate::attempt::EndRequest;
@@ -258,7 +271,7 @@ mod tests {
                 output_bytes_max: 1 << 20,
             };
             let control = Control {
-                fence: watch::channel(self.fence).1,
+                permit: watch::channel(self.fence.map(|until| Permit { until, is_alone: false })).1,
                 end: self.end.subscribe(),
                 clock: Arc::clone(&self.clock) as SharedClock,
             };
@@ -267,7 +280,7 @@ mod tests {
     }
 
     fn given_up(now: clock::Instant) -> EndRequest {
-        EndRequest { end: AttemptEnd::Cancelled, grace: Duration::ZERO, hard_at: now, is_fenced: false }
+        EndRequest { end: AttemptEnd::Cancelled, grace: Duration::ZERO, hard_at: now }
     }
 
     #[tokio::test]
@@ -393,5 +406,20 @@ mod tests {
         let ended = run(inside, work, control).await;
         assert_eq!(ended.outcome.end, AttemptEnd::NoProgress { after_ms: 5_000 });
         assert!(begun.elapsed() >= Duration::from_secs(17), "{:?}", begun.elapsed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn suspended_time_counts_toward_the_progress_timeout_unless_the_node_is_alone() {
+        for (is_alone, left_ms) in [(false, 0), (true, 4_500)] {
+            let (mut inside, _) = Scene::new().inside();
+            inside.progress_timeout = Some(Duration::from_secs(5));
+            let permit = watch::channel(Some(Permit { until: clock::Instant::default(), is_alone })).1;
+            let mut timed_out = Box::pin(inside.progress_timed_out(&permit));
+            assert!(futures::poll!(&mut timed_out).is_pending());
+            time::advance(HOUR).await;
+            let resumed = time::Instant::now();
+            assert_eq!(timed_out.await, 5_000);
+            assert_eq!(resumed.elapsed().as_millis() / 100, left_ms / 100);
+        }
     }
 }

@@ -46,6 +46,7 @@ pub(crate) struct Leftover {
     pub(crate) is_intact: bool,
     pid_position: Option<Position>,
     stop_grace_ms: Option<u64>,
+    tolerance_ms: Option<u64>,
 }
 
 impl Leftover {
@@ -61,6 +62,7 @@ impl Leftover {
         // Control groups do not survive a restart of the machine.
         let order: Option<StartFile> = store::read_whole(&dir.join(store::START_CANCELLED))?;
         let stop_grace_ms = order.as_ref().and_then(|order| order.stop_grace_ms);
+        let tolerance_ms = order.as_ref().and_then(|order| order.tolerance_ms);
         let (group, pid_position) = order.map_or((None, None), |order| (order.group, order.pid_position));
         Ok(Self {
             shim,
@@ -68,6 +70,7 @@ impl Leftover {
             group,
             pid_position,
             stop_grace_ms,
+            tolerance_ms,
             is_intact: true,
             ..Self::without_records(attempt, dir)
         })
@@ -85,6 +88,7 @@ impl Leftover {
             group: None,
             pid_position: None,
             stop_grace_ms: None,
+            tolerance_ms: None,
             is_intact: false,
         }
     }
@@ -124,6 +128,7 @@ impl Leftover {
                     until,
                     pid_position: self.pid_position,
                     stop_grace_ms: self.stop_grace_ms,
+                    tolerance_ms: self.tolerance_ms,
                 }));
             }
         }
@@ -161,11 +166,11 @@ pub(crate) fn cancel_start(dir: &Path) -> io::Result<bool> {
     }
 }
 
-/// Extends the deadline of an attempt's shim. Fails if the shim does not receive it. Blocks only briefly.
+/// Sends a shim its final deadline, toward which suspended time counts. Fails if the shim does not receive it. Blocks only briefly.
 pub(crate) fn extend(dir: &Path, until: clock::Instant) -> io::Result<()> {
     let mut stream = connect(dir)?;
     stream.set_nonblocking(true)?;
-    stream.write_all(&line(&Order::Extend { deadline_ns: until.as_nanos() })?)
+    stream.write_all(&line(&Order::Extend { deadline_ns: until.as_nanos(), is_alone: false })?)
 }
 
 /// Returns all processes of these attempts that still run. Blocking: reads all of `/proc` once, and waits up to [`STARTING_MAX`]

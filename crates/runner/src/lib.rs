@@ -12,9 +12,14 @@
 //!
 //! - A runner starts attempts only after it has observed the coordination service's epoch, and refuses starts with a lower epoch
 //!   than the highest seen, for another incarnation of this node, or under another grant than the present one.
-//! - An attempt whose right to run has lapsed is gone by `send instant of the last answered heartbeat + fence_after`. The owner
-//!   loop and the attempt's shim each enforce this without the other.
-//! - A stop grace never outlasts the fence. Heartbeats extend the fence of an attempt that is stopping, unless it has expired.
+//! - An attempt is gone by its deadline: `send instant of the last answered heartbeat + fence_after + disconnect tolerance`, or the
+//!   end of the latest promise if that is later (ADR 25). The owner loop and the attempt's shim each enforce this without the other.
+//! - Neither a tolerance nor a promise extends the grant: without a leader, nothing starts.
+//! - A promise extends only attempts that were running when it was requested, and that have not lapsed when it arrives.
+//! - Suspended time counts toward a deadline, unless the node is alone on the roster. Without a daemon, a shim on such a node still
+//!   terminates its task after one fence and tolerance of running time.
+//! - A stop grace never outlasts the deadline. An attempt that is stopping is extended like any other, unless it is fenced: it has
+//!   lapsed, or a leader has rejected it while the node had no grant.
 //! - A runner that stops in order first tells a leader which attempts it had, so that the leader knows of all others that they never
 //!   started here.
 //! - An outcome is reported only when the whole process tree is gone, and repeated until a leader acknowledges it. Outcomes of
@@ -32,10 +37,10 @@
 //!   then counted in a gap. No attempt waits for the archive.
 //! - Absent on purpose: any knowledge of the coordination service, of queues, retries and placement.
 //!
-//! Modules in reading order: [`Options`] and [`Services`]; `phase`, `boot`, `driver` (the loop), `fence` and `ledger` (its
-//! decisions without IO), `attempt`, `process` and `in_process` (one attempt), `launcher` and [`shim`] (the process that supervises a task),
-//! `fault`, `fitness` and `check` (problems of the node itself), `users`, `secrets`, `isolation`, `pids`, `cgroup`, `limits`,
-//! `context` (inputs and results), `machine`, `leftovers`, `store`, `outbox` (output for the archive),
+//! Modules in reading order: [`Options`] and [`Services`]; `phase`, `boot`, `driver` (the loop), `fence`, `deadline` and `ledger`
+//! (its decisions without IO), `suspend`, `attempt`, `process` and `in_process` (one attempt), `launcher` and [`shim`] (the
+//! process that supervises a task), `fault`, `fitness` and `check` (problems of the node itself), `users`, `secrets`, `isolation`,
+//! `pids`, `cgroup`, `limits`, `context` (inputs and results), `machine`, `leftovers`, `store`, `outbox` (output for the archive),
 //! `trash` and `space` (removal of files, and a full disk).
 
 mod adopt;
@@ -45,6 +50,7 @@ mod boot;
 mod cgroup;
 mod check;
 mod context;
+mod deadline;
 mod driver;
 mod error;
 mod fault;
@@ -75,6 +81,7 @@ mod service;
 pub mod shim;
 mod space;
 mod store;
+mod suspend;
 mod trash;
 mod users;
 

@@ -80,6 +80,8 @@ pub struct Options {
     pub clock: SharedClock,
     /// Connection to the leader.
     pub leader: Arc<dyn LeaderLink>,
+    /// Access to failsafe mode, which keeps attempts running while no leader responds; disabled by default.
+    pub failsafe: Option<promises::Access>,
     /// Callback for work inside the daemon that has not ended by its deadline, after which another node may run the task too.
     pub exit_policy: Option<ExitPolicy>,
     /// Detects futures that block their thread; disabled by default.
@@ -132,6 +134,7 @@ impl Options {
             seed: None,
             clock,
             leader,
+            failsafe: None,
             exit_policy: None,
             pulse: StallDetector::default(),
             drill: Failpoints::none(),

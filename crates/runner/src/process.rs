@@ -30,6 +30,7 @@ use crate::attempt::{Control, Ended, NodeProblem};
 use crate::blocking::try_blocking;
 use crate::cgroup::Parent;
 use crate::context::ContextFiles;
+use crate::deadline::Permit;
 use crate::fault::Fault;
 use crate::launcher::Launcher;
 use crate::leftovers;
@@ -85,6 +86,8 @@ pub(crate) struct ProcessParams {
     pub(crate) progress_timeout_ms: Option<u64>,
     /// Time between SIGTERM and SIGKILL, unless the fence expires first.
     pub(crate) stop_grace: Duration,
+    /// The task's disconnect tolerance in milliseconds.
+    pub(crate) tolerance_ms: Option<u64>,
     /// Checkpoint of an earlier attempt.
     pub(crate) checkpoint: Option<Checkpoint>,
     /// The leader's context, with [filtered](crate::context::filter_variables) variables.
@@ -118,6 +121,7 @@ pub(crate) async fn run(
         run_timeout_ms,
         progress_timeout_ms,
         stop_grace,
+        tolerance_ms,
         checkpoint,
         context,
         is_standalone,
@@ -140,8 +144,8 @@ pub(crate) async fn run(
         }
     };
     let start_by = time::Instant::now() + START_TIMEOUT;
-    let deadline = match control.check_start() {
-        Ok(deadline) => deadline,
+    let Permit { until, is_alone } = match control.check_start() {
+        Ok(permit) => permit,
         Err(end) => return Ended::never_started(attempt, end, &clock),
     };
     let dir = shims.store.attempt(attempt);
@@ -176,7 +180,9 @@ pub(crate) async fn run(
             reexec: shims.launcher.program().args.clone(),
             about: Vec::new(),
         },
-        deadline_ns: deadline.as_nanos(),
+        deadline_ns: until.as_nanos(),
+        is_alone,
+        tolerance_ms,
         run_timeout_ms,
         progress_timeout_ms,
         grace_ms: shims.fence_grace.as_millis() as u64,

@@ -10,7 +10,8 @@
 //! embedding program can have shims started one by one instead.
 //!
 //! A shim outlives the daemon. Its deadline is an absolute CLOCK_BOOTTIME instant, which a live daemon extends over a socket.
-//! When the deadline passes, the shim kills the process tree, whatever happened to the daemon.
+//! When the deadline passes, the shim kills the process tree, whatever happened to the daemon. If the daemon has reported that
+//! the node is alone, the shim adds suspended time to that deadline and to the progress timeout.
 //!
 //! Processes that outlive the task's main process get a short grace period within that deadline. The outcome names those that
 //! had to be killed.
@@ -55,6 +56,9 @@ use crate::proc;
 
 /// Time between the last SIGKILL and an attempt's deadline, so that all processes are really gone by the deadline.
 pub(crate) const KILL_ALLOWANCE: std::time::Duration = std::time::Duration::from_millis(500);
+
+/// The reason that a shim records when it terminates an attempt at its deadline.
+pub(crate) const FENCE_EXPIRED: &str = "no leader renewed the node's permission to run attempts in time";
 
 /// Number of the first descriptor after standard input, output and error.
 const STANDARD: i32 = 3;

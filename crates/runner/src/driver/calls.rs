@@ -4,6 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use clock::Instant;
 use futures::future::BoxFuture;
 use proto::runner::{
     GIVEN_UP, Inventory, Outcome, OutputChunk, Presence, Refusal, Start, StartBatch, StartReply,
@@ -74,9 +75,12 @@ impl Driver {
         if let Some((fault, _)) = self.fitness.fault() {
             return Err(Refusal::Failed(format!("the node {}", fault.words)));
         }
+        let granted = self.fence.deadline().ok_or(Refusal::WrongGrant { current: None })?;
+        // Running attempts may all have later deadlines than the new ones.
+        self.may_run_until.send_replace(Some(granted));
         let mut inside = Vec::new();
         let starts = batch.starts.into_iter();
-        let replies = starts.map(|start| self.start_one(batch.token, start, &mut inside)).collect();
+        let replies = starts.map(|start| self.start_one(batch.token, granted, start, &mut inside)).collect();
         if !inside.is_empty() {
             let (clock, alone) = (Arc::clone(&self.options.clock), inside.len() == 1);
             let together = Together::new(inside);
@@ -89,10 +93,11 @@ impl Driver {
         Ok(replies)
     }
 
-    /// Starts an attempt. Work inside the daemon is only prepared, and added to `together`.
+    /// Starts an attempt under a grant that lasts until `granted`. Work inside the daemon is only prepared, and added to `together`.
     fn start_one(
         &mut self,
         token: FencingToken,
+        granted: Instant,
         Start { attempt, spec, checkpoint, context }: Start,
         together: &mut Vec<(AttemptId, BoxFuture<'static, Ended>)>,
     ) -> StartReply {
@@ -115,6 +120,10 @@ impl Driver {
         let clock = Arc::clone(&self.options.clock);
         let (reports, progress_timeout) = (Reports::default(), spec.rules().progress_timeout_ms);
         let stop_grace = self.options.stop_grace(spec.rules().stop_grace_ms);
+        let tolerance_ms = spec.rules().disconnect_tolerance_ms;
+        let tolerance = Duration::from_millis(tolerance_ms.unwrap_or(0));
+        let deadline = self.new_deadline(granted + tolerance, tolerance);
+        let ledger = self.options.failsafe.as_ref().map(|access| access.ledger.clone());
         let inside = InProcessAttempt {
             attempt,
             cancelled: CancellationToken::new(),
@@ -133,7 +142,7 @@ impl Driver {
             payload: spec.payload,
             cancelled: inside.cancelled.clone(),
             run_timeout: inside.run_timeout,
-            right: Right::new(self.deadline.subscribe(), Arc::clone(&clock)),
+            right: Right::new(deadline.subscribe(), Arc::clone(&clock), ledger),
             checkpoint: checkpoint.clone(),
             reports: reports.clone(),
             holds: inside.holds.clone(),
@@ -156,7 +165,7 @@ impl Driver {
             }
         }
         let (end, end_seen) = watch::channel(None);
-        let control = Control { fence: self.deadline.subscribe(), end: end_seen, clock };
+        let control = Control { permit: deadline.subscribe(), end: end_seen, clock };
         let in_process = matches!(execution, Execution::InProcess(_));
         match execution {
             Execution::InProcess(work) => {
@@ -183,6 +192,7 @@ impl Driver {
                     run_timeout_ms: spec.run_timeout_ms,
                     progress_timeout_ms: progress_timeout,
                     stop_grace,
+                    tolerance_ms,
                     checkpoint,
                     context,
                     is_standalone,
@@ -199,12 +209,13 @@ impl Driver {
             LiveAttempt {
                 kind: spec.kind,
                 end,
+                deadline,
+                denial: None,
                 stop_grace,
                 in_process,
                 may_be_hook,
                 reports,
                 sent_reports: None,
-                adopted_until: None,
             },
         );
         StartReply::Accepted

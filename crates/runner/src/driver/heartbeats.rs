@@ -166,7 +166,7 @@ impl Driver {
         };
         let now = self.options.clock.now();
         // The reply must not extend attempts whose right to run has already lapsed.
-        self.lapse_adopted(now);
+        self.enforce_deadlines(now);
         let before = self.fence.grant(now);
         let extends = self.fence.answered(sent, &reply, now);
         if !extends {
@@ -192,15 +192,13 @@ impl Driver {
                 }
             }
             for attempt in reply.end {
-                self.stop_unwanted(attempt, now);
+                self.stop_unwanted(attempt, before.is_some(), now);
             }
             self.forget(reply.forgotten);
         }
-        // A grant that has lapsed without having been handled yet still has a deadline, which must not reach the shims.
-        if self.fence.grant(now).is_some() {
-            self.adoption_is_answered();
-            let deadline = self.fence.deadline();
-            self.deadline.send_if_modified(|old| std::mem::replace(old, deadline) != deadline);
+        if extends {
+            self.leader_responded(sent);
+            self.extend_to_grant();
         }
     }
 

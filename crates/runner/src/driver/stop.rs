@@ -91,7 +91,7 @@ impl Driver {
             let end = AttemptEnd::Lost { reason: NODE_STOPPED.to_owned() };
             let grace = live.stop_grace.min(grace_max);
             let hard_at = now + (grace + SHIM_SLACK).min(hard_max);
-            live.request_end(EndRequest { end, grace, hard_at, is_fenced: false });
+            live.request_end(EndRequest { end, grace, hard_at });
         }
     }
 
@@ -129,7 +129,8 @@ impl Driver {
         if self.leaves() {
             self.hand_over().await;
             (abandoned, left) = abandoned.into_iter().partition(|attempt| self.live[attempt].in_process);
-            let for_s = self.fence.deadline().map(|until| until.since(self.options.clock.now()).as_secs());
+            let until = *self.may_run_until.borrow();
+            let for_s = until.map(|until| until.since(self.options.clock.now()).as_secs());
             tracing::info!(
                 attempts = left.len(),
                 for_s,
@@ -164,16 +165,15 @@ impl Driver {
 
     /// Sends the final deadline to every shim. The tasks that supervise attempts normally forward it, but may not have run since
     /// the last heartbeat.
-    async fn hand_over(&self) {
-        if self.fence.grant(self.options.clock.now()).is_none() {
-            return;
-        }
-        let Some(until) = self.fence.deadline() else { return };
-        let attempts: Vec<_> =
-            self.live.iter().filter(|(_, live)| !live.is_fenced()).map(|(id, _)| *id).collect();
+    ///
+    /// From now on, suspended time counts even on a node that is alone, because no daemon would tell the shims of a new node.
+    async fn hand_over(&mut self) {
+        self.set_alone(false);
+        let extendable = self.live.iter().filter(|(_, live)| live.deadline.is_extendable());
+        let attempts: Vec<_> = extendable.map(|(attempt, live)| (*attempt, live.deadline.until())).collect();
         let shims = Arc::clone(&self.shims);
         let told = blocking(move || {
-            for attempt in attempts {
+            for (attempt, until) in attempts {
                 if let Err(error) = leftovers::extend(&shims.store.attempt(attempt), until) {
                     tracing::warn!(%attempt, %error, "cannot send the new deadline to the shim");
                 }

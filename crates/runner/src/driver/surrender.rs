@@ -27,7 +27,8 @@ impl Driver {
         }
     }
 
-    /// Returns the time until the latest deadline of the runner and of its attempts, in milliseconds, rounded up.
+    /// Returns the time until the latest deadline that a leader has granted to the runner or its attempts, in milliseconds, rounded
+    /// up. The leader accounts for tolerances and promises itself.
     pub(super) fn deadline_in_ms(&mut self, now: Instant) -> u64 {
         self.earlier_deadlines.retain(|attempt, until| now < *until && self.live.contains_key(attempt));
         let latest = self.earlier_deadlines.values().copied().chain(self.fence.deadline()).max();

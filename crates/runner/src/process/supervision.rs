@@ -12,6 +12,7 @@ use super::withdrawal::withdraw;
 use crate::adopt::{KnownExit, Shim};
 use crate::attempt::{Control, EndRequest};
 use crate::blocking::blocking;
+use crate::deadline::Permit;
 use crate::leftovers::{self, Leftover};
 use crate::service::Reports;
 use crate::shim::wire::{LINE_BYTES_MAX, LastWords, Order, PREPARING, ShimReport, line};
@@ -68,9 +69,10 @@ pub(crate) async fn supervise(
                 tell(&mut link, &Order::Terminate { grace_ms, end: request.end.clone() });
                 hard_at = Some(request.hard_at);
             }
-            Ok(()) = control.fence.changed() => {
-                if let Some(deadline) = control.extension() {
-                    tell(&mut link, &Order::Extend { deadline_ns: deadline.as_nanos() });
+            Ok(()) = control.permit.changed() => {
+                let permit = *control.permit.borrow_and_update();
+                if let Some(Permit { until, is_alone }) = permit {
+                    tell(&mut link, &Order::Extend { deadline_ns: until.as_nanos(), is_alone });
                 }
             }
             report = reader.next_report() => {

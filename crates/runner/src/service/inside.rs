@@ -4,11 +4,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clock::{Instant, SharedClock};
+use clock::SharedClock;
+use promises::SharedLedger;
 use proto::progress::{Checkpoint, Progress};
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use crate::deadline::Permit;
 
 /// The newest reports of an attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,14 +72,25 @@ impl Reports {
     }
 }
 
-/// Tells how long the node may still run an attempt. Every heartbeat that a leader answers renews the time. A
-/// new leader with a lower `tasks.fence_after` shortens it.
+/// Tells how long the node may still run an attempt, including its task's disconnect tolerance. Every heartbeat that a leader
+/// answers renews the time, and so does failsafe mode. A new leader with a lower `tasks.fence_after` shortens it.
 #[derive(Clone)]
-pub struct Right(Option<(watch::Receiver<Option<Instant>>, SharedClock)>);
+pub struct Right(Option<Source>);
+
+#[derive(Clone)]
+struct Source {
+    permit: watch::Receiver<Option<Permit>>,
+    clock: SharedClock,
+    ledger: Option<SharedLedger>,
+}
 
 impl Right {
-    pub(crate) const fn new(deadline: watch::Receiver<Option<Instant>>, clock: SharedClock) -> Self {
-        Self(Some((deadline, clock)))
+    pub(crate) const fn new(
+        permit: watch::Receiver<Option<Permit>>,
+        clock: SharedClock,
+        ledger: Option<SharedLedger>,
+    ) -> Self {
+        Self(Some(Source { permit, clock, ledger }))
     }
 
     /// Creates a value that shows no time left, for attempts whose deadline is unknown.
@@ -87,8 +101,13 @@ impl Right {
     /// Returns how long the attempt may still run if no further heartbeat is answered; zero after that. From then on, another
     /// node may run the task's next attempt.
     pub fn left(&self) -> Duration {
-        let Some((deadline, clock)) = &self.0 else { return Duration::ZERO };
-        deadline.borrow().map_or(Duration::ZERO, |deadline| deadline.since(clock.now()))
+        let Some(Source { permit, clock, ledger }) = &self.0 else { return Duration::ZERO };
+        let Some(Permit { until, is_alone }) = *permit.borrow() else { return Duration::ZERO };
+        let now = clock.now();
+        // After a suspend, the work can resume before the runner's loop has renewed the deadline.
+        let is_renewable = is_alone && now >= until && permit.has_changed().is_ok();
+        let renewed = ledger.as_ref().filter(|_| is_renewable).and_then(|it| it.lock().renew_alone(now));
+        renewed.unwrap_or(until).since(now)
     }
 }
 

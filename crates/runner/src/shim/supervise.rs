@@ -203,6 +203,7 @@ impl<'c> Supervisor<'c> {
         let mut termination = Termination::new(Instant::from_nanos(start.deadline_ns), timeout, grace)
             .with_stop_grace(start.stop_grace_ms.map_or(grace, Duration::from_millis))
             .with_progress_timeout(progress_timeout, clock.now());
+        termination.set_alone(start.is_alone, clock.now());
         let alarm = Alarm::new()?;
         let (output, writer) = io::pipe()?;
         let flags = fcntl(&output, FcntlArg::F_GETFL).map(OFlag::from_bits_retain);
@@ -230,8 +231,9 @@ impl<'c> Supervisor<'c> {
             return Err(NotStarted::Cancelled);
         }
         // The disk may have taken long.
-        apply_orders(&mut termination, received, clock.now());
-        if recorded.is_err() || !termination.may_start(clock.now()) {
+        let now = clock.now();
+        termination.wake(now, received);
+        if recorded.is_err() || !termination.may_start(now) {
             tree.abandon()?;
             recorded.map_err(|error| Fault::own("record the task's processes", &error))?;
             return Err(NotStarted::TooLate);
@@ -248,6 +250,7 @@ impl<'c> Supervisor<'c> {
         let mut end: Option<End> = None;
         let mut killed_since = None;
         let mut in_grace = false;
+        let mut now = self.wake();
         loop {
             self.tree.reap()?;
             // The task's own end counts unless it was ordered to end before.
@@ -271,7 +274,6 @@ impl<'c> Supervisor<'c> {
                     End { node_failed: true, ..AttemptEnd::Lost { reason }.into() }
                 }));
             }
-            let now = clock.now();
             let step = self.termination.step(now);
             if step != Step::Wait && std::mem::take(&mut in_grace) {
                 *leftovers = self.tree.leftovers();
@@ -298,21 +300,31 @@ impl<'c> Supervisor<'c> {
             self.alarm.set(next.into_iter().flatten().min())?;
             self.wait()?;
             self.pump(16);
-            if self.progress.pump(16) {
-                self.termination.progress_reported(clock.now());
+            let has_reported = self.progress.pump(16);
+            now = self.wake();
+            if has_reported {
+                self.termination.progress_reported(now);
             }
-            let orders = self.orders.take();
-            apply_orders(&mut self.termination, orders, clock.now());
-            self.tell(clock.now())?;
+            self.tell(now)?;
             while let Some(signal) = self.signals.read_signal()? {
                 if signal.ssi_signo != Signal::SIGCHLD as u32 {
                     // The machine sends SIGTERM to all processes when it shuts down, and a service manager when it stops the
                     // unit.
                     let reason = format!("{NODE_STOPPED}: the shim received signal {}", signal.ssi_signo);
-                    self.termination.end(clock.now(), Duration::from_secs(2), AttemptEnd::Lost { reason });
+                    self.termination.end(now, Duration::from_secs(2), AttemptEnd::Lost { reason });
                 }
             }
         }
+    }
+
+    /// Applies the waiting orders, and returns the time for the next decision. A later reading of the clock could include a suspend
+    /// that is not accounted for yet.
+    fn wake(&mut self) -> Instant {
+        // The order matters: suspended time must not be added to a deadline that the daemon sent after the suspend.
+        let orders = self.orders.take();
+        let now = BootClock.now();
+        self.termination.wake(now, orders);
+        now
     }
 
     /// Sends a new report to all callers, or the latest one if a new caller has connected.
@@ -358,19 +370,6 @@ impl<'c> Supervisor<'c> {
     }
 }
 
-fn apply_orders(termination: &mut Termination, orders: Vec<Order>, now: Instant) {
-    for order in orders {
-        match order {
-            Order::Extend { deadline_ns } => termination.extend(Instant::from_nanos(deadline_ns)),
-            Order::Terminate { grace_ms, end } => termination.end(now, Duration::from_millis(grace_ms), end),
-            Order::Kill { end } => termination.end(now, Duration::ZERO, end),
-            // `Orders` has answered it already.
-            Order::Describe => {}
-            Order::CancelStart => {}
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proto::task::TaskLimits;
@@ -397,6 +396,8 @@ mod tests {
                 about: vec![],
             },
             deadline_ns: (BootClock.now() + Duration::from_secs(60)).as_nanos(),
+            is_alone: false,
+            tolerance_ms: None,
             run_timeout_ms: None,
             progress_timeout_ms: None,
             grace_ms: 0,

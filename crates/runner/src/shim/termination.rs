@@ -5,7 +5,9 @@ use std::time::Duration;
 use clock::Instant;
 use proto::task::AttemptEnd;
 
-use super::KILL_ALLOWANCE;
+use super::wire::Order;
+use super::{FENCE_EXPIRED, KILL_ALLOWANCE};
+use crate::suspend::{WAKE_INTERVAL, suspended};
 
 /// Time that processes may continue to run after the task's main process has exited. Long enough for a compressor or a logger to
 /// drain its pipe, and short enough that a forgotten daemon does not hold the task's slot and locks for long.
@@ -33,6 +35,8 @@ pub(super) struct Termination {
     /// How the main process has exited, and the time until which the other processes may run.
     exited: Option<(AttemptEnd, Instant)>,
     ending: Option<Ending>,
+    /// The time of the last wake-up. Set only while the node is alone.
+    awake_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -46,7 +50,16 @@ struct Ending {
 
 impl Termination {
     pub(super) fn new(fence: Instant, timeout: Option<Instant>, grace: Duration) -> Self {
-        Self { fence, timeout, progress_timeout: None, fence_grace: grace, grace, exited: None, ending: None }
+        Self {
+            fence,
+            timeout,
+            progress_timeout: None,
+            fence_grace: grace,
+            grace,
+            exited: None,
+            ending: None,
+            awake_at: None,
+        }
     }
 
     /// Sets the grace period for every end except the expiry of the fence.
@@ -58,6 +71,36 @@ impl Termination {
     pub(super) fn with_progress_timeout(mut self, timeout: Option<Duration>, now: Instant) -> Self {
         self.progress_timeout = timeout.map(|timeout| (timeout, now));
         self
+    }
+
+    /// Records whether the node is alone from `now` on, so that suspended time does not count.
+    pub(super) fn set_alone(&mut self, is_alone: bool, now: Instant) {
+        self.awake_at = is_alone.then_some(now);
+    }
+
+    /// Records a wake-up, and applies the orders that were waiting at `now`. If the node has been alone since the previous wake-up,
+    /// suspended time is added to the fence and the progress timeout.
+    pub(super) fn wake(&mut self, now: Instant, orders: Vec<Order>) {
+        let is_cleared = orders.iter().any(|order| matches!(order, Order::Extend { is_alone: false, .. }));
+        if let Some(awake_at) = self.awake_at.as_mut().filter(|_| !is_cleared) {
+            let suspended = suspended(now.since(std::mem::replace(awake_at, now)));
+            self.fence = self.fence + suspended;
+            if let Some((_, since)) = &mut self.progress_timeout {
+                *since = *since + suspended;
+            }
+        }
+        for order in orders {
+            match order {
+                Order::Extend { deadline_ns, is_alone } => {
+                    self.extend(Instant::from_nanos(deadline_ns));
+                    self.set_alone(is_alone, now);
+                }
+                Order::Terminate { grace_ms, end } => self.end(now, Duration::from_millis(grace_ms), end),
+                Order::Kill { end } => self.end(now, Duration::ZERO, end),
+                // `Orders` answers the first, and the second matters only before the task begins.
+                Order::Describe | Order::CancelStart => {}
+            }
+        }
     }
 
     /// Records a progress report.
@@ -79,7 +122,7 @@ impl Termination {
     }
 
     /// Extends the deadline until which the process tree may run. If the tree is already being ended, that continues.
-    pub(super) fn extend(&mut self, fence: Instant) {
+    fn extend(&mut self, fence: Instant) {
         self.fence = self.fence.max(fence);
     }
 
@@ -106,9 +149,9 @@ impl Termination {
     pub(super) fn step(&mut self, now: Instant) -> Step {
         if self.ending.is_none() {
             if now >= self.fence_term() {
-                let reason = "no leader renewed the node's permission to run attempts in time";
+                let reason = FENCE_EXPIRED.to_owned();
                 // A late extension does not prolong this grace period.
-                self.end(now, self.last_kill().since(now), AttemptEnd::Lost { reason: reason.to_owned() });
+                self.end(now, self.last_kill().since(now), AttemptEnd::Lost { reason });
             } else if self.timeout.is_some_and(|timeout| now >= timeout) {
                 self.end(now, self.grace, AttemptEnd::TimedOut);
             } else if let Some((timeout, since)) = self.progress_timeout
@@ -136,12 +179,13 @@ impl Termination {
     /// Returns the time at which [`step`](Self::step) must be called next; none if the tree was killed and only its end is
     /// awaited.
     pub(super) fn next(&self) -> Option<Instant> {
+        let wake_at = self.awake_at.map(|at| at + WAKE_INTERVAL);
         match &self.ending {
             Some(ending) if ending.killed => None,
-            Some(ending) => Some(ending.kill_at.min(self.last_kill())),
+            Some(ending) => wake_at.into_iter().chain([ending.kill_at, self.last_kill()]).min(),
             None => {
                 let leftovers = self.exited.as_ref().map(|(_, until)| *until);
-                [Some(self.fence_term()), self.timeout, self.silent_until(), leftovers]
+                [Some(self.fence_term()), self.timeout, self.silent_until(), leftovers, wake_at]
                     .into_iter()
                     .flatten()
                     .min()
@@ -268,6 +312,70 @@ mod tests {
             }
             let steps = [terminate, kill - 1, kill].map(|ms| termination.step(at(ms)));
             assert_eq!(steps, [Step::Terminate, Step::Wait, Step::Kill], "{exit} {timeout:?} {request:?}");
+        }
+    }
+
+    fn extension(ms: u64, is_alone: bool) -> Order {
+        Order::Extend { deadline_ns: at(ms).as_nanos(), is_alone }
+    }
+
+    /// Wakes up `late_ms` after each planned time until SIGTERM is due. Returns that time.
+    fn terminated_at(termination: &mut Termination, late_ms: u64) -> Instant {
+        for _ in 0..1_000 {
+            let now = termination.next().unwrap() + Duration::from_millis(late_ms);
+            termination.wake(now, vec![]);
+            if termination.step(now) != Step::Wait {
+                return now;
+            }
+        }
+        panic!("the task is never terminated");
+    }
+
+    #[test]
+    fn suspended_time_is_added_to_the_fence_only_while_the_node_is_alone() {
+        // The flag, the time of the first wake-up, the orders that wait then, and the resulting fence.
+        let rows = [
+            (true, 1_000, vec![], 30_000),
+            (true, 60_500, vec![], 90_000),
+            (false, 60_500, vec![], 30_000),
+            (true, 60_500, vec![extension(31_000, true)], 90_000),
+            (true, 60_500, vec![extension(90_400, true)], 90_400),
+            (true, 60_500, vec![extension(31_000, false)], 31_000),
+            (true, 60_500, vec![extension(31_000, false), extension(32_000, true)], 32_000),
+            (false, 60_500, vec![extension(31_000, true)], 31_000),
+        ];
+        for (row, (is_alone, woke, orders, fence)) in rows.into_iter().enumerate() {
+            let mut termination = termination(None);
+            termination.set_alone(is_alone, at(0));
+            termination.wake(at(woke), orders);
+            assert_eq!(termination.fence(), at(fence), "row {row}");
+            assert_eq!(termination.step(at(woke)), if woke < fence { Step::Wait } else { Step::Kill });
+        }
+    }
+
+    #[test]
+    fn a_suspend_delays_the_fence_and_the_progress_timeout_but_not_the_run_timeout() {
+        let lost = AttemptEnd::Lost { reason: FENCE_EXPIRED.to_owned() };
+        let rows = [
+            (None, None, 87_500, lost),
+            (None, Some(Duration::from_secs(5)), 65_000, AttemptEnd::NoProgress { after_ms: 5_000 }),
+            (Some(70_000), None, 70_000, AttemptEnd::TimedOut),
+        ];
+        for (timeout, progress_timeout, terminated, end) in rows {
+            let mut termination = termination(timeout).with_progress_timeout(progress_timeout, at(0));
+            termination.set_alone(true, at(0));
+            termination.wake(at(60_500), vec![]);
+            assert_eq!(terminated_at(&mut termination, 0), at(terminated));
+            assert_eq!(termination.reason(), Some(&end));
+        }
+    }
+
+    #[test]
+    fn the_fence_expires_even_if_every_wake_up_is_late() {
+        for (late_ms, terminated) in [(500, 28_000), (1_500, 110_000)] {
+            let mut termination = termination(None);
+            termination.set_alone(true, at(0));
+            assert_eq!(terminated_at(&mut termination, late_ms), at(terminated));
         }
     }
 

@@ -105,6 +105,12 @@ pub(crate) struct StartFile {
     pub(crate) task: Task,
     /// Deadline of the process tree, as an absolute CLOCK_BOOTTIME value in nanoseconds.
     pub(crate) deadline_ns: u64,
+    /// True if the node is alone, as in [`Order::Extend`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_alone: bool,
+    /// The task's disconnect tolerance, which every deadline already includes. Only the next daemon reads this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tolerance_ms: Option<u64>,
     pub(crate) run_timeout_ms: Option<u64>,
     #[serde(default)]
     pub(crate) progress_timeout_ms: Option<u64>,
@@ -161,6 +167,9 @@ pub(crate) struct ShimState {
 pub(crate) enum Order {
     Extend {
         deadline_ns: u64,
+        /// True if no other node can take over, so that suspended time does not count. Older releases neither send nor read it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_alone: bool,
     },
     Terminate {
         grace_ms: u64,
@@ -227,4 +236,22 @@ pub(crate) fn line(value: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut line = serde_json::to_vec(value)?;
     line.push(b'\n');
     Ok(line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extensions_are_compatible_with_earlier_releases() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        #[serde(rename_all = "snake_case")]
+        enum Released {
+            Extend { deadline_ns: u64 },
+        }
+        let released = Released::Extend { deadline_ns: 7 };
+        let order = |is_alone| Order::Extend { deadline_ns: 7, is_alone };
+        assert_eq!(serde_json::from_slice::<Released>(&line(&order(true)).unwrap()).unwrap(), released);
+        assert_eq!(serde_json::from_slice::<Order>(&line(&released).unwrap()).unwrap(), order(false));
+    }
 }

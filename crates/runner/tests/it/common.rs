@@ -91,6 +91,7 @@ impl LeaderLink for Link {
                 fence_after_ms,
                 end: leader.end.clone(),
                 forgotten: std::mem::take(&mut leader.forgotten),
+                tolerance_ms: None,
             })
         });
         Box::pin(std::future::ready(reply.ok_or(LinkError::NoLeader)))

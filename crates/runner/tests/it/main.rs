@@ -6,6 +6,7 @@ mod archive;
 mod cleanup;
 mod common;
 mod context;
+mod failsafe;
 mod farewell;
 mod fence;
 mod forks;
