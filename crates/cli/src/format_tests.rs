@@ -77,6 +77,7 @@ fn rows() -> Vec<Row> {
         ("stop_on_failure", "", "true", task().all_nodes(true).stop_on_failure(true), &[]),
         ("jitter", "9s", r#""9s""#, task().jitter(seconds(9)), &[]),
         ("stop_grace", "9s", r#""9s""#, task().stop_grace(seconds(9)), &[]),
+        ("disconnect_tolerance", "9s", r#""9s""#, task().disconnect_tolerance(seconds(9)), &[]),
         ("warn_after", "9s", r#""9s""#, task().warn_after(seconds(9)), &[]),
         ("rate", "10/30s", r#""10/30s""#, task().rate(Rate::new(10, seconds(30))), &[]),
         ("rate_key", "api", r#""api""#, task().rate(Rate::new(5, seconds(1))).rate_key("api"), &[]),

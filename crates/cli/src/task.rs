@@ -200,6 +200,7 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
         ("jitter", rules.jitter_ms),
         ("stop grace", rules.stop_grace_ms),
         ("warn after", rules.warn_after_ms),
+        ("disconnect tolerance", rules.disconnect_tolerance_ms),
     ];
     rows.extend(spans.into_iter().filter_map(|(name, ms)| Some((name, span(ms?)))));
     if !rules.permanent_exit_codes.is_empty() {

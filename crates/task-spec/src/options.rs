@@ -108,6 +108,12 @@ declare! {
         set: |task| task.on_lost = policy,
         get: |task| [task.on_lost],
     }
+    /// Time for which an attempt keeps running beyond `tasks.fence_after` when its node cannot reach a leader. If the node is
+    /// lost, the task is rescheduled and its locks are released that much later
+    disconnect_tolerance(tolerance: Duration): One(DURATION, "DURATION").third_level() {
+        set: |task| rules(task).disconnect_tolerance_ms = Some(millis(tolerance)),
+        get: |task| task.rules().disconnect_tolerance_ms.map(Duration::from_millis),
+    }
     /// Minimum delay between submission and start
     delay(delay: Duration): One(DURATION, "DURATION") {
         set: |task| rules(task).delay_ms = Some(millis(delay)),

@@ -53,6 +53,7 @@ export function again(spec) {
     jitter: ms(rules?.jitter_ms),
     "stop-grace": rules?.stop_grace_ms === 0 ? "0ms" : ms(rules?.stop_grace_ms),
     "warn-after": ms(rules?.warn_after_ms),
+    "disconnect-tolerance": ms(rules?.disconnect_tolerance_ms),
     spread: placing.spread,
     slots: placing.slots > 1 && placing.slots,
     env: pairs(run?.env),

@@ -62,7 +62,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
             \"unique\", \"debounce_ms\", \"debounce_max_ms\"}, \"job\",
             \"fan_out\": {\"all_nodes\", \"parallel\", \"stop_on_failure\"},
             \"step\": {\"run\", \"job\", \"step\", \"index\", \"node\", \"round\"},
-            \"jitter_ms\", \"stop_grace_ms\", \"warn_after_ms\"};
+            \"jitter_ms\", \"stop_grace_ms\", \"warn_after_ms\",
+            \"disconnect_tolerance_ms\"};
             unset fields are omitted
   ATTEMPT  {\"number\", \"node\", \"incarnation\", \"token\": {\"cluster\", \"epoch\"},
             \"grant\", \"assigned_ms\", \"started_ms\" (by the node's clock),
