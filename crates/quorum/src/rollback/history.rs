@@ -50,12 +50,20 @@ pub(super) struct Mark {
     pub(super) term: Option<TermStart>,
     /// Longest time for which attempts may run without a leader, as far as the node knows, in milliseconds.
     pub(super) fence_ms: u64,
+    /// The part of `fence_ms` that is a task's disconnect tolerance.
+    #[serde(default)]
+    pub(super) tolerance_ms: u64,
 }
 
 impl Mark {
     /// Creates the mark of a node that has seen nothing. Every history contains it.
     pub(super) fn new(cluster: ClusterId) -> Self {
-        Self { cluster, epoch: Epoch(0), seen: Point::default(), term: None, fence_ms: 0 }
+        Self { cluster, epoch: Epoch(0), seen: Point::default(), term: None, fence_ms: 0, tolerance_ms: 0 }
+    }
+
+    /// Returns the fence without the disconnect tolerance, in milliseconds.
+    pub(super) const fn granted_ms(&self) -> u64 {
+        self.fence_ms.saturating_sub(self.tolerance_ms)
     }
 
     /// Advances the mark to `now`, the present point of `history`.

@@ -19,6 +19,10 @@ use super::history::{History, Incident, Mark, Point, millis};
 /// Deadline for a read or write of the mark, including the wait for an earlier one.
 const DISK_WITHIN: Duration = Duration::from_secs(3);
 
+/// Divisor of a wait that gives the smallest allowance for clock drift. The configured allowance is too small for a disconnect
+/// tolerance of hours.
+const WAIT_PER_DRIFT: u32 = 1_000;
+
 /// Reason that is reported when [`DISK_WITHIN`] has passed.
 pub(super) const DISK_HANGS: &str = "the disk is not responding";
 
@@ -63,6 +67,8 @@ struct State {
     durable: Option<Mark>,
     /// Time until which a grant of the mark's fence may be in force.
     fence_until: Instant,
+    /// Time since which all grants have announced a shorter tolerance than the mark's.
+    shorter_since: Option<Instant>,
     /// The placeholder that keeps nodes from leading, and the time at which it was first seen.
     blocked: Option<(Blockade, Instant)>,
     /// True if the last write failed.
@@ -75,10 +81,26 @@ impl State {
     /// Records a grant of `fence`. A shorter one replaces a longer one only after that has expired on every node.
     fn granted(&mut self, fence: Duration, now: Instant) {
         let Some(mark) = &mut self.mark else { return };
-        if millis(fence) >= mark.fence_ms || now >= self.fence_until {
-            mark.fence_ms = millis(fence);
+        if millis(fence) >= mark.granted_ms() || now >= self.fence_until {
+            mark.fence_ms = millis(fence).saturating_add(mark.tolerance_ms);
             // Other nodes may have received the same grant somewhat later.
             self.fence_until = now + fence.saturating_mul(2);
+        }
+    }
+
+    /// Records the longest tolerance of any unfinished task. A task finishes only after its attempts have ended, so a shorter
+    /// tolerance need not wait for the longer one to expire. The delay covers late responses, and the time that this node needs to
+    /// detect that the leader's state was rolled back.
+    fn announced(&mut self, tolerance: Duration, now: Instant) {
+        let Some(mark) = &mut self.mark else { return };
+        let granted_ms = mark.granted_ms();
+        let delay = Duration::from_millis(granted_ms).saturating_mul(2);
+        if millis(tolerance) >= mark.tolerance_ms
+            || now.since(*self.shorter_since.get_or_insert(now)) >= delay
+        {
+            mark.tolerance_ms = millis(tolerance);
+            mark.fence_ms = granted_ms.saturating_add(mark.tolerance_ms);
+            self.shorter_since = None;
         }
     }
 
@@ -95,8 +117,8 @@ impl Marks {
         Self { file, fence, drift, ..Self::default() }
     }
 
-    /// Records that the leader with `token` lets a runner run attempts for `fence`. Returns once the epoch is on disk, which only
-    /// the first grant of a term has to wait for.
+    /// Records that the leader with `token` lets a runner run attempts for `fence`, and that tasks may continue for up to
+    /// `tolerance` beyond that. Returns once the grant is on disk, which only a new term or a longer duration has to wait for.
     ///
     /// # Errors
     ///
@@ -105,7 +127,13 @@ impl Marks {
     /// # Cancel safety
     ///
     /// Safe.
-    pub async fn record_grant(&self, token: FencingToken, fence: Duration, now: Instant) -> io::Result<()> {
+    pub async fn record_grant(
+        &self,
+        token: FencingToken,
+        fence: Duration,
+        tolerance: Duration,
+        now: Instant,
+    ) -> io::Result<()> {
         {
             let mut state = self.state();
             // The runner itself rejects the tokens of other clusters.
@@ -114,7 +142,9 @@ impl Marks {
             };
             mark.epoch = mark.epoch.max(token.epoch);
             state.granted(fence.max(self.fence), now);
-            let covers = |durable: Mark| durable.epoch >= token.epoch && durable.fence_ms >= millis(fence);
+            state.announced(tolerance, now);
+            let total_ms = millis(fence.saturating_add(tolerance));
+            let covers = |durable: Mark| durable.epoch >= token.epoch && durable.fence_ms >= total_ms;
             if state.durable.is_some_and(covers) {
                 return Ok(());
             }
@@ -154,7 +184,7 @@ impl Marks {
         let mark = durable.unwrap_or_else(|| Mark::new(cluster));
         let mut state = self.state();
         *state = State { mark: Some(mark), durable, ..State::default() };
-        state.granted(Duration::from_millis(mark.fence_ms).max(self.fence), now);
+        state.granted(Duration::from_millis(mark.granted_ms()).max(self.fence), now);
     }
 
     /// Writes the mark to disk if it has changed. Returns false if that failed.
@@ -226,7 +256,7 @@ impl Marks {
     /// Returns the time within which all attempts end after the last leader's lease has ended.
     pub(super) fn wait(&self) -> Duration {
         let fence = Duration::from_millis(self.state().mark.map_or(0, |mark| mark.fence_ms));
-        fence.saturating_add(self.drift)
+        fence.saturating_add(self.drift.max(fence / WAIT_PER_DRIFT))
     }
 
     /// Advances the mark to `now`, the present point of a history that contains it.
@@ -309,15 +339,32 @@ mod tests {
     async fn a_grant_is_on_disk_before_it_is_used() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("mark");
-        start(&path, CLUSTER).await.record_grant(token(7), secs(600), at(0)).await.unwrap();
+        start(&path, CLUSTER).await.record_grant(token(7), secs(600), secs(0), at(0)).await.unwrap();
         let marks = start(&path, CLUSTER).await;
         assert_eq!((marks.mark(CLUSTER).epoch, marks.wait()), (Epoch(7), secs(601)));
-        marks.record_grant(token(8), secs(10), at(600)).await.unwrap();
+        marks.record_grant(token(8), secs(10), secs(0), at(600)).await.unwrap();
         assert_eq!(marks.wait(), secs(601), "the longer grant may still be in force");
-        marks.record_grant(token(8), secs(10), at(1_200)).await.unwrap();
+        marks.record_grant(token(8), secs(10), secs(0), at(1_200)).await.unwrap();
         assert_eq!(marks.wait(), secs(31), "the configured fence is the lower bound");
         let other = ClusterId::from_u128(2);
         assert_eq!(start(&path, other).await.mark(other).epoch, Epoch(0), "marks belong to one cluster");
+    }
+
+    #[tokio::test]
+    async fn a_tolerance_extends_the_wait_until_two_fences_after_its_tasks() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("mark");
+        let marks = start(&path, CLUSTER).await;
+        marks.record_grant(token(1), secs(30), secs(0), at(0)).await.unwrap();
+        marks.record_grant(token(1), secs(30), secs(9_970), at(1)).await.unwrap();
+        let marks = start(&path, CLUSTER).await;
+        // The time of the grant, the announced tolerance, and the resulting wait.
+        let grants =
+            [(500, 0, 10_010), (550, 9_970, 10_010), (560, 70, 10_010), (619, 70, 10_010), (620, 70, 101)];
+        for (s, tolerance, wait) in grants {
+            marks.record_grant(token(1), secs(30), secs(tolerance), at(s)).await.unwrap();
+            assert_eq!(marks.wait(), secs(wait), "at {s} s");
+        }
     }
 
     #[tokio::test]
@@ -325,12 +372,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("mark");
         let marks = start(&path, CLUSTER).await;
-        marks.record_grant(token(1), secs(30), at(0)).await.unwrap();
+        marks.record_grant(token(1), secs(30), secs(0), at(0)).await.unwrap();
         std::fs::remove_file(&path).unwrap();
         std::fs::create_dir(&path).unwrap();
-        marks.record_grant(token(1), secs(90), at(0)).await.unwrap();
+        marks.record_grant(token(1), secs(90), secs(0), at(0)).await.unwrap();
         assert_eq!(marks.status().borrow().unrecorded, None);
-        marks.record_grant(token(2), secs(30), at(0)).await.unwrap_err();
+        marks.record_grant(token(2), secs(30), secs(0), at(0)).await.unwrap_err();
         assert!(marks.status().borrow().unrecorded.is_some());
         std::fs::remove_dir(&path).unwrap();
         assert!(marks.flush().await);
@@ -343,14 +390,14 @@ mod tests {
         let path = dir.path().join("mark");
         let marks = start(&path, CLUSTER).await;
         let unrecorded = || marks.status().borrow().unrecorded.clone();
-        marks.record_grant(token(1), secs(30), at(0)).await.unwrap();
+        marks.record_grant(token(1), secs(30), secs(0), at(0)).await.unwrap();
         let mut file = marks.file.lock().await;
         assert!(!marks.flush().await);
         assert_eq!(unrecorded().as_deref(), Some(DISK_HANGS));
         marks.opened(Epoch(1));
-        marks.record_grant(token(1), secs(90), at(0)).await.unwrap();
+        marks.record_grant(token(1), secs(90), secs(0), at(0)).await.unwrap();
         assert_eq!(unrecorded(), None, "a leader continues its term");
-        marks.record_grant(token(2), secs(30), at(0)).await.unwrap_err();
+        marks.record_grant(token(2), secs(30), secs(0), at(0)).await.unwrap_err();
         assert_eq!(unrecorded().as_deref(), Some(DISK_HANGS));
         marks.load(CLUSTER, at(0)).await.unwrap();
         marks.load(ClusterId::from_u128(2), at(0)).await.unwrap_err();
@@ -358,7 +405,7 @@ mod tests {
         file.as_mut().unwrap().store(marks.mark(CLUSTER)).unwrap();
         drop(file);
         let before = std::fs::read(&path).unwrap();
-        marks.record_grant(token(2), secs(30), at(0)).await.unwrap();
+        marks.record_grant(token(2), secs(30), secs(0), at(0)).await.unwrap();
         assert_eq!(unrecorded(), None);
         assert!(
             std::fs::read(&path).unwrap() == before,
