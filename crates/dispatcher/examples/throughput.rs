@@ -62,6 +62,8 @@ async fn measure(tasks: u64, count: u64, slots: u32, commit: Duration, waiting: 
         drift: Duration::from_millis(500),
         heartbeat: Duration::from_secs(1),
         retention: Retention { age: Duration::from_secs(3_600), ..Retention::default() },
+        disconnect_tolerance_max: Duration::from_secs(3_600),
+        ledger: None,
         archive_backlog_bytes: None,
         queue_tasks_max: 10_000_000,
         payload_inline_max: 4_096,

@@ -1,5 +1,7 @@
 //! State of an attempt: how far its start has come, how it ended, and the calls to runners that carry attempts.
 
+use std::time::Duration;
+
 use clock::Instant;
 use coord::log::BodyRef;
 use proto::runner::{Inventory, NODE_STOPPED, Outcome, Presence, Refusal, Start, StartReply};
@@ -32,6 +34,8 @@ pub(crate) struct Open {
     pub(crate) incarnation: Incarnation,
     /// True if `node` and `incarnation` identify the session of a worker.
     pub(crate) is_on_worker: bool,
+    /// The time for which the attempt may run beyond its fence, including drift. Zero unless its task has a disconnect tolerance.
+    pub(crate) tolerance: Duration,
     /// The delay before a retry that the worker has requested, in milliseconds.
     pub(crate) retry_after_ms: Option<u64>,
     pub(crate) sent: Sent,

@@ -1,22 +1,44 @@
 //! The open attempts of the term: those that may run or are about to.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use clock::Instant;
 use proto::progress::Checkpoint;
-use proto::{AttemptId, Incarnation, NodeId};
+use proto::{AttemptId, Incarnation, NodeId, TaskId};
 
-use crate::attempt::{Open, Sent};
+use crate::attempt::{Open, Sent, attempt_id};
 use crate::checkpoints::Checkpoints;
 use crate::fence::Fence;
+
+/// The unfinished attempts of one incarnation, in the order of their tolerances, so that a tick examines only those that are due.
+#[derive(Debug, Default)]
+pub(crate) struct Held(BTreeSet<(Duration, AttemptId)>);
+
+impl Held {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = AttemptId> {
+        self.0.iter().map(|(_, attempt)| *attempt)
+    }
+
+    /// Returns the attempts whose tolerance has expired when `elapsed` has passed since their fence.
+    pub(crate) fn expired(&self, elapsed: Duration) -> impl Iterator<Item = AttemptId> {
+        self.0.iter().take_while(move |(tolerance, _)| *tolerance <= elapsed).map(|(_, attempt)| *attempt)
+    }
+
+    /// Returns the shortest tolerance that is longer than `elapsed`.
+    fn tolerance_after(&self, elapsed: Duration) -> Option<Duration> {
+        let from = (elapsed.saturating_add(Duration::from_nanos(1)), attempt_id(TaskId::from_u128(0), 0));
+        self.0.range(from..).next().map(|(tolerance, _)| *tolerance)
+    }
+}
 
 /// All unfinished attempts with their checkpoints, and the times at which attempts on silent runners are certainly over.
 #[derive(Debug)]
 pub(crate) struct Attempts {
     open: BTreeMap<AttemptId, Open>,
     /// Unfinished attempts by node and incarnation, which is one run of the node's daemon. No set is empty.
-    on: BTreeMap<(NodeId, Incarnation), BTreeSet<AttemptId>>,
+    on: BTreeMap<(NodeId, Incarnation), Held>,
     fence: Fence,
     checkpoints: Checkpoints,
 }
@@ -40,50 +62,62 @@ impl Attempts {
 
     /// Returns the unfinished attempts on one incarnation of a node, which is one run of its daemon.
     pub(crate) fn on(&self, node: &NodeId, incarnation: Incarnation) -> Vec<AttemptId> {
-        self.on.get(&(node.clone(), incarnation)).into_iter().flatten().copied().collect()
+        self.on.get(&(node.clone(), incarnation)).into_iter().flat_map(Held::iter).collect()
+    }
+
+    /// Returns true if an incarnation has unfinished attempts.
+    pub(crate) fn has_any(&self, node: &NodeId, incarnation: Incarnation) -> bool {
+        self.on.contains_key(&(node.clone(), incarnation))
+    }
+
+    /// Returns the shortest tolerance of an incarnation's attempts that is longer than `elapsed`.
+    pub(crate) fn tolerance_after(
+        &self,
+        node: &NodeId,
+        incarnation: Incarnation,
+        elapsed: Duration,
+    ) -> Option<Duration> {
+        self.on.get(&(node.clone(), incarnation))?.tolerance_after(elapsed)
     }
 
     /// Returns the unfinished attempts on a node, including those that earlier runs of its daemon started.
     pub(crate) fn on_node(&self, node: &NodeId) -> impl Iterator<Item = AttemptId> {
-        let key = |bits| (node.clone(), Incarnation::from_u128(bits));
-        self.on.range(key(0)..=key(u128::MAX)).flat_map(|(_, attempts)| attempts.iter().copied())
+        self.on.range(incarnations(node)).flat_map(|(_, attempts)| attempts.iter())
     }
 
     /// Returns true if these attempts of one incarnation are on a worker.
-    pub(crate) fn are_on_worker(&self, attempts: &BTreeSet<AttemptId>) -> bool {
-        attempts.first().and_then(|attempt| self.open.get(attempt)).is_some_and(|open| open.is_on_worker)
+    pub(crate) fn are_on_worker(&self, attempts: &Held) -> bool {
+        attempts.iter().next().and_then(|attempt| self.get(attempt)).is_some_and(|open| open.is_on_worker)
     }
 
     /// Returns the unfinished attempts, grouped by node and incarnation, which is one run of the node's daemon.
-    pub(crate) fn by_incarnation(
-        &self,
-    ) -> impl Iterator<Item = (&NodeId, Incarnation, &BTreeSet<AttemptId>)> {
+    pub(crate) fn by_incarnation(&self) -> impl Iterator<Item = (&NodeId, Incarnation, &Held)> {
         self.on.iter().map(|((node, incarnation), attempts)| (node, *incarnation, attempts))
     }
 
     /// Returns the number of slots that an incarnation's attempts occupy.
     pub(crate) fn slots_on(&self, node: &NodeId, incarnation: Incarnation) -> u32 {
-        let attempts = self.on.get(&(node.clone(), incarnation)).into_iter().flatten();
-        let slots = attempts.filter_map(|attempt| self.open.get(attempt)).map(|open| open.slots);
+        let attempts = self.on.get(&(node.clone(), incarnation)).into_iter().flat_map(Held::iter);
+        let slots = attempts.filter_map(|attempt| self.get(attempt)).map(|open| open.slots);
         slots.fold(0, u32::saturating_add)
     }
 
     pub(crate) fn insert(&mut self, attempt: AttemptId, open: Open) {
-        self.on.entry((open.node.clone(), open.incarnation)).or_default().insert(attempt);
+        self.on.entry((open.node.clone(), open.incarnation)).or_default().0.insert((open.tolerance, attempt));
         self.open.insert(attempt, open);
     }
 
     pub(crate) fn remove(&mut self, attempt: AttemptId) -> Option<Open> {
         let open = self.open.remove(&attempt)?;
-        self.leave(attempt, &open.node, open.incarnation);
+        self.leave((open.tolerance, attempt), &open.node, open.incarnation);
         Some(open)
     }
 
-    fn leave(&mut self, attempt: AttemptId, node: &NodeId, incarnation: Incarnation) {
+    fn leave(&mut self, entry: (Duration, AttemptId), node: &NodeId, incarnation: Incarnation) {
         let key = (node.clone(), incarnation);
         if let Some(attempts) = self.on.get_mut(&key) {
-            attempts.remove(&attempt);
-            if attempts.is_empty() {
+            attempts.0.remove(&entry);
+            if attempts.0.is_empty() {
                 self.on.remove(&key);
             }
         }
@@ -106,8 +140,9 @@ impl Attempts {
         })?;
         let (from, slots) = (std::mem::replace(&mut open.incarnation, incarnation), open.slots);
         (open.sent, open.missing) = (Sent::Accepted, 0);
-        self.leave(attempt, node, from);
-        self.on.entry((node.clone(), incarnation)).or_default().insert(attempt);
+        let entry = (open.tolerance, attempt);
+        self.leave(entry, node, from);
+        self.on.entry((node.clone(), incarnation)).or_default().0.insert(entry);
         self.fence.inherit(node, from, incarnation);
         Some(slots)
     }
@@ -176,12 +211,6 @@ impl Attempts {
         }
     }
 
-    /// Returns the time at which this incarnation of the node will have ended all of its attempts by itself, unless another of
-    /// its heartbeats is answered before.
-    pub(crate) fn over_at(&self, node: &NodeId, incarnation: Incarnation) -> Instant {
-        self.fence.over_at(node, incarnation)
-    }
-
     /// Returns the time until which a node may go on without contact to the leader because of a planned restart. None if no
     /// restart is planned.
     pub(crate) fn extended_until(&self, node: &NodeId) -> Option<Instant> {
@@ -221,6 +250,7 @@ impl Attempts {
         self.fence.retain(now, |node, incarnation| {
             on.contains_key(&(node.clone(), incarnation)) || keep(node, incarnation)
         });
+        self.fence.retain_ended_extensions(|node| on.range(incarnations(node)).next().is_some());
     }
 
     /// Stores the newest checkpoint of an attempt, to be written to the log later.
@@ -237,4 +267,10 @@ impl Attempts {
     pub(crate) fn last_checkpoint(&mut self, attempt: AttemptId) -> Option<Checkpoint> {
         self.checkpoints.close(attempt)
     }
+}
+
+/// Returns the keys of all incarnations of a node.
+fn incarnations(node: &NodeId) -> RangeInclusive<(NodeId, Incarnation)> {
+    let key = |bits| (node.clone(), Incarnation::from_u128(bits));
+    key(0)..=key(u128::MAX)
 }

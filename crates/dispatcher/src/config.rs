@@ -6,6 +6,7 @@ use std::time::Duration;
 use clock::SharedClock;
 use failpoints::Failpoints;
 use lifecycle::StallDetector;
+use promises::SharedLedger;
 use proto::NodeId;
 use proto::level::Levels;
 use proto::status::AbsentNode;
@@ -41,6 +42,10 @@ pub struct Options {
     /// Upper bound on how far the clocks of two machines drift apart within `fence_after`. The leader waits for so much longer
     /// before it treats the attempts of a silent runner as over.
     pub drift: Duration,
+    /// The longest disconnect tolerance that a new task may have. Zero forbids tolerances.
+    pub disconnect_tolerance_max: Duration,
+    /// This node's promises in failsafe mode. With `None`, only the fence decides when attempts are abandoned.
+    pub ledger: Option<SharedLedger>,
     /// Interval between a runner's heartbeats.
     pub heartbeat: Duration,
     /// Limits for keeping finished tasks.
@@ -83,6 +88,8 @@ pub(crate) struct Config {
     pub(crate) node: NodeId,
     pub(crate) fence_after: Duration,
     pub(crate) drift: Duration,
+    pub(crate) disconnect_tolerance_max: Duration,
+    pub(crate) ledger: Option<SharedLedger>,
     pub(crate) heartbeat: Duration,
     pub(crate) retention: Retention,
     pub(crate) archive_backlog_bytes: Option<u64>,
@@ -118,6 +125,8 @@ impl Options {
             node: self.node.clone(),
             fence_after: self.fence_after,
             drift: self.drift,
+            disconnect_tolerance_max: self.disconnect_tolerance_max,
+            ledger: self.ledger.clone(),
             heartbeat: self.heartbeat,
             retention: self.retention,
             archive_backlog_bytes: self.archive_backlog_bytes,

@@ -14,10 +14,12 @@
 //!
 //! Log messages in submodules name their target, such as `dispatcher::heartbeats`, because `log.level` filters refer to it.
 
+mod abandonment;
 mod adoption;
 mod archive;
 mod bulk;
 mod configure;
+mod countdowns;
 mod dispatch;
 mod ends;
 mod farewells;
@@ -46,6 +48,7 @@ mod starts;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod tolerance_limit;
 mod unique;
 mod unplaceable;
 mod why;
@@ -55,9 +58,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clock::Instant;
 use coord::log::Change;
 use failpoints::Failpoints;
 use lifecycle::Progress;
+use promises::SharedLedger;
 use proto::api::ApiError;
 use proto::level::Levels;
 use proto::status::{AbsentNode, LogStatus};
@@ -106,6 +111,8 @@ pub(crate) const FRESH_HEARTBEATS: u32 = 3;
 pub(crate) struct Settings {
     pub(crate) token: FencingToken,
     pub(crate) fence_after: Duration,
+    pub(crate) disconnect_tolerance_max: Duration,
+    pub(crate) ledger: Option<SharedLedger>,
     pub(crate) retention: Retention,
     pub(crate) archive_backlog_bytes: Option<u64>,
     pub(crate) queue_tasks_max: usize,
@@ -147,6 +154,8 @@ pub(crate) struct Core {
     start_delays: Vec<Duration>,
     /// True if there may be a free slot for a waiting task, so that the queue has to be looked at.
     dispatch_due: bool,
+    /// Time at which to check again for `requeue-now` tasks on nodes that are not members but may still be running.
+    requeue_due: Option<Instant>,
     rng: StdRng,
 }
 
@@ -184,6 +193,7 @@ impl Core {
             nodes_seen: NodesSeen::new(now.at + fresh),
             start_delays: Vec::new(),
             dispatch_due: true,
+            requeue_due: None,
             rng,
         };
         core.db.set_wall(now.wall_ms);
@@ -359,6 +369,7 @@ impl Core {
             node,
             incarnation,
             is_on_worker: self.db.get(id.task).is_some_and(Task::is_for_worker),
+            tolerance: self.db.get(id.task).map_or(Duration::ZERO, Task::tolerance),
             retry_after_ms: None,
             sent,
             slots,

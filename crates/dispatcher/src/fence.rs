@@ -12,6 +12,13 @@
 //! A runner that holds a grant of this term rejects the responses of earlier leaders. The deadline that it reports from then on is
 //! therefore a second bound for the rights of earlier terms, and the lower bound applies.
 //!
+//! Two things let an attempt run beyond the fence. `core::abandonment` waits for both (ADR 25).
+//!
+//! | extension | expires at the latest | because |
+//! |---|---|---|
+//! | the task's disconnect tolerance | end of the fence + the tolerance + 0.1% for drift | the runner adds it to the last deadline that a leader granted |
+//! | a promise in failsafe mode | the end of this node's own promise, which its ledger records | the runner needs a promise from every node that can lead |
+//!
 //! The log contains durations, never times. Each is an upper bound on what remains of a right when the record is decided, and so
 //! also when the next leader claims its term. [`revocation`] uses this to continue a fence under the next leader. ADR 21 has the
 //! whole argument.
@@ -37,6 +44,8 @@ pub(crate) struct Fence {
     drift: Duration,
     holders: BTreeMap<NodeId, BTreeMap<Incarnation, Holder>>,
     extended: BTreeMap<NodeId, Extension>,
+    /// End of each node's latest planned restart that has passed. A disconnect tolerance still counts from that time.
+    ended_extensions: BTreeMap<NodeId, Instant>,
     /// Time since which this leader has been able to respond to heartbeats and to commit.
     serving_since: Instant,
     /// Number of withdrawn revocations of each node whose removal from the log has not committed.
@@ -54,6 +63,8 @@ struct Holder {
     confirmed: Option<Instant>,
     /// End of all rights, while they are revoked.
     revoked: Option<Instant>,
+    /// Time by which the end of the rights precedes `revoked`, as earlier leaders have measured it. Zero unless they are revoked.
+    elapsed: Duration,
 }
 
 /// The longer right of a node with a planned restart.
@@ -85,6 +96,7 @@ impl Fence {
             drift,
             holders: BTreeMap::new(),
             extended: BTreeMap::new(),
+            ended_extensions: BTreeMap::new(),
             serving_since: claimed,
             withdrawing: BTreeMap::new(),
         }
@@ -115,16 +127,33 @@ impl Fence {
         *confirmed = (*confirmed).min(until);
     }
 
-    /// Returns the time at which this incarnation of the node will have ended all of its attempts by itself, unless another of
-    /// its heartbeats is answered before.
+    /// Returns the time at which this incarnation of the node will have ended its attempts by itself, unless another of
+    /// its heartbeats is answered before. Disconnect tolerances and promises are not included.
     pub(crate) fn over_at(&self, node: &NodeId, incarnation: Incarnation) -> Instant {
         let holder = self.holder(node, incarnation);
         holder.revoked.unwrap_or_else(|| {
             let margin = self.claimed + self.session_timeout;
             let earlier = self.earlier_until(holder, holder.answered.map_or(margin, |at| at.min(margin)));
             let own = holder.answered.map(|at| at + self.fence_after + self.drift);
-            [own, self.extended_until(node)].into_iter().flatten().fold(earlier, Instant::max)
+            let ended = self.ended_extensions.get(node).copied();
+            [own, self.extended_until(node), ended].into_iter().flatten().fold(earlier, Instant::max)
         })
+    }
+
+    /// Like [`over_at`](Self::over_at), for an attempt that may run for `tolerance` beyond the fence.
+    pub(crate) fn tolerated_until(
+        &self,
+        node: &NodeId,
+        incarnation: Incarnation,
+        tolerance: Duration,
+    ) -> Instant {
+        self.over_at(node, incarnation) + tolerance.saturating_sub(self.holder(node, incarnation).elapsed)
+    }
+
+    /// Returns a lower bound on the time since the fence of this incarnation ended. `None` if it has not ended.
+    pub(crate) fn elapsed(&self, node: &NodeId, incarnation: Incarnation, now: Instant) -> Option<Duration> {
+        let over_at = self.over_at(node, incarnation);
+        (over_at <= now).then(|| now.since(over_at).saturating_add(self.holder(node, incarnation).elapsed))
     }
 
     /// Returns the end of the rights that earlier leaders granted until `granted`, including drift.
@@ -188,7 +217,17 @@ impl Fence {
 
     /// Ends the longer times for planned restarts that have passed, and returns their nodes.
     pub(crate) fn end_extensions(&mut self, now: Instant) -> Vec<NodeId> {
-        self.extended.extract_if(.., |_, extension| extension.until <= now).map(|(node, _)| node).collect()
+        let mut nodes = Vec::new();
+        for (node, extension) in self.extended.extract_if(.., |_, extension| extension.until <= now) {
+            self.ended_extensions.insert(node.clone(), extension.until);
+            nodes.push(node);
+        }
+        nodes
+    }
+
+    /// Forgets the past restarts of nodes without attempts.
+    pub(crate) fn retain_ended_extensions(&mut self, has_attempts: impl Fn(&NodeId) -> bool) {
+        self.ended_extensions.retain(|node, _| has_attempts(node));
     }
 
     /// Forgets incarnations that can run nothing any more, except revoked ones and those for which `keep` is true.
@@ -267,6 +306,9 @@ mod tests {
         assert_eq!(fence.over_at(&node, incarnation), at(211), "a usual answer takes nothing back");
         assert_eq!(fence.end_extensions(at(210)), []);
         assert_eq!(fence.end_extensions(at(211)), std::slice::from_ref(&node));
+        let tolerated = fence.tolerated_until(&node, incarnation, Duration::from_secs(100));
+        assert_eq!(tolerated, at(311), "a tolerance counts from the end of the extension");
+        fence.retain_ended_extensions(|_| false);
         assert_eq!(fence.over_at(&node, incarnation), at(161));
     }
 }

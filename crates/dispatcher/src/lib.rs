@@ -23,8 +23,14 @@
 //! **Invariant:** an attempt number is never used twice, not even when no runner began it.
 //!
 //! **Invariant:** a fenced attempt is followed by another only when (a) its runner has said, for good, that nothing of
-//! it runs, (b) every right to run that its runner may hold has expired, with an allowance for drift, (c) a later incarnation
-//! of that runner has said that its predecessor's attempts are ended, or (d) an operator has released the node.
+//! it runs, (b) every right to run that its runner may hold has expired and the task's disconnect tolerance has passed since,
+//! with an allowance for drift, (c) a later incarnation of that runner has said that its predecessor's attempts are ended, or (d) an
+//! operator has released the node.
+//!
+//! **Invariant:** the passing of time frees a fenced attempt only after this node's ledger has recorded the abandonment, which it
+//! does not do while a failsafe promise may be in force (`core::abandonment`).
+//!
+//! **Invariant:** a node that is not a member keeps its attempts while it sends heartbeats, and is given no new ones.
 //!
 //! **Invariant:** no heartbeat renews a right to run while the log may contain its revocation.
 //!

@@ -154,6 +154,8 @@ async fn begin(
     let settings = Settings {
         token,
         fence_after: config.fence_after,
+        disconnect_tolerance_max: config.disconnect_tolerance_max,
+        ledger: config.ledger.clone(),
         retention: config.retention,
         archive_backlog_bytes: config.archive_backlog_bytes,
         queue_tasks_max: config.queue_tasks_max,

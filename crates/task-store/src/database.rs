@@ -17,6 +17,7 @@ mod settings;
 mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
+mod tolerances;
 mod unarchived;
 mod unique;
 mod usage;
@@ -36,6 +37,7 @@ use self::finished::Finished;
 use self::purged::Purged;
 use self::runs::Runs;
 use self::schedules::UnfinishedRuns;
+use self::tolerances::Tolerances;
 use self::unarchived::Unarchived;
 use self::unique::UniqueTasks;
 use self::usage::Usage;
@@ -110,6 +112,7 @@ pub struct Database {
     usage: Usage,
     worker_tasks: WorkerTasks,
     unique_tasks: UniqueTasks,
+    tolerances: Tolerances,
     runs: Box<Runs>,
     entries: Box<Entries>,
     /// The finished tasks that wait for the archive. `None` unless a leader with an archive owns the database.

@@ -54,6 +54,13 @@ impl Inspected {
         }
     }
 
+    /// Returns the time for which an attempt may run beyond the [fence](Self::fence), if the record is a task that may be running.
+    pub fn tolerance(&self) -> Option<Duration> {
+        let Record::Task(task) = &self.0 else { return None };
+        let may_run = !task.state.is_final() || task.attempts.iter().any(|attempt| attempt.end.is_none());
+        may_run.then(|| task.tolerance())
+    }
+
     /// Returns where the task's payload and result are stored, if the record does not contain them.
     pub fn bodies(&self) -> Vec<BodyRef> {
         match &self.0 {

@@ -216,7 +216,8 @@ impl Survey {
 
     /// Returns the longest time for which, according to the log, a node may run tasks without hearing from a leader.
     pub(crate) fn fence(&self) -> Duration {
-        self.live().filter_map(Inspected::fence).max().unwrap_or_default()
+        let fence = self.live().filter_map(Inspected::fence).max().unwrap_or_default();
+        fence.saturating_add(self.live().filter_map(Inspected::tolerance).max().unwrap_or_default())
     }
 
     /// Counts the records that are still valid by their kind, such as task or schedule.

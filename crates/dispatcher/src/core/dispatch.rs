@@ -31,9 +31,7 @@ impl Core {
     pub(super) fn catch_up(&mut self, now: Now) -> bool {
         self.fire_timers(now);
         self.deliver_completions(now);
-        if self.fleet.take_gone(now.at) {
-            self.requeue_gone_members(now);
-        }
+        self.requeue_gone_members(now);
         self.has_pending_completions() || self.waiting.is_due(now.at)
     }
 

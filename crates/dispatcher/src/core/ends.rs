@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use clock::Instant;
 use proto::task::{Attempt, AttemptEnd, LostPolicy, TaskState};
 use proto::{AttemptId, NodeId};
 use rand::RngExt;
-use task_store::{NEVER_STARTED, Spared, Task, unique_key};
+use task_store::{NEVER_STARTED, Spared, Task};
 
 use super::Core;
 use crate::attempt::{Budget, Open, Sent, attempt_id};
@@ -156,70 +155,6 @@ impl Core {
         self.fleet.free_slots(attempt, &open, now.at);
         self.dispatch_due = true;
         Some(open)
-    }
-
-    /// Gives up the attempts of runners that have been silent for so long that they must have ended everything themselves.
-    pub(super) fn fence_silent(&mut self, now: Now) {
-        let mut over = Vec::new();
-        for (node, incarnation, attempts) in self.attempts.by_incarnation() {
-            if self.attempts.over_at(node, incarnation) > now.at {
-                continue;
-            }
-            // Processes that the node may not end go on beyond its right to run.
-            let left =
-                |attempt: &&AttemptId| self.attempts.get(**attempt).is_some_and(|open| open.left.is_some());
-            let gone: Vec<AttemptId> = attempts.iter().filter(|attempt| !left(attempt)).copied().collect();
-            if !gone.is_empty() {
-                over.push((node.clone(), incarnation, gone));
-            }
-        }
-        for (node, incarnation, attempts) in over {
-            let first = attempts.first().and_then(|attempt| self.attempts.get(*attempt));
-            let reason = if first.is_some_and(|open| open.is_on_worker) {
-                tracing::warn!(target: "dispatcher::ends", worker = %node, attempts = attempts.len(), "worker lost: its lease has expired");
-                format!("worker {node} stopped responding and its lease expired")
-            } else {
-                tracing::warn!(target: "dispatcher::ends", %node, attempts = attempts.len(), "node lost: its fence has expired");
-                self.fleet.revoke(&node, incarnation, now.at);
-                format!("node {node} stopped sending heartbeats and its fence expired")
-            };
-            for attempt in attempts {
-                self.give_up(now, attempt, reason.clone());
-            }
-        }
-    }
-
-    /// Returns true if the attempt's node has been silent for so long that it must have ended the attempt itself.
-    pub(super) fn is_over(&self, now: Instant, open: &Open) -> bool {
-        self.attempts.over_at(&open.node, open.incarnation) <= now
-    }
-
-    /// Gives up attempts on nodes that have left the cluster, if their tasks have the policy `requeue-now` and hold no locks or
-    /// limits.
-    pub(super) fn requeue_gone_members(&mut self, now: Now) {
-        let gone = self.attempts.by_incarnation().filter(|(node, incarnation, attempts)| {
-            !self.attempts.are_on_worker(attempts)
-                && self.fleet.get(node).is_none_or(|runner| runner.member != Some(*incarnation))
-                && !self.may_come_back(now, node)
-        });
-        let attempts: Vec<AttemptId> = gone.flat_map(|(_, _, attempts)| attempts.iter().copied()).collect();
-        self.requeue_now(now, attempts, "the node is no longer a cluster member");
-    }
-
-    /// Gives up those attempts whose tasks have the policy `requeue-now` and hold no locks or limits.
-    pub(super) fn requeue_now(&mut self, now: Now, attempts: Vec<AttemptId>, reason: &str) {
-        for attempt in attempts {
-            let task = self.db.get(attempt.task);
-            if task.is_some_and(|task| {
-                task.state == TaskState::Running
-                    && task.spec.on_lost == LostPolicy::RequeueNow
-                    // Locks are free only once nothing of the attempt can run any more.
-                    && task.spec.rules().limits.is_empty()
-                    && unique_key(&task.spec).is_none()
-            }) {
-                self.give_up(now, attempt, reason.to_owned());
-            }
-        }
     }
 
     /// Gives no task to a node for a second, because it has just failed to run one.

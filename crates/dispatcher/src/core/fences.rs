@@ -42,10 +42,11 @@ impl Core {
         for (node, right) in meta.extended() {
             fence.was_extended(node, right);
         }
-        for Revocation { node, incarnation, cluster, left_ms } in meta.revoked() {
+        for Revocation { node, incarnation, cluster, left_ms, elapsed_ms } in meta.revoked() {
             // The cluster of a restored snapshot may have withdrawn the revocation after the snapshot was taken.
             let binding = *cluster == self.settings.token.cluster;
-            fence.was_revoked(node, *incarnation, Duration::from_millis(*left_ms), binding);
+            let [left, elapsed] = [*left_ms, *elapsed_ms].map(Duration::from_millis);
+            fence.was_revoked(node, *incarnation, left, elapsed, binding);
         }
     }
 
@@ -111,7 +112,7 @@ impl Core {
         let revoked = self.attempts.fence().revocations(now.at);
         let (idle, busy): (Vec<_>, Vec<_>) = revoked
             .map(|(node, incarnation, _)| (node.clone(), incarnation))
-            .partition(|(node, incarnation)| self.attempts.on(node, *incarnation).is_empty());
+            .partition(|(node, incarnation)| !self.attempts.has_any(node, *incarnation));
         for (node, incarnation) in idle {
             self.withdraw(&node, incarnation);
         }
@@ -151,12 +152,19 @@ impl Core {
     }
 
     /// Writes the fences if a revocation was added or removed, or if a duration has grown, has reached its final value, or has
-    /// shrunk by the `step` for its remainder.
+    /// shrunk by the `step` for its remainder. The remainder of a revoked incarnation's next tolerance is such a duration.
     fn record_fences(&mut self, now: Now, step: impl Fn(Duration) -> Duration) {
         let Fences { usual, extended, revoked } = self.present_fences(now);
         let is_stale = |stored: u64, left: u64, last: u64| {
             let step = millis(step(Duration::from_millis(left)));
             left != stored && (left > stored || left == last || stored - left >= step)
+        };
+        let is_tolerance_stale = |old: &Revocation, new: &Revocation| {
+            let elapsed = Duration::from_millis(old.elapsed_ms);
+            let next = self.attempts.tolerance_after(&new.node, new.incarnation, elapsed).map(millis);
+            next.is_some_and(|ms| {
+                is_stale(ms.saturating_sub(old.elapsed_ms), ms.saturating_sub(new.elapsed_ms), 0)
+            })
         };
         let meta = self.db.meta();
         let stale = is_stale(millis(meta.usual()), usual, millis(self.settings.fence_after))
@@ -165,6 +173,7 @@ impl Core {
             || meta.revoked().iter().zip(&revoked).any(|(old, new)| {
                 (&old.node, old.incarnation, old.cluster) != (&new.node, new.incarnation, new.cluster)
                     || is_stale(old.left_ms, new.left_ms, 0)
+                    || is_tolerance_stale(old, new)
             });
         if stale {
             self.db.set_fences(usual, extended, revoked);
@@ -182,6 +191,10 @@ impl Core {
             incarnation,
             cluster,
             left_ms: millis(left),
+            // Rounded down, because it is a lower bound.
+            elapsed_ms: fence
+                .elapsed(node, incarnation, now.at)
+                .map_or(0, |it| u64::try_from(it.as_millis()).unwrap_or(0)),
         });
         Fences {
             usual: millis(earlier.fold(self.settings.fence_after.max(absent), Duration::max)),
@@ -194,7 +207,7 @@ impl Core {
         self.settings.levels.borrow().cluster >= level::THIRD
     }
 
-    fn heartbeat_interval(&self) -> Duration {
+    pub(super) fn heartbeat_interval(&self) -> Duration {
         self.fleet.fresh / FRESH_HEARTBEATS
     }
 }

@@ -48,6 +48,7 @@ impl Core {
         }
         let right = self.right(now, &node, leave_ms);
         let end = self.reconcile(now, &node, incarnation, &running);
+        self.reconciled(&node);
         self.reports(now, &node, incarnation, &running, reports);
         self.ask_about_ended(now, &node, &ended_incarnations);
         if let Some(ended) = farewell
@@ -61,6 +62,7 @@ impl Core {
             fence_after_ms: u64::try_from(right.as_millis()).unwrap_or(u64::MAX),
             end,
             forgotten: self.fleet.take_forgotten(&node, now.at),
+            tolerance_ms: self.db.tolerance_ms_max(),
         })
     }
 

@@ -112,6 +112,7 @@ impl Core {
         check_record_size(spec, spec.payload.len().min(inline_max))?;
         let checked = check_keys(spec.rules()).and_then(|()| check_run_options(spec, false));
         checked.map_err(|message| ApiError::new(ApiErrorKind::Invalid, message))?;
+        self.check_tolerance(spec)?;
         if spec.rules().job.is_some() { Ok(()) } else { self.check_kind_of(spec) }
     }
 
@@ -279,6 +280,7 @@ impl Core {
     /// place of the payload if that has been stored separately.
     pub(super) fn create(&mut self, now: Now, id: TaskId, mut spec: TaskSpec, body: Option<BodyRef>) {
         users::take_out(&mut spec);
+        self.limit_tolerance(&mut spec);
         if body.is_some() {
             self.keep_for_hook(id, &spec);
             spec.payload = Vec::new();
@@ -327,19 +329,7 @@ impl Core {
                 self.db.change(id, |task| task.state = TaskState::Cancelling);
                 self.effects.push(Effect::Cancel(attempt));
             }
-            TaskState::Cancelling => {
-                if self
-                    .attempts
-                    .get(attempt)
-                    .is_some_and(|open| open.left.is_some() && self.is_over(now.at, open))
-                {
-                    self.give_up(
-                        now,
-                        attempt,
-                        "an operator confirmed that the attempt is not running".to_owned(),
-                    );
-                }
-            }
+            TaskState::Cancelling => self.abandon_confirmed(now, attempt),
             TaskState::Cancelled => {}
             _ => {
                 return Err(ApiError::new(

@@ -25,7 +25,7 @@ use proto::task::AttemptEnd;
 use proto::{AttemptId, Grant, NodeId, level};
 
 use super::Core;
-use crate::attempt::{Budget, Sent};
+use crate::attempt::{Budget, Open, Sent};
 use crate::effect::Now;
 
 /// Time for which the leader waits for outcomes from a runner that does not list finished attempts. Longer than the timeout of a
@@ -46,7 +46,11 @@ impl Core {
         let runner = self.fleet.get(&beat.node).filter(|runner| beat.grant != Some(runner.grant));
         let Some(revocation) = runner.and_then(|runner| runner.revocation.as_ref()) else { return false };
         let is_open = |attempt: &AttemptId| {
-            self.attempts.get(*attempt).is_some_and(|open| open.incarnation == beat.incarnation)
+            // A start that the runner lists needs no fence, and waiting out its tolerance would exclude the node for as long.
+            let is_unresolved = |open: &Open| open.tolerance.is_zero() || !beat.running.contains(attempt);
+            self.attempts
+                .get(*attempt)
+                .is_some_and(|open| open.incarnation == beat.incarnation && is_unresolved(open))
         };
         revocation.overdue(self.settings.fence_after, now.at).any(is_open)
     }

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use clock::Instant;
+use proto::NodeId;
 use proto::api::Why;
 use proto::runner::NodeFault;
-use proto::status::FenceStatus;
-use proto::task::{Condition, LostPolicy, TaskSpec, TaskState};
-use proto::{AttemptId, NodeId};
-use task_store::{Task, unique_key};
+use proto::task::{Condition, TaskSpec, TaskState};
+use task_store::Task;
 use text::seconds;
 
 use super::Core;
@@ -359,40 +358,6 @@ impl Core {
         }
     }
 
-    /// Returns the silent nodes whose attempts may still run, each with the time until the attempts are certainly over.
-    pub(crate) fn fences(&self, now: Now) -> Vec<FenceStatus> {
-        let mut fences = Vec::new();
-        for (node, incarnation, attempts) in self.attempts.by_incarnation() {
-            let heard = self.fleet.get(node).filter(|runner| runner.incarnation == Some(incarnation));
-            let answered = heard.and_then(|runner| runner.answered);
-            // At the start of a term no node has been heard yet, which does not mean silence.
-            let silent = match answered {
-                Some(at) => now.at.since(at) > self.fleet.fresh,
-                None => self.fleet.knows_members(now.at),
-            };
-            let sent: Vec<_> = attempts
-                .iter()
-                .filter(|attempt| self.attempts.get(**attempt).is_some_and(|open| open.sent != Sent::Unsent))
-                .collect();
-            if !silent || sent.is_empty() || self.attempts.are_on_worker(attempts) {
-                continue;
-            }
-            let runs_again = |attempt: &&&AttemptId| {
-                self.db.get(attempt.task).is_some_and(|task| {
-                    task.state == TaskState::Running && task.spec.on_lost != LostPolicy::Fail
-                })
-            };
-            let over_in = self.attempts.over_at(node, incarnation).since(now.at);
-            fences.push(FenceStatus {
-                node: node.clone(),
-                attempts: sent.len() as u64,
-                run_again: sent.iter().filter(runs_again).count() as u64,
-                over_in_ms: u64::try_from(over_in.as_millis()).unwrap_or(u64::MAX),
-            });
-        }
-        fences
-    }
-
     /// Explains that the attempt has processes that its node has no permission to end. `there` is true if the node answers.
     fn why_left(&self, now: Now, task: &Task, open: &Open, left: &str, there: bool) -> Reason {
         let (node, number) = (&open.node, task.attempt_count);
@@ -401,8 +366,14 @@ impl Core {
              {left}. The attempt counts as running until they exit"
         );
         let remedy = format!("kill the processes on {node} as root with kill -9");
-        if there || !self.is_over(now.at, open) {
+        if there {
             return (why, Some(remedy));
+        }
+        if !self.is_over(now, open) {
+            return (
+                why,
+                Some(format!("{remedy}; if the node is powered off, run taskd node release {node}")),
+            );
         }
         let again = format!(
             "{remedy}, then start taskd on that node; if the node is powered off, run taskd node \
@@ -411,36 +382,6 @@ impl Core {
         );
         let twice = if task.state == TaskState::Cancelling { "" } else { " twice" };
         (format!("{why}; the node is no longer responding"), Some(again + twice))
-    }
-
-    fn why_lost(&self, now: Now, task: &Task, open: &Open) -> Reason {
-        let left = seconds(self.attempts.over_at(&open.node, open.incarnation).since(now.at));
-        let node = &open.node;
-        let then = match (task.state, task.spec.on_lost) {
-            (TaskState::Cancelling, _) => "the task will be marked cancelled",
-            (_, LostPolicy::Fail) => "the task will be marked lost",
-            _ => "the task will be rescheduled",
-        };
-        let release = format!("if the node is powered off, run taskd node release {node}");
-        (
-            format!(
-                "node {node}, which was running attempt {}, is not responding; {then} when the node's \
-                 fence expires in {left}, or earlier if the node confirms that the attempt has \
-                 terminated",
-                task.attempt_count
-            ),
-            Some(if task.spec.rules().limits.is_empty() && unique_key(&task.spec).is_none() {
-                format!(
-                    "restore node {node}, or use --on-lost requeue-now for tasks that can safely run \
-                     twice; {release}"
-                )
-            } else {
-                format!(
-                    "restore node {node}; the task's locks are released only after the attempt has \
-                     terminated; {release}"
-                )
-            }),
-        )
     }
 }
 

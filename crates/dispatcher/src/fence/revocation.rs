@@ -1,7 +1,8 @@
 //! Revocations, by which a fence survives a change of leader.
 //!
 //! A new leader cannot know when its predecessor last renewed a right, unless the log states that it was not renewed. A revocation
-//! is that statement, together with the remaining duration of the fence.
+//! is that statement, together with the remaining duration of the fence. Once that is zero, the revocation records the time since,
+//! so that disconnect tolerances continue to count down as well.
 //!
 //! ```text
 //!            silence                 a heartbeat arrives, or no attempt is left                 commit
@@ -20,17 +21,19 @@ use super::Fence;
 
 impl Fence {
     /// Restores a revocation from the log. Its duration counts from the claim, which followed the commit. If it is not `binding`,
-    /// the right may have been renewed since, and the duration can only lengthen the fence.
+    /// the right may have been renewed since, so `left` can only lengthen the fence and `elapsed` is ignored.
     pub(crate) fn was_revoked(
         &mut self,
         node: &NodeId,
         incarnation: Incarnation,
         left: Duration,
+        elapsed: Duration,
         binding: bool,
     ) {
         let until = self.claimed + left;
         let holder = self.holder_mut(node, incarnation);
         (holder.carried, holder.revoked) = (Some(until), binding.then_some(until));
+        holder.elapsed = if binding { elapsed } else { Duration::ZERO };
     }
 
     /// Fixes the end of an incarnation's fence at its present value.
@@ -61,7 +64,8 @@ impl Fence {
 
     /// Withdraws a revocation. The node's heartbeats must not be answered before [`withdrawn`](Self::withdrawn) is called.
     pub(crate) fn withdraw(&mut self, node: &NodeId, incarnation: Incarnation) {
-        self.holder_mut(node, incarnation).revoked = None;
+        let holder = self.holder_mut(node, incarnation);
+        (holder.revoked, holder.elapsed) = (None, Duration::ZERO);
         *self.withdrawing.entry(node.clone()).or_default() += 1;
     }
 

@@ -84,6 +84,8 @@ async fn lead_with(
         drift: Duration::from_millis(500),
         heartbeat: Duration::from_secs(1),
         retention: Retention { count: 100, age: Duration::from_secs(1_000), ..Retention::default() },
+        disconnect_tolerance_max: Duration::from_secs(3_600),
+        ledger: None,
         archive_backlog_bytes: None,
         queue_tasks_max: 50,
         payload_inline_max: 64,

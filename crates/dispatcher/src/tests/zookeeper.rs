@@ -53,6 +53,8 @@ pub(super) fn options(hosts: String) -> Options {
         drift: Duration::from_millis(500),
         heartbeat: Duration::from_secs(1),
         retention: Retention::default(),
+        disconnect_tolerance_max: Duration::from_secs(3_600),
+        ledger: None,
         archive_backlog_bytes: None,
         queue_tasks_max: 100_000,
         payload_inline_max: 4_096,

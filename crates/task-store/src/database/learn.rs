@@ -131,6 +131,7 @@ impl Database {
         self.unfinished_runs.remove(&task);
         self.unique_tasks.remove(&task);
         self.worker_tasks.moved(&task, Some(task.state), None);
+        self.tolerances.moved(&task, Some(task.state), None);
         if let Some(ids) = self.by_state.get_mut(&task.state) {
             ids.remove(&task.order);
         }

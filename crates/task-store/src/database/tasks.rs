@@ -56,6 +56,7 @@ impl Database {
         }
         self.usage.reweigh(&task, Used::default());
         self.worker_tasks.moved(&task, None, Some(task.state));
+        self.tolerances.moved(&task, None, Some(task.state));
         self.tasks.insert(task.id.as_u128(), task);
     }
 
@@ -85,6 +86,7 @@ impl Database {
             self.unique_tasks.update(task);
             self.runs.moved(task, state);
             self.worker_tasks.moved(task, Some(state), Some(task.state));
+            self.tolerances.moved(task, Some(state), Some(task.state));
             if task.state == TaskState::Succeeded {
                 self.purged.release(task);
             }

@@ -51,6 +51,10 @@ pub struct Revocation {
     pub cluster: ClusterId,
     /// Upper bound on the time from the commit of this entry until the right expires, including clock drift, in milliseconds.
     pub left_ms: u64,
+    /// Lower bound on the time from the expiry of the right until the commit of this entry, in milliseconds. This much of a
+    /// disconnect tolerance has passed.
+    #[serde(default, skip_serializing_if = "super::compact::is_default")]
+    pub elapsed_ms: u64,
 }
 
 impl Meta {

@@ -1,5 +1,7 @@
 //! Properties of a task that follow from its record.
 
+use std::time::Duration;
+
 use proto::schedule::{RecentRun, Run};
 use proto::task::{AttemptEnd, Rate, TaskState};
 
@@ -8,7 +10,17 @@ use super::task::{ATTEMPTS_KEPT, Task};
 /// Prefix of the recorded end of an attempt that no runner ever started.
 pub const NEVER_STARTED: &str = "never started: ";
 
+/// Divisor of a disconnect tolerance that gives the allowance for clock drift. It covers two clocks that NTP slews in opposite
+/// directions at its maximum of 500 ppm. `tasks.drift` covers only the fence.
+const TOLERANCE_PER_DRIFT: u32 = 1_000;
+
 impl Task {
+    /// Returns the time for which an attempt may run beyond its fence, as measured by another machine's clock.
+    pub fn tolerance(&self) -> Duration {
+        let tolerance = Duration::from_millis(self.spec.rules().disconnect_tolerance_ms.unwrap_or(0));
+        tolerance.saturating_add(tolerance / TOLERANCE_PER_DRIFT)
+    }
+
     /// Returns the earliest time at which the task may start, in milliseconds since 1970. None if it may start at any time.
     pub fn start_ms(&self) -> Option<u64> {
         let rules = self.spec.rules();

@@ -53,6 +53,7 @@ impl Core {
                 if let Err(error) = fits
                     .and_then(|()| self.check_kind_of(&step.task))
                     .and_then(|()| self.check_hook(&step.task))
+                    .and_then(|()| self.check_tolerance(&step.task))
                 {
                     problems.push(format!("job.{name}.step.{}: {}", step.name, error.message));
                 }

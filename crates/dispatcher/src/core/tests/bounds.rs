@@ -29,6 +29,8 @@ pub(super) fn settings() -> Settings {
         token: FencingToken { cluster: ClusterId::from_u128(1), epoch: Epoch(1) },
         fence_after: Duration::from_secs(30),
         retention: Retention { count: 1_000, age: Duration::from_secs(1_000), ..Retention::default() },
+        disconnect_tolerance_max: Duration::from_secs(3_600),
+        ledger: None,
         archive_backlog_bytes: None,
         queue_tasks_max: 100_000,
         payload_inline_max: 64,

@@ -6,6 +6,7 @@
 //! fails any more, every task becomes final, every tick of a schedule is one task, and so is the hook of every failure.
 
 mod checks;
+mod failsafe;
 mod farewells;
 mod feed;
 mod fences;
@@ -14,6 +15,7 @@ mod one_way;
 mod operations;
 mod scenarios;
 mod schedules;
+mod tolerance;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -126,6 +128,8 @@ fn lead(log: &BTreeMap<u128, (u64, Option<bytes::Bytes>)>, epoch: u64, now: Now,
             age: Duration::from_secs(1_000_000),
             ..crate::Retention::default()
         },
+        disconnect_tolerance_max: Duration::from_secs(3_600),
+        ledger: None,
         archive_backlog_bytes: None,
         queue_tasks_max: 100_000,
         payload_inline_max: 64,
@@ -382,6 +386,9 @@ impl SimulatedCluster {
         (spec.retries.backoff_ms, spec.retries.backoff_ms_max) = (200, 400);
         spec.priority = i32::from(choice % 3);
         spec.rules = self.rules(choice / 18);
+        if spec.on_lost != LostPolicy::RequeueNow && self.setup.tolerance_ms.is_some() {
+            spec.rules.get_or_insert_default().disconnect_tolerance_ms = self.setup.tolerance_ms;
+        }
         spec.owner = Some(feed::OWNER.into());
         let id = TaskId::from_u128(self.submitted << 64);
         let submitted = self.core.submit(self.now(), vec![(Submission { id, spec }, None)], &mut 1_000_000);

@@ -28,6 +28,8 @@ fn core() -> Core {
             age: Duration::from_secs(1_000_000),
             ..crate::Retention::default()
         },
+        disconnect_tolerance_max: Duration::from_secs(3_600),
+        ledger: None,
         archive_backlog_bytes: None,
         queue_tasks_max: 100_000,
         payload_inline_max: 64,

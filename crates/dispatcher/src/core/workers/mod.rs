@@ -163,6 +163,7 @@ impl Core {
             }
         }
         let has_news = log != LogState::Stalled && self.reconcile_worker(now, id, &open.holding, is_leaving);
+        self.reconciled(&id.name);
         self.sessions.open(&id.name, open);
         if has_news {
             self.sessions.wake(&id.name);
@@ -233,8 +234,7 @@ impl Core {
             self.fleet.set_seat(&name, Seat::Absent, now.at);
             // Silence during this leader's own outage means nothing.
             if self.attempts.fence().serving_for(now.at) > self.worker_silence_max() {
-                let attempts = self.attempts.on_node(&name).collect();
-                self.requeue_now(now, attempts, "the worker stopped responding");
+                self.requeue_silent_worker(now, &name);
             }
             if silence > self.settings.fence_after && self.attempts.on_node(&name).next().is_none() {
                 self.sessions.remove(&name);

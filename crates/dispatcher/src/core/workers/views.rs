@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use proto::NodeId;
-use proto::task::{LostPolicy, TaskState};
+use proto::task::TaskState;
 use proto::worker::{KindView, WorkerList, WorkerState, WorkerView};
 use task_store::Task;
-use text::seconds;
 
 use crate::attempt::{Open, Sent};
 use crate::core::Core;
@@ -108,19 +107,7 @@ impl Core {
         let (worker, number) = (&open.node, task.attempt_count);
         let is_silent = |it: &Worker| now.at.since(it.seen) > self.worker_silence_max();
         if self.sessions.get(worker).is_none_or(is_silent) {
-            let left = seconds(self.attempts.over_at(worker, open.incarnation).since(now.at));
-            let then = match (task.state, task.spec.on_lost) {
-                (TaskState::Cancelling, _) => "marked cancelled",
-                (_, LostPolicy::Fail) => "marked lost",
-                _ => "rescheduled",
-            };
-            return (
-                format!(
-                    "worker {worker}, which was running attempt {number}, is not responding; the task will be \
-                     {then} when the worker's lease expires in {left}"
-                ),
-                Some(format!("if the worker's machine is powered off, run taskd node release {worker}")),
-            );
+            return self.why_lost(now, task, open);
         }
         if task.state == TaskState::Cancelling {
             return (

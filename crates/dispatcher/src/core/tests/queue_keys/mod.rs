@@ -51,7 +51,7 @@ impl Cluster {
     /// Dispatches, and returns the open attempts.
     fn running(&mut self) -> Vec<AttemptId> {
         while self.core.dispatch(self.now()) {}
-        self.core.attempts.by_incarnation().flat_map(|(_, _, attempts)| attempts.iter().copied()).collect()
+        self.core.attempts.by_incarnation().flat_map(|(_, _, attempts)| attempts.iter()).collect()
     }
 
     /// Dispatches, ends every open attempt with the exit code, and returns their tasks.

@@ -237,3 +237,19 @@ fn the_records_per_step_do_not_grow_with_the_run() {
     let (small, large) = (records(200), records(2_000));
     assert!(large <= 3.1 && large <= small * 1.5, "{small} and {large}");
 }
+
+#[test]
+fn the_tolerance_limit_rejects_a_new_job_and_shortens_the_steps_of_a_stored_one() {
+    let mut tolerant = step("a", &[]);
+    tolerant.task.rules.get_or_insert_default().disconnect_tolerance_ms = Some(60_000);
+    let mut leader = Leader::with_steps(vec![tolerant.clone()]);
+    leader.core().settings.disconnect_tolerance_max = Duration::from_secs(1);
+    leader.submit(call());
+    assert_eq!(leader.core().db.tolerance_ms_max(), Some(1_000));
+    let changed = workload(Job { steps: vec![tolerant, step("b", &[])], ..Job::default() });
+    let refusals = leader.core().examine_workload(&changed, u64::MAX).unwrap().refusals;
+    assert!(
+        refusals[0].starts_with("job.j.step.a: disconnect_tolerance exceeds the limit of 1.0 s"),
+        "{refusals:?}"
+    );
+}

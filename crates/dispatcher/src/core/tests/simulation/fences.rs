@@ -8,21 +8,22 @@ use super::*;
 /// The fence of a leader with the longer setting.
 const LONG_MS: u64 = 20 * FENCE_MS;
 
-/// The cluster's level and a leader's `fence_after`.
+/// The cluster's level, a leader's `fence_after`, and the disconnect tolerance of new tasks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setup {
     pub(super) level: u32,
     pub(super) fence_ms: u64,
+    pub(super) tolerance_ms: Option<u64>,
 }
 
 impl Default for Setup {
     fn default() -> Self {
-        Self { level: 2, fence_ms: FENCE_MS }
+        Self { level: 2, fence_ms: FENCE_MS, tolerance_ms: None }
     }
 }
 
 impl SimulatedCluster {
-    fn with(level: u32, fence_ms: u64) -> Self {
+    pub(super) fn with(level: u32, fence_ms: u64) -> Self {
         let mut world = Self::new();
         world.setup.level = level;
         world.machines.iter_mut().for_each(|machine| machine.old = false);
@@ -39,7 +40,7 @@ impl SimulatedCluster {
     }
 
     /// Replaces the leader after all of its changes have committed.
-    fn lead_with(&mut self, fence_ms: u64) {
+    pub(super) fn lead_with(&mut self, fence_ms: u64) {
         self.commit_all();
         self.setup.fence_ms = fence_ms;
         self.change_leader(0, 0);
@@ -50,7 +51,7 @@ impl SimulatedCluster {
     }
 
     /// Returns the time until the task has a second attempt, while node 0 is silent and the leader changes every `term_ms`.
-    fn until_rerun(&mut self, id: TaskId, term_ms: u64) -> u64 {
+    pub(super) fn until_rerun(&mut self, id: TaskId, term_ms: u64) -> u64 {
         let since = self.ms;
         loop {
             for _ in 0..term_ms / 20 {
@@ -106,6 +107,7 @@ proptest! {
         let mut world = SimulatedCluster::with(level, FENCE_MS);
         world.machines[0].old = level < 3;
         for step in steps {
+            world.setup.tolerance_ms = (level == 3 && step.1.is_multiple_of(2)).then_some(2 * FENCE_MS);
             world.step_with_fences(step);
             prop_assert!(level == 3 || world.core.db.meta().revoked().is_empty());
         }
@@ -209,15 +211,19 @@ fn the_grant_of_an_old_runner_expires_across_leaders() {
 }
 
 #[test]
-fn a_revocation_from_a_snapshot_does_not_shorten_the_fence() {
-    let mut world = SimulatedCluster::with(3, FENCE_MS);
-    let id = world.one_runs();
-    let (node, incarnation) = (world.machines[0].node.clone(), world.machines[0].incarnation());
-    let foreign = task_store::Revocation { node, incarnation, cluster: ClusterId::from_u128(2), left_ms: 0 };
-    world.core.db.set_fences(FENCE_MS, BTreeMap::new(), vec![foreign]);
-    world.write(Vec::new(), None);
-    world.lead_with(FENCE_MS);
-    assert!(world.until_rerun(id, LONG_MS) >= FENCE_MS);
+fn a_revocation_from_a_snapshot_shortens_neither_fence_nor_tolerance() {
+    for tolerance_ms in [None, Some(FENCE_MS)] {
+        let mut world = SimulatedCluster::with(3, FENCE_MS);
+        world.setup.tolerance_ms = tolerance_ms;
+        let id = world.one_runs();
+        let (node, incarnation) = (world.machines[0].node.clone(), world.machines[0].incarnation());
+        let cluster = ClusterId::from_u128(2);
+        let foreign = task_store::Revocation { node, incarnation, cluster, left_ms: 0, elapsed_ms: LONG_MS };
+        world.core.db.set_fences(FENCE_MS, BTreeMap::new(), vec![foreign]);
+        world.write(Vec::new(), None);
+        world.lead_with(FENCE_MS);
+        assert!(world.until_rerun(id, LONG_MS) >= FENCE_MS + tolerance_ms.unwrap_or(0));
+    }
 }
 
 #[test]

@@ -5,7 +5,16 @@ use super::*;
 /// A process and until when its machine lets it run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Process {
+    /// The last deadline that a leader has granted.
     pub(super) until: u64,
+    tolerance_ms: u64,
+    pub(super) promised_until: u64,
+}
+
+impl Process {
+    fn may_run(&self, ms: u64) -> bool {
+        ms < self.promised_until.max(self.until + self.tolerance_ms)
+    }
 }
 
 /// A machine with one daemon on it.
@@ -183,11 +192,11 @@ impl Machine {
     /// Ends what has no right to run any more.
     pub(super) fn enforce(&mut self, ms: u64) {
         let over: Vec<_> =
-            self.processes.iter().filter(|(_, process)| process.until <= ms).map(|(id, _)| *id).collect();
+            self.processes.iter().filter(|(_, process)| !process.may_run(ms)).map(|(id, _)| *id).collect();
         for attempt in over {
             self.end(attempt, AttemptEnd::Lost { reason: "the right to run had lapsed".to_owned() }, ms);
         }
-        self.orphans.retain(|_, process| process.until > ms);
+        self.orphans.retain(|_, process| process.may_run(ms));
         if self.right_until <= ms {
             self.grant = None;
         }
@@ -236,7 +245,9 @@ impl Machine {
             } else if self.processes.len() as u32 >= SLOTS {
                 StartReply::Busy
             } else {
-                self.processes.insert(attempt, Process { until: self.right_until });
+                let tolerance_ms = start.spec.rules().disconnect_tolerance_ms.unwrap_or(0);
+                self.processes
+                    .insert(attempt, Process { until: self.right_until, tolerance_ms, promised_until: 0 });
                 self.ran.insert(attempt);
                 StartReply::Accepted
             });

@@ -4,12 +4,13 @@ mod fixture;
 mod results;
 
 use proto::api::{ApiErrorKind, Submitted};
-use proto::task::{Limit, LostPolicy, TaskState};
+use proto::task::{Limit, LostPolicy, TaskSpec, TaskState};
 use proto::worker::{TaskError, WorkerOutcome, WorkerState};
 
 use self::fixture::{FENCE_MS, KIND, Leader, Worker, task};
 use crate::attempt::attempt_id;
 use crate::core::LogState;
+use crate::core::tests::ledger::{ledger, promise};
 
 #[test]
 fn a_task_waits_for_a_worker_and_wakes_its_open_request() {
@@ -292,4 +293,28 @@ fn unsuitable_tasks_and_old_clusters_are_rejected() {
         Leader::with(|settings| settings.levels = tokio::sync::watch::channel(Default::default()).1);
     assert!(rejection(&mut old, task(&[])).contains("feature level 3"));
     assert!(old.send(&mut Worker::new("w", 1)).is_err_and(|error| error.message.contains("feature level 3")));
+}
+
+#[test]
+fn a_promise_for_a_worker_outlasts_its_lease() {
+    for on_lost in [LostPolicy::Requeue, LostPolicy::RequeueNow] {
+        let ledger = ledger(&["n1", "n2"], 40_000);
+        let mut leader = Leader::with(|settings| settings.ledger = Some(ledger.clone()));
+        let mut worker = Worker::new("w", 1);
+        let id = leader.submit(TaskSpec { on_lost, ..task(&[]) });
+        leader.sync(&mut worker);
+        assert!(promise(&ledger, &worker.id.name, leader.now().at).is_some());
+        leader.pass(39_000);
+        assert!(
+            leader.why(id).contains("failsafe promise to the worker expires in 1.0 s"),
+            "{}",
+            leader.why(id)
+        );
+        leader.pass(1_100);
+        assert_eq!(leader.state(id), TaskState::Queued);
+        let is_promised = promise(&ledger, &worker.id.name, leader.now().at).is_some();
+        assert_eq!(is_promised, on_lost == LostPolicy::RequeueNow);
+        leader.sync(&mut worker);
+        assert!(promise(&ledger, &worker.id.name, leader.now().at).is_some());
+    }
 }
