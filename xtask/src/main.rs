@@ -34,7 +34,7 @@ enum Command {
     Test(test::Options),
     /// Start a local cluster; press Ctrl-C to stop it
     Run(RunArgs),
-    /// Build the Debian package taskd-node, or the wheels and the npm package
+    /// Build the Debian package, the tarball, the wheels, the npm package and the container image
     Package(package::Options),
     /// Run benchmarks of throughput, latency and resource usage
     Bench(SuiteArgs),

@@ -5,6 +5,7 @@ mod chaos;
 mod demo;
 mod encryption;
 mod guide;
+mod image;
 mod install_page;
 mod machines;
 mod package;
@@ -48,6 +49,8 @@ enum What {
     /// A living cluster that comes to encrypted connections, renews its certificates and its CA, and shuts out a thief and other
     /// strangers, without the loss of a task. Needs root
     Encryption,
+    /// Run the container image as the Compose example does, in namespaces and without a container engine. Needs root
+    Image(image::Options),
     /// Run the procedures of docs/guides as written, on freshly booted Debian machines. Needs root
     Install(install_page::Options),
     /// The page in a real browser, by keyboard, in the dark, on a phone, and while the leader is killed
@@ -103,6 +106,7 @@ fn run(what: &What) -> Result<()> {
         What::Chaos { cluster, tasks } => chaos::run(workspace, cluster, *tasks),
         What::Demo { cluster, small } => demo::run(workspace, &cluster.plan(Profile::Dev), *small),
         What::Encryption => encryption::run(workspace),
+        What::Image(options) => image::run(workspace, options),
         What::Install(options) => install_page::run(workspace, options),
         What::Package { dev } => package::run(workspace, Profile::from_dev_flag(*dev)),
         What::Page { cluster, smoke: true, .. } => page::smoke(workspace, cluster),

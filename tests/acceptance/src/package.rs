@@ -56,13 +56,19 @@ pub(super) fn run(workspace: &Workspace, profile: Profile) -> Result<()> {
 
 /// Builds this tree's package and returns its path.
 pub(super) fn build(workspace: &Workspace, profile: Profile) -> Result<PathBuf> {
-    pack(workspace.program("xtask", None)?.arg("package").args((profile == Profile::Dev).then_some("--dev")))
+    let mut command = workspace.program("xtask", None)?;
+    pack(command.args(["package", "--only", "deb"]).args((profile == Profile::Dev).then_some("--dev")))
 }
 
 /// Builds this tree's package around a prebuilt binary, and returns its path.
 pub(super) fn around(workspace: &Workspace, binary: &Path) -> Result<PathBuf> {
     let binary = binary.canonicalize().with_context(|| format!("failed to find {}", binary.display()))?;
-    pack(workspace.program("xtask", None)?.args(["package", "--dev", "--program"]).arg(binary))
+    pack(
+        workspace
+            .program("xtask", None)?
+            .args(["package", "--only", "deb", "--dev", "--program"])
+            .arg(binary),
+    )
 }
 
 /// Runs `cargo xtask package` and returns the path that its last line reports.

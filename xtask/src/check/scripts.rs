@@ -12,7 +12,9 @@ use crate::{install, sdks, shell};
 /// The directories that ruff checks. Add every new directory that contains Python.
 const PYTHON: &[&str] = &[
     "clients/python",
+    "etc/container",
     "examples/orders",
+    "tests/acceptance/image",
     "tests/conformance/cron",
     "tests/conformance/interop/python",
     "tests/conformance/keepalived",

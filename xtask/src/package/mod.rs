@@ -1,9 +1,9 @@
-//! `cargo xtask package`: Debian's package `taskd-node`, with the program, its unit, pages, completions and a list of what it was
-//! built from.
+//! `cargo xtask package`: builds the release artifacts in `target/package/`, all around the same binary.
 //!
-//! The files are laid out below `target/package/`, and `cargo deb` packs them. What the package does when it is installed, upgraded
-//! and removed stands in `etc/debian/`.
+//! The files of the Debian package `taskd-node` are staged first, and the other artifacts reuse them. The package's maintainer
+//! scripts are in `etc/debian/`, and the image is defined in `etc/container/`.
 
+mod archives;
 mod contents;
 mod notices;
 mod sbom;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use self::contents::Contents;
 use self::sbom::Origins;
@@ -24,23 +24,50 @@ use crate::{install, sdks, shell};
 /// Name of the package and of its unit. Debian's own `taskd` is the server of Taskwarrior.
 pub(crate) const NAME: &str = "taskd-node";
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Artifact {
+    /// The Debian package taskd-node
+    Deb,
+    /// The binary and its documentation, for other distributions
+    Tarball,
+    /// The wheels taskd-worker and taskd-node, and the npm package
+    Workers,
+    /// The container image, as an OCI archive
+    Image,
+}
+
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Build without optimization and compress less, for testing
     #[arg(long)]
     dev: bool,
-    /// Build the wheels taskd-worker and taskd-node and the npm package instead of the Debian package
-    #[arg(long, conflicts_with = "version")]
+    /// Build only these artifacts, separated by commas
+    #[arg(long, value_name = "ARTIFACT", value_delimiter = ',', conflicts_with = "version")]
+    only: Vec<Artifact>,
+    /// Same as --only workers
+    #[arg(long, conflicts_with_all = ["version", "only"])]
     workers: bool,
     /// Pack this binary instead of building one. The package then has no list of dependencies
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// Version of the binary, if it belongs to another release
+    /// Version of the binary, if it belongs to another release. Only the Debian package is then built
     #[arg(long, value_name = "VERSION", requires = "program", requires = "unit")]
     version: Option<String>,
     /// Unit file of that release
     #[arg(long, value_name = "FILE", requires = "version")]
     unit: Option<PathBuf>,
+}
+
+impl Options {
+    fn selects(&self, artifact: Artifact) -> bool {
+        if self.workers {
+            artifact == Artifact::Workers
+        } else if self.version.is_some() {
+            artifact == Artifact::Deb
+        } else {
+            self.only.is_empty() || self.only.contains(&artifact)
+        }
+    }
 }
 
 /// What a package is made around.
@@ -58,13 +85,15 @@ pub(crate) struct Release {
 }
 
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
-    if options.workers {
-        let built = || build(workspace, Profile::from_dev_flag(options.dev));
-        return sdks::package(workspace, &options.program.clone().map_or_else(built, Ok)?, options.dev);
-    }
+    // The wheels do not include the list of dependencies, whose tool takes minutes to install.
+    let lists_origins =
+        [Artifact::Deb, Artifact::Tarball, Artifact::Image].iter().any(|it| options.selects(*it));
     let (program, origins) = match &options.program {
         Some(program) => (program.clone(), None),
-        None => (build(workspace, Profile::from_dev_flag(options.dev))?, Some(sbom::write(workspace)?)),
+        None => (
+            build(workspace, Profile::from_dev_flag(options.dev))?,
+            lists_origins.then(|| sbom::write(workspace)).transpose()?,
+        ),
     };
     let release = Release {
         program,
@@ -74,11 +103,33 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         origins,
         is_trial: options.dev,
     };
-    let package = pack(workspace, &release)?;
-    // apt takes what does not begin like a path for the name of a package.
-    let here = std::env::current_dir()?;
-    let shown = package.strip_prefix(here).map_or_else(|_| package.clone(), |path| Path::new(".").join(path));
-    println!("made {}; to install it: sudo apt install {}", package.display(), shown.display());
+    let folder = workspace.target.join("package");
+    let stage = folder.join("stage");
+    if stage.exists() {
+        removal::remove(&stage).with_context(|| format!("failed to remove {}", stage.display()))?;
+    }
+    let contents = Contents::lay_out(workspace, &release, &stage)?;
+    let (usr, stripped) = (stage.join("root/usr"), stage.join("root/usr/bin/taskd"));
+    if options.selects(Artifact::Tarball) {
+        archives::tarball(workspace, &release, &usr, &folder)?;
+    }
+    if options.selects(Artifact::Workers) {
+        sdks::package(workspace, &stripped, options.dev)?;
+    }
+    if options.selects(Artifact::Image) {
+        archives::image(workspace, &release, &stripped, &folder)?;
+    }
+    if options.selects(Artifact::Deb) {
+        let package = deb(workspace, &release, &contents, &stage, &folder)?;
+        // apt treats an argument that does not begin like a path as a package name.
+        let here = std::env::current_dir()?;
+        let shown =
+            package.strip_prefix(here).map_or_else(|_| package.clone(), |path| Path::new(".").join(path));
+        println!("made {}; to install it: sudo apt install {}", package.display(), shown.display());
+    }
+    if release.is_current {
+        archives::checksums(&folder, &release.version)?;
+    }
     Ok(())
 }
 
@@ -89,30 +140,21 @@ fn build(workspace: &Workspace, profile: Profile) -> Result<PathBuf> {
         Profile::Release => {
             // The program then has the list of its dependencies in itself, where scanners look for it.
             let mut command = Command::new(install::AUDITABLE.ensure(workspace)?);
-            command.args([
-                "auditable",
-                "build",
-                "--release",
-                "--locked",
-                "--package",
-                "taskd",
-                "--bin",
-                "taskd",
-            ]);
+            command.args("auditable build --profile dist --locked --package taskd --bin taskd".split(' '));
             shell::run("cargo auditable build", command.current_dir(&workspace.root))?;
-            workspace.target.join("release/taskd")
+            workspace.target.join("dist/taskd")
         }
     })
 }
 
-/// Makes the package, and returns its path.
-fn pack(workspace: &Workspace, release: &Release) -> Result<PathBuf> {
-    let folder = workspace.target.join("package");
-    let stage = folder.join("stage");
-    if stage.exists() {
-        removal::remove(&stage).with_context(|| format!("failed to remove {}", stage.display()))?;
-    }
-    let contents = Contents::lay_out(workspace, release, &stage)?;
+/// Packs the staged files as the Debian package in `folder`, and returns its path.
+fn deb(
+    workspace: &Workspace,
+    release: &Release,
+    contents: &Contents,
+    stage: &Path,
+    folder: &Path,
+) -> Result<PathBuf> {
     // A package of cargo's that has nothing but the description.
     fs::write(stage.join("lib.rs"), "")?;
     fs::write(stage.join("Cargo.toml"), contents.manifest(release))?;
@@ -121,9 +163,9 @@ fn pack(workspace: &Workspace, release: &Release) -> Result<PathBuf> {
     // cargo deb was built without optimisation, and would take minutes for what xz does in seconds.
     command.arg("--compress-system").args(release.is_trial.then_some("--fast"));
     command.arg("--manifest-path").arg(stage.join("Cargo.toml"));
-    command.arg("--output").arg(&folder).env("CARGO_TARGET_DIR", stage.join("target"));
-    shell::run("cargo deb", command.current_dir(&stage))?;
-    the_package(&folder, &release.version)
+    command.arg("--output").arg(folder).env("CARGO_TARGET_DIR", stage.join("target"));
+    shell::run("cargo deb", command.current_dir(stage))?;
+    the_package(folder, &release.version)
 }
 
 /// Finds the package of a version, whose name ends with the machine's architecture.

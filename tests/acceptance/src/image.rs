@@ -1,0 +1,46 @@
+//! `cargo xtask acceptance image`: builds the container image and runs `image/scenario.py` on it.
+
+use std::env::consts::ARCH;
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Args;
+use harness::process;
+use nix::sys::signal::Signal;
+use tooling::workspace::{Profile, Workspace};
+use tooling::{install, shell};
+
+const SOURCE: &str = "tests/acceptance/image";
+
+#[derive(Args, Debug)]
+pub(super) struct Options {
+    /// Build the image around this binary instead of an unoptimized build
+    #[arg(long, value_name = "FILE")]
+    taskd: Option<PathBuf>,
+    /// Test this image archive instead of building one
+    #[arg(long, value_name = "FILE", conflicts_with = "taskd")]
+    archive: Option<PathBuf>,
+}
+
+pub(super) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
+    install::programs(&[("umoci", "umoci"), ("pgrep", "procps"), ("ss", "iproute2")])?;
+    let modules = install::wheels(workspace, SOURCE, "image-scenario")?;
+    let archive = options.archive.clone().map_or_else(|| build(workspace, options), Ok)?;
+    // The namespaces take all processes, mounts and interfaces with them, however the scenario ends.
+    let mut command = process::tied_to_us("unshare", Signal::SIGKILL, None);
+    command.args(["--net", "--pid", "--mount-proc", "--kill-child", "python3", "-Bu"]);
+    command.arg(workspace.root.join(SOURCE).join("scenario.py")).arg(archive);
+    shell::run("the image scenario", process::without_settings(&mut command).env("PYTHONPATH", modules))
+}
+
+/// Builds the image archive and returns its path.
+fn build(workspace: &Workspace, options: &Options) -> Result<PathBuf> {
+    let mut xtask = workspace.program("xtask", None)?;
+    let binary = match &options.taskd {
+        Some(binary) => std::path::absolute(binary)?,
+        None => workspace.build_taskd(Profile::Dev)?,
+    };
+    xtask.args(["package", "--only", "image", "--dev", "--program"]).arg(binary);
+    shell::run("cargo xtask package", &mut xtask)?;
+    Ok(workspace.target.join(format!("package/taskd-{}-linux-{ARCH}.oci.tar", env!("CARGO_PKG_VERSION"))))
+}
