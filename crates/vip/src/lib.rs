@@ -15,7 +15,7 @@
 //!    │                                           ▼
 //!    │           ┌──────────── another machine answers: Blocked (probes again each second)
 //!    │           ▼                               ▲
-//!    │        Waiting (the grace of a term that was not free) ──▶ Probing ──▶ Held ◀──▶ lease lapsed: addresses removed
+//!    │        Waiting (the grace of a term that was not free) ──▶ Probing ──▶ Held ◀──▶ no lease, no promise: addresses removed
 //!    │           │                               │                  │ unfit, moved, stopping
 //!    │           ▼                               ▼                  ▼
 //!    └───────────┴──── Releasing: remove the addresses, then their entries on disk, then [delete holder, term = free]
@@ -38,10 +38,19 @@
 //! 6. To give the service up, the node removes the addresses, forgets them, and only then writes [delete `holder`, set `term` free] in
 //!    one transaction.
 //!
+//! # Failsafe mode
+//!
+//! While its lease is not being renewed, a holder asks every node on the roster to promise not to take the service (ADR 25). Its
+//! tenure then outlasts the session, and is resumed in the next one if `term` still belongs to it. Without a lease and a promise, the
+//! tenure is dormant: it has no addresses, and keeps asking for up to 15 minutes.
+//!
 //! # Invariants
 //!
-//! - An address is in a node's kernel only inside a lease that committed probes prove. The kernel itself removes it before a
-//!   successor may add it: see [`valid_s`] for the arithmetic.
+//! - An address is in a node's kernel only inside a lease that committed probes prove, or inside a promise of all nodes. The kernel
+//!   itself removes it before a successor may add it: see [`valid_s`] for the arithmetic.
+//! - A node claims a service in its ledger before it takes it, and keeps the claim until the addresses are gone. It adds no address
+//!   earlier than [`promises::SERVICE_GRACE`] after its own last promise for the service, even if the term is free.
+//! - Only a tenure that has waited its grace requests promises or is resumed.
 //! - A node that takes a service whose term is not free waits the recorded grace, in every case.
 //! - `term` becomes free only after the addresses are gone, and only by a node that has waited its own grace.
 //! - An address is in the local database, on disk, and known to the guard before it is in the kernel.

@@ -53,6 +53,8 @@ pub struct Options {
     pub script_user: Option<String>,
     /// Counters of the virtual IPs; by default nobody reads them.
     pub metrics: crate::Metrics,
+    /// Access to failsafe mode. Without it, the node holds services only under a lease.
+    pub failsafe: Option<promises::Access>,
 }
 
 /// Settings from the node's own configuration file, which the daemon reads again on SIGHUP.

@@ -12,8 +12,8 @@ use super::local::Local;
 use super::{Connected, Driver, Mode};
 use crate::announce::Announcements;
 use crate::config::{self, Config};
-use crate::holder::timing::check_timing;
-use crate::holder::{Assigned, Core, Event, Settings};
+use crate::holder::timing::{check_timing, overdue_after};
+use crate::holder::{Assigned, Core, Event, ServiceLedger, Settings};
 use crate::store::{Assignment, Change, Document, Followers, Found, Holder, Store, Term};
 
 /// What the coordination service stores about one service, as last read. In each field, the outer none means that the document
@@ -34,6 +34,8 @@ pub(super) struct Cluster {
     pub(super) config_known: bool,
     pub(super) text: Arc<ConfigText>,
     pub(super) config: Arc<Config>,
+    /// The revision of `config`. It is older than that of `text` if the text cannot be parsed.
+    config_revision: u64,
     pub(super) config_trouble: Option<String>,
     pub(super) drained: Option<BTreeMap<NodeId, Drained>>,
     /// Nodes that have written a report about themselves; none until the list was read.
@@ -53,6 +55,7 @@ impl Cluster {
             config_known: false,
             text: Arc::new(text),
             config: Arc::new(Config::default()),
+            config_revision: 0,
             config_trouble: None,
             drained: None,
             nodes: None,
@@ -95,6 +98,18 @@ fn readable<T>(document: Document<T>) -> Option<Found<T>> {
     document.unwrap_or_default()
 }
 
+impl Connected {
+    /// Returns the events that describe this session to a service's state machine.
+    fn events(&self) -> [Event; 3] {
+        let timing = self.control.timing;
+        [
+            Event::OverdueAfter(overdue_after(timing.term(), timing.period)),
+            Event::Session(Some(self.generation.0)),
+            Event::Connected(self.state.borrow().connection().is_some()),
+        ]
+    }
+}
+
 impl Driver {
     /// Adopts a change of the node's session or leadership: a new session with the coordination service, its end, or another term
     /// of leadership.
@@ -125,16 +140,17 @@ impl Driver {
         let (commits, state) = (lease.commits(), control.link.state());
         // A new session owns no documents yet.
         let audited = state.borrow().connection();
-        self.connected =
-            Some(Connected { generation, control, store, followers, lease, commits, state, audited });
-        self.feed_all(&Event::Session(Some(generation.0)));
+        let connected = Connected { generation, control, store, followers, lease, commits, state, audited };
+        for event in self.connected.insert(connected).events() {
+            self.feed_all(&event);
+        }
         self.check_timings();
         self.refresh_fitness();
         self.take_term();
     }
 
-    /// Reacts to the end of the session with the coordination service: removes all virtual IPs at once, because the node may not
-    /// hold any without a session.
+    /// Reacts to the end of the session with the coordination service: immediately removes all virtual IPs that no promise
+    /// covers.
     fn disconnect(&mut self) {
         self.end_placing();
         self.feed_all(&Event::Session(None));
@@ -145,11 +161,18 @@ impl Driver {
         self.dirty = true;
     }
 
-    /// After each reconnect, lists the services that this session holds according to the coordination service. The answer to this
-    /// node's last request may have been lost with the connection, so that the node holds a service without knowing it.
-    pub(super) fn audit(&mut self) {
+    /// Reacts to a lost or restored connection.
+    pub(super) fn connection_changed(&mut self) {
         let Some(connected) = &mut self.connected else { return };
         let connection = connected.state.borrow_and_update().connection();
+        self.feed_all(&Event::Connected(connection.is_some()));
+        self.audit(connection);
+    }
+
+    /// After each reconnect, lists the services that this session holds according to the coordination service. The answer to this
+    /// node's last request may have been lost with the connection, so that the node holds a service without knowing it.
+    fn audit(&mut self, connection: Option<u64>) {
+        let Some(connected) = &mut self.connected else { return };
         if connection.is_none() || connection == connected.audited {
             return;
         }
@@ -207,9 +230,13 @@ impl Driver {
                 match document {
                     Ok(found) => {
                         self.cluster.text = found.map_or_else(|| Cluster::new().text, |found| found.value);
+                        if let Some(access) = &self.options.failsafe {
+                            access.ledger.lock().set_revision(self.cluster.text.revision);
+                        }
                         match config::parse(&self.cluster.text.text) {
                             Ok(config) => {
                                 self.cluster.config = Arc::new(config);
+                                self.cluster.config_revision = self.cluster.text.revision;
                                 self.cluster.config_trouble = None;
                             }
                             // The text comes from a newer taskd, or was edited by hand.
@@ -311,13 +338,15 @@ impl Driver {
         for (service, definition) in &services {
             match self.services.get_mut(service) {
                 Some(local) => {
+                    local.revision = self.cluster.config_revision;
                     if local.define(definition.clone(), &facts) {
                         changed.push((service.clone(), Event::Redefined));
                     }
                     changed.push((service.clone(), Event::Grace(definition.takeover_grace)));
                 }
                 None => {
-                    let local = self.new_local(definition.clone());
+                    let mut local = self.new_local(service, definition.clone());
+                    local.revision = self.cluster.config_revision;
                     self.options.metrics.know(service);
                     self.services.insert(service.clone(), local);
                     changed.extend(self.all_known(service));
@@ -334,12 +363,14 @@ impl Driver {
         self.retire();
     }
 
-    fn new_local(&self, definition: config::Service) -> Local {
+    fn new_local(&self, service: &ServiceName, definition: config::Service) -> Local {
+        let ledger = self.options.failsafe.as_ref().map(|access| access.ledger.clone());
         let settings = Settings {
             me: self.options.node.clone(),
             probe_takes: self.options.probe.takes(),
             tickets: self.tickets.clone(),
             failpoints: self.options.drill.clone(),
+            ledger: ledger.map(|ledger| ServiceLedger::new(ledger, service.clone())),
         };
         let core = Core::new(settings, definition.takeover_grace);
         let announcements = Announcements::new(self.options.announce.clone());
@@ -352,7 +383,7 @@ impl Driver {
         if let Some(connected) = &self.connected
             && self.ended.is_none()
         {
-            events.push(Event::Session(Some(connected.generation.0)));
+            events.extend(connected.events());
             let session = Some(connected.control.link.session_id());
             let seen = self.cluster.documents.get(service).cloned().unwrap_or_default();
             if let Some(assignment) = seen.assignment {

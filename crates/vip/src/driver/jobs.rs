@@ -25,6 +25,8 @@ pub(super) enum Job {
     /// Event for the state machine of this service.
     Core(ServiceName, Event),
     Taken(ServiceName, Ticket, Box<Result<(StoreTaken, clock::Instant), Refused>>),
+    /// The result of a request for promises, with the service and the tenure of each subject.
+    Promised(Vec<(ServiceName, Ticket)>, promises::Promises),
     /// The machine's addresses and interfaces; none if they could not be listed. The number says how many changes of interfaces
     /// had been seen before, so that an outdated list can be discarded.
     Looked(u64, Option<(Vec<Address>, Vec<Interface>)>),
@@ -63,6 +65,7 @@ impl Driver {
                 });
                 self.feed(&service, Event::Taken(ticket, answer));
             }
+            Job::Promised(tenures, promises) => self.promised(tenures, promises),
             Job::Looked(events, seen) => self.looked(events, seen),
             Job::Watched(watch) => {
                 if watch.is_some() {
@@ -144,6 +147,35 @@ impl Driver {
                 None => Err(Refused::Stale("no ZooKeeper session".to_owned())),
             };
             Job::Taken(name, ticket, Box::new(result.map(|taken| (taken, clock.now()))))
+        });
+    }
+
+    pub(super) fn resume(&mut self, service: &ServiceName, ticket: Ticket) {
+        let (name, resume, clock) = (service.clone(), self.uuid(), self.options.clock.clone());
+        let crashed = Err(Refused::Failed("the operation panicked".to_owned()));
+        let session = self.connected.as_ref().map(|it| (it.store.clone(), it.control.member.clone()));
+        let taken = self.services.get(service).and_then(|local| local.taken.clone());
+        let incarnation = self.options.incarnation;
+        self.spawn("service resumption", Job::Taken(name.clone(), ticket, Box::new(crashed)), async move {
+            let Some(((store, member), taken)) = session.zip(taken) else {
+                return Job::Taken(
+                    name,
+                    ticket,
+                    Box::new(Err(Refused::Failed("no ZooKeeper session".to_owned()))),
+                );
+            };
+            let holder = Holder { node: taken.node.clone(), incarnation, take: taken.take };
+            let result = match store.resume(taken, &holder, &member, resume).await {
+                Ok(taken) => Ok((taken, clock.now())),
+                Err(TakeError::Refused(_)) => Err(Refused::Stale(
+                    "its term or holder changed while this node had no session".to_owned(),
+                )),
+                Err(error) => {
+                    tracing::info!(service = %name, %error, "cannot resume the service; retrying");
+                    Err(Refused::Failed(error.to_string()))
+                }
+            };
+            Job::Taken(name, ticket, Box::new(result))
         });
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 
-use coord::Hold;
+use clock::Instant;
 use ipnet::IpNet;
 use proto::vip::{LocalPhase, ServiceName};
 use rand::Rng;
@@ -11,37 +11,27 @@ use tokio::task::AbortHandle;
 use uuid::Uuid;
 
 use super::jobs::Job;
+use super::lease::Holding;
 use super::{Driver, Notice};
 use crate::announce::{Announcements, Port};
 use crate::checks::{Links, master, master_name};
 use crate::config::{HookEvent, Service};
+use crate::holder::timing::Remaining;
 use crate::holder::writer::{AddressWriter, AfterWrite, Step};
-use crate::holder::{Core, Effect, Event, PutDone, PutEnd, Taken};
+use crate::holder::{Core, Effect, Event, PutDone, PutEnd};
 use crate::hooks::Moment;
 use crate::local_db::Entry;
 use crate::net::{BackendKind, Mac};
 use crate::options::Facts;
 use crate::store;
 
-/// Lease under which this node may have the addresses of a service that it has taken.
-#[derive(Debug)]
-pub(super) struct Holding {
-    pub(super) take: Uuid,
-    pub(super) hold: Hold,
-    watching: AbortHandle,
-}
-
-impl Drop for Holding {
-    fn drop(&mut self) {
-        self.watching.abort();
-    }
-}
-
 /// Everything that this node keeps about one service, such as its state machine and the addresses that it has added.
 #[derive(Debug)]
 pub(super) struct Local {
     pub(super) core: Core,
     pub(super) definition: Service,
+    /// The revision of the cluster configuration from which `definition` was last taken.
+    pub(super) revision: u64,
     /// Interface and address of each virtual IP of the service. Roles are already replaced by this machine's interfaces.
     pub(super) places: Vec<(String, IpNet)>,
     pub(super) hold: Option<Holding>,
@@ -75,6 +65,7 @@ impl Local {
         Self {
             core,
             definition,
+            revision: 0,
             places,
             hold: None,
             taken: None,
@@ -98,6 +89,14 @@ impl Local {
         self.definition = definition;
         self.places = new;
         changed
+    }
+
+    /// Returns the remaining authority over the addresses. `now` has to be read just before the call.
+    pub(super) fn remaining(&self, now: Instant) -> Remaining {
+        Remaining {
+            lease: self.hold.as_ref().map(|hold| hold.hold.flag.proved_remaining()).unwrap_or_default(),
+            promise: self.core.promised_until().since(now),
+        }
     }
 
     pub(super) fn is_on(&self, interface: &str) -> bool {
@@ -160,7 +159,9 @@ impl Driver {
     /// once are passed on in the same way.
     pub(super) fn feed(&mut self, service: &ServiceName, event: Event) {
         let mut events = VecDeque::from([event]);
-        let before = self.services.get(service).and_then(|local| local.core.conflict());
+        let Some(local) = self.services.get(service) else { return };
+        let (before, was_unfit) = (local.core.conflict(), local.core.unfit().is_some());
+        let note = local.core.note().map(str::to_owned);
         while let Some(event) = events.pop_front() {
             let now = self.options.clock.now();
             let Some(local) = self.services.get_mut(service) else { return };
@@ -174,6 +175,8 @@ impl Driver {
         if local.core.conflict().is_some_and(|foreign| before != Some(foreign)) {
             self.options.metrics.conflict(service);
         }
+        // Timers and lease renewals can change these too.
+        self.dirty |= local.core.unfit().is_some() != was_unfit || local.core.note() != note.as_deref();
         let phase = local.core.phase(now);
         if local.since.0 != phase {
             local.since = (phase, wall);
@@ -190,6 +193,7 @@ impl Driver {
             Effect::Retake { ticket, term_version, grace } => {
                 self.retake(service, ticket, term_version, grace)
             }
+            Effect::Resume(ticket) => self.resume(service, ticket),
             Effect::KeepLease(taken) => self.prove(service, &taken),
             Effect::DropLease => {
                 if let Some(local) = self.services.get_mut(service) {
@@ -285,28 +289,6 @@ impl Driver {
         }
     }
 
-    fn prove(&mut self, service: &ServiceName, taken: &Taken) {
-        let (Some(connected), Some(local)) = (&self.connected, self.services.get_mut(service)) else {
-            return;
-        };
-        let Some(store_taken) = local.taken.as_ref().filter(|known| known.take == taken.take) else { return };
-        let hold = connected.lease.hold(store_taken.authority(&connected.control.layout), taken.sent);
-        let (mut states, said, take) = (hold.states.clone(), self.notices.0.clone(), taken.take);
-        let name = service.clone();
-        let watching = async move {
-            loop {
-                let state = states.borrow_and_update().clone();
-                if said.send(Notice::Lease(name.clone(), take, state)).await.is_err()
-                    || states.changed().await.is_err()
-                {
-                    return;
-                }
-            }
-        };
-        let watching = self.passing_on.spawn(self.options.pulse.watch("lease monitor", watching));
-        local.hold = Some(Holding { take, hold, watching });
-    }
-
     /// Writes the service's addresses to the database on disk, and has the guard process watch them. A failure of the guard is
     /// only logged, because the kernel removes the addresses too.
     fn record(&mut self, service: &ServiceName, ticket: u64) {
@@ -322,8 +304,8 @@ impl Driver {
         let entries: Vec<_> = local.places.iter().map(entry).collect();
         local.recorded.extend(entries.iter().cloned());
         let guarded: Vec<_> = entries.iter().map(|entry| (entry.link, entry.address)).collect();
-        let remaining = local.hold.as_ref().map(|hold| hold.hold.flag.proved_remaining()).unwrap_or_default();
-        let until = self.options.clock.now() + remaining;
+        let now = self.options.clock.now();
+        let until = now + local.remaining(now).longest();
         let name = service.clone();
         // Called outside of the job: the database and the guard keep the order of the calls.
         let (added, told) = (self.db.add(entries), self.guard.handle().hold(&name, guarded, until));
@@ -369,23 +351,21 @@ impl Driver {
             (self.options.clock.clone(), self.options.backend.clone(), self.options.drill.clone());
         let links = self.links.borrow().clone();
         let nothing = PutDone { written: None, end: PutEnd::OutsideLease };
-        let (Some(local), Some(connected)) = (self.services.get_mut(service), &self.connected) else {
-            return nothing;
-        };
-        let Some(flag) = local.hold.as_ref().map(|hold| hold.hold.flag.clone()) else { return nothing };
-        let fresh = connected.control.timing.term();
-        // The guard may still know an older end of the lease.
-        self.guard.handle().extend(service, clock.now() + flag.proved_remaining());
+        // The guard may still know an older deadline.
+        self.update_guard(service);
+        let Some(local) = self.services.get_mut(service) else { return nothing };
+        let fresh =
+            self.connected.as_ref().map(|connected| connected.control.timing.term()).unwrap_or_default();
         let mut writer = AddressWriter::new(local.places.len(), grace, fresh, failpoints);
         loop {
             let now = clock.now();
-            match writer.next(now, flag.proved_remaining()) {
+            match writer.next(now, local.remaining(now)) {
                 Step::Done(done) => return done,
                 Step::Write { index, valid_s } => {
                     let Some((interface, address)) = local.places.get(index) else { return nothing };
                     let Some(link) = links.get(interface).map(|link| link.link) else {
                         let why = format!("interface {interface} not found");
-                        writer.after_write(Err(why), clock.now(), flag.proved_remaining());
+                        writer.after_write(Err(why), now, local.remaining(now));
                         continue;
                     };
                     if !local.put.contains(&(link, *address)) {
@@ -400,7 +380,8 @@ impl Driver {
                         local.put.retain(|put| *put != (link, *address));
                     }
                     let answer = answer.map_err(|error| error.to_string());
-                    if writer.after_write(answer, clock.now(), flag.proved_remaining()) == AfterWrite::Remove
+                    let now = clock.now();
+                    if writer.after_write(answer, now, local.remaining(now)) == AfterWrite::Remove
                         && let Err(error) = backend.remove(link, *address)
                     {
                         // The core tries again.
@@ -430,7 +411,7 @@ impl Driver {
         let (now, links) = (self.options.clock.now(), self.links.borrow().clone());
         for (service, local) in &mut self.services {
             // Checked at the last moment: this process may have been stopped, and another node may hold the service now.
-            let holds = local.hold.as_ref().is_some_and(|hold| hold.hold.flag.holds());
+            let holds = !local.remaining(self.options.clock.now()).longest().is_zero();
             if local.announcements.due(now, &mut self.rng) && holds && local.core.may_announce() {
                 for (port, addresses) in local.ports(&links) {
                     if let Err(error) = self.options.announcer.announce(&port, &addresses) {

@@ -4,7 +4,9 @@
 //! their results come back as events. Writing and removing addresses are direct calls of about 50 µs each.
 
 mod cluster;
+mod failsafe;
 mod jobs;
+mod lease;
 mod local;
 mod machine;
 mod orders;
@@ -31,7 +33,7 @@ use uuid::Uuid;
 use crate::checks::{Checks, Fitnesses, Links};
 use crate::guard::{self, Guard};
 use crate::handle::{Handle, QUEUE_MAX, Request};
-use crate::holder::{Event as HolderEvent, LeaseNow, Tickets};
+use crate::holder::{Event as HolderEvent, Tickets};
 use crate::hooks::{self, HookRunner};
 use crate::local_db::LocalDb;
 use crate::net::{Foreign, NetEvent, Watch};
@@ -42,6 +44,7 @@ use crate::store::{Change, Followers, Store};
 use crate::view::{EVENTS_MAX, View};
 
 use cluster::Cluster;
+use failsafe::Asking;
 use jobs::Job;
 use local::Local;
 use orders::Placing;
@@ -138,6 +141,7 @@ pub(crate) struct Driver {
     cluster: Cluster,
     services: BTreeMap<ServiceName, Local>,
     tickets: Tickets,
+    asking: Asking,
     placing: Option<Placing>,
     jobs: JoinSet<Job>,
     /// Number of operator's orders in progress.
@@ -197,6 +201,7 @@ impl Driver {
             cluster,
             services: BTreeMap::new(),
             tickets: Tickets::default(),
+            asking: Asking::default(),
             placing: None,
             jobs: JoinSet::new(),
             orders_running: 0,
@@ -235,6 +240,7 @@ impl Driver {
         tracing::info!(node = %self.options.node, backend = ?self.options.backend.kind(), "virtual IP manager started");
         loop {
             self.options.drill.hold("vip.run").await;
+            self.ask_if_due();
             self.announce_due();
             self.write_report();
             self.look_again();
@@ -316,8 +322,8 @@ impl Driver {
             Event::Change(Some(change)) => self.change(change),
             Event::Change(None) => self.session_over(),
             Event::Commit(sent) => self.committed(sent),
-            Event::Connection => self.audit(),
-            Event::Notice(Notice::Lease(service, take, state)) => self.lease(&service, take, &state),
+            Event::Connection => self.connection_changed(),
+            Event::Notice(Notice::Lease(service, id, state)) => self.lease(&service, id, &state),
             Event::Notice(Notice::Conflict(service, foreign)) => {
                 self.feed(&service, HolderEvent::Conflict(foreign))
             }
@@ -351,8 +357,10 @@ impl Driver {
             self.services.values().flat_map(|local| [local.core.wake(), local.announcements.deadline()]);
         let placer = self.placing.as_ref().and_then(|placing| placing.placer.wake());
         // The minimum keeps the loop from spinning on a deadline that waits for an answer.
-        let by_clock =
-            cores.chain([placer]).flatten().map(|at| now + at.since(clock_now).max(Duration::from_millis(1)));
+        let by_clock = cores
+            .chain([placer, self.ask_due()])
+            .flatten()
+            .map(|at| now + at.since(clock_now).max(Duration::from_millis(1)));
         let stop = match self.mode {
             Mode::Serving => None,
             // The connection may be lost in the meantime.
@@ -374,41 +382,6 @@ impl Driver {
             .collect();
         for service in services {
             self.feed(&service, HolderEvent::Tick);
-        }
-    }
-
-    fn lease(&mut self, service: &ServiceName, take: Uuid, state: &LeaseState) {
-        let Some(local) = self.services.get(service) else { return };
-        if local.hold.as_ref().is_none_or(|hold| hold.take != take) {
-            return;
-        }
-        let now = match state {
-            LeaseState::Held => LeaseNow::Held,
-            LeaseState::Lapsed => LeaseNow::Lapsed,
-            LeaseState::Lost { reason } => LeaseNow::Lost(reason.clone()),
-        };
-        self.feed(service, HolderEvent::Lease(now));
-    }
-
-    /// Extends the leases of all held services, because the coordination service has confirmed them. `sent` is the time of the
-    /// request.
-    fn committed(&mut self, sent: Instant) {
-        let now = self.options.clock.now();
-        let guard = self.guard.handle();
-        let mut proved = Vec::new();
-        for (service, local) in &self.services {
-            let Some(hold) = &local.hold else { continue };
-            let remaining = hold.hold.flag.proved_remaining();
-            if !remaining.is_zero() {
-                // Addresses that are only recorded count too: they may be written to the kernel at any moment.
-                if !local.recorded.is_empty() {
-                    guard.extend(service, now + remaining);
-                }
-                proved.push((service.clone(), remaining));
-            }
-        }
-        for (service, remaining) in proved {
-            self.feed(&service, HolderEvent::LeaseExtended { sent, remaining });
         }
     }
 

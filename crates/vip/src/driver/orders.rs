@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use clock::Instant;
+use promises::{SERVICE_GRACE, SharedLedger};
 use proto::vip::{Drained, ServiceName, VipOrder};
 use proto::{FencingToken, NodeId};
 
@@ -20,7 +22,11 @@ pub(super) struct Placing {
 
 /// Returns what is stored about each service, as input for the leader's decisions. None until everything was read, or while the
 /// configuration cannot be used.
-fn known(cluster: &Cluster) -> Option<BTreeMap<ServiceName, Known>> {
+fn known(
+    cluster: &Cluster,
+    ledger: Option<&SharedLedger>,
+    now: Instant,
+) -> Option<BTreeMap<ServiceName, Known>> {
     if !cluster.is_complete() || cluster.config_trouble.is_some() {
         return None;
     }
@@ -35,6 +41,8 @@ fn known(cluster: &Cluster) -> Option<BTreeMap<ServiceName, Known>> {
             assignment: assigned,
             holder: seen.holder.flatten().map(|found| (found.value.node, found.mark)),
             term: seen.term.flatten().map(|found| found.value),
+            promised_until: ledger
+                .and_then(|ledger| ledger.lock().service_promise(service, now - SERVICE_GRACE)),
         }
     };
     Some(cluster.services.iter().flatten().map(|service| (service.clone(), known(service))).collect())
@@ -81,7 +89,8 @@ impl Driver {
 
     fn with_state(&mut self, call: impl FnOnce(&mut RunningPlacer, Option<&ClusterState<'_>>)) {
         let Some(placing) = &mut self.placing else { return };
-        let (known, none) = (known(&self.cluster), BTreeMap::new());
+        let ledger = self.options.failsafe.as_ref().map(|access| &access.ledger);
+        let (known, none) = (known(&self.cluster, ledger, self.options.clock.now()), BTreeMap::new());
         let state = known.as_ref().map(|services| ClusterState {
             wall_ms: self.options.clock.wall().0,
             revision: self.cluster.text.revision,

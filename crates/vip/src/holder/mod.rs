@@ -2,12 +2,14 @@
 //!
 //! `core` follows the service's documents and decides when to take it (`core::turn`). Once the service is taken, `core::tenure`
 //! waits, probes, adds the addresses, holds them and releases the service. `writer` writes the addresses, `timing` computes their
-//! lifetimes. A simulation (`src/tests/takeover`) runs three of these cores against a modelled coordination service, network and
-//! kernel, and checks after every step that no two kernels have an address.
+//! lifetimes. For failsafe mode, the core reads and updates the node's ledger of promises directly. A simulation
+//! (`src/tests/takeover`) runs three of these cores against a modelled coordination service, network and kernel, and checks after
+//! every step that no two kernels have an address.
 //!
 //! **Invariant** every state but the resting one has a deadline ([`Core::wake`]), at which [`Event::Tick`] moves it on.
 
 mod core;
+mod ledger;
 #[cfg(test)]
 mod tests;
 pub(crate) mod timing;
@@ -20,14 +22,29 @@ use std::time::Duration;
 
 use clock::Instant;
 use proto::NodeId;
+use proto::failsafe::Denial;
 use uuid::Uuid;
 
 pub(crate) use self::core::{Core, Settings};
+pub(crate) use self::ledger::ServiceLedger;
 
 use crate::net::Foreign;
 use crate::store::Term;
 
-/// Number of a session with the coordination service. Whatever the node knew or held under an earlier session no longer counts.
+/// The interval between requests for promises. Several requests may fail before a promise expires.
+pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(300);
+
+/// The note of a holder whose authority is a promise. Reports have no field for failsafe mode, so status pages match on the notes.
+pub(crate) const FAILSAFE_HOLDING: &str = "holding the service in failsafe mode: the lease is not being renewed, but all nodes have promised not to take it";
+
+/// The beginning of the note of a dormant tenure. The reason follows.
+pub(crate) const FAILSAFE_DENIED: &str = "cannot keep the addresses in failsafe mode: ";
+
+/// The note of a node that would take a service, but has promised not to.
+pub(crate) const FAILSAFE_PROMISED: &str =
+    "waiting for a failsafe promise to expire before acquiring the service";
+
+/// Number of a session with the coordination service. Whatever the node knew under an earlier session no longer counts.
 pub(crate) type Session = u64;
 
 /// Number of a request, by which its answer is recognised.
@@ -73,6 +90,15 @@ pub(crate) struct Taken {
     pub(crate) grace: Duration,
 }
 
+/// A tenure that needs promises.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PromiseWanted {
+    /// The ID of the tenure, for [`Event::Promised`].
+    pub(crate) tenure: Ticket,
+    /// The version of the service's `term` after the latest take.
+    pub(crate) term_version: i32,
+}
+
 /// Error of a write to the coordination service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
@@ -95,7 +121,7 @@ pub(crate) struct PutDone {
 pub(crate) enum PutEnd {
     /// Success: the addresses are in the kernel.
     Done,
-    /// The lease on the service is over, or ends too soon for an address with a lifetime of one second, the shortest.
+    /// The lease and the promise are over, or end too soon for an address with a lifetime of one second, the shortest.
     OutsideLease,
     /// The kernel refused an address.
     Refused(String),
@@ -114,6 +140,10 @@ pub(crate) enum LeaseNow {
 pub(crate) enum Event {
     /// The session with the coordination service began, or ended (none).
     Session(Option<Session>),
+    /// The session's connection was restored (true) or lost. A session begins connected.
+    Connected(bool),
+    /// The time after a renewal of the lease at which the next one is overdue; see [`timing::overdue_after`].
+    OverdueAfter(Duration),
     /// The list of nodes that should hold the service changed; none if there is no list.
     Assigned(Option<Assigned>),
     /// The service has another holder: its node, and whether this node's present session is the holder. None if no node holds the
@@ -129,12 +159,14 @@ pub(crate) enum Event {
     Fitness(Option<String>),
     /// The configured takeover grace changed: the time that a new holder waits if the previous one did not release the service.
     Grace(Duration),
-    /// Answer to [`Effect::Take`]: whether this node has the service now.
+    /// Answer to [`Effect::Take`], [`Effect::Retake`] or [`Effect::Resume`]: whether this node has the service now.
     Taken(Ticket, Result<Taken, Refused>),
     /// The state of the lease on the service changed.
     Lease(LeaseNow),
     /// The coordination service confirmed the lease, which now ends `remaining` from now. The confirming request was sent at `sent`.
     LeaseExtended { sent: Instant, remaining: Duration },
+    /// The result of a request for promises for this [tenure](Core::wanted_promise): the time until which all nodes have promised.
+    Promised(Ticket, Result<Instant, Denial>),
     /// Answer to [`Effect::Record`]: the addresses are in the database on disk, and the guard process watches them.
     Recorded(Ticket, Result<(), String>),
     /// Answer to [`Effect::Forget`]: the database on disk contains no address of the service any more.
@@ -174,6 +206,8 @@ pub(crate) enum Effect {
     Take { ticket: Ticket, version: i32, grace: Duration },
     /// Take the service again to record the shorter `grace`, if its `term` still has this version. Answered by [`Event::Taken`].
     Retake { ticket: Ticket, term_version: i32, grace: Duration },
+    /// Take the service again in the present session, if its `term` still belongs to the latest take. Answered by [`Event::Taken`].
+    Resume(Ticket),
     /// Keep the lease on the service alive, by regular requests to the coordination service.
     KeepLease(Taken),
     /// Stop renewing the lease on the service.

@@ -1,5 +1,7 @@
 //! What a core does step by step, where the simulation only sees that it harms nobody.
 
+mod failsafe;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -21,7 +23,13 @@ const fn at(ms: u64) -> Instant {
 
 fn settings() -> Settings {
     let probe_takes = Duration::from_millis(80);
-    Settings { me: node("n1"), probe_takes, tickets: Tickets::default(), failpoints: Failpoints::none() }
+    Settings {
+        me: node("n1"),
+        probe_takes,
+        tickets: Tickets::default(),
+        failpoints: Failpoints::none(),
+        ledger: None,
+    }
 }
 
 /// A core of n1, whose turn it is, at 10 s.
@@ -45,6 +53,7 @@ fn ticket(effects: &[Effect]) -> Ticket {
         | Effect::Record(ticket)
         | Effect::Probe(ticket)
         | Effect::Forget(ticket)
+        | Effect::Resume(ticket)
         | Effect::Release { ticket, .. } => Some(*ticket),
         _ => None,
     };
@@ -62,7 +71,11 @@ fn taken() -> Taken {
 
 /// It holds the service, whose addresses it put at 10.1 s.
 fn holding() -> Core {
-    let mut core = first_in_line(settings());
+    holding_with(settings())
+}
+
+fn holding_with(settings: Settings) -> Core {
+    let mut core = first_in_line(settings);
     let take = ticket(&core.step(Event::Holder(None), at(10_000)));
     let effects = core.step(Event::Taken(take, Ok(taken())), at(10_000));
     let record = ticket(&only(&effects, |effect| matches!(effect, Effect::Record(_))));

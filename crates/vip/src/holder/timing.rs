@@ -19,8 +19,13 @@
 //! Linux timers get coarser with their duration, by up to an eighth of it: a lifetime of 18 s ended up to 2.15 s late, while one
 //! of 10 s ends less than a second late at every tick rate in use (100 to 1000 Hz). Hence [`VALID_MAX_S`]. A longer lease loses
 //! nothing by it: the holder writes the addresses again after half of the lifetime.
+//!
+//! In failsafe mode, the same formula applies to the end of a promise, with a grace of at most [`SERVICE_GRACE`]. Every other node
+//! waits that long after its promise has expired.
 
 use std::time::Duration;
+
+use promises::SERVICE_GRACE;
 
 /// Longest lifetime of an address in the kernel, in seconds. The kernel would remove addresses with longer lifetimes too late,
 /// after more than [`KERNEL_SLACK`].
@@ -52,6 +57,31 @@ pub fn valid_s(remaining: Duration, grace: Duration) -> Option<u32> {
     let valid_s = (remaining + grace).checked_sub(KERNEL_SLACK)?.as_secs();
     let valid_s = u32::try_from(valid_s).unwrap_or(u32::MAX).min(VALID_MAX_S);
     Some(valid_s).filter(|valid_s| *valid_s >= 1)
+}
+
+/// The remaining time of the two sources of authority over a service's addresses. Each is sufficient without the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Remaining {
+    pub(crate) lease: Duration,
+    pub(crate) promise: Duration,
+}
+
+impl Remaining {
+    /// Returns the time until the authority ends.
+    pub(crate) fn longest(self) -> Duration {
+        self.lease.max(self.promise)
+    }
+
+    /// Returns the longest [lifetime](valid_s) that the lease or the promise permits.
+    pub(crate) fn valid_s(self, grace: Duration) -> Option<u32> {
+        valid_s(self.lease, grace).max(valid_s(self.promise, grace.min(SERVICE_GRACE)))
+    }
+}
+
+/// Returns the time after sending a successful probe at which the next one is overdue, for a lease of length `term` that is renewed
+/// every `period`. The next probe gets a third of the time that it could take, which leaves the rest for collecting promises.
+pub(crate) fn overdue_after(term: Duration, period: Duration) -> Duration {
+    period + (term.saturating_sub(period) / 3).max(RTT_MAX)
 }
 
 /// Says whether an address was written to the kernel in time.
@@ -179,6 +209,32 @@ mod tests {
         ];
         for (remaining, grace, expected) in rows {
             assert_eq!(valid_s(ms(remaining), ms(grace)), expected, "{remaining} ms left, {grace} ms grace");
+        }
+    }
+
+    #[test]
+    fn a_promise_counts_with_at_most_its_own_grace() {
+        // (lease, promise, grace, lifetime)
+        let rows = [
+            (0, 1990, 2000, Some(2)),
+            (0, 1990, 60_000, Some(2)),
+            (0, 1990, 1000, Some(1)),
+            (100, 1990, 60_000, Some(10)),
+            (100, 1990, 2000, Some(2)),
+            (0, 99, 60_000, None),
+        ];
+        for (lease, promise, grace, expected) in rows {
+            let remaining = Remaining { lease: ms(lease), promise: ms(promise) };
+            assert_eq!(remaining.valid_s(ms(grace)), expected, "{remaining:?}, {grace} ms grace");
+        }
+    }
+
+    #[test]
+    fn a_probe_is_overdue_only_after_the_slowest_healthy_response() {
+        for (term, period, expected) in
+            [(1900, 667, 1078), (1400, 250, 633), (650, 125, 375), (17_900, 1000, 6633)]
+        {
+            assert_eq!(overdue_after(ms(term), ms(period)).as_millis(), expected, "{term} ms lease");
         }
     }
 

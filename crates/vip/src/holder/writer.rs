@@ -1,4 +1,5 @@
-//! Writes addresses inside a lease. The caller carries out each [`Step`] and reads the clock and the lease before and after it.
+//! Writes addresses inside a lease or a promise. The caller carries out each [`Step`] and reads the clock and the lease before and
+//! after it.
 //!
 //! Residual risk: a process that is stopped exactly between reading the clock and the system call, and continues after its lease
 //! and the grace, has the address for the microseconds until its very next call removes it. It announces nothing in between, and
@@ -10,7 +11,7 @@ use std::time::Duration;
 use clock::Instant;
 use failpoints::{Bug, Failpoints};
 
-use super::timing::{WriteCheck, check_write, valid_s};
+use super::timing::{Remaining, WriteCheck, check_write};
 use super::{PutDone, PutEnd};
 
 /// Number of times that an address may be written too late before the attempt is given up.
@@ -56,17 +57,17 @@ impl AddressWriter {
         Self { count, grace, fresh, failpoints, index, tries, before, written: None, end: None }
     }
 
-    /// Returns the next step. `now` and `remaining`, the rest of the lease, have to be read just before the call.
-    pub(crate) fn next(&mut self, now: Instant, remaining: Duration) -> Step {
+    /// Returns the next step. `now` and `remaining` have to be read just before the call.
+    pub(crate) fn next(&mut self, now: Instant, remaining: Remaining) -> Step {
         if let Some(end) = self.end.take() {
             return Step::Done(PutDone { written: self.written, end });
         }
         if self.index == self.count {
             return Step::Done(PutDone { written: self.written, end: PutEnd::Done });
         }
-        let unproved = self.failpoints.injects(Bug::RefreshUnproved) && !remaining.is_zero();
-        let counted = if unproved { self.fresh } else { remaining };
-        match valid_s(counted, self.grace) {
+        let unproved = self.failpoints.injects(Bug::RefreshUnproved) && !remaining.lease.is_zero();
+        let counted = if unproved { Remaining { lease: self.fresh, ..remaining } } else { remaining };
+        match counted.valid_s(self.grace) {
             Some(valid_s) if self.tries < TRIES_MAX => {
                 self.before = now;
                 self.tries += 1;
@@ -79,13 +80,12 @@ impl AddressWriter {
         }
     }
 
-    /// Processes the kernel's answer to the write of an address. `now` and `remaining`, the rest of the lease, have to be read
-    /// just after the answer.
+    /// Processes the kernel's answer to the write of an address. `now` and `remaining` have to be read just after the answer.
     pub(crate) fn after_write(
         &mut self,
         answer: Result<(), String>,
         now: Instant,
-        remaining: Duration,
+        remaining: Remaining,
     ) -> AfterWrite {
         if let Some((at, _)) = &mut self.written {
             *at = now;
@@ -94,7 +94,7 @@ impl AddressWriter {
             self.end = Some(PutEnd::Refused(why));
             return AfterWrite::Continue;
         }
-        match check_write(now.since(self.before), remaining) {
+        match check_write(now.since(self.before), remaining.longest()) {
             WriteCheck::InTime => {
                 self.index += 1;
                 self.tries = 0;
@@ -123,8 +123,8 @@ mod tests {
         AddressWriter::new(count, GRACE, Duration::from_secs(2), Failpoints::none())
     }
 
-    fn left(ms: u64) -> Duration {
-        Duration::from_millis(ms)
+    fn left(ms: u64) -> Remaining {
+        Remaining { lease: Duration::from_millis(ms), promise: Duration::ZERO }
     }
 
     #[test]

@@ -19,8 +19,8 @@ const SUCCESSION_STEP: Duration = Duration::from_millis(300);
 
 /// Everything from which the state of one service is explained to operators.
 pub(super) struct StatusInput<'a> {
-    view: &'a View,
-    reports: &'a BTreeMap<NodeId, NodeReport>,
+    pub(super) view: &'a View,
+    pub(super) reports: &'a BTreeMap<NodeId, NodeReport>,
     leader: Option<&'a NodeId>,
     name: &'a ServiceName,
     /// Configuration of the service; none if it is no longer configured.
@@ -45,7 +45,7 @@ impl Diagnosis {
         Self { state, words, is_trouble: false, remedy: None, command: None }
     }
 
-    fn trouble(state: ServiceState, words: String, remedy: impl Into<String>) -> Self {
+    pub(super) fn trouble(state: ServiceState, words: String, remedy: impl Into<String>) -> Self {
         Self { state, words, is_trouble: true, remedy: Some(remedy.into()), command: None }
     }
 }
@@ -76,7 +76,7 @@ impl<'a> StatusInput<'a> {
         (!is_old).then(|| display_reason(&assignment.why))
     }
 
-    fn local(&self, node: &NodeId) -> Option<&'a LocalService> {
+    pub(super) fn local(&self, node: &NodeId) -> Option<&'a LocalService> {
         self.reports.get(node)?.services.get(self.name)
     }
 
@@ -254,7 +254,7 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Diagnosis {
                 input,
                 &format!(
                     "the last holder known to {me} is {holder}; if {holder} has also lost its \
-                     session, its lease has expired"
+                     session, it keeps the addresses only in failsafe mode"
                 ),
             )
         }
@@ -308,7 +308,7 @@ fn taken(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
             None if dry => dry_run(input, holder),
             None => Diagnosis::fine(ServiceState::Held, format!("held by {holder}")),
         },
-        LocalPhase::Waiting => {
+        LocalPhase::Waiting if input.view.connected || *holder != input.view.node => {
             let grace = match &input.documents.term {
                 Some(Term::Held { grace, .. }) => format!(" {}", seconds(*grace)),
                 _ => String::new(),
@@ -340,16 +340,18 @@ fn taken(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
             ServiceState::Taking,
             format!("{holder} is removing the addresses and releasing the service"),
         ),
-        LocalPhase::Idle if !input.view.connected && *holder == input.view.node => Diagnosis::trouble(
-            ServiceState::Down,
-            format!(
-                "{holder} removed the addresses because its lease expired while the coordination \
+        LocalPhase::Idle | LocalPhase::Waiting if !input.view.connected && *holder == input.view.node => {
+            Diagnosis::trouble(
+                ServiceState::Down,
+                format!(
+                    "{holder} removed the addresses because its lease expired while the coordination \
                  service was unreachable"
-            ),
-            "the addresses will be restored automatically on this node or its successor when the \
+                ),
+                "the addresses will be restored automatically on this node or its successor when the \
              coordination service responds; check taskd cluster status",
-        ),
-        LocalPhase::Idle => {
+            )
+        }
+        LocalPhase::Idle | LocalPhase::Waiting => {
             let note = local.note.as_ref().or(local.unfit.as_ref());
             let note = note.map_or_else(|| "acquisition or release is pending".to_owned(), Clone::clone);
             Diagnosis::fine(ServiceState::Taking, format!("{holder} is the recorded holder: {note}"))

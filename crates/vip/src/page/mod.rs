@@ -1,6 +1,7 @@
 //! Status pages for operators: pure functions from a [`View`] to sentences. `snapshots/` has an example of each sentence.
 
 pub(crate) mod diagnosis;
+mod failsafe;
 #[cfg(test)]
 mod tests;
 
@@ -9,7 +10,7 @@ use std::collections::BTreeMap;
 use proto::NodeId;
 use proto::vip::{Backend, NodeReport, ServiceName, ServiceState, ServiceView, VipPage, VipView, VipWhy};
 
-use self::diagnosis::{StatusInput, diagnose};
+use self::diagnosis::{Diagnosis, StatusInput};
 use crate::view::View;
 
 /// Returns the status of all virtual IPs as this node sees them. `leader` is the present leader, if the node knows it.
@@ -90,6 +91,11 @@ pub fn findings(view: &View, leader: Option<&NodeId>) -> (Vec<Trouble>, Vec<Stri
     (troubles, dry_run(&reports).into_iter().chain(drained).collect())
 }
 
+/// Explains the state of a service in one sentence.
+fn diagnose(input: &StatusInput<'_>) -> Diagnosis {
+    failsafe::diagnose(input).unwrap_or_else(|| diagnosis::diagnose(input))
+}
+
 /// Returns the configured services, and those that are still held although no longer configured.
 fn services(view: &View) -> impl Iterator<Item = &ServiceName> {
     let gone = view
@@ -122,7 +128,9 @@ fn describe(
             .iter()
             .map(|vip| VipView { address: vip.address.to_string(), interface: vip.interface.clone() })
             .collect(),
-        holder: input.documents.holder.as_ref().map(|holder| holder.node.clone()),
+        holder: failsafe::holder(&input)
+            .or(input.documents.holder.as_ref().map(|holder| &holder.node))
+            .cloned(),
         since_ms: input.held_by().map(|(_, local)| local.since_ms),
         order: input.order().to_vec(),
         why: input.reason().unwrap_or_default(),

@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use super::{Trouble, findings, page, why};
 use crate::config::{Config, Service, Vip};
+use crate::holder::{FAILSAFE_DENIED, FAILSAFE_HOLDING, FAILSAFE_PROMISED};
 use crate::store::{Assignment, Holder, Term};
 use crate::view::{Documents, View};
 
@@ -290,6 +291,38 @@ fn texts() {
     documents(&mut view).term = Some(Term::Held { node: node("n1"), take: Uuid::from_u128(5), grace });
     texts.add("whoever follows waits longer than configured", &view, Some("n2"));
     insta::assert_snapshot!(texts.0);
+}
+
+#[test]
+fn failsafe_mode_is_explained_whatever_the_last_documents_say() {
+    let denied = format!("{FAILSAFE_DENIED}n3 is not responding");
+    let rows = [
+        (
+            false,
+            LocalPhase::Held,
+            FAILSAFE_HOLDING,
+            ServiceState::Held,
+            "n2 is holding the service in failsafe mode",
+        ),
+        (false, LocalPhase::Waiting, &denied, ServiceState::Down, "in failsafe mode: n3 is not responding"),
+        (
+            true,
+            LocalPhase::Idle,
+            FAILSAFE_PROMISED,
+            ServiceState::Taking,
+            "n1 has lost its session and may be",
+        ),
+    ];
+    for (connected, phase, note, state, expected) in rows {
+        let mut view = View { connected, ..vacant() };
+        says(&mut view, "n2", |report| {
+            (service(report).phase, service(report).note) = (phase, Some(note.to_owned()));
+        });
+        let (listed, why) = (page(&view, None).services.remove(0), why(&view, None, &iscsi()).unwrap());
+        assert!(why.reasons[0].contains(expected), "{why:?}");
+        assert_eq!((listed.state, listed.trouble.is_some()), (state, !connected));
+        assert_eq!(listed.holder, (state == ServiceState::Held).then(|| node("n2")));
+    }
 }
 
 #[test]

@@ -47,6 +47,11 @@ impl Placer {
                 wakes.extend(memory.retire(name, known, &mut decisions));
                 continue;
             };
+            if let Some(until) = memory.kept_until(now, &input, name, known) {
+                memory.wanted_since = None;
+                wakes.push(until);
+                continue;
+            }
             let when = memory.when((began, now), &input, name, known, &placement);
             match when {
                 None => memory.wanted_since = None,
@@ -76,6 +81,21 @@ impl ServiceMemory {
             epoch,
             why,
         }));
+    }
+
+    /// Returns the time until which a promise keeps the assignment unchanged, unless an operator has asked for a change.
+    fn kept_until(
+        &self,
+        now: Instant,
+        input: &Input<'_>,
+        name: &ServiceName,
+        known: &Known,
+    ) -> Option<Instant> {
+        let (node, until) = known.promised_to(now)?;
+        let is_requested = self.open_order.is_some()
+            || input.drained.contains_key(node)
+            || input.config.services.get(name).is_none_or(|service| !service.enabled);
+        (!is_requested && known.assignment.is_some()).then_some(until)
     }
 
     /// Returns when to write the leader's choice of nodes for a service; none if the present assignment says the same.

@@ -18,6 +18,7 @@
 //!   leaves a service on the node that took it under the present assignment.
 //! - Takeovers belong to the successors. While one of them can take the service, the leader waits [`SETTLE`], since its write
 //!   would make their takes fail.
+//! - A service that this node has promised to its holder in failsafe mode is reassigned only at an operator's request.
 //! - Without a change, nothing is written.
 //! - Every wait has a deadline: [`Placer::wake`].
 //!
@@ -37,6 +38,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clock::Instant;
+use promises::SERVICE_GRACE;
 use proto::vip::{Drained, NodeReport, ServiceName};
 use proto::{Epoch, NodeId};
 
@@ -110,6 +112,8 @@ pub(crate) struct Known {
     pub(crate) holder: Option<(NodeId, i64)>,
     /// Says whether the last holder has released the service, or may still have its addresses.
     pub(crate) term: Option<Term>,
+    /// The end of this node's latest promise for the service, unless that was more than [`SERVICE_GRACE`] ago.
+    pub(crate) promised_until: Option<Instant>,
 }
 
 impl Known {
@@ -119,6 +123,15 @@ impl Known {
 
     pub(crate) fn order(&self) -> &[NodeId] {
         self.assignment.as_ref().map_or(&[], |assigned| &assigned.document.order)
+    }
+
+    /// Returns the node that keeps the service by a promise, and the time until which the leader leaves the service there. A
+    /// holder that has resumed keeps it for [`SERVICE_GRACE`] longer, because its successor could not add the addresses earlier.
+    fn promised_to(&self, now: Instant) -> Option<(&NodeId, Instant)> {
+        let Some(Term::Held { node, .. }) = &self.term else { return None };
+        let until = self.promised_until?;
+        let until = if self.holder.is_some() { until + SERVICE_GRACE } else { until };
+        (now < until).then_some((node, until))
     }
 
     /// Returns whether the holder took the service after the present assignment was written.

@@ -2,6 +2,7 @@
 
 mod failback;
 mod moves;
+mod promised;
 
 use super::*;
 use crate::placement::cases::{TestCluster, drained, local, node, report, service};

@@ -33,7 +33,9 @@ impl Placer {
             let known = state.services.get(name).unwrap_or(&nothing);
             memory.note_holder(now, state, name, known);
             let ailing = known.holder().is_none_or(|holder| leaves_by_itself(&input, name, holder));
-            memory.unsure_since = ailing.then(|| memory.unsure_since.unwrap_or(now));
+            // The successors' time to take the service begins when the promise ends.
+            let since = memory.unsure_since.unwrap_or(now).max(known.promised_until.unwrap_or_default());
+            memory.unsure_since = ailing.then_some(since);
             memory.unheld_since = known.holder().is_none().then(|| memory.unheld_since.unwrap_or(now));
             memory.found_vacant &= known.holder().is_none();
             memory.note_move(now, known);

@@ -33,6 +33,8 @@ mod report;
 mod tenure;
 pub use tenure::{Refusal, Release, TakeError, TakeRequest, Taken};
 
+mod resume;
+
 mod assign;
 pub use assign::{AssignError, Removal};
 

@@ -18,6 +18,8 @@
 //! A take records at least the grace that it has to wait itself, because its node may crash while earlier addresses still exist.
 //! After the wait, and before it adds an address, the holder [retakes](Store::retake) the service with its configured grace.
 //!
+//! A holder in failsafe mode [resumes](Store::resume) its take in a new session, which creates `holder` again.
+//!
 //! The content of `term` is unique to each take and each release. A write whose answer was lost is therefore recognised by it,
 //! whatever happened to `holder` in the meantime.
 

@@ -1,6 +1,8 @@
 //! Three nodes on one coordination service, each with a machine in memory: what moves when, and that no two machines
 //! have an address at the same time. One of them places, as a leader would.
 
+mod failsafe;
+
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -70,12 +72,16 @@ struct Node {
 
 impl Node {
     async fn start(hosts: String, name: &str) -> Self {
+        Self::start_with(hosts, name, None).await
+    }
+
+    async fn start_with(hosts: String, name: &str, failsafe: Option<promises::Access>) -> Self {
         let proxy = Proxy::start(hosts).await;
         let machine = Memory::new(BootClock::shared());
         let link = machine.add_interface("eth1");
         let (network, dir) = (DryRun::new(), tempfile::tempdir().expect("a directory"));
         let name: NodeId = name.parse().expect("a node's name");
-        let vip = serve(&name, &machine, &network, &dir).await;
+        let vip = serve(&name, &machine, &network, &dir, failsafe).await;
         let handle = vip.handle();
         let vip = Some(vip);
         let mut node =
@@ -184,7 +190,13 @@ fn hooks(dir: &TempDir) -> PathBuf {
     dir.path().join("hooks")
 }
 
-async fn serve(name: &NodeId, machine: &Memory, network: &DryRun, dir: &TempDir) -> Vip<Serving> {
+async fn serve(
+    name: &NodeId,
+    machine: &Memory,
+    network: &DryRun,
+    dir: &TempDir,
+    failsafe: Option<promises::Access>,
+) -> Vip<Serving> {
     let hook = dir.path().join("hook");
     // That of a release takes its time.
     let text = format!("#!/bin/sh\n[ $1 = take ] || sleep 0.3\necho $* >> {}\n", hooks(dir).display());
@@ -212,6 +224,7 @@ async fn serve(name: &NodeId, machine: &Memory, network: &DryRun, dir: &TempDir)
         guard: None,
         script_user: None,
         metrics: vip::Metrics::default(),
+        failsafe,
     };
     Vip::new(options).clean(CancellationToken::new()).await.expect("it can be cleaned")
 }
@@ -398,7 +411,7 @@ async fn a_killed_node_is_succeeded_after_its_session_and_the_grace() {
     assert!(node.machine.leave(node.link, net, true, None), "as if the kernel had kept it");
     let begun = Instant::now();
     cluster.observer.end();
-    let vip = serve(&node.name, &node.machine, &node.network, &node.dir).await;
+    let vip = serve(&node.name, &node.machine, &node.network, &node.dir, None).await;
     assert!(!node.has_it(), "cleaned before it joins");
     eprintln!("cleaned in {:?}", begun.elapsed());
     cluster.observer = Observer::start(&cluster.nodes);

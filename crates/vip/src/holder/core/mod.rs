@@ -1,5 +1,6 @@
 //! State of one service on one node, and the reaction to each event.
 
+mod claim;
 mod tenure;
 mod turn;
 
@@ -13,7 +14,7 @@ use proto::vip::LocalPhase;
 
 use self::tenure::{InKernel, Tenure};
 use self::turn::{TAKE_AGAIN, TAKE_MAX};
-use super::{Assigned, Effect, Event, LeaseNow, Session, Ticket, Tickets};
+use super::{Assigned, Effect, Event, FAILSAFE_PROMISED, LeaseNow, ServiceLedger, Session, Ticket, Tickets};
 use crate::net::Foreign;
 use crate::store::Term;
 
@@ -36,6 +37,8 @@ pub(crate) struct Settings {
     pub(crate) probe_takes: Duration,
     pub(crate) tickets: Tickets,
     pub(crate) failpoints: Failpoints,
+    /// The node's promises. Without them, the service is held only under a lease.
+    pub(crate) ledger: Option<ServiceLedger>,
 }
 
 /// The service's holder, as last read from the coordination service.
@@ -54,7 +57,13 @@ enum HolderSeen {
 #[derive(Debug)]
 enum State {
     Idle,
-    Taking { ticket: Ticket, since: Instant, mark: i64 },
+    /// The take is being written. The addresses must not be added before `earliest`, whatever the term contains.
+    Taking {
+        ticket: Ticket,
+        since: Instant,
+        mark: i64,
+        earliest: Instant,
+    },
     Taken(Box<Tenure>),
 }
 
@@ -62,14 +71,26 @@ enum State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Disk {
     Clear,
-    Writing { ticket: Ticket, since: Instant },
+    Writing {
+        ticket: Ticket,
+        since: Instant,
+    },
     Written,
-    Clearing { ticket: Ticket, since: Instant },
+    /// The entries describe an earlier definition of the service.
+    Outdated,
+    Clearing {
+        ticket: Ticket,
+        since: Instant,
+    },
 }
 
 impl Disk {
     fn writes(&self, asked: Ticket) -> bool {
         matches!(self, Self::Writing { ticket, .. } if *ticket == asked)
+    }
+
+    fn has_entries(self) -> bool {
+        matches!(self, Self::Written | Self::Outdated)
     }
 
     fn clears(&self, asked: Ticket) -> bool {
@@ -84,6 +105,15 @@ pub(crate) struct Core {
     grace: Duration,
     session: Option<Session>,
     session_since: Instant,
+    /// The time since which the session is connected, if it is.
+    connected_since: Option<Instant>,
+    overdue_after: Option<Duration>,
+    /// True while the ledger has this node's claim to the service.
+    is_claimed: bool,
+    /// True if a promise has prevented the latest attempt to take the vacant service.
+    is_promised: bool,
+    /// True while the node has no tenure and waits for admission to the roster.
+    is_pending: bool,
     /// Nodes that should hold the service. The outer none means that they were not read yet; the inner none means that there is
     /// no such list.
     assigned: Option<Option<Assigned>>,
@@ -129,6 +159,11 @@ impl Core {
             grace,
             session: None,
             session_since: never,
+            connected_since: None,
+            overdue_after: None,
+            is_claimed: false,
+            is_promised: false,
+            is_pending: false,
             assigned: None,
             assigned_since: never,
             holder: HolderSeen::Unknown,
@@ -181,19 +216,27 @@ impl Core {
         }
     }
 
-    /// Returns whether the addresses should be announced: they are in the kernel, inside the lease.
+    /// Returns whether the addresses should be announced: they are in the kernel, under a lease or a promise.
     pub(crate) fn may_announce(&self) -> bool {
         self.in_kernel.is_some() && matches!(&self.state, State::Taken(tenure) if tenure.may_have_addresses())
     }
 
     /// Returns whether the state machine still waits for the answer to this request for the service.
     pub(crate) fn awaits(&self, take: Ticket) -> bool {
-        matches!(self.state, State::Taking { ticket, .. } if ticket == take)
+        match &self.state {
+            State::Idle => false,
+            State::Taking { ticket, .. } => *ticket == take,
+            State::Taken(tenure) => tenure.is_resuming(take),
+        }
     }
 
     /// Returns why this node cannot hold the service; none if it can.
     pub(crate) fn unfit(&self) -> Option<&str> {
-        self.unfit.as_deref().or(self.backoff.as_ref().map(|(_, why)| why.as_str()))
+        self.unfit.as_deref().or(self.backoff_reason()).or(self.is_pending.then_some(claim::PENDING))
+    }
+
+    fn backoff_reason(&self) -> Option<&str> {
+        self.backoff.as_ref().map(|(_, why)| why.as_str())
     }
 
     /// Returns another machine that claims one of the addresses, if there is one.
@@ -203,7 +246,11 @@ impl Core {
 
     /// Returns the message about the service for operators, if there is one.
     pub(crate) fn note(&self) -> Option<&str> {
-        self.note.as_deref()
+        let failsafe = match &self.state {
+            State::Taken(tenure) => tenure.failsafe_note(),
+            State::Idle | State::Taking { .. } => self.is_promised.then_some(FAILSAFE_PROMISED),
+        };
+        failsafe.or(self.note.as_deref())
     }
 
     /// Returns whether nothing is left of the service on this node: no address, no entry in the database on disk, no claim in the
@@ -215,6 +262,11 @@ impl Core {
     fn handle(&mut self, event: Event, now: Instant) {
         match event {
             Event::Session(session) => self.session(session, now),
+            Event::Connected(is_connected) => {
+                let since = self.connected_since.unwrap_or(now);
+                self.connected_since = (is_connected && self.session.is_some()).then_some(since);
+            }
+            Event::OverdueAfter(after) => self.overdue_after = Some(after),
             Event::Assigned(assigned) => {
                 self.assigned = Some(assigned);
                 self.assigned_since = now;
@@ -235,7 +287,13 @@ impl Core {
                     (Some((_, ours)), _) => HolderSeen::Held { ours, since: now },
                 };
             }
-            Event::Term(term) => self.term = term,
+            Event::Term(term) => {
+                let value = term.as_ref().map(|(_, value)| value);
+                if matches!(&self.state, State::Taken(tenure) if tenure.is_replaced_by(value)) {
+                    self.lost("its term changed while this node had no session");
+                }
+                self.term = term;
+            }
             Event::Peers { present, able, drained } => {
                 (self.present, self.able) = (present, Some(able));
                 self.drained = drained;
@@ -267,7 +325,7 @@ impl Core {
                 Err(_) => {}
             },
             Event::Lease(LeaseNow::Lost(why)) if !self.injects(Bug::KeepOnWithoutSession) => {
-                if matches!(self.state, State::Taken(_)) {
+                if matches!(&self.state, State::Taken(tenure) if !tenure.is_detached()) {
                     self.lost(&why);
                 }
             }
@@ -282,6 +340,7 @@ impl Core {
             return;
         }
         (self.session, self.session_since) = (session, now);
+        self.connected_since = session.map(|_| now);
         self.assigned = None;
         self.holder = HolderSeen::Unknown;
         self.vacated = None;
@@ -293,6 +352,7 @@ impl Core {
             return;
         }
         match self.state {
+            State::Taken(_) if self.is_protected() => self.detach(now),
             State::Taken(_) => self.lost("the session with the coordination service was lost"),
             // The take, if it succeeded, ends with its session.
             State::Taking { .. } => self.state = State::Idle,
@@ -346,6 +406,7 @@ impl Core {
     /// Takes all steps that are due for the service, and sets the next deadline.
     fn advance(&mut self, now: Instant) {
         self.wake = None;
+        self.poll_standing(now);
         if self.backoff.as_ref().is_some_and(|(until, _)| *until <= now) {
             self.backoff = None;
         }
@@ -379,6 +440,7 @@ impl Core {
         }
         self.remove_if_not_allowed(now);
         self.forget_if_gone(now);
+        self.unclaim_if_gone();
     }
 
     /// Removes the service's addresses while this node must not have them, repeatedly until they are gone.
@@ -403,7 +465,7 @@ impl Core {
 
     /// Removes the addresses from the database on disk, once the service is released and the kernel no longer has them.
     fn forget_if_gone(&mut self, now: Instant) {
-        if matches!(self.state, State::Idle) && self.in_kernel.is_none() && self.disk == Disk::Written {
+        if matches!(self.state, State::Idle) && self.in_kernel.is_none() && self.disk.has_entries() {
             self.forget(now);
         }
     }

@@ -38,14 +38,16 @@ const JUST_LEFT: Duration = Duration::from_secs(2);
 
 impl Core {
     pub(super) fn taken(&mut self, ticket: Ticket, answer: Result<Taken, Refused>, now: Instant) {
-        let State::Taking { ticket: asked, mark, .. } = self.state else { return };
-        if asked != ticket {
+        if !self.awaits(ticket) {
             return;
         }
+        let State::Taking { mark, earliest, .. } = self.state else { return self.resumed(answer, now) };
         match answer {
             Ok(taken) => {
                 self.take_again = TAKE_AGAIN;
-                let tenure = Tenure::new(&taken, mark, &self.settings.failpoints, self.grace);
+                self.claimed(taken.term_version);
+                let tenure =
+                    Tenure::new(ticket, &taken, mark, earliest, &self.settings.failpoints, self.grace);
                 self.effects.push_back(Effect::Note(tenure.taken_message(&taken)));
                 self.effects.push_back(Effect::KeepLease(taken));
                 self.state = State::Taken(Box::new(tenure));
@@ -73,6 +75,7 @@ impl Core {
     /// Takes the service if it has no holder and it is this node's turn.
     pub(super) fn take_if_due(&mut self, now: Instant) {
         self.release_orphan(now);
+        let was_promised = std::mem::take(&mut self.is_promised);
         if self.session.is_none()
             || self.stopping
             || self.drained
@@ -109,12 +112,14 @@ impl Core {
             }
         }
         if now < due {
+            self.is_promised = was_promised;
             self.wake_at(due);
             return;
         }
         let (version, mark, grace) = (assigned.version, assigned.mark, self.grace);
+        let Some(earliest) = self.claim(if overtakes { turn } else { Duration::ZERO }, now) else { return };
         let ticket = self.ticket();
-        self.state = State::Taking { ticket, since: now, mark };
+        self.state = State::Taking { ticket, since: now, mark, earliest };
         self.wake_at(now + TAKE_MAX);
         self.effects.push_back(Effect::Take { ticket, version, grace });
     }
@@ -123,7 +128,7 @@ impl Core {
     /// service is [released](Self::release_orphan).
     pub(super) fn retake(&mut self, term_version: i32, mark: i64, now: Instant) {
         let (ticket, grace) = (self.ticket(), self.grace);
-        self.state = State::Taking { ticket, since: now, mark };
+        self.state = State::Taking { ticket, since: now, mark, earliest: now };
         self.wake_at(now + TAKE_MAX);
         // The lease is dropped first, because its probes check the version that the write replaces.
         self.effects.extend([Effect::DropLease, Effect::Retake { ticket, term_version, grace }]);
@@ -175,6 +180,7 @@ mod tests {
             probe_takes: Duration::from_millis(80),
             tickets: Tickets::default(),
             failpoints: Failpoints::none(),
+            ledger: None,
         };
         let mut core = Core::new(settings, Duration::from_secs(2));
         let order = vec![node("n1"), node("n2")];

@@ -13,6 +13,9 @@ use crate::holder::{Assigned, Event};
 impl Simulation {
     /// Something befalls it; what and where is drawn.
     pub(super) fn inject_fault(&mut self) {
+        if self.setup.failsafe && self.rng.random_bool(0.4) {
+            return self.inject_failsafe_fault();
+        }
         let n = self.rng.random_range(0..NODES);
         match self.rng.random_range(0..100) {
             // The leader writes another order, sometimes without some, sometimes empty.
@@ -94,6 +97,7 @@ impl Simulation {
     pub(super) fn heal(&mut self) {
         self.log("all is well from here on".to_owned());
         self.well = true;
+        self.partition = None;
         self.foreign_until = self.now;
         for n in 0..NODES {
             self.cut(n, false);

@@ -46,7 +46,7 @@ impl Simulation {
     /// Addresses of running processes without a lease; and lifetimes that reach beyond what a successor waits.
     pub(super) fn look_for_strays(&mut self) {
         for n in 0..NODES {
-            let inside = !self.remaining(n).is_zero();
+            let inside = !self.remaining(n).lease.is_zero() || self.now < self.nodes[n].promised;
             let (now, paused) = (self.now, self.is_paused(n));
             let node = &mut self.nodes[n];
             if node.kernel.is_none() || inside || paused || node.run == Run::Down {
@@ -66,6 +66,7 @@ impl Simulation {
                 && hold.term_version == self.service.term.0
                 && hold.held
                 && there.gone_by > hold.until + grace
+                && there.gone_by > node.promised + grace.min(2000)
             {
                 let by = hold.until + grace;
                 self.violated(format!("the kernel may keep it at n{n} until {}, beyond {by}", there.gone_by));

@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::service::Doc;
 use super::simulation::*;
+use crate::holder::timing::{Remaining, overdue_after};
 use crate::holder::{Event, LeaseNow, Refused, Taken};
 use crate::store::Term;
 
@@ -22,6 +23,12 @@ impl Simulation {
         }
         self.nodes[n].cut = cut;
         self.log(format!("n{n} is {}", if cut { "cut off" } else { "reachable" }));
+        if !cut {
+            self.start_servers();
+        }
+        if self.setup.failsafe {
+            self.notice_connection(n);
+        }
         if !cut && let Some(session) = self.nodes[n].session {
             // Followers look at everything again.
             for doc in [Doc::Assignment, Doc::Term, Doc::Holder] {
@@ -79,7 +86,7 @@ impl Simulation {
                     | Event::Released(..)
             ),
             Say::Proof { .. } | Say::SessionOver(_) => true,
-            Say::SessionUp(_) => false,
+            Say::SessionUp(_) | Say::Connection | Say::GiveUp(_) => false,
         };
         if self.nodes[n].cut && from_afar {
             if !matches!(say, Say::Proof { .. }) {
@@ -91,13 +98,21 @@ impl Simulation {
             Say::Core(Event::Taken(ticket, Ok(mut taken))) => {
                 taken.acked = instant(self.now);
                 let found = u64::try_from(taken.wait.as_millis()).unwrap_or(0);
-                self.nodes[n].wait = Some((self.now, found));
+                if self.nodes[n].core.as_ref().is_some_and(|core| core.awaits(ticket)) {
+                    self.nodes[n].wait = Some((self.now, found));
+                }
                 self.feed(n, Event::Taken(ticket, Ok(taken)));
             }
             Say::Core(event) => self.feed(n, event),
             Say::Proof { hold, sent, ok } => self.proof(n, hold, sent, ok),
             Say::SessionUp(session) => {
                 self.nodes[n].session = Some(session);
+                self.register(n);
+                if self.setup.failsafe {
+                    let Setup { timeout, margin, period, .. } = self.setup;
+                    let [term, period] = [timeout - margin, period].map(Duration::from_millis);
+                    self.feed(n, Event::OverdueAfter(overdue_after(term, period)));
+                }
                 self.feed(n, Event::Session(Some(session)));
                 for doc in [Doc::Assignment, Doc::Term, Doc::Holder] {
                     self.after(1, Happens::Read { n, session, doc });
@@ -105,11 +120,14 @@ impl Simulation {
                 let process = self.nodes[n].process;
                 self.after(1, Happens::PingDue { n, process, session });
             }
-            Say::SessionOver(session) => {
+            Say::Connection => self.feed(n, Event::Connected(!self.nodes[n].cut)),
+            Say::GiveUp(_) if !self.nodes[n].cut => {}
+            Say::SessionOver(session) | Say::GiveUp(session) => {
                 if self.nodes[n].session == Some(session) {
                     self.log(format!("n{n} learns that its session is over"));
                     self.nodes[n].session = None;
                     self.nodes[n].hold = None;
+                    self.register(n);
                     self.feed(n, Event::Session(None));
                     if self.nodes[n].process == process {
                         self.connect(n);
@@ -198,6 +216,18 @@ impl Simulation {
                 }
                 self.tell(n, Say::Core(Event::Taken(ticket, answer)));
             }
+            Ask::Resume { ticket, taken } => {
+                let mut answer = Err(Refused::Stale("the term has changed".to_owned()));
+                if self.service.resume(n, session, taken.take) {
+                    self.counts.resumes += 1;
+                    self.log(format!("n{n} resumes it"));
+                    self.changed(Doc::Holder);
+                    self.changed(Doc::Term);
+                    answer = Ok(Taken { term_version: self.service.term.0, wait: Duration::ZERO, ..taken });
+                }
+                let answer = if lost { Err(Refused::Failed("no response".to_owned())) } else { answer };
+                self.tell(n, Say::Core(Event::Taken(ticket, answer)));
+            }
             Ask::Release { ticket, term_version, free } => {
                 let done = self.service.release(term_version, free, &name);
                 if done {
@@ -271,8 +301,12 @@ impl Simulation {
         self.feed(n, Event::LeaseExtended { sent: instant(sent), remaining });
     }
 
-    pub(super) fn remaining(&self, n: usize) -> Duration {
+    pub(super) fn remaining(&self, n: usize) -> Remaining {
         let until = self.nodes[n].hold.as_ref().map_or(0, |hold| hold.until);
-        Duration::from_millis(until.saturating_sub(self.now))
+        let promised = self.nodes[n].core.as_ref().map(|core| core.promised_until()).unwrap_or_default();
+        Remaining {
+            lease: Duration::from_millis(until.saturating_sub(self.now)),
+            promise: promised.since(instant(self.now)),
+        }
     }
 }

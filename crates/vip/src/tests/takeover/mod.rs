@@ -4,10 +4,14 @@
 //!
 //! Some parts are deliberately worse than reality: peers' reports and assignments change at random, and probes of the network
 //! are unreliable, so that they protect nothing.
+//!
+//! The tests in this file run without failsafe mode, and those in `outages` with it.
 
+mod failsafe;
 mod faults;
 mod kernel;
 mod messages;
+mod outages;
 mod process;
 mod service;
 mod simulation;

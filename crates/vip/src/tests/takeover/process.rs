@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use super::failsafe::FailsafeEvent;
 use super::service::Session;
 use super::simulation::*;
 use crate::holder::writer::{AddressWriter, AfterWrite, Step};
-use crate::holder::{Core, Effect, Event, Settings, Tickets};
+use crate::holder::{Core, Effect, Event, Settings, Taken, Tickets};
 
 impl Simulation {
     pub(super) fn start(&mut self, n: usize) {
@@ -23,6 +24,7 @@ impl Simulation {
             probe_takes: Duration::from_millis(PROBE_MS),
             tickets: Tickets::default(),
             failpoints,
+            ledger: self.start_ledger(n),
         };
         let old = self.nodes[n].session.take();
         if let Some(old) = old
@@ -47,6 +49,10 @@ impl Simulation {
     }
 
     pub(super) fn connect(&mut self, n: usize) {
+        if self.setup.failsafe && self.nodes[n].cut {
+            let process = self.nodes[n].process;
+            return self.after(200, Happens::Failsafe(FailsafeEvent::Connect { n, process }));
+        }
         let session = self.id();
         self.service.sessions.insert(session, Session { node: n, heard: 0, alive: true });
         self.hear(session);
@@ -105,6 +111,7 @@ impl Simulation {
                 }
             }
         }
+        self.ask_if_wanted(n);
         let Some(core) = &self.nodes[n].core else { return };
         if self.nodes[n].stopping && core.is_finished() {
             if self.nodes[n].kernel.is_some() {
@@ -118,7 +125,7 @@ impl Simulation {
         }
         let at =
             core.wake().map_or(self.now + 60_000, |at| at.as_nanos().div_ceil(1_000_000)).max(self.now + 1);
-        if at < self.nodes[n].wake {
+        if at < self.nodes[n].wake || self.setup.failsafe {
             self.nodes[n].wake = at;
         }
         self.after(at - self.now, Happens::Wake { n, process });
@@ -136,7 +143,12 @@ impl Simulation {
                 }
                 self.ask(n, Ask::Retake { ticket, term_version, grace, sent: self.now });
             }
+            Effect::Resume(ticket) => {
+                let taken = self.nodes[n].taken.clone().expect("a tenure has a take");
+                self.ask(n, Ask::Resume { ticket, taken: Taken { sent: instant(self.now), ..taken } });
+            }
             Effect::KeepLease(taken) => {
+                self.nodes[n].taken = Some(taken.clone());
                 let id = self.id();
                 let sent = taken.sent.as_nanos() / 1_000_000;
                 let until = sent + self.setup.timeout - self.setup.margin;
@@ -173,7 +185,8 @@ impl Simulation {
                 self.ask(n, Ask::Release { ticket, term_version, free });
             }
             Effect::Note(text) => self.log(format!("n{n} says: {text}")),
-            Effect::Announce | Effect::StopAnnouncing | Effect::Added | Effect::Removed => {}
+            Effect::Added | Effect::Removed => self.counts.hooks += 1,
+            Effect::Announce | Effect::StopAnnouncing => {}
         }
         None
     }
@@ -193,7 +206,7 @@ impl Simulation {
             match writer.next(instant(self.now), self.remaining(n)) {
                 Step::Done(done) => {
                     let there = self.nodes[n].kernel.is_some();
-                    if there && self.remaining(n).is_zero() {
+                    if there && self.remaining(n).longest().is_zero() {
                         self.violated(format!("n{n} put the address outside of its lease"));
                     }
                     return Some(Event::Put(done));

@@ -86,6 +86,17 @@ impl Service {
         true
     }
 
+    /// `multi` [delete the node's old holder, create holder, set term], if the term still belongs to `take`. Returns true if it does.
+    pub(super) fn resume(&mut self, node: usize, session: u64, take: Uuid) -> bool {
+        let is_own = matches!(self.term.1, Term::Held { take: held, .. } if held == take)
+            && self.holder.as_ref().is_none_or(|holder| holder.node == node);
+        if is_own {
+            self.holder = Some(HolderNode { node, session, take });
+            self.term.0 += 1;
+        }
+        is_own
+    }
+
     /// A lease's probe: [check holder version 0, check term].
     pub(super) fn proves(&self, term_version: i32) -> bool {
         self.holder.is_some() && self.term.0 == term_version

@@ -1,19 +1,21 @@
 //! What there is, and what happens when.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use clock::Instant;
 use failpoints::Failpoints;
+use promises::SharedLedger;
 use proto::NodeId;
 use proto::vip::LocalPhase;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use uuid::Uuid;
 
+use super::failsafe::{FailsafeEvent, Round};
 use super::service::{Doc, Service};
-use crate::holder::{Core, Event, Ticket};
+use crate::holder::{Core, Event, Taken, Ticket};
 
 pub(super) const NODES: usize = 3;
 
@@ -29,6 +31,9 @@ pub(super) const PROBE_MS: u64 = 80;
 /// A core that is woken more often than that in one history spins.
 pub(super) const TICKS_MAX: u64 = 1000;
 
+/// The same in failsafe mode, in which cores poll their ledgers.
+const FAILSAFE_TICKS_MAX: u64 = 4000;
+
 /// The ensemble's timing, in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setup {
@@ -36,15 +41,18 @@ pub(super) struct Setup {
     pub(super) tick: u64,
     pub(super) margin: u64,
     pub(super) period: u64,
+    pub(super) failsafe: bool,
 }
 
 impl Setup {
     pub(super) fn drawn(seed: u64) -> Self {
         match seed % 6 {
             // A lease that reaches further than the longest lifetime.
-            5 => Self { timeout: 20_000, tick: 2000, margin: 2100, period: 1000 },
-            even if even % 2 == 0 => Self { timeout: 4000, tick: 2000, margin: 2100, period: 667 },
-            _ => Self { timeout: 2000, tick: 500, margin: 600, period: 250 },
+            5 => Self { timeout: 20_000, tick: 2000, margin: 2100, period: 1000, failsafe: false },
+            even if even % 2 == 0 => {
+                Self { timeout: 4000, tick: 2000, margin: 2100, period: 667, failsafe: false }
+            }
+            _ => Self { timeout: 2000, tick: 500, margin: 600, period: 250, failsafe: false },
         }
     }
 }
@@ -92,12 +100,19 @@ pub(super) struct Node {
     /// The present take: acknowledged at, and what it found recorded.
     pub(super) wait: Option<(u64, u64)>,
     pub(super) hears_until: u64,
+    /// The latest take whose lease the core has kept.
+    pub(super) taken: Option<Taken>,
+    pub(super) ledger: Option<SharedLedger>,
+    pub(super) is_asking: bool,
+    /// The end of the latest promise of all nodes to this one.
+    pub(super) promised: u64,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Ask {
     Take { ticket: Ticket, version: i32, grace: Duration, sent: u64 },
     Retake { ticket: Ticket, term_version: i32, grace: Duration, sent: u64 },
+    Resume { ticket: Ticket, taken: Taken },
     Release { ticket: Ticket, term_version: i32, free: bool },
     Prove { hold: u64, term_version: i32, sent: u64 },
     Ping,
@@ -106,9 +121,17 @@ pub(super) enum Ask {
 #[derive(Clone, Debug)]
 pub(super) enum Say {
     Core(Event),
-    Proof { hold: u64, sent: u64, ok: bool },
+    Proof {
+        hold: u64,
+        sent: u64,
+        ok: bool,
+    },
     SessionUp(u64),
     SessionOver(u64),
+    /// The client notices whether it is connected.
+    Connection,
+    /// The client gives up this session if it is still disconnected.
+    GiveUp(u64),
 }
 
 #[derive(Clone, Debug)]
@@ -125,6 +148,7 @@ pub(super) enum Happens {
     KernelLooks { n: usize, token: u64 },
     Guard { n: usize },
     Start { n: usize },
+    Failsafe(FailsafeEvent),
     Fault,
 }
 
@@ -136,6 +160,10 @@ pub(super) struct Counts {
     pub(super) puts: u64,
     pub(super) expired_by_kernel: u64,
     pub(super) ticks: u64,
+    pub(super) hooks: u64,
+    pub(super) asks: u64,
+    pub(super) promises: u64,
+    pub(super) resumes: u64,
 }
 
 #[derive(Debug)]
@@ -146,11 +174,16 @@ pub(super) struct Simulation {
     pub(super) now: u64,
     pub(super) order: u64,
     pub(super) queue: BinaryHeap<(Reverse<(u64, u64)>, u64)>,
-    pub(super) pending: std::collections::BTreeMap<u64, Happens>,
+    pub(super) pending: BTreeMap<u64, Happens>,
     pub(super) service: Service,
     pub(super) nodes: Vec<Node>,
     pub(super) next_id: u64,
     pub(super) well: bool,
+    /// True while the servers are stopped, so that no session expires.
+    pub(super) is_stopped: bool,
+    /// Two nodes that cannot reach each other.
+    pub(super) partition: Option<[usize; 2]>,
+    pub(super) rounds: BTreeMap<u64, Round>,
     pub(super) foreign_until: u64,
     pub(super) only_kernels: bool,
     pub(super) violation: Option<String>,
@@ -179,6 +212,10 @@ impl Simulation {
             astray: None,
             wait: None,
             hears_until: 0,
+            taken: None,
+            ledger: None,
+            is_asking: false,
+            promised: 0,
         };
         let mut simulation = Self {
             setup,
@@ -192,6 +229,9 @@ impl Simulation {
             nodes: (0..NODES).map(node).collect(),
             next_id: 0,
             well: false,
+            is_stopped: false,
+            partition: None,
+            rounds: BTreeMap::new(),
             foreign_until: 0,
             only_kernels: false,
             violation: None,
@@ -215,7 +255,7 @@ impl Simulation {
         if let Some(violation) = self.violation.take() {
             return Err(self.told(&violation));
         }
-        if self.counts.ticks > TICKS_MAX {
+        if self.counts.ticks > if self.setup.failsafe { FAILSAFE_TICKS_MAX } else { TICKS_MAX } {
             let cores: Vec<_> = self.nodes.iter().map(|node| &node.core).collect();
             return Err(self.told(&format!("{} ticks: a core spins\n{cores:?}", self.counts.ticks)));
         }
@@ -332,7 +372,7 @@ impl Simulation {
                     .sessions
                     .get(&session)
                     .is_some_and(|known| known.alive && known.heard == heard);
-                if due {
+                if due && !self.is_stopped {
                     self.expire(session);
                 }
             }
@@ -355,6 +395,7 @@ impl Simulation {
                 }
             }
             Happens::Start { n } => self.start(n),
+            Happens::Failsafe(event) => self.failsafe_event(event),
             Happens::Fault => {
                 if !self.well {
                     self.inject_fault();

@@ -1,7 +1,10 @@
 //! A taken service, from the take to the release: wait, probe, add the addresses, hold them, release.
 
+mod authority;
+mod failsafe;
 mod release;
 mod restore;
+mod resume;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,10 +12,13 @@ use std::time::Duration;
 use clock::Instant;
 use failpoints::{Bug, Failpoints};
 use proto::vip::LocalPhase;
+use uuid::Uuid;
 
+use self::failsafe::Failsafe;
 use self::release::Leaving;
+use self::resume::Resume;
 use super::{Core, Disk, State};
-use crate::holder::timing::{KERNEL_SLACK, REFRESH_MIN, VALID_MAX_S, valid_s};
+use crate::holder::timing::{KERNEL_SLACK, REFRESH_MIN};
 use crate::holder::{Effect, Event, LeaseNow, PutDone, PutEnd, Taken, Ticket};
 use crate::net::Foreign;
 
@@ -31,17 +37,14 @@ const PROBE_MAX: Duration = Duration::from_secs(5);
 /// Time for which a check that found no other machine with the same addresses stays valid.
 const CLEAR_MAX: Duration = Duration::from_secs(1);
 
-/// Time after which a service is given up if its lease has run out and could not be confirmed again.
+/// Time after which a service is given up if its lease has run out and could not be confirmed again. In failsafe mode, only time
+/// with a connection counts.
 const LAPSED_MAX: Duration = Duration::from_secs(120);
 
 /// Minimum time between two announcements that defend an address against another machine. Operators see the conflict for
 /// `CONFLICT_SHOWN`.
 const DEFEND_PAUSE: Duration = Duration::from_secs(1);
 const CONFLICT_SHOWN: Duration = Duration::from_secs(10);
-
-/// Time after which the lifetimes of addresses are renewed even if the lease was not confirmed again, provided that the lease is
-/// long enough. Half of the longest lifetime.
-const REFRESH_AFTER: Duration = Duration::from_secs(VALID_MAX_S as u64 / 2);
 
 /// Time and lifetime of the latest write of a service's addresses to the kernel.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +76,10 @@ enum Probe {
 /// State of a service that this node has taken and not released yet.
 #[derive(Debug)]
 pub(super) struct Tenure {
+    /// Distinguishes the promises for this tenure from those for an earlier one.
+    id: Ticket,
+    /// The ID of the take in the service's `term`. Resuming does not change it.
+    take: Uuid,
     term_version: i32,
     /// Time that the next holder has to wait if this node does not release the service.
     grace: Duration,
@@ -85,9 +92,18 @@ pub(super) struct Tenure {
     lease_held: bool,
     /// End of the lease, according to its last confirmation.
     lease_until: Instant,
-    /// True after each confirmation of the lease, because the addresses may get a longer lifetime then.
+    /// The time at which the latest successful renewal of the lease was sent.
+    renewed_at: Instant,
+    /// The end of the promise of all nodes, while it is in force.
+    promised_until: Option<Instant>,
+    /// The time at which the latest request that extended the lease or the promise was sent.
+    confirmed_at: Instant,
+    /// True after each such extension, because the addresses may get a longer lifetime then.
     refresh: bool,
+    /// The time since which there is neither a lease nor a promise.
     lapsed_since: Option<Instant>,
+    failsafe: Failsafe,
+    resume: Option<Resume>,
     probe: Probe,
     probe_failures: u32,
     /// True if the addresses are in the kernel and should stay.
@@ -101,7 +117,15 @@ pub(super) struct Tenure {
 }
 
 impl Tenure {
-    pub(super) fn new(taken: &Taken, mark: i64, failpoints: &Failpoints, own_grace: Duration) -> Self {
+    /// Begins a tenure that adds no address before `earliest`, nor before the wait of `taken` is over.
+    pub(super) fn new(
+        id: Ticket,
+        taken: &Taken,
+        mark: i64,
+        earliest: Instant,
+        failpoints: &Failpoints,
+        own_grace: Duration,
+    ) -> Self {
         // The wait applies even after an earlier incarnation of this very node, whose addresses the start-up cleaning has
         // removed. The term names a node, not a machine: a clone of it, or a container whose old network namespace still exists,
         // may have the addresses where no cleaning looks. The earlier incarnation may also have been waiting for another node's
@@ -112,17 +136,25 @@ impl Tenure {
             wait if failpoints.injects(Bug::OwnGraceOnly) => wait.min(own_grace),
             wait => wait,
         };
+        let wait_until = earliest.max(taken.acked + wait);
         Self {
+            id,
+            take: taken.take,
             term_version: taken.term_version,
             grace: taken.grace,
             mark,
-            wait_until: taken.acked + wait,
-            waited: wait.is_zero(),
+            wait_until,
+            waited: wait_until <= taken.acked,
             inherited: taken.wait > own_grace,
             lease_held: true,
             lease_until: taken.acked,
+            renewed_at: taken.sent,
+            promised_until: None,
+            confirmed_at: taken.sent,
             refresh: false,
             lapsed_since: None,
+            failsafe: Failsafe::default(),
+            resume: None,
             probe: Probe::Idle { not_before: taken.acked },
             probe_failures: 0,
             up: false,
@@ -137,7 +169,11 @@ impl Tenure {
 
     pub(super) fn taken_message(&self, taken: &Taken) -> String {
         match taken.wait.as_millis() {
-            0 => "acquired".to_owned(),
+            0 if self.waited => "acquired".to_owned(),
+            0 => format!(
+                "acquired; waiting {} ms because of a recent failsafe promise",
+                self.wait_until.since(taken.acked).as_millis()
+            ),
             wait => format!(
                 "acquired from a node that did not release it; waiting {wait} ms for that node's \
                  addresses to expire"
@@ -148,11 +184,11 @@ impl Tenure {
     pub(super) fn phase(&self, now: Instant) -> LocalPhase {
         if self.leaving.is_some() {
             LocalPhase::Releasing
-        } else if self.up && self.lease_held {
+        } else if self.up && self.has_authority() {
             LocalPhase::Held
         } else if matches!(self.probe, Probe::Occupied { .. }) {
             LocalPhase::Blocked
-        } else if now < self.wait_until || !self.lease_held {
+        } else if now < self.wait_until || !self.has_authority() || self.is_suspended() {
             LocalPhase::Waiting
         } else {
             LocalPhase::Probing
@@ -161,22 +197,7 @@ impl Tenure {
 
     /// Returns whether this node may have the service's addresses in its kernel.
     pub(super) fn may_have_addresses(&self) -> bool {
-        self.up && self.lease_held && self.leaving.is_none()
-    }
-
-    /// Returns when to renew the lifetimes of the addresses; none if they cannot be extended. That is now if the lease was
-    /// confirmed again, or later if the lease is longer than the longest lifetime.
-    fn write_again(&mut self, in_kernel: InKernel, now: Instant) -> Option<Instant> {
-        let proved = std::mem::take(&mut self.refresh) && self.outlives(in_kernel, now);
-        let at = if proved { now } else { now.max(in_kernel.at + REFRESH_AFTER) };
-        self.outlives(in_kernel, at).then_some(at)
-    }
-
-    /// Returns whether a write to the kernel at `at` would extend the addresses' lifetime by at least [`REFRESH_MIN`].
-    fn outlives(&self, in_kernel: InKernel, at: Instant) -> bool {
-        valid_s(self.lease_until.since(at), self.grace).is_some_and(|valid_s| {
-            at + Duration::from_secs(valid_s.into()) >= in_kernel.expires() + REFRESH_MIN
-        })
+        self.up && self.has_authority() && self.leaving.is_none()
     }
 
     /// Returns whether the release is being written to the coordination service. The lease is expected to end then.
@@ -209,9 +230,12 @@ impl Core {
         let in_kernel = self.in_kernel;
         let Some(tenure) = self.tenure() else { return };
         match event {
+            // The lease of an earlier session proves nothing.
+            Event::Lease(_) | Event::LeaseExtended { .. } if tenure.is_detached() => {}
             Event::Lease(LeaseNow::Held) => tenure.proved(),
             Event::Lease(LeaseNow::Lapsed) => self.lapsed(now),
             Event::LeaseExtended { sent, remaining } => self.proved(sent, remaining, now),
+            Event::Promised(id, answer) => self.promised(id, answer, now),
             Event::Probed(ticket, answer) => self.probed(ticket, answer, now),
             Event::Vanished(what) => {
                 if let Some(in_kernel) = in_kernel {
@@ -239,55 +263,12 @@ impl Core {
             Event::Redefined if tenure.leaving.is_none() => {
                 // The old entries stay on disk until the whole service is forgotten.
                 tenure.down(now);
-                self.disk = Disk::Clear;
+                if self.disk != Disk::Clear {
+                    self.disk = Disk::Outdated;
+                }
             }
             Event::Released(ticket, answer) => self.released(ticket, &answer, now),
             _ => {}
-        }
-    }
-
-    fn lapsed(&mut self, now: Instant) {
-        let keeps_on = self.injects(Bug::KeepOnWithoutSession);
-        let Some(tenure) = self.tenure() else { return };
-        if !tenure.lease_held || (keeps_on && tenure.up) {
-            return;
-        }
-        tenure.lease_held = false;
-        tenure.lapsed_since = Some(now);
-        let was_up = tenure.up;
-        tenure.down(now);
-        if was_up {
-            let what =
-                "the lease was not renewed in time; removing the addresses until it is renewed".to_owned();
-            self.note = Some(what.clone());
-            self.effects.extend([Effect::StopAnnouncing, Effect::Note(what)]);
-        }
-    }
-
-    fn proved(&mut self, sent: Instant, remaining: Duration, now: Instant) {
-        let Some(tenure) = self.tenure() else { return };
-        if remaining.is_zero() {
-            return;
-        }
-        tenure.proved();
-        tenure.lease_until = tenure.lease_until.max(now + remaining);
-        if !tenure.may_have_addresses() {
-            return;
-        }
-        tenure.refresh = true;
-        if let Some((foreign, at)) = tenure.contested
-            && sent >= at
-        {
-            tenure.contested = None;
-            tenure.defended = Some(now);
-            let said = format!(
-                "address conflict: {} also claims {}; this node has a valid lease and is announcing \
-                 the address again; find the conflicting machine",
-                foreign.mac, foreign.address
-            );
-            self.note = Some(said.clone());
-            self.conflict = Some((foreign, now + CONFLICT_SHOWN));
-            self.effects.extend([Effect::Announce, Effect::Note(said)]);
         }
     }
 
@@ -348,7 +329,10 @@ impl Core {
                     self.effects.extend([Effect::Announce, Effect::Added]);
                 }
             }
-            PutEnd::OutsideLease => self.lapsed(now),
+            PutEnd::OutsideLease => {
+                tenure.promised_until = None;
+                self.lapsed(now);
+            }
             PutEnd::Refused(why) => {
                 tenure.down(now);
                 self.back_off(format!("cannot add the addresses: {why}"), now);
@@ -358,9 +342,16 @@ impl Core {
 
     /// Takes the steps that are due for a service that this node has taken: add its addresses, keep them, or release the service.
     pub(super) fn advance_tenure(&mut self, now: Instant) {
-        let reason = self.reason_to_release();
+        if let Some(tenure) = self.tenure() {
+            tenure.waited |= now >= tenure.wait_until;
+        }
+        if let Err(why) = self.advance_failsafe(now) {
+            self.lost(&why);
+            return self.wake_at(now);
+        }
+        self.check_authority(now);
+        let (reason, is_protected) = (self.reason_to_release(), self.is_protected());
         let State::Taken(tenure) = &mut self.state else { return };
-        tenure.waited |= now >= tenure.wait_until;
         if let Some(reason) = reason
             && tenure.leaving.is_none()
         {
@@ -374,12 +365,20 @@ impl Core {
         if tenure.leaving.is_some() {
             return self.advance_release(now);
         }
-        if !tenure.lease_held {
-            let since = tenure.lapsed_since.unwrap_or(now);
+        if !tenure.has_authority() {
+            let mut since = tenure.lapsed_since.unwrap_or(now);
+            if is_protected {
+                // A connected holder without a lease blocks the other nodes, so it does not stay dormant for long.
+                let Some(connected) = self.connected_since.filter(|_| !tenure.is_detached()) else { return };
+                since = since.max(connected);
+            }
             if now >= since + LAPSED_MAX {
                 return self.lost("the lease could not be renewed for two minutes");
             }
             return self.wake_at(since + LAPSED_MAX);
+        }
+        if tenure.is_suspended() {
+            return;
         }
         // No address was added yet, so none has a lifetime that relies on the longer grace.
         if tenure.inherited && tenure.waited {
@@ -424,7 +423,7 @@ impl Core {
     /// Adds the addresses to the kernel once they are in the database on disk, the wait for the previous holder is over, and no
     /// other machine has them.
     fn put_when_ready(&mut self, now: Instant) {
-        if self.disk == Disk::Clear {
+        if matches!(self.disk, Disk::Clear | Disk::Outdated) {
             let ticket = self.ticket();
             self.disk = Disk::Writing { ticket, since: now };
             self.effects.push_back(Effect::Record(ticket));
@@ -470,12 +469,5 @@ impl Core {
             self.effects.push_back(Effect::Probe(ticket));
             self.wake_at(now + PROBE_MAX);
         }
-    }
-}
-
-impl Tenure {
-    fn proved(&mut self) {
-        self.lease_held = true;
-        self.lapsed_since = None;
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clock::Instant;
 use failpoints::Bug;
 
-use crate::holder::core::{Core, Disk, State};
+use crate::holder::core::{Core, State};
 use crate::holder::{Effect, Refused, Ticket};
 
 /// Time after which a release counts as failed and is repeated. That only happens if the answer is lost, because the write has a
@@ -28,10 +28,15 @@ impl Core {
     /// Returns why the service has to be released; none if it may stay.
     pub(super) fn reason_to_release(&self) -> Option<String> {
         let State::Taken(tenure) = &self.state else { return None };
+        if tenure.is_detached() {
+            // The service can be released only after it was resumed.
+            return None;
+        }
         if self.stopping {
             return Some("this node is stopping".to_owned());
         }
-        if let Some(unfit) = self.unfit() {
+        let unfit = if tenure.is_suspended() { self.backoff_reason() } else { self.unfit() };
+        if let Some(unfit) = unfit {
             return Some(unfit.to_owned());
         }
         match &self.assigned {
@@ -55,7 +60,7 @@ impl Core {
         match tenure.leaving {
             Some(Leaving::Removing) if gone => {
                 tenure.leaving = Some(Leaving::Due { at: now });
-                if disk == Disk::Written {
+                if disk.has_entries() {
                     self.forget(now);
                 }
                 self.advance_release(now);

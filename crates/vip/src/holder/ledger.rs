@@ -1,0 +1,45 @@
+//! One service's part of the node's ledger of promises.
+
+use clock::Instant;
+use promises::{Blocked, SharedLedger, Standing};
+use proto::vip::ServiceName;
+
+/// The node's [`promises::Ledger`], restricted to one service.
+#[derive(Clone, Debug)]
+pub(crate) struct ServiceLedger {
+    ledger: SharedLedger,
+    service: ServiceName,
+}
+
+impl ServiceLedger {
+    pub(crate) fn new(ledger: SharedLedger, service: ServiceName) -> Self {
+        Self { ledger, service }
+    }
+
+    /// Returns true if this node takes part in failsafe mode.
+    pub(super) fn has_roster(&self) -> bool {
+        self.ledger.lock().roster().is_some()
+    }
+
+    pub(super) fn standing(&self) -> Standing {
+        self.ledger.lock().standing()
+    }
+
+    /// Claims the service, and returns the earliest time for adding its addresses.
+    pub(super) fn claim(&self, now: Instant) -> Result<Instant, Blocked> {
+        self.ledger.lock().claim(&self.service, now)
+    }
+
+    /// Records that ZooKeeper has confirmed this node as the holder, at this version of the term.
+    pub(super) fn claimed(&self, term_version: i32) {
+        self.ledger.lock().claimed(&self.service, term_version);
+    }
+
+    pub(super) fn unclaim(&self) {
+        self.ledger.lock().unclaim(&self.service);
+    }
+
+    pub(super) fn is_superseded(&self) -> bool {
+        self.ledger.lock().is_superseded(&self.service)
+    }
+}

@@ -1,0 +1,172 @@
+//! Claims, promises and resumed tenures.
+
+use promises::{Ledger, SharedLedger, Standing};
+use proto::failsafe::{Denial, Peer, PromiseRequest, Subject};
+use proto::vip::{LocalPhase, ServiceName};
+use proto::{ClusterId, Incarnation};
+
+use super::*;
+
+const CLUSTER: ClusterId = ClusterId::from_u128(1);
+
+fn web() -> ServiceName {
+    "web".parse().expect("a valid name")
+}
+
+/// Returns the ledger of the admitted node n1, and settings that use it.
+fn admitted() -> (SharedLedger, Settings) {
+    let (fence, incarnation) = (Duration::from_secs(30), Incarnation::from_u128(1));
+    let mut ledger = Ledger::new(promises::Settings {
+        node: node("n1"),
+        incarnation,
+        fence,
+        drift: GRACE,
+        patience: fence,
+    });
+    ledger.set_roster(Some((CLUSTER, [(node("n1"), Peer { address: String::new(), identity: 0 })].into())));
+    ledger.set_standing(Standing::Admitted);
+    let ledger = SharedLedger::new(ledger);
+    (ledger.clone(), Settings { ledger: Some(ServiceLedger::new(ledger, web())), ..settings() })
+}
+
+/// Returns true if n1 promises the service to another holder with this term.
+fn promises(ledger: &SharedLedger, term: i32, ms: u64) -> bool {
+    let subjects = vec![Subject::Service { name: web(), term, revision: 0 }];
+    let request =
+        PromiseRequest { cluster: CLUSTER, asked: [(node("n1"), 0)].into(), is_binding: true, subjects };
+    ledger.lock().promise(&request, at(ms)).answers[0].is_ok()
+}
+
+fn answer(core: &Core, answer: Result<Instant, Denial>) -> Event {
+    Event::Promised(core.wanted_promise().expect("the core requests promises").tenure, answer)
+}
+
+/// Returns a holder that has lost its session at 11 s, and has a promise until 12.5 s.
+fn detached() -> (SharedLedger, Core) {
+    let (ledger, settings) = admitted();
+    let mut core = holding_with(settings);
+    core.step(Event::Connected(false), at(10_500));
+    core.step(answer(&core, Ok(at(12_500))), at(10_510));
+    let effects = core.step(Event::Session(None), at(11_000));
+    assert!(effects.contains(&Effect::Put { grace: GRACE }), "the lease no longer covers the lifetime");
+    assert_eq!((core.phase(at(11_000)), core.note()), (LocalPhase::Held, Some(FAILSAFE_HOLDING)));
+    (ledger, core)
+}
+
+#[test]
+fn a_promise_delays_the_take_and_the_addresses_even_if_the_term_is_free() {
+    let (ledger, settings) = admitted();
+    let mut core = first_in_line(settings);
+    assert!(promises(&ledger, 1, 9_000));
+    assert_eq!(core.step(Event::Holder(None), at(10_000)), []);
+    assert_eq!((core.wake(), core.note()), (Some(at(11_000)), Some(FAILSAFE_PROMISED)));
+    let take = ticket(&core.step(Event::Tick, at(11_000)));
+    assert!(!promises(&ledger, 1, 11_000), "the service is claimed");
+    let record = ticket(&core.step(Event::Taken(take, Ok(taken())), at(11_010)));
+    core.step(Event::Recorded(record, Ok(())), at(11_020));
+    let probe = ticket(&core.step(Event::Tick, at(12_920)));
+    assert_eq!(core.step(Event::Probed(probe, Ok(None)), at(12_999)), []);
+    assert_eq!(core.step(Event::Tick, at(13_000)), [Effect::Put { grace: GRACE }]);
+}
+
+#[test]
+fn only_an_admitted_node_takes_a_service_and_only_a_pending_one_is_unfit() {
+    for (standing, is_unfit) in [(Standing::Unknown, false), (Standing::Pending, true)] {
+        let (ledger, settings) = admitted();
+        ledger.lock().set_standing(standing);
+        let mut core = first_in_line(settings);
+        assert_eq!(core.step(Event::Holder(None), at(10_000)), []);
+        assert_eq!(core.unfit().is_some_and(|why| why.contains("taskd node release")), is_unfit);
+        ledger.lock().set_standing(Standing::Admitted);
+        let effects = core.step(Event::Tick, core.wake().expect("the core polls its standing"));
+        assert!(matches!(effects[..], [Effect::Take { .. }]), "{effects:?}");
+    }
+}
+
+#[test]
+fn a_detached_tenure_ends_and_keeps_its_claim_until_the_addresses_are_gone() {
+    type Cause = fn(&SharedLedger, &Core) -> Event;
+    let causes: [(u64, Cause); 7] = [
+        (11_100, |_, _| Event::Stop),
+        (11_100, |_, _| Event::Assigned(None)),
+        (11_100, |_, _| Event::Term(Some((4, Term::Unknown)))),
+        (11_100, |_, core| answer(core, Err(Denial { reason: String::new(), is_superseded: true }))),
+        (11_100, |ledger, _| {
+            assert!(!promises(ledger, 4, 11_100));
+            Event::Tick
+        }),
+        (11_100, |ledger, _| {
+            ledger.lock().set_roster(None);
+            Event::Tick
+        }),
+        (911_000, |_, core| answer(core, Ok(at(913_000)))),
+    ];
+    for (row, (ms, cause)) in causes.into_iter().enumerate() {
+        let (ledger, mut core) = detached();
+        let roster = ledger.lock().roster().cloned();
+        let effects = core.step(cause(&ledger, &core), at(ms));
+        assert!(core.wanted_promise().is_none() && !core.may_announce(), "row {row}");
+        ledger.lock().set_roster(roster);
+        if !effects.contains(&Effect::Removed) {
+            assert!(effects.contains(&Effect::Remove) && !promises(&ledger, 1, ms), "row {row}");
+            core.step(Event::Removed(Ok(())), at(ms));
+        }
+        assert!(core.phase(at(ms)) == LocalPhase::Idle && promises(&ledger, 1, ms), "row {row}");
+    }
+}
+
+#[test]
+fn a_failed_check_removes_the_addresses_until_it_passes_and_releases_only_with_a_lease() {
+    let unfit = || Event::Fitness(Some("a check fails".to_owned()));
+    let (_, mut core) = detached();
+    assert!(core.step(unfit(), at(11_100)).contains(&Effect::Remove));
+    core.step(Event::Removed(Ok(())), at(11_100));
+    assert_eq!((core.phase(at(11_100)), core.wanted_promise()), (LocalPhase::Waiting, None));
+
+    assert_eq!(core.step(Event::Fitness(None), at(20_000)), []);
+    let probe = ticket(&core.step(answer(&core, Ok(at(22_000))), at(20_010)));
+    assert_eq!(core.step(Event::Probed(probe, Ok(None)), at(20_090)), [Effect::Put { grace: GRACE }]);
+
+    core.step(unfit(), at(20_100));
+    let resume = ticket(&core.step(Event::Session(Some(2)), at(30_000)));
+    let resumed = Taken { term_version: 4, sent: at(30_000), ..taken() };
+    let effects = core.step(Event::Taken(resume, Ok(resumed)), at(30_010));
+    assert!(matches!(effects[..], [.., Effect::Release { term_version: 4, free: true, .. }]), "{effects:?}");
+}
+
+#[test]
+fn a_lost_response_and_stale_events_do_not_end_a_resumed_tenure() {
+    let (_, mut core) = detached();
+    let stale_denial = answer(&core, Err(Denial { reason: String::new(), is_superseded: true }));
+    let first = ticket(&core.step(Event::Session(Some(2)), at(11_100)));
+    core.step(Event::Lease(LeaseNow::Lost("the session expired".to_owned())), at(11_100));
+    core.step(Event::Taken(first, Err(Refused::Failed("no response".to_owned()))), at(11_200));
+    let own = Term::Held { node: node("n1"), take: taken().take, grace: GRACE };
+    core.step(Event::Term(Some((4, own))), at(11_210));
+    let second = ticket(&core.step(Event::Tick, at(11_400)));
+    core.step(Event::Taken(second, Ok(Taken { term_version: 5, sent: at(11_400), ..taken() })), at(11_410));
+    for event in [stale_denial, Event::Taken(first, Err(Refused::Stale(String::new()))), Event::Holder(None)]
+    {
+        assert_eq!(core.step(event, at(12_600)), []);
+    }
+    assert!(core.may_announce() && core.wanted_promise().is_none() && core.note().is_none());
+
+    let effects = core.step(Event::Lease(LeaseNow::Lost("the term was edited".to_owned())), at(12_700));
+    assert!(effects.contains(&Effect::Remove) && core.wanted_promise().is_none(), "{effects:?}");
+}
+
+#[test]
+fn a_dormant_tenure_reports_the_denial_and_resumes_only_after_admission() {
+    let (ledger, mut core) = detached();
+    ledger.lock().set_standing(Standing::Pending);
+    let denial = Denial { reason: "n2 is not responding".to_owned(), is_superseded: false };
+    core.step(answer(&core, Err(denial)), at(12_400));
+    assert_eq!(core.wake(), Some(at(12_500)));
+    assert!(core.step(Event::Tick, at(12_500)).contains(&Effect::Remove));
+    core.step(Event::Removed(Ok(())), at(12_500));
+    assert_eq!(core.note(), Some("cannot keep the addresses in failsafe mode: n2 is not responding"));
+    assert_eq!(core.step(Event::Session(Some(2)), at(200_000)), [Effect::DropLease]);
+    assert_eq!(core.unfit(), None);
+    ledger.lock().set_standing(Standing::Admitted);
+    assert!(matches!(core.step(Event::Tick, at(200_050))[..], [Effect::Resume(_)]));
+}

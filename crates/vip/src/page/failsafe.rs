@@ -1,0 +1,52 @@
+//! Diagnosis of a service in failsafe mode, where the documents in ZooKeeper are outdated or name no holder.
+
+use proto::NodeId;
+use proto::vip::{Backend, LocalPhase, ServiceState};
+
+use super::diagnosis::{Diagnosis, StatusInput};
+use crate::holder::{FAILSAFE_DENIED, FAILSAFE_HOLDING, FAILSAFE_PROMISED};
+use crate::store::Term;
+
+/// Returns this node if it has the addresses under a promise.
+pub(super) fn holder<'a>(input: &StatusInput<'a>) -> Option<&'a NodeId> {
+    let me = &input.view.node;
+    let own = input.local(me)?;
+    (own.phase == LocalPhase::Held && own.note.as_deref() == Some(FAILSAFE_HOLDING)).then_some(me)
+}
+
+/// Explains the state of a service if failsafe mode determines it.
+pub(super) fn diagnose(input: &StatusInput<'_>) -> Option<Diagnosis> {
+    let note = |node: &NodeId| input.local(node)?.note.as_deref();
+    let me = &input.view.node;
+    if holder(input).is_some() {
+        let is_dry = input.view.own.backend == Backend::DryRun;
+        return Some(Diagnosis::trouble(
+            if is_dry { ServiceState::DryRun } else { ServiceState::Held },
+            format!("{me} is {FAILSAFE_HOLDING}"),
+            "restore access to the coordination service, and keep all nodes running until then; check taskd \
+             cluster status",
+        ));
+    }
+    if let Some(denied) = note(me).filter(|note| note.starts_with(FAILSAFE_DENIED)) {
+        return Some(Diagnosis::trouble(
+            ServiceState::Down,
+            format!("{me} is not renewing its lease and {denied}"),
+            "the addresses will be restored automatically when this is fixed, or on this node or its successor \
+             when the coordination service responds; check taskd cluster status",
+        ));
+    }
+    let Some(Term::Held { node, .. }) = &input.documents.term else { return None };
+    let is_promised = input.view.connected
+        && input.documents.holder.is_none()
+        && input.reports.keys().any(|node| note(node) == Some(FAILSAFE_PROMISED));
+    is_promised.then(|| Diagnosis {
+        state: ServiceState::Taking,
+        words: format!(
+            "{node} has lost its session and may be holding the service in failsafe mode; a successor \
+             acquires it unless {node} reconnects before the promises expire"
+        ),
+        is_trouble: false,
+        remedy: None,
+        command: None,
+    })
+}
