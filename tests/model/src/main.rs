@@ -1,23 +1,27 @@
-//! Explores both models and says what was found.
+//! Explores the models and prints the results.
 
 use std::fmt::Debug;
 use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
 use clap::Parser;
+use model::failsafe::{self, Scenario, Size};
 use model::ours::{Bounds, Kind, Ours, Start};
 use model::report::{Report, Steps, explore};
 use model::seed::{self, Seed};
 
-/// Explores the seed's design and our own election: every state that can be reached within bounds.
+/// Explores the seed's design, our own election and failsafe mode: every state that can be reached within bounds.
 ///
-/// The exit code is 1 if our election breaks a rule, or if the seed's design keeps its own.
+/// The exit code is 1 if our election or failsafe mode breaks a rule, or if the seed's design keeps its own.
 #[derive(Debug, Parser)]
 struct Args {
     /// The large bounds: minutes and gigabytes, in a release build.
     #[arg(long)]
     full: bool,
-    /// Our election within bounds of one's own: this many faults.
+    /// Explore only failsafe mode.
+    #[arg(long, conflicts_with_all = ["cold", "overtaking", "nodes", "kinds", "recovery", "steps_max"])]
+    failsafe: bool,
+    /// Explore only the election, or failsafe mode with `--failsafe`, with this many faults.
     #[arg(long)]
     faults: Option<u8>,
     /// Start from three nodes that have just joined, instead of one that has led for a while.
@@ -46,18 +50,42 @@ struct Args {
 fn main() -> Result<ExitCode> {
     let args = Args::parse();
     let mut good = true;
+    if args.failsafe || args.faults.is_none() {
+        good &= failsafe_holds(&args);
+    }
+    if !args.failsafe {
+        good &= election_holds(&args)?;
+    }
+    Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn failsafe_holds(args: &Args) -> bool {
+    let mut good = true;
+    for mut scenario in Scenario::all(if args.full { Size::Large } else { Size::Small }) {
+        if let Some(faults) = args.faults {
+            scenario = scenario.with_faults(faults);
+        }
+        let report = failsafe::explore(&scenario);
+        println!("{report}");
+        good &= report.passes();
+    }
+    good
+}
+
+fn election_holds(args: &Args) -> Result<bool> {
+    let mut good = true;
     if args.faults.is_none() {
         good &= seed_shows(seed::DEADLOCK);
         good &= seed_shows(seed::LEADERLESS);
     }
-    for bounds in bounds(&args)? {
+    for bounds in bounds(args)? {
         let model = Ours::new(bounds.clone());
         let steps_max = args.steps_max.or(bounds.steps_max);
         let mut report = explore("ours", bounds.to_string(), model, args.threads, steps_max);
         println!("{report}");
         good &= keeps_its_rules(&mut report, model::ours::tell);
     }
-    Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(good)
 }
 
 fn bounds(args: &Args) -> Result<Vec<Bounds>> {

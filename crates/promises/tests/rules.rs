@@ -1,0 +1,236 @@
+//! The rules of the ledger and the roster that the model in `tests/model` does not exercise.
+
+#![expect(clippy::unwrap_used, reason = "the helpers of tests may panic")]
+
+use std::time::Duration;
+
+use clock::Instant;
+use promises::{Blocked, Entry, Ledger, ROSTER_MAX, Roster, Settings, Standing, conclude};
+use proto::failsafe::{Denial, Peer, PromiseRequest, PromiseResponse, Subject};
+use proto::vip::ServiceName;
+use proto::{ClusterId, Incarnation, NodeId};
+
+const CLUSTER: ClusterId = ClusterId::from_u128(1);
+const INCARNATION: Incarnation = Incarnation::from_u128(1);
+
+fn at(seconds: u64) -> Instant {
+    Instant::default() + Duration::from_secs(1_000 + seconds)
+}
+
+fn node(number: usize) -> NodeId {
+    format!("n{number}").parse().unwrap()
+}
+
+fn peer(identity: u32) -> Peer {
+    Peer { address: String::new(), identity }
+}
+
+fn web() -> ServiceName {
+    "web".parse().unwrap()
+}
+
+fn service(term: i32, revision: u64) -> Subject {
+    Subject::Service { name: web(), term, revision }
+}
+
+fn attempts(holder: usize) -> Subject {
+    Subject::Attempts(node(holder))
+}
+
+/// Returns the ledger of n1, which is admitted to a roster of `nodes` nodes.
+fn ledger(nodes: usize) -> Ledger {
+    let mut ledger = Ledger::new(Settings {
+        node: node(1),
+        incarnation: INCARNATION,
+        fence: Duration::from_secs(30),
+        drift: Duration::from_secs(1),
+        patience: Duration::from_secs(15),
+    });
+    ledger.set_roster(Some((CLUSTER, (1..=nodes).map(|number| (node(number), peer(1))).collect())));
+    ledger.set_standing(Standing::Admitted);
+    ledger
+}
+
+/// Returns a binding request to all nodes in the ledger's copy of the roster.
+fn request(ledger: &Ledger, subject: Subject) -> PromiseRequest {
+    let asked = ledger.roster().unwrap().1.keys().map(|node| (node.clone(), 1)).collect();
+    PromiseRequest { cluster: CLUSTER, asked, is_binding: true, subjects: vec![subject] }
+}
+
+fn ask(ledger: &mut Ledger, subject: Subject, seconds: u64) -> Result<u64, Denial> {
+    ledger.promise(&request(ledger, subject), at(seconds)).answers.remove(0)
+}
+
+fn denied(reason: &str) -> Result<u64, Denial> {
+    Err(Denial { reason: reason.to_owned(), is_superseded: false })
+}
+
+fn entry(number: usize, identity: u32, is_admitted: bool) -> Entry {
+    Entry { node: node(number), peer: peer(identity), member: String::new(), is_admitted, abstains: false }
+}
+
+#[test]
+fn only_a_binding_request_binds_and_attempts_get_an_allowance_for_drift() {
+    let mut ledger = ledger(2);
+    let trial = PromiseRequest { is_binding: false, ..request(&ledger, attempts(2)) };
+    assert_eq!(ledger.promise(&trial, at(0)).answers, [Ok(30_000)]);
+    assert_eq!(ledger.may_give_up(&node(2), INCARNATION, at(0)), Ok(()));
+    assert!(!ledger.is_active(at(0)));
+
+    assert_eq!(ask(&mut ledger, attempts(2), 0), Ok(30_000));
+    assert!(ledger.is_active(at(0)));
+    ledger.prune(at(30));
+    assert_eq!(ledger.give_up(&node(2), INCARNATION, at(30)), Err(Blocked::Promised(at(31))));
+    assert_eq!(ledger.give_up(&node(3), INCARNATION, at(30)), Ok(()), "the promise covers one holder");
+    assert_eq!(ledger.give_up(&node(2), INCARNATION, at(31)), Ok(()));
+}
+
+#[test]
+fn a_leader_stops_promising_after_it_has_served_throughout_its_patience() {
+    let mut ledger = ledger(2);
+    // The outage itself does not count.
+    assert!([0, 9, 18].into_iter().all(|second| ask(&mut ledger, service(1, 0), second).is_ok()));
+    for second in [20, 27, 34] {
+        ledger.set_serving(true, at(second));
+        assert_eq!(ask(&mut ledger, service(1, 0), second), Ok(2_000));
+    }
+    let impatient = denied("n1 is the leader and can reach ZooKeeper");
+    assert_eq!(ask(&mut ledger, service(1, 0), 35), impatient);
+    assert!(ask(&mut ledger, attempts(2), 35).is_ok(), "each subject has its own count");
+    assert_eq!(ask(&mut ledger, service(1, 0), 44), impatient, "a denied request continues the count");
+
+    let mut suspended = ledger.clone();
+    suspended.set_serving(false, at(45));
+    assert!(ask(&mut suspended, service(1, 0), 45).is_ok());
+    assert!(ask(&mut ledger, service(1, 0), 54).is_ok(), "a pause of 10 s restarts the count");
+}
+
+#[test]
+fn a_newer_configuration_denies_only_services() {
+    let mut ledger = ledger(2);
+    ledger.set_revision(5);
+    assert_eq!(ask(&mut ledger, service(1, 4), 0), denied("n1 has a newer cluster configuration"));
+    for subject in [service(1, 5), service(1, 6), attempts(2)] {
+        assert!(ask(&mut ledger, subject, 0).is_ok());
+    }
+}
+
+#[test]
+fn a_rollback_or_another_cluster_denies_everything() {
+    let mut ledger = ledger(1);
+    let foreign = PromiseRequest { cluster: ClusterId::from_u128(2), ..request(&ledger, attempts(2)) };
+    assert_eq!(ledger.promise(&foreign, at(0)).answers, [denied("n1 belongs to another cluster")]);
+
+    ledger.set_rolled_back(true);
+    for subject in [service(1, 0), attempts(2)] {
+        assert_eq!(ask(&mut ledger, subject, 0), denied("n1 has detected a rollback"));
+    }
+    assert_eq!(ledger.renew_alone(at(0)), None);
+    assert_eq!(ledger.bound_until(), Instant::default());
+}
+
+#[test]
+fn the_holder_with_the_earlier_term_is_superseded() {
+    // (this node's term, the requester's term, the requester is superseded, this node is superseded)
+    let rows = [(Some(5), 4, true, false), (Some(5), 6, false, true), (None, 4, false, false)];
+    for (own, term, requester, this) in rows {
+        let mut ledger = ledger(2);
+        ledger.claim(&web(), at(0)).unwrap();
+        if let Some(own) = own {
+            ledger.claimed(&web(), own);
+        }
+        let denial = ask(&mut ledger, service(term, 0), 0).unwrap_err();
+        assert_eq!((denial.is_superseded, ledger.is_superseded(&web())), (requester, this), "{own:?} {term}");
+        ledger.unclaim(&web());
+        assert!(ask(&mut ledger, service(term, 0), 0).is_ok() && !ledger.is_superseded(&web()));
+    }
+}
+
+#[test]
+fn abandoned_attempts_are_denied_until_the_holder_is_reconciled_or_an_hour_has_passed() {
+    let mut ledger = ledger(3);
+    for holder in [2, 3] {
+        ledger.give_up(&node(holder), INCARNATION, at(0)).unwrap();
+    }
+    ledger.reconciled(&node(2));
+    ledger.prune(at(3_599));
+    assert!(ask(&mut ledger, attempts(2), 3_599).is_ok());
+    assert_eq!(ask(&mut ledger, attempts(3), 3_599), denied("n1 has abandoned the attempts"));
+    ledger.prune(at(3_600));
+    assert!(ask(&mut ledger, attempts(3), 3_600).is_ok());
+}
+
+#[test]
+fn a_node_that_is_alone_keeps_the_attempts_of_its_running_daemon() {
+    let mut alone = ledger(1);
+    assert!(alone.may_give_up(&node(1), INCARNATION, at(0)).is_err());
+    assert_eq!(alone.may_give_up(&node(1), Incarnation::from_u128(2), at(0)), Ok(()));
+    assert_eq!(alone.renew_alone(at(0)), Some(at(30)));
+    assert_eq!(alone.bound_until(), at(31), "a new node has to wait for the renewal");
+    assert_eq!(ledger(2).renew_alone(at(0)), None);
+}
+
+#[test]
+fn the_roster_and_the_number_of_subjects_are_limited() {
+    assert!(ask(&mut ledger(ROSTER_MAX), attempts(2), 0).is_ok());
+    let too_many = denied("n1 has too many nodes on its roster");
+    assert_eq!(ask(&mut ledger(ROSTER_MAX + 1), attempts(2), 0), too_many);
+
+    let mut ledger = ledger(2);
+    let flood =
+        PromiseRequest { subjects: (0..=16_384).map(attempts).collect(), ..request(&ledger, attempts(0)) };
+    let mut answers = ledger.promise(&flood, at(0)).answers;
+    assert_eq!(answers.pop(), Some(denied("n1 has too many promises in force")));
+    assert!(answers.iter().all(Result::is_ok));
+    assert!(ask(&mut ledger, attempts(2), 1).is_ok(), "a renewal needs no room");
+    ledger.prune(at(60));
+    assert!(ask(&mut ledger, service(1, 0), 60).is_ok());
+}
+
+#[test]
+fn a_round_yields_the_shortest_promise_or_the_most_important_denial() {
+    let superseded = Denial { reason: "taken".to_owned(), is_superseded: true };
+    let response = |answers| {
+        Ok(PromiseResponse { node: node(1), is_serving: false, unasked: Default::default(), answers })
+    };
+    let responses = [
+        response(vec![Ok(30_000), denied("busy"), Ok(2_000)]),
+        response(vec![Ok(6_000), Err(superseded.clone())]),
+    ];
+    let incomplete = denied("a response was incomplete").unwrap_err();
+    assert_eq!(conclude(at(0), 3, &responses, 2), [Ok(at(6)), Err(superseded), Err(incomplete)]);
+}
+
+#[test]
+fn a_new_identity_replaces_the_entry_and_needs_a_sponsor() {
+    let mut roster = Roster { nodes: vec![entry(1, 1, true), entry(2, 1, true)] };
+    assert!(!roster.register(entry(1, 1, false)));
+    assert_eq!(roster.nodes, [entry(1, 1, true), entry(2, 1, true)]);
+    assert!(!roster.register(entry(1, 7, true)));
+    assert_eq!(roster.nodes, [entry(2, 1, true), entry(1, 7, false)]);
+
+    // Once no admitted node remains, only the oldest entry admits itself.
+    assert!(!roster.register(entry(2, 8, false)));
+    assert!(roster.register(entry(1, 7, false)));
+    assert_eq!(roster.nodes, [entry(1, 7, true), entry(2, 8, false)]);
+
+    let mut ledger = ledger(2);
+    let outdated = request(&ledger, attempts(2));
+    ledger.set_roster(Some((CLUSTER, [(node(1), peer(1)), (node(2), peer(8))].into())));
+    let response = ledger.promise(&outdated, at(0));
+    assert_eq!(response.answers, [denied("n1 has a different roster")]);
+    assert_eq!(response.unasked, [(node(2), peer(8))].into());
+}
+
+#[test]
+fn only_an_admitted_node_admits_or_forgets_another_one() {
+    let before = Roster { nodes: vec![entry(1, 1, true), entry(2, 1, false), entry(3, 1, false)] };
+    let mut roster = before.clone();
+    roster.admit(&node(2), &node(3));
+    roster.forget(&node(2), &node(1));
+    roster.forget(&node(1), &node(1));
+    assert_eq!(roster, before);
+    roster.admit(&node(1), &node(3));
+    roster.forget(&node(3), &node(1));
+    assert_eq!(roster.nodes, [entry(2, 1, false), entry(3, 1, true)]);
+}

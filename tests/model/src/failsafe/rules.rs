@@ -1,0 +1,254 @@
+//! Calls of the production `promises` crate on the model's compact state.
+//!
+//! A [`Ledger`] contains absolute times, so equal situations would be different states. The model instead stores how long ago
+//! each call that still has an effect was made, and replays those calls on a new ledger. The results are cached.
+
+use std::time::Duration;
+
+use clock::Instant;
+use promises::{Entry, Ledger, Roster, SERVICE_GRACE, SERVICE_PROMISE, Settings, Standing, conclude};
+use proto::failsafe::{Denial, Peer, Peers, PromiseRequest, PromiseResponse, Subject};
+use proto::vip::ServiceName;
+use proto::{ClusterId, Incarnation, NodeId};
+
+use super::event::NODES;
+use super::hash::Map;
+
+/// The present, on every node's clock.
+const NOW: Instant = Instant::from_nanos(1_000_000_000_000);
+const FENCE: Duration = Duration::from_secs(4);
+const CLUSTER: ClusterId = ClusterId::from_u128(1);
+const INCARNATION: Incarnation = Incarnation::from_u128(1);
+
+/// The identity of each node in a set, or zero for a node that is not in it.
+pub(super) type Identities = [u8; NODES];
+
+/// The empty set. As a copy of the roster, it means that the node has none.
+pub(super) const NO_NODES: Identities = [0; NODES];
+
+/// The calls from which a node's ledger is rebuilt.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct History {
+    pub(super) copy: Identities,
+    pub(super) standing: Standing,
+    pub(super) has_claim: bool,
+    /// The ticks since the latest promise.
+    pub(super) promised: Option<u8>,
+    /// The ticks since the latest call of [`Ledger::assume_promises`].
+    pub(super) assumed: Option<u8>,
+}
+
+impl History {
+    /// Returns the history of a daemon that has just started.
+    pub(super) const fn new(copy: Identities) -> Self {
+        Self { copy, standing: Standing::Unknown, has_claim: false, promised: None, assumed: None }
+    }
+}
+
+/// A call of a ledger.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Call {
+    Promise { asked: Identities, is_own: bool },
+    Claim,
+    GiveUp,
+    BoundFor,
+}
+
+/// The result of a [`Call`].
+#[derive(Clone, Copy)]
+pub(super) struct Reply {
+    /// The duration of the promise or of the wait. Not set if the call was denied.
+    pub(super) ticks: Option<u8>,
+    pub(super) unasked: Identities,
+}
+
+/// An entry of the roster.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Row {
+    pub(super) node: usize,
+    pub(super) identity: u8,
+    /// True if the entry names the node's current membership.
+    pub(super) is_present: bool,
+    pub(super) is_admitted: bool,
+    pub(super) abstains: bool,
+}
+
+/// The roster, oldest entry first.
+pub(super) type Table = [Option<Row>; NODES];
+
+/// A change of the roster.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Edit {
+    Register(Row),
+    Admit { sponsor: usize, node: usize },
+    Forget { witness: usize, node: usize },
+    Release(usize),
+}
+
+/// The production rules for one subject and one length of a tick.
+pub(super) struct Rules {
+    tick: Duration,
+    subject: Subject,
+    service: ServiceName,
+    names: [NodeId; NODES],
+    replies: Map<(usize, History, Call), Reply>,
+    edits: Map<(Table, Edit), (Table, bool)>,
+    /// [`SERVICE_GRACE`] in ticks. The service's configured takeover grace is the same.
+    pub(super) grace: u8,
+    /// The fence in ticks.
+    pub(super) fence: u8,
+    /// The ticks after which a promise has no effect.
+    pub(super) horizon: u8,
+}
+
+impl Rules {
+    pub(super) fn new(tick: Duration, is_service: bool) -> Self {
+        let names = ["n1", "n2", "n3"].map(|name| name.parse::<NodeId>().expect("the name is valid"));
+        let service: ServiceName = "web".parse().expect("the name is valid");
+        let subject = if is_service {
+            Subject::Service { name: service.clone(), term: 1, revision: 0 }
+        } else {
+            Subject::Attempts(names[0].clone())
+        };
+        Self {
+            tick,
+            subject,
+            service,
+            names,
+            replies: Map::default(),
+            edits: Map::default(),
+            grace: ticks(SERVICE_GRACE, tick),
+            fence: ticks(FENCE, tick),
+            horizon: ticks(FENCE.max(SERVICE_PROMISE + SERVICE_GRACE), tick),
+        }
+    }
+
+    /// Returns what the node's ledger responds. The caller records the call in the history.
+    pub(super) fn call(&mut self, node: usize, history: History, call: Call) -> Reply {
+        if let Some(reply) = self.replies.get(&(node, history, call)) {
+            return *reply;
+        }
+        let (mut ledger, mut unasked) = (self.replay(node, history), NO_NODES);
+        let span = match call {
+            Call::Promise { asked, is_own } => {
+                let respond = if is_own { Ledger::promise_own } else { Ledger::promise };
+                let response = respond(&mut ledger, &self.request(asked), NOW);
+                for (name, peer) in &response.unasked {
+                    unasked[self.index(name)] = peer.identity as u8;
+                }
+                response.answers[0].as_ref().ok().map(|ms| Duration::from_millis(*ms))
+            }
+            Call::Claim => ledger.claim(&self.service, NOW).ok().map(|at| at.since(NOW)),
+            Call::GiveUp => ledger.give_up(&self.names[0], INCARNATION, NOW).ok().map(|()| Duration::ZERO),
+            Call::BoundFor => Some(ledger.bound_until().since(NOW)),
+        };
+        let reply = Reply { ticks: span.map(|span| ticks(span, self.tick)), unasked };
+        self.replies.insert((node, history, call), reply);
+        reply
+    }
+
+    /// Returns the changed roster, and the result of [`Roster::register`].
+    pub(super) fn edit(&mut self, table: Table, edit: Edit) -> (Table, bool) {
+        if let Some(result) = self.edits.get(&(table, edit)) {
+            return *result;
+        }
+        let mut roster = Roster { nodes: table.iter().flatten().map(|row| self.entry(row)).collect() };
+        let mut is_orphaned = false;
+        match edit {
+            Edit::Register(own) => is_orphaned = roster.register(self.entry(&own)),
+            Edit::Admit { sponsor, node } => roster.admit(&self.names[sponsor], &self.names[node]),
+            Edit::Forget { witness, node } => roster.forget(&self.names[witness], &self.names[node]),
+            Edit::Release(node) => roster.release(&self.names[node]),
+        }
+        let edited = std::array::from_fn(|index| roster.nodes.get(index).map(|entry| self.row(entry)));
+        self.edits.insert((table, edit), (edited, is_orphaned));
+        (edited, is_orphaned)
+    }
+
+    /// Returns the remaining ticks of a round that began `age` ticks ago. Each answer is a duration, or zero if there is none.
+    pub(super) fn conclude(&self, age: u8, answers: &[u8], required: usize) -> Option<u8> {
+        let response = |answer: &u8| match answer {
+            0 => Err(Denial { reason: String::new(), is_superseded: false }),
+            _ => Ok(PromiseResponse {
+                node: self.names[0].clone(),
+                is_serving: false,
+                unasked: Peers::new(),
+                answers: vec![Ok(self.span(*answer).as_millis() as u64)],
+            }),
+        };
+        let responses: Vec<_> = answers.iter().map(response).collect();
+        let until = conclude(NOW - self.span(age), 1, &responses, required).pop()?.ok()?;
+        Some(ticks(until.since(NOW), self.tick))
+    }
+
+    fn replay(&self, node: usize, history: History) -> Ledger {
+        let mut ledger = Ledger::new(Settings {
+            node: self.names[node].clone(),
+            incarnation: INCARNATION,
+            fence: FENCE,
+            drift: Duration::ZERO,
+            patience: Duration::MAX,
+        });
+        if let Some(age) = history.assumed {
+            ledger.assume_promises(FENCE, NOW - self.span(age));
+        }
+        if let Some(age) = history.promised {
+            ledger.set_roster(Some((CLUSTER, self.peers([1; NODES]))));
+            ledger.promise(&self.request([1; NODES]), NOW - self.span(age));
+        }
+        if history.has_claim {
+            ledger.claimed(&self.service, 1);
+        }
+        ledger.set_roster((history.copy != NO_NODES).then(|| (CLUSTER, self.peers(history.copy))));
+        ledger.set_standing(history.standing);
+        ledger.prune(NOW);
+        ledger
+    }
+
+    fn request(&self, asked: Identities) -> PromiseRequest {
+        let asked = self.peers(asked).into_iter().map(|(name, peer)| (name, peer.identity)).collect();
+        PromiseRequest { cluster: CLUSTER, asked, is_binding: true, subjects: vec![self.subject.clone()] }
+    }
+
+    fn peers(&self, identities: Identities) -> Peers {
+        let listed = self.names.iter().zip(identities).filter(|(_, identity)| *identity != 0);
+        listed.map(|(name, identity)| (name.clone(), peer(identity))).collect()
+    }
+
+    fn entry(&self, row: &Row) -> Entry {
+        Entry {
+            node: self.names[row.node].clone(),
+            peer: peer(row.identity),
+            member: if row.is_present { "current" } else { "expired" }.to_owned(),
+            is_admitted: row.is_admitted,
+            abstains: row.abstains,
+        }
+    }
+
+    fn row(&self, entry: &Entry) -> Row {
+        Row {
+            node: self.index(&entry.node),
+            identity: entry.peer.identity as u8,
+            is_present: entry.member == "current",
+            is_admitted: entry.is_admitted,
+            abstains: entry.abstains,
+        }
+    }
+
+    fn index(&self, name: &NodeId) -> usize {
+        self.names.iter().position(|known| known == name).expect("the rules invent no nodes")
+    }
+
+    fn span(&self, ticks: u8) -> Duration {
+        self.tick * u32::from(ticks)
+    }
+}
+
+fn peer(identity: u8) -> Peer {
+    Peer { address: String::new(), identity: identity.into() }
+}
+
+fn ticks(span: Duration, tick: Duration) -> u8 {
+    assert!(span.as_millis().is_multiple_of(tick.as_millis()), "{span:?} is not a multiple of {tick:?}");
+    (span.as_millis() / tick.as_millis()) as u8
+}
