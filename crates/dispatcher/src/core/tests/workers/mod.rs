@@ -312,8 +312,7 @@ fn a_promise_for_a_worker_outlasts_its_lease() {
         );
         leader.pass(1_100);
         assert_eq!(leader.state(id), TaskState::Queued);
-        let is_promised = promise(&ledger, &worker.id.name, leader.now().at).is_some();
-        assert_eq!(is_promised, on_lost == LostPolicy::RequeueNow);
+        assert_eq!(promise(&ledger, &worker.id.name, leader.now().at), None);
         leader.sync(&mut worker);
         assert!(promise(&ledger, &worker.id.name, leader.now().at).is_some());
     }
