@@ -1,4 +1,4 @@
-# A node and a Python worker. Every API request needs one of the tokens that the node generates at its first start. See
+# A node and a Python worker. Access to tasks and status needs a token, which the node generates at its first start. See
 # docs/guides/containers.md.
 name: taskd
 
