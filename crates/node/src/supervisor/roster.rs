@@ -81,7 +81,7 @@ impl Supervisor {
         let Some(running) = self.failsafe.take_running() else { return };
         let within = self.share(STOP_SHARE).min(self.stop_timeout(VIPS_BY));
         let abort = self.begin(Part::Failsafe, "shutdown", async move {
-            running.stop(within).await;
+            let _stopped = running.stop(within).await;
             Returned::FailsafeStopped
         });
         self.failsafe = Slot::Stopping { abort };

@@ -190,9 +190,10 @@ async fn a_new_node_is_pending_after_a_crash_but_not_after_a_graceful_stop() {
     cluster.nodes[1].stop().await;
     cluster.nodes[2].spawn();
     reports(&cluster, json!({ "roster": ["n2", "n3"], "pending": [], "problem": "n2 is absent" })).await;
-    cluster.healthy(1).await;
-    let forgotten = cluster.cli(&["node", "forget", "n2"]).await;
-    assert_eq!(forgotten.code, 0, "{forgotten:?}");
+    until("n2 is forgotten", SOON, async || {
+        (cluster.cli(&["node", "forget", "n2"]).await.code == 0).then_some(())
+    })
+    .await;
     // Only the roster still lists n2.
     release(&cluster, "n2").await;
     ready(&cluster, &["n3"]).await;
