@@ -59,6 +59,7 @@ mod stalls;
 mod stop;
 mod support;
 mod sweep;
+mod tolerance;
 mod vips;
 mod wedge;
 mod work;
