@@ -82,7 +82,8 @@ struct Options {
     /// of case names, as in `leader-*/mtu`
     #[arg(long, value_delimiter = ',', value_name = "KIND,…")]
     only: Vec<String>,
-    /// Clusters at a time [default: 2; with `--parts progress`: up to 32, while the CPUs have idle time; with `--parts failsafe`: 16]
+    /// Clusters at a time [default: 2; with `--parts progress` up to 32 and with `--parts failsafe` up to 16, while the CPUs have
+    /// idle time]
     #[arg(long)]
     labs: Option<usize>,
     /// Faults on one cluster before it is taken down and a new one starts

@@ -48,6 +48,7 @@ const PROOFS: &[Proof] = &[
     proof("systemd unit and task-wide resource limits", "cargo xtask acceptance systemd"),
     proof("Package upgrade and downgrade with running tasks, and purge", "cargo xtask acceptance package"),
     proof("Installation guide, executed on three clean machines", "cargo xtask acceptance install"),
+    proof("Container image and Compose example, without a container engine", "cargo xtask acceptance image"),
     proof(
         "Enable TLS, rotate and revoke certificates on a running cluster",
         "cargo xtask acceptance encryption",
@@ -71,6 +72,8 @@ const PROOFS: &[Proof] = &[
         "Progress sample with each progress mechanism disabled",
         "cargo xtask faults --parts progress --each-bug",
     ),
+    proof("Five minutes without ZooKeeper", "cargo xtask faults --parts outage"),
+    proof("200 outages combined with other faults", "cargo xtask faults --parts failsafe --runs 200"),
     proof("Model check of the election with large bounds", "cargo xtask faults --parts model"),
     proof("Detection of planted bugs", "cargo xtask faults --parts planted"),
     proof(

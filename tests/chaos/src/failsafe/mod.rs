@@ -21,12 +21,11 @@ use self::plan::Plan;
 use self::run::{COUNTS, Outcome};
 use crate::batch::copy_logs;
 use crate::node::Program;
+use crate::progress::pace;
 use crate::tasks::{Options, TaskResults, in_scratch_dir};
 
-/// The default number of concurrent runs. A run mostly waits.
+/// The default upper bound on concurrent runs. A run mostly waits, but [`pace`] admits fewer for a debug build.
 const LABS: usize = 16;
-/// The shortest interval between two starts, which need most of the CPU time.
-const START_INTERVAL: Duration = Duration::from_millis(1_500);
 /// The number of runs from which each of the [`COUNTS`] must be positive.
 const REPRESENTATIVE: usize = 16;
 
@@ -53,7 +52,7 @@ pub fn runs(options: &Options, labs: Option<usize>, plants_bug: bool) -> Result<
         // The lock is held while waiting, so that runs start one at a time.
         let next = || {
             let mut queue = lock(&queue);
-            queue.next().filter(|_| interrupt.sleep(START_INTERVAL).is_ok())
+            queue.next().filter(|_| pace::admit(interrupt).is_ok())
         };
         let work = || {
             while let Some(number) = next() {

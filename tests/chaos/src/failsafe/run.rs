@@ -66,6 +66,7 @@ pub(super) fn run(
     let eyes = Observer::addresses(&ground, SAMPLE_INTERVAL)?;
     let configure = |config: &mut NodeConfig| {
         config.set("node.slots", "16");
+        config.unset("tasks.heartbeat");
         config.set_quoted("tasks.fence_after", format!("{FENCE_MS}ms"));
         config.set_quoted("tasks.restart_extension", "4s");
         config.set_quoted("tasks.on_stop", if plan.leaves_tasks { "leave" } else { "kill" });

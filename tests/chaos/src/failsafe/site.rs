@@ -105,6 +105,8 @@ impl Site {
                 [("plain", None)].into_iter().chain(tolerance.map(|it| (TOLERANT, Some(it))))
             {
                 let name = format!("{prefix}-{node}");
+                // A tolerance cannot be combined with `requeue-now`.
+                let lost = if tolerance.is_some() { Lost::Requeue } else { lost };
                 let job = Job { limits: vec![(name.clone(), 1)], name, lost, retries: 20, ..Job::default() };
                 holders.push((
                     job,
@@ -254,7 +256,9 @@ impl Site {
         let history = fs::read_to_string(self.file("log"))?;
         let report =
             tasks::check(Evidence { jobs: &self.jobs, history: &history, views: &views, schedules: &[] });
-        violations.extend(report.violations.iter().map(ToString::to_string));
+        // Without the leader's list, every task would seem lost.
+        let found = report.violations.iter().filter(|it| !views.is_empty() || it.rule != tasks::Rule::Lost);
+        violations.extend(found.map(ToString::to_string));
         let failed = views.iter().filter(|view| view.is_final() && view.state != "succeeded");
         violations.extend(failed.map(|view| format!("task {} is {}", view.id, view.state)));
         for node in &self.cluster.nodes {

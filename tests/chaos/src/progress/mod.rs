@@ -14,7 +14,7 @@ mod disk;
 mod lab;
 mod network;
 mod oracle;
-mod pace;
+pub(crate) mod pace;
 mod play;
 mod record;
 mod report;

@@ -14,7 +14,7 @@ const IDLE_MIN: f64 = 0.25;
 const MEASUREMENTS_MAX: usize = 10;
 
 /// Waits until the machine has room for another case. Only one thread at a time may call this.
-pub(super) fn admit(interrupt: &Interrupt) -> Result<()> {
+pub(crate) fn admit(interrupt: &Interrupt) -> Result<()> {
     let outranks_nice =
         fs::read_to_string("/proc/self/stat").ok().and_then(|text| nice(&text)).is_some_and(|own| own <= 0);
     let read = || fs::read_to_string("/proc/stat").ok().and_then(|text| ticks(&text, outranks_nice));
