@@ -69,7 +69,7 @@ pub struct Conversion {
     pub text: String,
     /// The findings, sorted by file and line.
     pub findings: Vec<Finding>,
-    /// What the operator must verify or configure before enabling the services.
+    /// The points that the operator must verify or configure before enabling the services.
     pub notes: Vec<String>,
     /// The number of services.
     pub services: usize,
