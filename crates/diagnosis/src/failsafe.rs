@@ -38,7 +38,7 @@ pub(crate) fn status(input: &StatusInput) -> Option<FailsafeStatus> {
 }
 
 /// Returns true if promises are currently keeping virtual IPs or attempts.
-pub(crate) fn is_working(input: &StatusInput) -> bool {
+fn is_working(input: &StatusInput) -> bool {
     input.failsafe.as_ref().is_some_and(|status| status.active && status.problem.is_none())
 }
 

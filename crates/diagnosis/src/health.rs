@@ -22,7 +22,8 @@ pub fn is_ready(input: &StatusInput) -> Result<String, String> {
     if is_running && has_joined {
         return Ok(format!("{} has joined the cluster", input.node));
     }
-    if is_running && matches!(input.link, Link::Over { .. }) && crate::failsafe::is_working(input) {
+    let is_failsafe = input.failsafe.as_ref().is_some_and(|status| status.active);
+    if is_running && is_failsafe && matches!(input.link, Link::Over { .. }) {
         return Ok(format!("{} is in failsafe mode", input.node));
     }
     let why = own_condition(input).map(|condition| condition.words);
