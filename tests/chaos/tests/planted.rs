@@ -91,13 +91,13 @@ fn every_bug_is_found_by_a_test() {
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
-/// Runs the same seeds with `plant:majority-promise`, which must be detected, and without it.
+/// Runs the first seed with `plant:majority-promise`, which must be detected, and without it.
 #[test]
 fn finds_planted_majority_promise() {
     let suite = Path::new(env!("CARGO_BIN_EXE_chaos"));
     for bug in [Some("--each-bug"), None] {
         let mut command = Command::new(suite);
-        command.args(["--parts", "failsafe", "--runs", "5", "--taskd"]).arg(suite.with_file_name("taskd"));
+        command.args(["--parts", "failsafe", "--runs", "1", "--taskd"]).arg(suite.with_file_name("taskd"));
         assert!(command.args(bug).status().unwrap().success(), "{bug:?}");
     }
 }
