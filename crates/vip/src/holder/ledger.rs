@@ -1,5 +1,7 @@
 //! One service's part of the node's ledger of promises.
 
+use std::time::Duration;
+
 use clock::Instant;
 use promises::{Blocked, SharedLedger, Standing};
 use proto::vip::ServiceName;
@@ -25,9 +27,13 @@ impl ServiceLedger {
         self.ledger.lock().standing()
     }
 
-    /// Claims the service, and returns the earliest time for adding its addresses.
-    pub(super) fn claim(&self, now: Instant) -> Result<Instant, Blocked> {
-        self.ledger.lock().claim(&self.service, now)
+    /// Claims the service unless a promise was in force within the last `turn`. Returns the earliest time for adding its addresses.
+    pub(super) fn claim(&self, turn: Duration, now: Instant) -> Result<Instant, Blocked> {
+        let mut ledger = self.ledger.lock();
+        match ledger.service_promise(&self.service, now - turn) {
+            Some(until) => Err(Blocked::Promised(until)),
+            None => ledger.claim(&self.service, now),
+        }
     }
 
     /// Records that ZooKeeper has confirmed this node as the holder, at this version of the term.

@@ -23,7 +23,7 @@ impl Core {
     /// the node may not take the service yet. `turn` is the time that better nodes get after a promise has expired.
     pub(super) fn claim(&mut self, turn: Duration, now: Instant) -> Option<Instant> {
         let Some(ledger) = &self.settings.ledger else { return Some(Instant::default()) };
-        let claim = ledger.claim(now);
+        let claim = ledger.claim(turn, now);
         self.is_claimed |= claim.is_ok();
         self.is_promised = matches!(claim, Err(Blocked::Promised(_)));
         self.take_not_before = match claim {

@@ -70,6 +70,18 @@ fn a_promise_delays_the_take_and_the_addresses_even_if_the_term_is_free() {
 }
 
 #[test]
+fn a_better_node_has_its_turn_after_the_last_promise() {
+    let (ledger, settings) = admitted();
+    let mut core = first_in_line(Settings { me: node("n2"), ..settings });
+    assert!(promises(&ledger, 1, 9_000));
+    core.step(Event::Holder(None), at(9_000));
+    assert_eq!(core.step(Event::Tick, at(9_300)), []);
+    assert!(promises(&ledger, 1, 9_300));
+    assert_eq!((core.step(Event::Tick, at(11_300)), core.wake()), (vec![], Some(at(11_600))));
+    assert!(matches!(core.step(Event::Tick, at(11_600))[..], [Effect::Take { .. }]));
+}
+
+#[test]
 fn only_an_admitted_node_takes_a_service_and_only_a_pending_one_is_unfit() {
     for (standing, is_unfit) in [(Standing::Unknown, false), (Standing::Pending, true)] {
         let (ledger, settings) = admitted();

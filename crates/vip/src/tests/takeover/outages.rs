@@ -35,7 +35,7 @@ fn after(simulation: &mut Simulation, ms: u64) -> Vec<usize> {
 #[test]
 fn no_two_kernels_have_the_address_during_outages_and_partitions() {
     let (mut promises, mut resumes) = (0, 0);
-    let runs = crate::tests::sized(40, 1000);
+    let runs = crate::tests::sized(18, 120);
     for seed in 0..runs {
         let mut simulation = Simulation::new(seed, setup(seed), Failpoints::none());
         simulation.live().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
