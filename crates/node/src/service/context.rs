@@ -120,7 +120,7 @@ impl Context {
     /// Returns how long this node may continue to run the attempt without contact with a leader.
     ///
     /// Do not start a write to shared storage that could take longer, because the task may then be running on another node. The
-    /// time is renewed about once a second, up to `tasks.fence_after`.
+    /// time is renewed about once a second, up to `tasks.fence_after` plus the task's disconnect tolerance.
     pub fn right_left(&self) -> Duration {
         self.task.right.left()
     }
