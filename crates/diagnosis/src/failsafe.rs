@@ -57,7 +57,13 @@ pub(crate) fn during_outage(input: &StatusInput, mut finding: Finding) -> Findin
                     "; do not stop any node in the meantime, because failsafe mode needs all of them",
                 );
             }
-            "failsafe mode is keeping virtual IPs and running tasks".to_owned()
+            if status.active {
+                "failsafe mode is keeping virtual IPs and running tasks".to_owned()
+            } else {
+                // Only the holder knows why its requests fail, for example because it cannot reach a third node.
+                "failsafe mode is not active, so check the status on the nodes that had virtual IPs or running tasks"
+                    .to_owned()
+            }
         }
     };
     finding.words = format!("{}; {effect}", finding.words);

@@ -42,6 +42,12 @@ fn an_outage_reports_what_happens_to_addresses_and_tasks() {
 }
 
 #[test]
+fn a_node_without_promises_does_not_claim_that_addresses_are_kept() {
+    let summary = diagnose(&outage(|_| ())).summary;
+    assert!(summary.contains("; failsafe mode is not active, so check"), "{summary}");
+}
+
+#[test]
 fn an_absent_node_makes_it_unavailable_without_changing_the_health() {
     let input = with_roster(healthy(), |it| it.roster.push(node("n4")));
     assert_eq!(crate::failsafe::status(&input).unwrap().problem.as_deref(), Some("n4 is absent"));
