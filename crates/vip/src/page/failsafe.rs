@@ -31,8 +31,8 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Option<Diagnosis> {
         return Some(Diagnosis::trouble(
             ServiceState::Down,
             format!("{me} is not renewing its lease and {denied}"),
-            "the addresses will be restored automatically when this is fixed, or on this node or its successor \
-             when the coordination service responds; check taskd cluster status",
+            "the addresses will be restored automatically when the cause is fixed or the coordination service \
+             responds; check taskd cluster status",
         ));
     }
     let Some(Term::Held { node, .. }) = &input.documents.term else { return None };

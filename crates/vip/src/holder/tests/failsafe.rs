@@ -182,3 +182,15 @@ fn a_dormant_tenure_reports_the_denial_and_resumes_only_after_admission() {
     ledger.lock().set_standing(Standing::Admitted);
     assert!(matches!(core.step(Event::Tick, at(200_050))[..], [Effect::Resume(_)]));
 }
+
+#[test]
+fn a_promised_tenure_that_finds_its_address_in_use_reports_the_conflict() {
+    let (_, mut core) = detached();
+    core.step(Event::Tick, at(12_500));
+    core.step(Event::Removed(Ok(())), at(12_500));
+    let probe = ticket(&core.step(answer(&core, Ok(at(22_000))), at(20_010)));
+    let foreign = Foreign { address: [192, 0, 2, 1].into(), mac: crate::net::Mac([2, 0, 0, 0, 0, 1]) };
+    core.step(Event::Probed(probe, Ok(Some(foreign))), at(20_090));
+    assert_eq!(core.phase(at(20_090)), LocalPhase::Blocked);
+    assert!(core.note().is_some_and(|note| note.starts_with("address conflict")), "{:?}", core.note());
+}

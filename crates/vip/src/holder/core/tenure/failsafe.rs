@@ -174,7 +174,7 @@ impl Core {
         } else {
             tenure.failsafe.mode = Mode::Asking;
             match tenure.promised_until {
-                Some(_) => is_cut_off.then_some(Status::Holding),
+                Some(_) => (is_cut_off && tenure.up).then_some(Status::Holding),
                 None => tenure.failsafe.denial.as_ref().filter(|_| !tenure.lease_held).map(denied),
             }
         };
