@@ -28,7 +28,7 @@ impl Core {
             if self.may_abandon(now, node, incarnation).is_err() {
                 continue;
             }
-            // Processes that the node may not end go on beyond its right to run.
+            // Processes that the node could not kill continue after the fence.
             let left = |attempt| self.attempts.get(attempt).is_some_and(|open| open.left.is_some());
             let gone: Vec<AttemptId> = attempts.expired(elapsed).filter(|attempt| !left(*attempt)).collect();
             if !gone.is_empty() && self.record_abandonment(now, node, incarnation) {
@@ -151,7 +151,7 @@ impl Core {
         self.db.get(attempt.task).is_some_and(|task| {
             task.state == TaskState::Running
                 && task.spec.on_lost == LostPolicy::RequeueNow
-                // Locks are free only once nothing of the attempt can run any more.
+                // Locks are released only after the attempt has certainly terminated.
                 && task.spec.rules().limits.is_empty()
                 && unique_key(&task.spec).is_none()
         })

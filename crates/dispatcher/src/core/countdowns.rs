@@ -58,7 +58,7 @@ impl Core {
         let mut fences = Vec::new();
         for (node, incarnation, attempts) in self.attempts.by_incarnation() {
             let heard = self.fleet.get(node).filter(|runner| runner.incarnation == Some(incarnation));
-            // At the start of a term no node has been heard yet, which does not mean silence.
+            // At the start of a term no heartbeat has arrived yet, which does not mean that the node is silent.
             let silent = match heard.and_then(|runner| runner.answered) {
                 Some(at) => now.at.since(at) > self.fleet.fresh,
                 None => self.fleet.knows_members(now.at),
@@ -118,6 +118,14 @@ impl Core {
                 format!("once the leader is admitted to the failsafe roster{rest}")
             }
         };
+        if self.is_stranded(now, open) {
+            return (
+                format!(
+                    "node {node} no longer has a record of attempt {number}; the task will be {then} {when}"
+                ),
+                Some(format!("if the attempt's processes have exited, run taskd node release {node}")),
+            );
+        }
         let reason = format!(
             "{holder} {node}, which was running attempt {number}, is not responding; the task will be {then} {when}"
         );

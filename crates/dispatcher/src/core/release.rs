@@ -4,34 +4,56 @@
 //! result is stored as ordinary lost attempts, which leaders of every release understand. If the node returns, the response to its
 //! first heartbeat terminates whatever it still runs.
 
-use proto::NodeId;
+use std::time::Duration;
+
 use proto::api::{ApiError, ApiErrorKind};
 use proto::operate::NodeReleased;
+use proto::{AttemptId, NodeId};
 use text::seconds;
 
 use super::Core;
+use crate::attempt::Open;
 use crate::effect::Now;
 
 impl Core {
-    /// Gives up all attempts on a node, including those with processes that the node could not kill.
+    /// Abandons all attempts on an absent node, including those with processes that the node could not kill. On a node that is
+    /// running, abandons only the [stranded](Self::is_stranded) attempts.
     ///
     /// # Errors
-    /// The node is a member or sends heartbeats, or this leader has not served for long enough to know that.
+    /// The node is a member or sends heartbeats, or this leader has not served for long enough to know that, and no attempt is
+    /// stranded.
     pub(crate) fn release_node(&mut self, now: Now, node: &NodeId) -> Result<NodeReleased, ApiError> {
-        self.check_absent(now, node)?;
-        let attempts: Vec<_> = self.attempts.on_node(node).collect();
+        let mut attempts: Vec<AttemptId> = self.attempts.on_node(node).collect();
+        if let Err(error) = self.check_absent(now, node) {
+            attempts
+                .retain(|attempt| self.attempts.get(*attempt).is_some_and(|it| self.is_stranded(now, it)));
+            if attempts.is_empty() {
+                return Err(error);
+            }
+        } else if let Some(incarnation) = self.fleet.get(node).and_then(|runner| runner.incarnation) {
+            self.fleet.revoke(node, incarnation, now.at);
+        }
         let mut released = NodeReleased::default();
         released.attempts = attempts.len() as u64;
         if !attempts.is_empty() {
             tracing::warn!(target: "dispatcher::release", %node, attempts = attempts.len(), "operator released the node's attempts");
         }
-        if let Some(incarnation) = self.fleet.get(node).and_then(|runner| runner.incarnation) {
-            self.fleet.revoke(node, incarnation, now.at);
-        }
         for attempt in attempts {
             self.give_up(now, attempt, format!("an operator released node {node}"));
         }
         Ok(released)
+    }
+
+    /// Returns true if an attempt with a disconnect tolerance belongs to a silent daemon whose successor has not adopted it, as
+    /// after a restore or with a new data directory. No node can confirm that it has terminated, so it would block its task for hours.
+    pub(super) fn is_stranded(&self, now: Now, open: &Open) -> bool {
+        let fence = self.attempts.fence();
+        let is_replaced = self.fleet.get(&open.node).is_some_and(|runner| {
+            let is_successor = runner.member.is_some_and(|member| member != open.incarnation);
+            is_successor && runner.incarnation == runner.member && runner.answered.is_some()
+        });
+        let silence = fence.silence(&open.node, open.incarnation, now.at).unwrap_or(Duration::MAX);
+        !open.tolerance.is_zero() && is_replaced && silence.min(fence.serving_for(now.at)) > self.fleet.fresh
     }
 
     fn check_absent(&self, now: Now, node: &NodeId) -> Result<(), ApiError> {

@@ -47,7 +47,7 @@ fn attempts_are_abandoned_only_after_the_last_promise() {
         assert!(why.contains("failsafe promise to the node expires in 0.3 s"), "{why}");
         let waited = world.until_rerun(id, 1_000);
         assert!((300..400).contains(&waited), "{waited} ms");
-        assert_eq!(world.renew(&ledger), choice == REQUEUE_NOW, "a fenced attempt was abandoned");
+        assert!(!world.renew(&ledger), "the attempt was abandoned after its fence");
         world.beat(0);
         assert!(world.renew(&ledger), "the node was told which attempts to stop");
     }

@@ -96,6 +96,29 @@ fn a_node_that_returns_keeps_the_attempt_and_gets_a_whole_tolerance() {
 }
 
 #[test]
+fn a_running_node_can_be_released_from_the_tolerant_attempts_that_it_has_no_record_of() {
+    for (boot, released) in [(Boot::Wiped, Some(1)), (Boot::Adopts, None)] {
+        let (mut world, tolerant, _) = SimulatedCluster::tolerant();
+        let node = world.machines[0].node.clone();
+        let release = |world: &mut SimulatedCluster| {
+            world.core.release_node(world.now(), &node).ok().map(|done| done.attempts)
+        };
+        world.crash(0);
+        world.restart(0, boot);
+        world.members();
+        world.beat(0);
+        assert_eq!(release(&mut world), None, "the earlier daemon has just sent a heartbeat");
+        world.live(2 * FENCE_MS, None);
+        let why = world.explanation(tolerant);
+        assert_eq!(why.contains("have exited, run taskd node release n0"), released.is_some(), "{why}");
+        world.machines[0].orphans.clear();
+        assert_eq!([release(&mut world), release(&mut world)], [released, None]);
+        world.live(100, None);
+        assert_eq!(world.attempts_of(tolerant).len(), 1 + usize::from(released.is_some()));
+    }
+}
+
+#[test]
 fn a_cancellation_waits_for_the_node() {
     let (mut world, tolerant, _) = SimulatedCluster::tolerant();
     world.machines[0].cut = true;
