@@ -435,10 +435,10 @@ impl Driver {
         if let Some(live) = self.live.remove(&ended.outcome.attempt) {
             live.explain(&mut ended.outcome.end);
             self.options.metrics.ended(&live.kind, &ended.outcome);
-        }
-        // With a grant, the next heartbeat does this.
-        if self.fence.deadline().is_none() {
-            self.deadlines_changed();
+            // With a grant, the next heartbeat does this. Lapsed attempts all end together, so a scan for each would be quadratic.
+            if self.fence.deadline().is_none() && live.deadline.is_extendable() {
+                self.deadlines_changed();
+            }
         }
         tracing::debug!(attempt = %ended.outcome.attempt, end = %ended.outcome.end, "attempt finished");
         self.learn_from(&ended);

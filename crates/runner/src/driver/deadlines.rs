@@ -106,8 +106,8 @@ impl Driver {
     /// Handles attempts that may still run after their deadline, although other nodes may run their tasks from now on.
     fn overrun(&self, in_process: usize, processes: usize) {
         if processes > 0 {
-            // If the machine was suspended, the shims have mostly ended them and only the news is missing. Processes that do
-            // remain are killed by this daemon.
+            // If the machine was suspended, the shims have usually terminated them but not reported that yet. This daemon kills
+            // any processes that remain.
             tracing::error!(
                 attempts = processes,
                 "the fence deadline passed before these attempts were confirmed stopped"

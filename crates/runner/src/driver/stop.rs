@@ -77,7 +77,7 @@ impl Driver {
 
     /// Returns true if no start for this runner can be left to the fence, or if nobody is there to prevent that.
     fn has_parted(&self) -> bool {
-        self.parted || !self.fence.was_granted() || self.is_alone()
+        self.parted || !self.fence.was_granted() || self.expects_no_leader()
     }
 
     /// Ends all attempts, or with `leave` only those inside the daemon.
@@ -106,7 +106,7 @@ impl Driver {
         let hopeless = given_up || self.fence.floor().is_none();
         let gone = if leave {
             let extended = self.extended || self.live.is_empty() || self.leave_ms().is_none();
-            self.may_leave() && (extended || self.is_alone())
+            self.may_leave() && (extended || self.expects_no_leader())
         } else {
             self.live.is_empty()
         };
@@ -116,7 +116,7 @@ impl Driver {
     }
 
     /// Returns true if no leader is likely to answer before the stop ends.
-    fn is_alone(&self) -> bool {
+    fn expects_no_leader(&self) -> bool {
         let long = self.stopping_since.is_none_or(|since| since.elapsed() >= SUCCESSOR_TIMEOUT);
         long || self.fence.floor().is_none() || !self.options.leader.is_expected()
     }
