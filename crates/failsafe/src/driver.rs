@@ -237,10 +237,8 @@ impl Driver {
             std::mem::replace(&mut published.roster, roster.clone())
         };
         // A node that has rejoined learns from the current leader which of its attempts were abandoned.
-        let has_rejoined =
-            |entry: &&Entry| previous.get(&entry.node).is_some_and(|it| it.member != entry.member);
-        for entry in roster.nodes.iter().filter(has_rejoined) {
-            self.handle.ledger().lock().reconciled(&entry.node);
+        for node in rejoined(&previous, roster) {
+            self.handle.ledger().lock().reconciled(node);
         }
     }
 
@@ -308,10 +306,40 @@ impl Driver {
     }
 }
 
+/// Returns the nodes that have a new membership, including those that had been removed from the roster.
+fn rejoined<'a>(previous: &Roster, roster: &'a Roster) -> impl Iterator<Item = &'a NodeId> {
+    let is_new = |entry: &&Entry| previous.get(&entry.node).is_none_or(|it| it.member != entry.member);
+    roster.nodes.iter().filter(is_new).map(|entry| &entry.node)
+}
+
 /// Waits for the next version of the roster. Returns `None` when the session ends, and waits forever without a session.
 async fn next(follower: Option<&mut NodeFollower>) -> Option<Found> {
     match follower {
         Some(follower) => follower.next().await.ok().map(|node| Found::decode(node.as_ref())),
         None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn roster(members: &[(&str, &str)]) -> Roster {
+        let entry = |(node, member): &(&str, &str)| Entry {
+            node: node.parse().unwrap(),
+            peer: Peer { address: String::new(), identity: 1 },
+            member: (*member).to_owned(),
+            is_admitted: true,
+            abstains: false,
+        };
+        Roster { nodes: members.iter().map(entry).collect() }
+    }
+
+    #[test]
+    fn a_node_has_rejoined_with_a_new_membership_or_after_its_removal() {
+        let previous = roster(&[("n1", "a"), ("n2", "b")]);
+        let current = roster(&[("n1", "a"), ("n2", "c"), ("n3", "d")]);
+        let names: Vec<String> = rejoined(&previous, &current).map(ToString::to_string).collect();
+        assert_eq!(names, ["n2", "n3"]);
     }
 }
