@@ -135,6 +135,28 @@ async fn a_second_restore_during_the_wait_fails_the_command() {
     );
 }
 
+#[tokio::test]
+async fn the_wait_includes_the_tolerance_of_a_task_that_the_restored_state_lacks() {
+    let mut keeper = Keeper::start().await;
+    let cluster = Cluster::on(&keeper.hosts(), 1, short_fences).started().await;
+    let (node, backup) = (&cluster.nodes[0], keeper.backup());
+    let config = node.config_path().to_str().unwrap();
+    let stats = crate::support::run(&["db", "stats", "-o", "json", "--config", config]).await.json();
+    let script = r#"while [ -e "$0" ]; do sleep 0.1; done"#;
+    let id = cluster.submit(&["--disconnect-tolerance", "1h", "--", "sh", "-c", script, config]).await;
+    cluster.reaches(&id, &["running"]).await;
+    until("the mark includes the task and its tolerance", SOON, async || {
+        let has_tolerance = lines(&node.data_dir.join("mark")).concat().contains(r#""tolerance_ms":3600000"#);
+        (has_tolerance && has_seen_more(node, &stats)).then_some(())
+    })
+    .await;
+    keeper.restore(backup.path()).await;
+    reports_rollback(node).await;
+
+    let accepted = cluster.cli(&["cluster", "accept-rollback", "--no-wait", "-o", "json"]).await.json();
+    assert!((3_400_000..3_700_000).contains(&accepted["resumes_in_ms"].as_u64().unwrap()), "{accepted:#}");
+}
+
 /// Returns the newest log file of the embedded keeper.
 fn keeper_log(node: &Node) -> PathBuf {
     let files = fs::read_dir(node.data_dir.join("keeper")).unwrap().map(|entry| entry.unwrap().path());
