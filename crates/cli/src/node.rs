@@ -180,18 +180,24 @@ pub(super) async fn forget(client: &Client, output: Output, node: &NodeId) -> Re
     client.forget_node(node.clone()).await?;
     output.either(
         || json!({ "forgotten": node }),
-        || format!("removed node {node} from the list of known nodes"),
+        || {
+            format!(
+                "removed node {node} from the list of known nodes\nnote: this does not remove {node} from the \
+                 failsafe roster; if it is powered off, run taskd node release {node}"
+            )
+        },
     )?;
     Ok(Exit::Ok)
 }
 
 pub(super) async fn release(client: &Client, output: Output, node: &NodeId) -> Result<Exit, Failure> {
     let released = client.release_node(node.clone()).await?;
-    let text = || match released.attempts {
+    let attempts = match released.attempts {
         0 => format!("node {node} has no unfinished attempts"),
         1 => format!("released 1 attempt on node {node}"),
         count => format!("released {count} attempts on node {node}"),
     };
+    let text = || format!("{attempts}\nnote: unless {node} is a member, it is now off the failsafe roster");
     output.either(|| json!(released), text)?;
     Ok(Exit::Ok)
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use proto::NodeId;
 use proto::failsafe::FailsafeStatus;
 use proto::level::names;
+use proto::status::ClusterStatus;
 
 use crate::finding::Finding;
 use crate::input::{Link, StatusInput};
@@ -16,9 +17,9 @@ use crate::remedy::Remedy;
 const PENDING_MAX: Duration = Duration::from_secs(60);
 
 /// Adds the nodes on the roster that are not `present` to the problem of `status`. An empty list means that the members are unknown.
-pub fn failsafe_status(mut status: FailsafeStatus, present: &[&NodeId]) -> FailsafeStatus {
-    // Promises prove that all nodes respond, including those that started during an outage and are not members.
-    let is_proven = status.active && status.problem.is_none();
+pub fn failsafe_status(mut status: FailsafeStatus, present: &[&NodeId], has_leader: bool) -> FailsafeStatus {
+    // During an outage, promises prove that all nodes respond, including those that have started since and are not members.
+    let is_proven = !has_leader && status.active && status.problem.is_none();
     if !status.enabled || is_proven || present.is_empty() {
         return status;
     }
@@ -34,7 +35,18 @@ pub fn failsafe_status(mut status: FailsafeStatus, present: &[&NodeId]) -> Fails
 pub(crate) fn status(input: &StatusInput) -> Option<FailsafeStatus> {
     let present = input.members.iter().filter(|member| member.phase != UNREACHABLE);
     let present: Vec<_> = present.map(|member| &member.node).collect();
-    Some(failsafe_status(input.failsafe.clone()?, &present))
+    Some(failsafe_status(input.failsafe.clone()?, &present, input.serving_leader().is_some()))
+}
+
+/// Records that a node on the roster has responded with failsafe mode off. The roster shows that only after the promises of the
+/// node's previous daemon have expired.
+pub(crate) fn merge_response(input: &mut StatusInput, theirs: &ClusterStatus) {
+    let node = &theirs.answered_by;
+    if theirs.failsafe.as_ref().is_some_and(|status| !status.enabled)
+        && let Some(ours) = input.failsafe.as_mut().filter(|ours| ours.enabled && ours.roster.contains(node))
+    {
+        ours.problem.get_or_insert_with(|| format!("it is off on {node}"));
+    }
 }
 
 /// Returns true if promises are currently keeping virtual IPs or attempts.
@@ -47,6 +59,10 @@ pub(crate) fn during_outage(input: &StatusInput, mut finding: Finding) -> Findin
     let is_outage = matches!(input.link, Link::Lost(_) | Link::Over { .. }) || is_working(input);
     let is_relevant = is_outage && input.rollback.is_none() && input.own.ending.is_none();
     let Some(status) = status(input).filter(|_| is_relevant) else { return finding };
+    if status.enabled && status.roster.is_empty() {
+        // A node that has not joined the roster knows nothing about the other nodes' promises.
+        return finding;
+    }
     let lost = "so virtual IPs are removed, and running tasks continue only until their fence expires";
     let effect = match &status.problem {
         _ if !status.enabled => format!("failsafe mode is off, {lost}"),
@@ -58,7 +74,9 @@ pub(crate) fn during_outage(input: &StatusInput, mut finding: Finding) -> Findin
                 );
             }
             if status.active {
-                "failsafe mode is keeping virtual IPs and running tasks".to_owned()
+                "failsafe mode is keeping virtual IPs and running tasks only where a node still holds them, and \
+                 nothing fails over"
+                    .to_owned()
             } else {
                 // Only the holder knows why its requests fail, for example because it cannot reach a third node.
                 "failsafe mode is not active, so check the status on the nodes that had virtual IPs or running tasks"

@@ -63,6 +63,8 @@ pub struct StatusInput {
     pub stalled_work: Option<StalledWork>,
     /// Nodes that were members and are absent now. Empty if the leader did not answer.
     pub absent: Vec<AbsentNode>,
+    /// Absent nodes whose heartbeats still reach the leader.
+    pub sessionless: Vec<NodeId>,
     /// Size and limits of the task log, as the leader reports them.
     pub log: Option<LogStatus>,
     /// Failures that keep the leader from making progress, as it reports them.

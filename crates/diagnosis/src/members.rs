@@ -1,5 +1,6 @@
 //! The rows of the members, completed by the answers of other nodes.
 
+use proto::NodeId;
 use proto::status::{ClusterStatus, Condition, ConditionKind, Health, LeaderStatus, MemberStatus};
 
 use crate::input::StatusInput;
@@ -19,6 +20,11 @@ pub(crate) const OPEN: &str = "open";
 
 /// Note in the list of members for nodes that have the same id by mistake.
 pub const TWINS: &str = "has the same node ID as another member";
+
+/// Describes an absent node whose heartbeats still reach the leader. Other nodes recognize this sentence in the leader's status.
+pub(crate) fn sessionless(node: &NodeId) -> String {
+    format!("{node} is running but has no ZooKeeper session")
+}
 
 /// True if the node that gave this answer leads and serves now.
 fn leads(theirs: &ClusterStatus) -> bool {
@@ -87,6 +93,7 @@ pub fn merge_response(
         member.machine = own.and_then(|own| own.machine.clone());
     }
     input.archives.entry(theirs.answered_by.clone()).or_insert_with(|| theirs.archive.as_deref().cloned());
+    crate::failsafe::merge_response(input, &theirs);
     if !leads(&theirs) {
         return;
     }
@@ -99,6 +106,9 @@ pub fn merge_response(
         status.leader = Some(LeaderStatus { sequence, ..leader.clone() });
     }
     input.absent.clone_from(&theirs.absent);
+    // Only the leader receives heartbeats, and the status has no field for those of absent nodes.
+    let is_sessionless = |node: &&NodeId| theirs.findings.iter().any(|it| it.problem == sessionless(node));
+    input.sessionless = theirs.absent.iter().map(|it| &it.node).filter(is_sessionless).cloned().collect();
     input.stalls = theirs.stalls.clone().unwrap_or_default();
     if theirs.log.is_some() {
         input.log = theirs.log;

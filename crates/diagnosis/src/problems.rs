@@ -6,13 +6,13 @@ use std::time::{Duration, UNIX_EPOCH};
 use proto::NodeId;
 use proto::level::{FIRST, names};
 use proto::schedule::SchedulesAhead;
-use proto::status::{ConditionKind, MemberStatus, RemedyCommand};
+use proto::status::{AbsentNode, ConditionKind, FenceStatus, MemberStatus, RemedyCommand};
 use text::and;
 
 use crate::condition::own_condition;
 use crate::finding::{Finding, of_member};
 use crate::input::StatusInput;
-use crate::members::{OPEN, TWINS, UNFIT, UNREACHABLE};
+use crate::members::{OPEN, TWINS, UNFIT, UNREACHABLE, sessionless};
 use crate::phrases::{apart, clock_of, problem_and_remedy, span};
 use crate::remedy::Remedy;
 use crate::{encryption, exclusion, log_space};
@@ -74,6 +74,10 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     }
     findings.extend(crate::failsafe::finding(input));
     findings.extend(missing(input));
+    findings.extend(input.sessionless.iter().filter(|node| **node != input.node).map(|node| {
+        let hint = format!("on {node}: check the connection to ZooKeeper, and run taskd doctor");
+        Finding::new(sessionless(node), hint)
+    }));
     findings.extend(included().filter_map(|member| unfit(input, member)));
     findings.extend(input.members.iter().filter_map(unrecorded));
     findings.extend(twins(&input.members));
@@ -83,45 +87,11 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         input.exposed.as_deref().map(problem_and_remedy).map(|(words, remedy)| Finding::new(words, remedy)),
     );
     findings.extend(clocks(input));
+    let mut fences: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for fence in &input.fences {
-        let (count, node, left) =
-            (fence.attempts, &fence.node, span(Duration::from_millis(fence.over_in_ms)));
-        let one = count == 1;
-        let they = if one { "the task" } else { "the tasks" };
-        let (tasks, wait) = if one { ("task", "is") } else { ("tasks", "are") };
-        let then = match fence.run_again {
-            0 if one => "it will be abandoned",
-            0 => "they will be abandoned",
-            _ if one => "it will be rescheduled",
-            _ => "the first will be rescheduled",
-        };
-        let words = match crate::failsafe::pending_leader(input) {
-            Some(leader) => format!(
-                "{count} {tasks} on {node} {wait} waiting until {leader} is admitted to the failsafe roster"
-            ),
-            None => format!(
-                "{count} {tasks} on {node} {wait} waiting for the node's fence to expire; {then} in {left}"
-            ),
-        };
-        // A node that is running cannot be released, and need not be started.
-        let responds = |member: &MemberStatus| {
-            exclusion::covers(input, member) || input.asked && member.phase != UNREACHABLE
-        };
-        if input.member(node).is_some_and(responds) {
-            findings.push(Finding::new(
-                words,
-                format!("wait; {node} is running, but its heartbeats are not reaching the leader"),
-            ));
-            continue;
-        }
-        findings.push(Finding::new(
-            words,
-            Remedy::start(node, input.unit.as_deref(), |start| {
-                let release = format!("if {node} is powered off, run taskd node release {node}");
-                format!("wait, or {start} to release {they} sooner; {release}")
-            }),
-        ));
+        fences.entry(&fence.node).or_default().push(fence);
     }
+    findings.extend(fences.iter().map(|(node, fences)| waiting_tasks(input, node, fences)));
     findings.extend(input.vips.findings.iter().map(|trouble| {
         let command = trouble.command.clone().map(|line| RemedyCommand { on: None, line });
         let remedy = trouble.remedy.clone().map(|words| Remedy { words, command });
@@ -134,9 +104,67 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     findings
 }
 
+/// Reports the tasks that wait for the `fences` of one node.
+fn waiting_tasks(input: &StatusInput, node: &NodeId, fences: &[&FenceStatus]) -> Finding {
+    let count: u64 = fences.iter().map(|fence| fence.attempts).sum();
+    let one = count == 1;
+    let they = if one { "the task" } else { "the tasks" };
+    let (tasks, wait) = if one { ("task", "is") } else { ("tasks", "are") };
+    let ends = || fences.iter().map(|fence| fence.over_in_ms);
+    let rescheduled = fences.iter().filter(|fence| fence.run_again > 0).map(|fence| fence.over_in_ms).min();
+    let left = |ms: Option<u64>| span(Duration::from_millis(ms.unwrap_or(0)));
+    let (first, last) = (left(rescheduled.or(ends().min())), left(ends().max()));
+    let then = match rescheduled {
+        None if one => "it will be abandoned",
+        None if first == last => "they will be abandoned",
+        None => "the first will be abandoned",
+        Some(_) if one => "it will be rescheduled",
+        Some(_) => "the first will be rescheduled",
+    };
+    let rest = if first == last { String::new() } else { format!(", and the last fence expires in {last}") };
+    let words = match crate::failsafe::pending_leader(input) {
+        Some(leader) => format!(
+            "{count} {tasks} on {node} {wait} waiting until {leader} is admitted to the failsafe roster"
+        ),
+        None => format!(
+            "{count} {tasks} on {node} {wait} waiting for the node's fence to expire; {then} in {first}{rest}"
+        ),
+    };
+    // A node that is running cannot be released, and need not be started.
+    let responds = |member: &&MemberStatus| {
+        exclusion::covers(input, member) || input.asked && member.phase != UNREACHABLE
+    };
+    let member = input.member(node).filter(responds);
+    let is_heard = member.is_some_and(|member| member.heard_ms.is_some_and(|ms| ms < HEARD_WITHIN_MS));
+    if is_heard || input.sessionless.contains(node) {
+        let hint = format!("wait; {node} is running, but an earlier daemon on that node started {they}");
+        return Finding::new(words, hint);
+    }
+    if member.is_some() {
+        let hint = format!("wait; {node} is running, but its heartbeats are not reaching the leader");
+        return Finding::new(words, hint);
+    }
+    Finding::new(
+        words,
+        Remedy::start(node, input.unit.as_deref(), |start| {
+            let release = format!("if {node} is powered off, run taskd node release {node}");
+            format!("wait, or {start} to release {they} sooner; {release}")
+        }),
+    )
+}
+
 /// Reports nodes that have disappeared without having been stopped properly.
 fn missing(input: &StatusInput) -> Option<Finding> {
-    let missing: Vec<_> = input.absent.iter().filter(|absent| !absent.stopped).collect();
+    // A disconnected node reports its own condition instead.
+    let is_running = |absent: &AbsentNode| {
+        if absent.node == input.node {
+            !input.is_connected()
+        } else {
+            input.sessionless.contains(&absent.node)
+        }
+    };
+    let missing: Vec<_> =
+        input.absent.iter().filter(|absent| !absent.stopped && !is_running(absent)).collect();
     let first = missing.iter().map(|absent| absent.since_ms).min()?;
     let since = span(Duration::from_millis(input.wall_ms.saturating_sub(first)));
     let names = names(missing.iter().map(|absent| &absent.node));

@@ -94,6 +94,7 @@ fn healthy() -> StatusInput {
         schedules_ahead: None,
         stalled_work: None,
         absent: Vec::new(),
+        sessionless: Vec::new(),
         log: Some(LogStatus {
             bytes: 30 << 20,
             live_bytes: 10 << 20,

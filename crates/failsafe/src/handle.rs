@@ -135,7 +135,8 @@ impl Handle {
         };
         let published = self.published();
         let entries = || published.roster.nodes.iter();
-        let has_level = published.level.map_or(!copy.is_empty(), |level| level >= level::THIRD);
+        let is_new = published.level.is_none() && copy.is_empty();
+        let has_level = published.level.is_none_or(|level| level >= level::THIRD);
         status.enabled = self.options().is_enabled && has_level;
         status.roster = if copy.is_empty() { published.roster.peers().into_keys().collect() } else { copy };
         status.pending = entries().filter(|it| !it.is_admitted).map(|it| it.node.clone()).collect();
@@ -143,6 +144,7 @@ impl Handle {
         let failure = published.failure.as_ref().filter(|(_, at)| now.since(*at) < FAILURE_SHOWN);
         let problems = [
             published.disk_error.as_ref().map(|error| format!("this node cannot store the roster: {error}")),
+            is_new.then(|| "this node has not joined the roster yet".to_owned()),
             (status.roster.len() > ROSTER_MAX)
                 .then(|| format!("the roster has more than {ROSTER_MAX} nodes")),
             (!abstaining.is_empty()).then(|| format!("it is off on {abstaining}")),

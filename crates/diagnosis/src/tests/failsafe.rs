@@ -1,7 +1,7 @@
 //! The status of failsafe mode.
 
 use proto::failsafe::FailsafeStatus;
-use proto::status::Health;
+use proto::status::{AbsentNode, FenceStatus, Health};
 
 use super::{healthy, node, s, silent};
 use crate::health::is_ready;
@@ -28,7 +28,11 @@ fn an_outage_reports_what_happens_to_addresses_and_tasks() {
     silent(&mut partitioned.members[2]);
     let rows = [
         // input, part of the summary, is ready
-        (outage(|it| it.active = true), "; failsafe mode is keeping virtual IPs and running tasks", true),
+        (
+            outage(|it| it.active = true),
+            "; failsafe mode is keeping virtual IPs and running tasks only where",
+            true,
+        ),
         (outage(|it| it.enabled = false), "; failsafe mode is off, so virtual IPs are removed", false),
         (outage(|it| it.problem = Some("it is off on n1".to_owned())), "because it is off on n1, so", false),
         (partitioned, "; failsafe mode is unavailable because n3 is absent, so", false),
@@ -49,9 +53,14 @@ fn a_node_without_promises_does_not_claim_that_addresses_are_kept() {
 
 #[test]
 fn an_absent_node_makes_it_unavailable_without_changing_the_health() {
-    let input = with_roster(healthy(), |it| it.roster.push(node("n4")));
-    assert_eq!(crate::failsafe::status(&input).unwrap().problem.as_deref(), Some("n4 is absent"));
-    assert_eq!(diagnose(&input).health, Health::Healthy);
+    for active in [false, true] {
+        let input = with_roster(healthy(), |it| {
+            it.active = active;
+            it.roster.push(node("n4"));
+        });
+        assert_eq!(crate::failsafe::status(&input).unwrap().problem.as_deref(), Some("n4 is absent"));
+        assert_eq!(diagnose(&input).health, Health::Healthy);
+    }
 }
 
 #[test]
@@ -69,4 +78,30 @@ fn a_pending_node_is_reported_after_a_minute_or_without_a_sponsor() {
     }));
     assert_eq!(diagnosis.health, Health::Degraded);
     assert_eq!(diagnosis.remedy.unwrap().command.unwrap().line, "taskd node release old");
+}
+
+#[test]
+fn an_absent_node_that_sends_heartbeats_is_not_missing() {
+    let mut input = healthy();
+    input.members.remove(2);
+    input.absent = vec![AbsentNode { node: node("n3"), address: String::new(), since_ms: 0, stopped: false }];
+    input.sessionless = vec![node("n3")];
+    let diagnosis = diagnose(&input);
+    assert!(
+        diagnosis.summary.ends_with("members; n3 is running but has no ZooKeeper session"),
+        "{diagnosis:?}"
+    );
+    assert!(diagnosis.remedy.unwrap().words.starts_with("on n3: check the connection"));
+}
+
+#[test]
+fn the_fences_of_one_node_are_reported_once() {
+    let fence = |over_in_ms| FenceStatus { node: node("n3"), attempts: 1, run_again: 1, over_in_ms };
+    let mut input = StatusInput { fences: [9_000, 6_600, 31_600].map(fence).into(), ..healthy() };
+    input.members[2].heard_ms = Some(400);
+    let diagnosis = diagnose(&input);
+    let expected = "members; 3 tasks on n3 are waiting for the node's fence to expire; the first will be \
+                    rescheduled in 6.6 s, and the last fence expires in 31.6 s";
+    assert!(diagnosis.summary.ends_with(expected), "{diagnosis:?}");
+    assert!(diagnosis.remedy.unwrap().words.contains("an earlier daemon"));
 }

@@ -18,7 +18,26 @@ const HOLD_UNFIT: Duration = Duration::from_secs(1);
 /// Maximum length of the reason for an attempt's end that a task's note repeats, in bytes.
 const REASON_BYTES_MAX: usize = 400;
 
+/// Delay of an outcome, in milliseconds, above which the attempt's end is derived from its duration.
+const LATE_MS: u64 = 5_000;
+
 impl Core {
+    /// Corrects the end that was just recorded for an attempt if its outcome has arrived late, as after an outage. The task's own
+    /// times do not change.
+    pub(super) fn backdate_end(&mut self, now: Now, attempt: AttemptId, started_ms: u64, took_ms: u64) {
+        let kept = self.db.get(attempt.task).and_then(|task| task.attempt(attempt.number));
+        let Some(kept) = kept.filter(|kept| kept.ended_ms == Some(now.wall_ms)) else { return };
+        // The node's clock may be behind the leader's.
+        let ended_ms = kept.assigned_ms.max(started_ms).saturating_add(took_ms);
+        if now.wall_ms.saturating_sub(ended_ms) > LATE_MS {
+            self.db.change(attempt.task, |task| {
+                if let Some(kept) = task.attempts.iter_mut().find(|kept| kept.number == attempt.number) {
+                    kept.ended_ms = Some(ended_ms);
+                }
+            });
+        }
+    }
+
     /// Ends an attempt that certainly never ran. Its task is queued again without losing a retry. The attempt's number is not
     /// used again.
     pub(super) fn never_started(&mut self, now: Now, attempt: AttemptId, why: &str) {

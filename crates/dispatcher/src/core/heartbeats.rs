@@ -165,6 +165,9 @@ impl Core {
             self.store_result(attempt.task, Some(result.into()));
         }
         self.settle(now, attempt, outcome.end, budget);
+        if let Some(started_ms) = outcome.started_ms {
+            self.backdate_end(now, attempt, started_ms, outcome.ended_ms.saturating_sub(started_ms));
+        }
         if let Some(tail) = outcome.tail.filter(|_| was_open) {
             self.store_tail(attempt.task, &tail);
         }

@@ -213,12 +213,8 @@ pub(super) fn nothing_done(kind: CallKind, trouble: &str) -> ApiError {
         | CallKind::Operate
         | CallKind::Archive
         | CallKind::Config => "nothing was changed. Try again, or run taskd cluster status",
-        CallKind::Read | CallKind::Watch | CallKind::Wait if trouble.contains(quorum::Rollback::PROBLEM) => {
-            "tasks cannot be shown until a leader is available. See taskd cluster status"
-        }
         CallKind::Read | CallKind::Watch | CallKind::Wait => {
-            "tasks cannot be shown until a leader is available. No tasks are lost, and running tasks \
-             continue. See taskd cluster status"
+            "tasks cannot be shown until a leader is available. See taskd cluster status"
         }
     };
     ApiError::new(ApiErrorKind::NoLeader, format!("{trouble}; {end}"))
@@ -293,7 +289,9 @@ macro_rules! at_leader {
             match answer {
                 Err(error) if error.kind == ApiErrorKind::NoLeader && $via == Via::Client => {
                     if !again(&$context, begun, CallKind::$need, &mut pause).await {
-                        return Err(nothing_done(CallKind::$need, &error.message));
+                        // During an outage, a former leader's response does not name the cause.
+                        let trouble = $self.options.status.why_disconnected().unwrap_or(error.message);
+                        return Err(nothing_done(CallKind::$need, &trouble));
                     }
                 }
                 answer => return answer,

@@ -133,8 +133,9 @@ fn known(view: &vip::View) -> Result<&vip::View, ApiError> {
     let node = &view.node;
     let unknown = || {
         let what = format!(
-            "{node} has not loaded the virtual IP configuration since it started. Query another node \
-             with --addr, or run taskd cluster status to see the cause"
+            "{node} has not loaded the virtual IP configuration since it started, so it holds no \
+             addresses. If ZooKeeper is unavailable, services without a holder return when it does. Query \
+             another node with --addr, or run taskd cluster status to see the cause"
         );
         ApiError::new(ApiErrorKind::NoLeader, what)
     };

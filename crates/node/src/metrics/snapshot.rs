@@ -137,7 +137,9 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
         services.map(|(service, local)| (service.as_str().to_owned(), yes(local.phase == LocalPhase::Held)))
     });
     let members: Vec<_> = view.iter().flat_map(|view| &view.members).map(|member| &member.node).collect();
-    let failsafe = diagnosis::failsafe_status(sources.failsafe.status(), &members);
+    let has_leader =
+        view.is_some_and(|view| connected(view) && view.leader.as_ref().is_some_and(|it| it.serving));
+    let failsafe = diagnosis::failsafe_status(sources.failsafe.status(), &members, has_leader);
     vec![
         by("build_info", "Version of the running taskd binary", "version", [(client::net::VERSION, 1.0)]),
         one(

@@ -67,6 +67,7 @@ pub(super) fn input(
         schedules_ahead: None,
         stalled_work: None,
         absent: view.map_or_else(Vec::new, |view| view.absent.clone()),
+        sessionless: Vec::new(),
         log: None,
         stalls: proto::status::Stalls::default(),
         archives: BTreeMap::new(),

@@ -11,6 +11,9 @@ use quorum::View;
 
 use super::Identity;
 
+/// Age of an absent node's last heartbeat, in milliseconds, below which the node counts as running: three default intervals.
+const HEARD_WITHIN_MS: u64 = 3_000;
+
 /// Returns a row of `taskd cluster status` for each member that this node knows.
 pub(super) fn list(identity: &Identity, view: &View) -> Vec<MemberStatus> {
     let mut members: Vec<_> = view.members.iter().collect();
@@ -86,6 +89,15 @@ pub(super) fn merge_operator_settings(input: &mut StatusInput, operations: Opera
 
 /// Adds what the leader knows about a node that runs tasks, such as its number of slots.
 pub(super) fn merge_runner(input: &mut StatusInput, seen: RunnerSeen) {
+    let absent = input.absent.iter().find(|absent| absent.node == seen.node && !absent.stopped);
+    if let Some((absent, heard_ms)) = absent.zip(seen.heard.map(super::millis))
+        && heard_ms < HEARD_WITHIN_MS
+        && absent.since_ms.saturating_add(HEARD_WITHIN_MS) < input.wall_ms
+        && input.members.iter().all(|member| member.node != seen.node)
+    {
+        // The heartbeat was sent after the session had expired.
+        input.sessionless.push(seen.node.clone());
+    }
     for member in input.members.iter_mut().filter(|member| member.node == seen.node) {
         member.slots = Some(seen.slots);
         member.heard_ms = seen.heard.map(super::millis);

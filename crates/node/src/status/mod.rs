@@ -17,7 +17,7 @@ use audit::Audit;
 use client::net::{ConnectError, Peers, SharedNetwork};
 use clock::{Instant, SharedClock};
 use coord::LinkState;
-use diagnosis::input::StatusInput;
+use diagnosis::input::{Link, StatusInput};
 use futures::StreamExt;
 use futures::stream;
 use proto::NodeId;
@@ -241,6 +241,12 @@ impl Reporter {
     /// Explains why the cluster has no leader, as far as this node knows without asking other nodes.
     pub(crate) fn why_no_leader(&self) -> String {
         diagnosis::why_no_leader(&self.input(&self.node_state.snapshot(), self.clock.now()))
+    }
+
+    /// Explains why the cluster has no leader if this node is not connected to the coordination service.
+    pub(crate) fn why_disconnected(&self) -> Option<String> {
+        let input = self.input(&self.node_state.snapshot(), self.clock.now());
+        (!matches!(input.link, Link::Connected)).then(|| diagnosis::why_no_leader(&input))
     }
 
     /// Returns what this node knows without asking other nodes.

@@ -40,7 +40,13 @@ impl Driver {
     /// Gives up a grant that no leader has renewed in time, and enforces the deadlines of attempts. Idempotent.
     pub(super) fn enforce_fence(&mut self, now: Instant) {
         if self.fence.lapse(now).is_some() {
-            tracing::warn!("no leader renewed this node's permission to run attempts in time");
+            if self.failsafe.was_promised() && self.live.values().all(|live| live.denial.is_none()) {
+                tracing::warn!(
+                    "no leader is responding; no new attempts start, but promises keep the running ones"
+                );
+            } else {
+                tracing::warn!("no leader renewed this node's permission to run attempts in time");
+            }
             self.deadlines_changed();
             self.heartbeat_now();
         }

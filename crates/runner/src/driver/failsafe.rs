@@ -41,6 +41,11 @@ impl Failsafe {
     pub(super) const fn is_alone(&self) -> bool {
         self.is_alone
     }
+
+    /// Returns true if promises have extended attempts since a leader last responded.
+    pub(super) fn was_promised(&self) -> bool {
+        self.outage.as_ref().is_some_and(|outage| outage.was_promised)
+    }
 }
 
 impl Driver {

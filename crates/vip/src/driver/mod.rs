@@ -441,7 +441,9 @@ impl Driver {
 
     /// Adds a message to the node's recent events and the log.
     fn note(&mut self, service: Option<&ServiceName>, what: String) {
+        let is_loss = what == crate::holder::LAPSED || what.starts_with(crate::holder::FAILSAFE_DENIED);
         match service {
+            Some(service) if is_loss => tracing::warn!(%service, "{what}"),
             Some(service) => tracing::info!(%service, "{what}"),
             None => tracing::info!("{what}"),
         }

@@ -40,6 +40,16 @@ pub(crate) const FAILSAFE_HOLDING: &str = "holding the service in failsafe mode:
 /// The beginning of the note of a dormant tenure. The reason follows.
 pub(crate) const FAILSAFE_DENIED: &str = "cannot keep the addresses in failsafe mode: ";
 
+/// The note of a holder that removes its addresses because it has neither a lease nor a promise.
+pub(crate) const LAPSED: &str =
+    "the lease was not renewed in time; removing the addresses until it is renewed";
+
+/// The beginning of the event that ends a tenure without a release. The reason follows.
+pub(crate) const LOST: &str = "lost the service: ";
+
+/// The reason why a tenure ends when the holder learns of a later one.
+pub(crate) const SUPERSEDED: &str = "another node has acquired it since";
+
 /// The note of a node that would take a service, but has promised not to.
 pub(crate) const FAILSAFE_PROMISED: &str =
     "waiting for a failsafe promise to expire before acquiring the service";

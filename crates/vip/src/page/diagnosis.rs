@@ -22,7 +22,7 @@ pub(super) struct StatusInput<'a> {
     pub(super) view: &'a View,
     pub(super) reports: &'a BTreeMap<NodeId, NodeReport>,
     leader: Option<&'a NodeId>,
-    name: &'a ServiceName,
+    pub(super) name: &'a ServiceName,
     /// Configuration of the service; none if it is no longer configured.
     pub(super) config: Option<&'a Service>,
     pub(super) documents: Documents,
@@ -267,7 +267,7 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Diagnosis {
 }
 
 /// Explains the state of a service while this node has no session with the coordination service, and only knows the last state.
-fn unknown(input: &StatusInput<'_>, last: &str) -> Diagnosis {
+pub(super) fn unknown(input: &StatusInput<'_>, last: &str) -> Diagnosis {
     Diagnosis::trouble(
         ServiceState::Unknown,
         format!(

@@ -3,8 +3,8 @@
 use proto::NodeId;
 use proto::vip::{Backend, LocalPhase, ServiceState};
 
-use super::diagnosis::{Diagnosis, StatusInput};
-use crate::holder::{FAILSAFE_DENIED, FAILSAFE_HOLDING, FAILSAFE_PROMISED};
+use super::diagnosis::{Diagnosis, StatusInput, unknown};
+use crate::holder::{FAILSAFE_DENIED, FAILSAFE_HOLDING, FAILSAFE_PROMISED, LOST, SUPERSEDED};
 use crate::store::Term;
 
 /// Returns this node if it has the addresses under a promise.
@@ -12,6 +12,16 @@ pub(super) fn holder<'a>(input: &StatusInput<'a>) -> Option<&'a NodeId> {
     let me = &input.view.node;
     let own = input.local(me)?;
     (own.phase == LocalPhase::Held && own.note.as_deref() == Some(FAILSAFE_HOLDING)).then_some(me)
+}
+
+/// Returns true if the last documents name this node as the holder, but it has since learned of a later holder.
+pub(super) fn is_superseded(input: &StatusInput<'_>) -> bool {
+    let view = input.view;
+    let events = view.events.iter().rev().filter(|event| event.service.as_ref() == Some(input.name));
+    !view.connected
+        && input.documents.holder.as_ref().is_some_and(|holder| holder.node == view.node)
+        && input.local(&view.node).is_some_and(|own| own.phase == LocalPhase::Idle)
+        && events.map(|event| &event.what).find_map(|what| what.strip_prefix(LOST)) == Some(SUPERSEDED)
 }
 
 /// Explains the state of a service if failsafe mode determines it.
@@ -26,6 +36,9 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Option<Diagnosis> {
             "restore access to the coordination service, and keep all nodes running until then; check taskd \
              cluster status",
         ));
+    }
+    if is_superseded(input) {
+        return Some(unknown(input, &format!("{me} held the service, but {SUPERSEDED}")));
     }
     if let Some(denied) = note(me).filter(|note| note.starts_with(FAILSAFE_DENIED)) {
         return Some(Diagnosis::trouble(

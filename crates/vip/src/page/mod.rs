@@ -120,6 +120,7 @@ fn describe(
 ) -> ServiceView {
     let input = StatusInput::of(view, reports, leader, service);
     let diagnosis = diagnose(&input);
+    let is_superseded = failsafe::is_superseded(&input);
     let vips = input.config.map(|config| config.vips.as_slice()).unwrap_or_default();
     ServiceView {
         service: service.clone(),
@@ -130,8 +131,9 @@ fn describe(
             .collect(),
         holder: failsafe::holder(&input)
             .or(input.documents.holder.as_ref().map(|holder| &holder.node))
+            .filter(|_| !is_superseded)
             .cloned(),
-        since_ms: input.held_by().map(|(_, local)| local.since_ms),
+        since_ms: input.held_by().filter(|_| !is_superseded).map(|(_, local)| local.since_ms),
         order: input.order().to_vec(),
         why: input.reason().unwrap_or_default(),
         trouble: diagnosis.is_trouble.then_some(diagnosis.words),

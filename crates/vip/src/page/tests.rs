@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::{Trouble, findings, page, why};
 use crate::config::{Config, Service, Vip};
-use crate::holder::{FAILSAFE_DENIED, FAILSAFE_HOLDING, FAILSAFE_PROMISED};
+use crate::holder::{FAILSAFE_DENIED, FAILSAFE_HOLDING, FAILSAFE_PROMISED, LOST, SUPERSEDED};
 use crate::store::{Assignment, Holder, Term};
 use crate::view::{Documents, View};
 
@@ -323,6 +323,18 @@ fn failsafe_mode_is_explained_whatever_the_last_documents_say() {
         assert_eq!((listed.state, listed.trouble.is_some()), (state, !connected));
         assert_eq!(listed.holder, (state == ServiceState::Held).then(|| node("n2")));
     }
+}
+
+#[test]
+fn a_disconnected_holder_that_was_superseded_does_not_know_the_state() {
+    let mut view = View { connected: false, ..held() };
+    view.services.get_mut(&iscsi()).unwrap().holder.as_mut().unwrap().node = node("n2");
+    says(&mut view, "n2", |report| service(report).phase = LocalPhase::Idle);
+    assert_eq!(page(&view, None).services[0].state, ServiceState::Down);
+    let what = format!("{LOST}{SUPERSEDED}");
+    view.events.push_back(proto::vip::VipEvent { at_ms: 1, service: Some(iscsi()), what });
+    let listed = page(&view, None).services.remove(0);
+    assert_eq!((listed.state, listed.holder), (ServiceState::Unknown, None));
 }
 
 #[test]

@@ -149,12 +149,17 @@ impl Cluster {
 
     /// An attempt ends with success.
     pub(super) fn end(&mut self, attempt: AttemptId) {
+        self.end_at(attempt, None, self.ms);
+    }
+
+    /// Reports the success of an attempt with these times of the runner's clock.
+    pub(super) fn end_at(&mut self, attempt: AttemptId, started_ms: Option<u64>, ended_ms: u64) {
         let Some(node) = self.core.attempts.get(attempt).map(|open| open.node.clone()) else { return };
         let outcome = Outcome {
             attempt,
             end: AttemptEnd::Exited { code: 0 },
-            started_ms: None,
-            ended_ms: self.ms,
+            started_ms,
+            ended_ms,
             output_bytes: 0,
             checkpoint: None,
             node_failed: false,

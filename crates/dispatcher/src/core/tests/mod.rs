@@ -5,6 +5,7 @@ mod cluster;
 mod gauges;
 mod hook_slots;
 mod hooks;
+mod late_outcomes;
 mod ledger;
 mod placing;
 mod queue_keys;

@@ -365,7 +365,7 @@ impl Core {
     fn lost(&mut self, why: &str) {
         let quiet = matches!(&self.state, State::Taken(tenure) if tenure.is_releasing());
         if !quiet {
-            self.effects.push_back(Effect::Note(format!("lost the service: {why}")));
+            self.effects.push_back(Effect::Note(format!("{}{why}", super::LOST)));
         }
         self.end_tenure();
     }

@@ -194,3 +194,14 @@ fn a_promised_tenure_that_finds_its_address_in_use_reports_the_conflict() {
     assert_eq!(core.phase(at(20_090)), LocalPhase::Blocked);
     assert!(core.note().is_some_and(|note| note.starts_with("address conflict")), "{:?}", core.note());
 }
+
+#[test]
+fn an_address_that_disappears_at_the_end_of_authority_has_lapsed() {
+    let mut leased = holding();
+    leased.step(Event::LeaseExtended { sent: at(10_150), remaining: Duration::from_secs(1) }, at(10_200));
+    for (mut core, ms) in [(leased, 11_200), (detached().1, 12_500)] {
+        let effects = core.step(Event::Vanished("10.0.0.9 from eth0".to_owned()), at(ms));
+        assert!(effects.contains(&Effect::Note(LAPSED.to_owned())), "{effects:?}");
+        assert!(!format!("{effects:?}").contains("another process"), "{effects:?}");
+    }
+}

@@ -6,9 +6,9 @@ use clock::Instant;
 use failpoints::Bug;
 
 use super::{CONFLICT_SHOWN, InKernel, Tenure};
-use crate::holder::Effect;
 use crate::holder::core::Core;
 use crate::holder::timing::{REFRESH_MIN, Remaining, VALID_MAX_S};
+use crate::holder::{Effect, LAPSED};
 
 /// Time after which the lifetimes of addresses are renewed even if the lease was not confirmed again, provided that the lease is
 /// long enough. Half of the longest lifetime.
@@ -56,6 +56,19 @@ impl Core {
         }
     }
 
+    /// Ends an authority whose deadline has passed. The guard removes the addresses at that deadline, and the kernel may report
+    /// this before the lapse is reported.
+    pub(super) fn check_deadline(&mut self, in_kernel: InKernel, now: Instant) {
+        let Some(tenure) = self.tenure() else { return };
+        // The end of the lease is unknown until its first renewal.
+        let is_lease_over = in_kernel.at < tenure.lease_until && tenure.lease_until <= now;
+        if is_lease_over && tenure.promised_until.is_none_or(|until| until <= now) {
+            self.lapsed(now);
+        } else {
+            self.check_authority(now);
+        }
+    }
+
     /// Marks the addresses for removal if the tenure has neither a lease nor a promise.
     pub(super) fn check_authority(&mut self, now: Instant) {
         let Some(tenure) = self.tenure() else { return };
@@ -67,8 +80,7 @@ impl Core {
         let was_up = tenure.up;
         tenure.down(now);
         if was_up {
-            let what =
-                "the lease was not renewed in time; removing the addresses until it is renewed".to_owned();
+            let what = LAPSED.to_owned();
             self.note = Some(what.clone());
             self.effects.extend([Effect::StopAnnouncing, Effect::Note(what)]);
         }

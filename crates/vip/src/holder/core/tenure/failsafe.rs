@@ -20,13 +20,11 @@ use super::Tenure;
 use crate::holder::core::claim::LEDGER_POLL;
 use crate::holder::core::{Core, State};
 use crate::holder::timing::{RTT_MAX, Remaining};
-use crate::holder::{Effect, FAILSAFE_DENIED, FAILSAFE_HOLDING, PromiseWanted, Ticket};
+use crate::holder::{Effect, FAILSAFE_DENIED, FAILSAFE_HOLDING, PromiseWanted, SUPERSEDED, Ticket};
 
 /// The time without authority after which a tenure ends. It must be shorter than the absence after which a node is removed from the
 /// roster, so that a dormant tenure always asks the node that has taken the service in the meantime.
 const DORMANT_MAX: Duration = Duration::from_secs(15 * 60);
-
-const SUPERSEDED: &str = "another node has acquired it since";
 
 /// The use that a tenure makes of promises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -19,6 +19,7 @@ const EXPIRY_EARLY: Duration = Duration::from_millis(50);
 
 impl Core {
     pub(super) fn vanished(&mut self, what: &str, did: &str, in_kernel: InKernel, now: Instant) {
+        self.check_deadline(in_kernel, now);
         let Some(tenure) = self.tenure() else { return };
         if !tenure.may_have_addresses() {
             return;
