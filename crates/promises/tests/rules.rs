@@ -106,6 +106,17 @@ fn a_leader_stops_promising_after_it_has_served_throughout_its_patience() {
 }
 
 #[test]
+fn requests_for_attempts_count_as_one_outage_until_they_pause_for_a_fence() {
+    let mut ledger = ledger(2);
+    ledger.set_serving(true, at(0));
+    for (second, is_promised) in [(0, true), (12, true), (24, false), (53, false), (83, true)] {
+        ledger.prune(at(second));
+        assert_eq!(ask(&mut ledger, attempts(2), second).is_ok(), is_promised, "at {second} s");
+    }
+    assert!(ledger.is_active(at(92)) && !ledger.is_active(at(93)));
+}
+
+#[test]
 fn a_newer_configuration_denies_only_services() {
     let mut ledger = ledger(2);
     ledger.set_revision(5);
@@ -131,18 +142,32 @@ fn a_rollback_or_another_cluster_denies_everything() {
 
 #[test]
 fn the_holder_with_the_earlier_term_is_superseded() {
-    // (this node's term, the requester's term, the requester is superseded, this node is superseded)
-    let rows = [(Some(5), 4, true, false), (Some(5), 6, false, true), (None, 4, false, false)];
-    for (own, term, requester, this) in rows {
+    // (this node's term, the requester's term and revision, the requester is superseded, this node is superseded)
+    let rows = [
+        (Some(5), 4, 2, true, false),
+        (Some(5), 6, 2, false, true),
+        (None, 4, 2, false, false),
+        // The term of the node with the older configuration may belong to a service that was removed since.
+        (Some(5), 4, 1, false, false),
+        (Some(5), 6, 1, false, false),
+        (Some(5), 4, 3, false, false),
+        (Some(5), 6, 3, false, true),
+    ];
+    for (own, term, revision, requester, this) in rows {
         let mut ledger = ledger(2);
+        ledger.set_revision(2);
         ledger.claim(&web(), at(0)).unwrap();
         if let Some(own) = own {
             ledger.claimed(&web(), own);
         }
-        let denial = ask(&mut ledger, service(term, 0), 0).unwrap_err();
-        assert_eq!((denial.is_superseded, ledger.is_superseded(&web())), (requester, this), "{own:?} {term}");
+        let denial = ask(&mut ledger, service(term, revision), 0).unwrap_err();
+        assert_eq!(
+            (denial.is_superseded, ledger.is_superseded(&web())),
+            (requester, this),
+            "{own:?} {term} {revision}"
+        );
         ledger.unclaim(&web());
-        assert!(ask(&mut ledger, service(term, 0), 0).is_ok() && !ledger.is_superseded(&web()));
+        assert!(ask(&mut ledger, service(term, 2), 0).is_ok() && !ledger.is_superseded(&web()));
     }
 }
 

@@ -14,7 +14,7 @@ use proto::{ClusterId, Incarnation, NodeId};
 pub use self::taking::Blocked;
 use crate::{SERVICE_GRACE, SERVICE_PROMISE};
 
-/// The longest pause between two requests for the same subject that count as one outage.
+/// The pause between two requests for a service after which they count as separate outages. See [`Key::episode_gap`].
 const EPISODE_GAP: Duration = Duration::from_secs(10);
 
 /// The values of a [`Ledger`] that never change.
@@ -48,6 +48,17 @@ pub enum Standing {
 enum Key {
     Attempts(NodeId),
     Service(ServiceName),
+}
+
+impl Key {
+    /// Returns the pause after which requests count as separate outages. Requests for attempts follow the holder's heartbeats,
+    /// whose interval is limited only by the fence.
+    fn episode_gap(&self, fence: Duration) -> Duration {
+        match self {
+            Self::Attempts(_) => EPISODE_GAP.max(fence),
+            Self::Service(_) => EPISODE_GAP,
+        }
+    }
 }
 
 /// The requests for one subject.
@@ -173,7 +184,9 @@ impl Ledger {
 
     /// Removes the records that no longer have an effect. Call this at intervals.
     pub fn prune(&mut self, now: Instant) {
-        self.episodes.retain(|_, it| now < it.until + SERVICE_GRACE || now.since(it.last) < EPISODE_GAP);
+        let fence = self.settings.fence;
+        self.episodes
+            .retain(|key, it| now < it.until + SERVICE_GRACE || now.since(it.last) < key.episode_gap(fence));
         self.given_up.retain(|_, at| now.since(*at) < taking::GIVEN_UP_RETENTION);
     }
 }

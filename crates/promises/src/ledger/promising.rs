@@ -5,7 +5,7 @@ use std::time::Duration;
 use clock::Instant;
 use proto::failsafe::{Denial, Peers, PromiseRequest, PromiseResponse, Subject};
 
-use super::{EPISODE_GAP, Episode, Key, Ledger};
+use super::{Episode, Key, Ledger};
 use crate::{ROSTER_MAX, SERVICE_GRACE, SERVICE_PROMISE};
 
 /// The maximum number of services, nodes and workers for which requests are tracked.
@@ -69,13 +69,14 @@ impl Ledger {
             }
             Subject::Attempts(holder) => Key::Attempts(holder.clone()),
             Subject::Service { name, term, revision } => {
-                if let Some(claim) = self.claims.get_mut(name).filter(|_| !is_own) {
-                    claim.is_superseded |= claim.term.is_some_and(|own| own < *term);
-                    let is_superseded = claim.term > Some(*term);
-                    return Err(Denial { is_superseded, ..self.denial("has taken the service") });
-                }
+                // A service that was removed and created again has new terms, so an outdated node's term supersedes no other.
                 if *revision < self.revision {
                     return Err(self.denial("has a newer cluster configuration"));
+                }
+                if let Some(claim) = self.claims.get_mut(name).filter(|_| !is_own) {
+                    claim.is_superseded |= claim.term.is_some_and(|own| own < *term);
+                    let is_superseded = *revision == self.revision && claim.term > Some(*term);
+                    return Err(Denial { is_superseded, ..self.denial("has taken the service") });
                 }
                 Key::Service(name.clone())
             }
@@ -93,9 +94,10 @@ impl Ledger {
 
     /// Records a request for a subject.
     fn episode(&mut self, key: Key, now: Instant) -> &mut Episode {
+        let gap = key.episode_gap(self.settings.fence);
         let episode =
             self.episodes.entry(key).or_insert(Episode { first: now, last: now, until: Instant::default() });
-        if now.since(episode.last) >= EPISODE_GAP {
+        if now.since(episode.last) >= gap {
             episode.first = now;
         }
         episode.last = episode.last.max(now);
