@@ -91,7 +91,9 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
             on.extend(order.without.iter().map(ToString::to_string));
             (!on.is_empty()).then(|| "excluding these nodes".to_owned())
         }
-        ApiRequest::AcceptRollback { .. } => None,
+        ApiRequest::AcceptRollback { request, .. } => {
+            request.ignore_tolerance.then(|| "--ignore-tolerance".to_owned())
+        }
         ApiRequest::ForgetNode { node, .. } | ApiRequest::ReleaseNode { node, .. } => {
             on.push(node.to_string());
             None

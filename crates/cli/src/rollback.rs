@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use client::Client;
+use proto::rollback::AcceptRollback;
 use proto::status::{Health, LeaderStatus};
 use tokio::time::{Instant, sleep};
 
@@ -25,14 +26,24 @@ pub(super) async fn accept(
     output: Output,
     args: &AcceptRollbackArgs,
 ) -> Result<Exit, Failure> {
-    let accepted = client.accept_rollback().await?;
+    let mut request = AcceptRollback::default();
+    request.ignore_tolerance = args.ignore_tolerance;
+    let accepted = client.accept_rollback(request).await?;
+    let hint = (accepted.tolerance_ms > 0).then(|| {
+        format!(
+            "hint: the wait includes {} of disconnect tolerance; if no task with a tolerance is still \
+             running, repeat the command with --ignore-tolerance",
+            span(accepted.tolerance_ms)
+        )
+    });
     let resumes_in = (accepted.resumes_in_ms > 0).then(|| span(accepted.resumes_in_ms));
     let mut leader = None;
     let text = match accepted.evidence.as_deref().map(clean) {
         None => "no rollback is pending; no changes were made".to_owned(),
         Some(evidence) if args.no_wait => {
             let when = resumes_in.map_or_else(|| "now".to_owned(), |span| format!("in {span}"));
-            format!("accepted the rollback ({evidence}); the cluster resumes {when}")
+            let hint = hint.map(|hint| format!("\n{hint}")).unwrap_or_default();
+            format!("accepted the rollback ({evidence}); the cluster resumes {when}{hint}")
         }
         Some(evidence) => {
             let wait = resumes_in.map_or_else(
@@ -43,6 +54,9 @@ pub(super) async fn accept(
                 "accepted the rollback ({evidence}); waiting {wait} (the cluster resumes even if this \
                  command is interrupted)"
             ));
+            if let Some(hint) = hint {
+                output::say(&hint);
+            }
             let within = Duration::from_millis(accepted.resumes_in_ms) + ELECTION_WITHIN;
             let LeaderStatus { node, epoch, .. } = leader.insert(resumed(client, within).await?);
             format!("the cluster has resumed: {node} leads (epoch {epoch})")
@@ -52,6 +66,7 @@ pub(super) async fn accept(
         serde_json::json!({
             "evidence": accepted.evidence,
             "resumes_in_ms": if leader.is_some() { 0 } else { accepted.resumes_in_ms },
+            "tolerance_ms": if leader.is_some() { 0 } else { accepted.tolerance_ms },
             "leader": leader.as_ref().map(|leader| &leader.node),
             "epoch": leader.as_ref().map(|leader| leader.epoch),
         })

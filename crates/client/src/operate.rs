@@ -4,7 +4,7 @@ use proto::NodeId;
 use proto::api::Via;
 use proto::level::{FinishUpgrade, UpgradeFinished};
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
-use proto::rollback::RollbackAccepted;
+use proto::rollback::{AcceptRollback, RollbackAccepted};
 
 use super::{CallError, Client, Repeat, TimeLimits};
 
@@ -48,9 +48,10 @@ impl Client {
     /// # Errors
     /// Returns an error if the contacted node cannot reach the coordination service or runs a release before 0.3.0. See
     /// [`CallError`] for other errors.
-    pub async fn accept_rollback(&self) -> Result<RollbackAccepted, CallError> {
-        self.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, |api, context| async move {
-            api.accept_rollback(context, Via::Client).await
+    pub async fn accept_rollback(&self, request: AcceptRollback) -> Result<RollbackAccepted, CallError> {
+        self.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, |api, context| {
+            let request = request.clone();
+            async move { api.accept_rollback(context, Via::Client, request).await }
         })
         .await
     }
@@ -71,11 +72,12 @@ impl Client {
     /// Abandons all unfinished attempts on a node without waiting for its fence, releasing their tasks and locks.
     ///
     /// Call this only if the machine is powered off. Otherwise, an attempt that is still running there can overlap with the next
-    /// attempt. The request is idempotent and is resent if the response is lost.
+    /// attempt. On a running node, only attempts with a disconnect tolerance that the node has no record of are released. The
+    /// request is idempotent and is resent if the response is lost.
     ///
     /// # Errors
-    /// Returns an error if the node is unknown, is still a member or is sending heartbeats, or if the leader runs a release
-    /// before 0.3.0. See [`CallError`] for other errors.
+    /// Returns an error if the node is unknown, if it is a member or is sending heartbeats and has no such attempts, or if the
+    /// leader runs a release before 0.3.0. See [`CallError`] for other errors.
     pub async fn release_node(&self, node: NodeId) -> Result<NodeReleased, CallError> {
         self.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, |api, context| {
             let node = node.clone();

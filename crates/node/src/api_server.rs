@@ -32,7 +32,7 @@ use proto::job::{JobList, JobName, RunQuery, RunView};
 use proto::level::{self, FinishUpgrade, UpgradeFinished};
 use proto::notify::TargetStatus;
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
-use proto::rollback::RollbackAccepted;
+use proto::rollback::{AcceptRollback, RollbackAccepted};
 use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::status::ClusterStatus;
@@ -364,8 +364,13 @@ impl Api for ApiServer {
         self.finish(context, order).await
     }
 
-    async fn accept_rollback(self, _: Context, _: Via) -> Result<RollbackAccepted, ApiError> {
-        self.accept().await
+    async fn accept_rollback(
+        self,
+        _: Context,
+        _: Via,
+        request: AcceptRollback,
+    ) -> Result<RollbackAccepted, ApiError> {
+        self.accept(request).await
     }
 
     async fn forget_node(self, context: Context, via: Via, node: NodeId) -> Result<(), ApiError> {

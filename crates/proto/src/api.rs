@@ -13,7 +13,7 @@ use crate::job::{JobList, JobName, RunQuery, RunView};
 use crate::level::{FinishUpgrade, UpgradeFinished};
 use crate::notify::TargetStatus;
 use crate::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
-use crate::rollback::RollbackAccepted;
+use crate::rollback::{AcceptRollback, RollbackAccepted};
 use crate::runner::OutputChunk;
 use crate::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use crate::status::ClusterStatus;
@@ -135,7 +135,7 @@ pub trait Api {
     /// Accepts the loss of data after the coordination service was rolled back to an older state. The nodes then wait until all
     /// earlier attempts have ended, and elect a leader with a higher epoch. Works without a leader, and repeating the call is
     /// safe. Releases before 0.3.0 do not know this call and close the connection.
-    async fn accept_rollback(via: Via) -> Result<RollbackAccepted, ApiError>;
+    async fn accept_rollback(via: Via, request: AcceptRollback) -> Result<RollbackAccepted, ApiError>;
 
     /// Removes an absent node from the cluster's records. Fails with [`ApiErrorKind::NotFound`] if no absent node has this name,
     /// and with [`ApiErrorKind::Conflict`] if the node is a member. Releases before 0.2.0 do not know this call and close the
@@ -144,7 +144,8 @@ pub trait Api {
 
     /// Gives up all unfinished attempts on a node without waiting for its fence. The caller guarantees that nothing runs there,
     /// for example because the machine is powered off. Fails with [`ApiErrorKind::Conflict`] while the node is a member or sends
-    /// heartbeats. Repeating the call is safe. Releases before 0.3.0 do not know this call and close the connection.
+    /// heartbeats, unless it has attempts with a disconnect tolerance that the running node has no record of; only those are then
+    /// released. Repeating the call is safe. Releases before 0.3.0 do not know this call and close the connection.
     async fn release_node(via: Via, node: NodeId) -> Result<NodeReleased, ApiError>;
 
     /// Returns the incarnation of the node that answers, an id that changes with every restart. Releases before 0.2.0 do not know

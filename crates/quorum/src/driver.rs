@@ -524,7 +524,7 @@ impl Driver {
                     TaskResult::NodesChanged
                 });
             }
-            Request::AcceptRollback { reply } => self.accept_rollback(reply),
+            Request::AcceptRollback { request, reply } => self.accept_rollback(request, reply),
             Request::Refresh => {
                 self.members_due = Timer::now();
                 self.feed_seen(self.election.generation(), Seen::Stir);

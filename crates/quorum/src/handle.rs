@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use election::{HandoverError, Reach};
 use proto::level::UpgradeFinished;
-use proto::rollback::RollbackAccepted;
+use proto::rollback::{AcceptRollback, RollbackAccepted};
 use proto::{Epoch, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -63,7 +63,7 @@ pub(crate) enum Request {
     SetPriority { node: NodeId, priority: i32, reply: oneshot::Sender<Result<(), PriorityError>> },
     FinishUpgrade { without: Vec<NodeId>, reply: oneshot::Sender<Result<UpgradeFinished, UpgradeError>> },
     ForgetNode { node: NodeId, reply: oneshot::Sender<Result<(), ForgetError>> },
-    AcceptRollback { reply: oneshot::Sender<Result<RollbackAccepted, VerifyError>> },
+    AcceptRollback { request: AcceptRollback, reply: oneshot::Sender<Result<RollbackAccepted, VerifyError>> },
     Refresh,
 }
 
@@ -253,10 +253,10 @@ impl Handle {
     /// # Cancel safety
     ///
     /// Dropping the future does not withdraw the request.
-    pub async fn accept_rollback(&self) -> Result<RollbackAccepted, VerifyError> {
+    pub async fn accept_rollback(&self, request: AcceptRollback) -> Result<RollbackAccepted, VerifyError> {
         let exchange = async {
             let (reply, answer) = oneshot::channel();
-            self.requests.send(Request::AcceptRollback { reply }).await.ok()?;
+            self.requests.send(Request::AcceptRollback { request, reply }).await.ok()?;
             answer.await.ok()
         };
         match tokio::time::timeout(self.request_timeout, exchange).await {

@@ -63,7 +63,7 @@ pub mod operate {
         DEADLINE_MS_MAX, Drain, NodeReleased, NodeState, NodeView, OperateDone, OperateOrder, Operations,
         Quota, QuotaView, REASON_BYTES_MAX, SETTINGS_MAX, Said,
     };
-    pub use ::proto::rollback::RollbackAccepted;
+    pub use ::proto::rollback::{AcceptRollback, RollbackAccepted};
     pub use ::proto::runner::NodeFault;
 
     include!("frozen/proto/operate.rs");

@@ -20,6 +20,7 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   priority  {\"node\", \"priority\"}
   finish-upgrade  {\"level\", \"was\", \"notes\": [SENTENCE…]}
   accept-rollback  {\"evidence\": null if no rollback was pending, \"resumes_in_ms\",
+             \"tolerance_ms\": the part of it that --ignore-tolerance skips,
              \"leader\", \"epoch\": both null unless the command waited}
   pause, resume  see taskd node --help
   LEADER    {\"node\", \"address\", \"epoch\", \"sequence\", \"serving\", \"lease_ms\"}
@@ -68,6 +69,12 @@ all changes after that state are lost. The nodes then wait until all earlier
 attempts have stopped, and elect a leader with an epoch 1,000 higher than any
 known epoch.
 
+The wait includes the longest disconnect tolerance of any unfinished task. Use
+--ignore-tolerance only after you have made sure that no such task is still
+running on any node or worker. taskd cannot check that, and a task that is still
+running could overlap with the next holder of its locks. You can add the option
+when you repeat the command.
+
 The command works on any node and does not require a leader. It is safe to
 interrupt or repeat, and has no effect if no rollback is pending.")]
     AcceptRollback(AcceptRollbackArgs),
@@ -96,6 +103,9 @@ pub(crate) struct AcceptRollbackArgs {
     /// Return immediately instead of waiting until the cluster has resumed
     #[arg(long)]
     pub(crate) no_wait: bool,
+    /// Confirm that no task with a disconnect tolerance is still running, and wait only for the fence
+    #[arg(long)]
+    pub(crate) ignore_tolerance: bool,
 }
 
 #[derive(Debug, Args)]

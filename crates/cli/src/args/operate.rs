@@ -82,9 +82,13 @@ node is also removed from the roster of failsafe mode. Do not start it again
 while it cannot reach ZooKeeper.
 
 The command is rejected while the node is a member or is sending heartbeats. A
-node remains a member for a few seconds after it loses power. The command is safe
-to repeat. If the node returns, it terminates the released attempts and accepts
-new tasks.")]
+node remains a member for a few seconds after it loses power. The exception is
+an attempt with a disconnect tolerance that the running node has no record of,
+after a restore or with a new data directory. The command then releases only
+such attempts; make sure that their processes have exited.
+
+The command is safe to repeat. If the node returns, it terminates the released
+attempts and accepts new tasks.")]
     Release(NodeName),
 }
 

@@ -9,6 +9,7 @@ use proto::hello::Service;
 use proto::leader::{Heartbeat, LeaderRpcRequest, OutcomeReport};
 use proto::level::FinishUpgrade;
 use proto::operate::OperateOrder;
+use proto::rollback::AcceptRollback;
 use proto::runner::{Capacity, Outcome, RunnerRpcRequest, Start, StartBatch};
 use proto::schedule::ScheduleOrder;
 use proto::task::{AttemptEnd, Rules, TaskSpec, TaskState};
@@ -112,7 +113,7 @@ fn api() -> Vec<ApiRequest> {
         ApiRequest::Operate { via, order: OperateOrder::Undrain { node: node.clone() } },
         ApiRequest::Operations { via },
         ApiRequest::FinishUpgrade { via, order: FinishUpgrade::default() },
-        ApiRequest::AcceptRollback { via },
+        ApiRequest::AcceptRollback { via, request: AcceptRollback::default() },
         ApiRequest::CompareTasks { via, tasks: vec![Submission { id: ATTEMPT.task, spec: spec() }] },
         ApiRequest::ReleaseNode { via, node: node.clone() },
         ApiRequest::ForgetNode { via, node },

@@ -1,20 +1,20 @@
 //! Accepting a rollback of the cluster's state. Any node with a session can do it.
 
 use proto::api::{ApiError, ApiErrorKind};
-use proto::rollback::RollbackAccepted;
+use proto::rollback::{AcceptRollback, RollbackAccepted};
 use quorum::VerifyError;
 
 use super::ApiServer;
 
 impl ApiServer {
-    pub(super) async fn accept(&self) -> Result<RollbackAccepted, ApiError> {
+    pub(super) async fn accept(&self, request: AcceptRollback) -> Result<RollbackAccepted, ApiError> {
         let Some(quorum) = self.node_state.quorum() else {
             return Err(ApiError::new(
                 ApiErrorKind::NoLeader,
                 "this node has not joined the cluster yet; see taskd cluster status",
             ));
         };
-        quorum.accept_rollback().await.map_err(|error| {
+        quorum.accept_rollback(request).await.map_err(|error| {
             let kind = match error {
                 VerifyError::Foreign | VerifyError::Disk | VerifyError::Write(coord::WriteError::Rejected { .. }) => {
                     ApiErrorKind::Conflict

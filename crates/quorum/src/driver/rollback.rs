@@ -2,7 +2,7 @@
 
 use election::{Event, Seen};
 use proto::Epoch;
-use proto::rollback::RollbackAccepted;
+use proto::rollback::{AcceptRollback, RollbackAccepted};
 use tokio::sync::oneshot;
 
 use super::{Driver, TaskResult};
@@ -43,14 +43,18 @@ impl Driver {
         self.marks.borrow().opened == Some(epoch)
     }
 
-    pub(super) fn accept_rollback(&mut self, reply: oneshot::Sender<Result<RollbackAccepted, VerifyError>>) {
+    pub(super) fn accept_rollback(
+        &mut self,
+        request: AcceptRollback,
+        reply: oneshot::Sender<Result<RollbackAccepted, VerifyError>>,
+    ) {
         let Some(calls) = self.calls() else {
             let _ = reply.send(Err(VerifyError::Disconnected));
             return;
         };
         self.spawn("rollback acceptance", async move {
             // Each call inside has its own deadline.
-            let _ = reply.send(calls.verifier().accept().await);
+            let _ = reply.send(calls.verifier().accept(&request).await);
             TaskResult::Nothing
         });
     }

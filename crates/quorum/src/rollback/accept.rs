@@ -1,7 +1,7 @@
 //! Recovery from a rollback: records the operator's acceptance, and resumes the cluster once earlier attempts have ended.
 
 use coord::Op;
-use proto::rollback::RollbackAccepted;
+use proto::rollback::{AcceptRollback, RollbackAccepted};
 
 use super::history::{History, TermStart, millis};
 use super::verify::{Stored, Verifier, VerifyError};
@@ -12,21 +12,26 @@ const INCREMENTS_MAX: u64 = 250;
 
 impl Verifier<'_> {
     /// Accepts the pending rollback, if there is one. The nodes then [resume](Self::resume_if_due) automatically.
-    pub(crate) async fn accept(&self) -> Result<RollbackAccepted, VerifyError> {
+    pub(crate) async fn accept(&self, request: &AcceptRollback) -> Result<RollbackAccepted, VerifyError> {
         let mut result = RollbackAccepted::default();
         for _ in 0..CONTENDED_MAX {
             let stored = self.compare().await?;
             let mut history = stored.history.clone();
             let Some(incident) = &mut history.rollback else { return Ok(result) };
             result.evidence = Some(incident.evidence.clone());
-            if incident.accepted {
+            if incident.accepted && (incident.ignores_tolerance || !request.ignore_tolerance) {
                 let resumes_at = self.options.marks.rollback().and_then(|rollback| rollback.resumes_at);
                 result.resumes_in_ms = resumes_at.map_or(0, |at| millis(at.since(self.options.clock.now())));
+                result.tolerance_ms = millis(incident.tolerance()).min(result.resumes_in_ms);
                 return Ok(result);
             }
             incident.accepted = true;
+            incident.ignores_tolerance = request.ignore_tolerance;
             match self.commit(&stored, &history, Vec::new()).await {
-                Ok(()) => tracing::warn!("an operator has accepted the rollback of the cluster's state"),
+                Ok(()) => tracing::warn!(
+                    ignore_tolerance = request.ignore_tolerance,
+                    "an operator has accepted the rollback of the cluster's state"
+                ),
                 Err(VerifyError::Contended) => {}
                 Err(error) => return Err(error),
             }

@@ -96,10 +96,14 @@ pub(super) struct Incident {
     epoch: Epoch,
     /// Longest time that any node has reported for earlier attempts to end, in milliseconds.
     wait_ms: u64,
+    /// The same for attempts without a disconnect tolerance.
+    ordinary_wait_ms: u64,
     /// Epoch to which the transaction that stopped the cluster raised it.
     pub(super) blocked_in: Epoch,
     /// True once an operator has accepted the loss.
     pub(super) accepted: bool,
+    /// True once an operator has also guaranteed that no task with a disconnect tolerance is running.
+    pub(super) ignores_tolerance: bool,
 }
 
 impl Incident {
@@ -107,16 +111,24 @@ impl Incident {
         Self { evidence, ..Self::default() }
     }
 
-    /// Adds what one node knows: its highest epoch, and the time within which earlier attempts end.
-    pub(super) fn include(&mut self, epoch: Epoch, wait: Duration) {
+    /// Adds what one node knows: its highest epoch, and the time within which earlier attempts end, with and without their
+    /// disconnect tolerance.
+    pub(super) fn include(&mut self, epoch: Epoch, wait: Duration, ordinary_wait: Duration) {
         // The cluster had resumed already, so this record was itself restored, and more is lost than the operator accepted.
         self.accepted &= epoch < self.next_epoch();
+        self.ignores_tolerance &= self.accepted;
         self.epoch = self.epoch.max(epoch);
         self.wait_ms = self.wait_ms.max(millis(wait));
+        self.ordinary_wait_ms = self.ordinary_wait_ms.max(millis(ordinary_wait));
     }
 
     pub(super) const fn wait(&self) -> Duration {
-        Duration::from_millis(self.wait_ms)
+        Duration::from_millis(if self.ignores_tolerance { self.ordinary_wait_ms } else { self.wait_ms })
+    }
+
+    /// Returns the part of the wait that is due to disconnect tolerances.
+    pub(super) const fn tolerance(&self) -> Duration {
+        self.wait().saturating_sub(Duration::from_millis(self.ordinary_wait_ms))
     }
 
     /// Returns the epoch with which the cluster resumes.
@@ -217,7 +229,7 @@ mod tests {
 
         fn accept(mut self, known: Epoch) -> Self {
             let mut incident = Incident::default();
-            incident.include(known, Duration::ZERO);
+            incident.include(known, Duration::ZERO, Duration::ZERO);
             self.now.epoch = incident.next_epoch();
             self.history =
                 History::resumed(TermStart { at: self.now, by: Incarnation::from_u128(known.0.into()) });
@@ -294,12 +306,23 @@ mod tests {
     #[test]
     fn an_incident_keeps_the_highest_epoch_and_the_longest_wait() {
         let mut incident = Incident { accepted: true, ..Incident::default() };
-        incident.include(Epoch(7), Duration::from_secs(30));
-        incident.include(Epoch(4), Duration::from_secs(90));
-        incident.include(Epoch(5), Duration::from_secs(10));
+        incident.include(Epoch(7), Duration::from_secs(30), Duration::ZERO);
+        incident.include(Epoch(4), Duration::from_secs(90), Duration::ZERO);
+        incident.include(Epoch(5), Duration::from_secs(10), Duration::ZERO);
         assert_eq!((incident.next_epoch(), incident.wait().as_secs()), (Epoch(1_007), 90));
         assert!(incident.accepted);
-        incident.include(Epoch(1_008), Duration::ZERO);
+        incident.include(Epoch(1_008), Duration::ZERO, Duration::ZERO);
         assert!(!incident.accepted, "a restored acceptance does not cover what happened after it");
+    }
+
+    #[test]
+    fn an_ignored_tolerance_stays_ignored_until_a_newer_rollback() {
+        let mut incident = Incident { accepted: true, ignores_tolerance: true, ..Incident::default() };
+        // A node's epoch and its waits with and without tolerance, then the resulting wait and the tolerance in it.
+        let rows = [(7, 3_630, 30, (30, 0)), (8, 7_240, 40, (40, 0)), (1_008, 10, 10, (7_240, 7_200))];
+        for (epoch, wait, ordinary_wait, expected) in rows {
+            incident.include(Epoch(epoch), Duration::from_secs(wait), Duration::from_secs(ordinary_wait));
+            assert_eq!((incident.wait().as_secs(), incident.tolerance().as_secs()), expected, "{epoch}");
+        }
     }
 }

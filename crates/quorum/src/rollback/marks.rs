@@ -255,7 +255,16 @@ impl Marks {
 
     /// Returns the time within which all attempts end after the last leader's lease has ended.
     pub(super) fn wait(&self) -> Duration {
-        let fence = Duration::from_millis(self.state().mark.map_or(0, |mark| mark.fence_ms));
+        self.with_drift(self.state().mark.map_or(0, |mark| mark.fence_ms))
+    }
+
+    /// Like [`wait`](Self::wait), for attempts without a disconnect tolerance.
+    pub(super) fn ordinary_wait(&self) -> Duration {
+        self.with_drift(self.state().mark.map_or(0, |mark| mark.granted_ms()))
+    }
+
+    fn with_drift(&self, fence_ms: u64) -> Duration {
+        let fence = Duration::from_millis(fence_ms);
         fence.saturating_add(self.drift.max(fence / WAIT_PER_DRIFT))
     }
 
@@ -363,7 +372,7 @@ mod tests {
             [(500, 0, 10_010), (550, 9_970, 10_010), (560, 70, 10_010), (619, 70, 10_010), (620, 70, 101)];
         for (s, tolerance, wait) in grants {
             marks.record_grant(token(1), secs(30), secs(tolerance), at(s)).await.unwrap();
-            assert_eq!(marks.wait(), secs(wait), "at {s} s");
+            assert_eq!((marks.wait(), marks.ordinary_wait()), (secs(wait), secs(31)), "at {s} s");
         }
     }
 
@@ -417,7 +426,7 @@ mod tests {
     fn the_wait_restarts_when_the_blockade_may_have_been_interrupted() {
         let marks = Marks::default();
         let mut incident = Incident::default();
-        incident.include(Epoch(1), secs(30));
+        incident.include(Epoch(1), secs(30), secs(30));
         let first = Blockade { session: SessionId(1), connection: 1, created: 1 };
         let resumes = |incident: &Incident, blockade, s| {
             marks.blocked(incident, blockade, at(s));

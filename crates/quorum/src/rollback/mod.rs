@@ -21,7 +21,7 @@
 //! rollback is unresolved, so restoring the newest data also resolves the rollback.
 //!
 //! **Invariant:** the placeholder is deleted only by a node that has seen it, on one connection, for the longest fence that any node
-//! has reported.
+//! has reported. That includes disconnect tolerances, unless an operator has guaranteed that no such task is running.
 
 mod accept;
 mod file;

@@ -177,8 +177,9 @@ impl Verifier<'_> {
                 return Ok(stored);
             };
             // A deposed leader may grant until its lease ends, which is within the session timeout.
-            let wait = marks.wait().saturating_add(self.link.session_timeout());
-            incident.include(mark.epoch, wait);
+            let [wait, ordinary_wait] = [marks.wait(), marks.ordinary_wait()]
+                .map(|wait| wait.saturating_add(self.link.session_timeout()));
+            incident.include(mark.epoch, wait, ordinary_wait);
             let leader = self.link.exists(&self.layout.leader()).await?;
             let placeholder = leader.filter(|stat| stat.ephemeral_owner.is_none() && known.is_some());
             // Somebody deleted the placeholder, and an earlier release has led since. The next round judges by the mark alone.
@@ -200,7 +201,7 @@ impl Verifier<'_> {
             } else {
                 // If another node has just completed the recovery, the commit fails and the next round clears this.
                 marks.suspect(incident.evidence.clone());
-                incident.include(stored.now.epoch, wait);
+                incident.include(stored.now.epoch, wait, ordinary_wait);
                 incident.blocked_in = Epoch(stored.now.epoch.0.saturating_add(1));
                 self.blockade(leader.is_some()).await?
             };

@@ -7,6 +7,7 @@ use std::time::Duration;
 use coord::Op;
 use harness::Keeper;
 use proto::Epoch;
+use proto::rollback::AcceptRollback;
 use quorum::{Marks, Options, Readiness, Role, View};
 use tempfile::TempDir;
 
@@ -58,7 +59,7 @@ async fn a_returning_node_stops_a_cluster_that_has_overtaken_its_mark() {
     lead_once(&keeper, marks, "n1", fence).await;
     let mut nodes = vec![start(&keeper, marks, "n1", fence).await];
     assert!(leader(&nodes).await.1 > lost);
-    assert_eq!(nodes[0].handle.accept_rollback().await.unwrap().evidence, None);
+    assert_eq!(nodes[0].handle.accept_rollback(AcceptRollback::default()).await.unwrap().evidence, None);
 
     // The evidence outlives the node that reported it.
     start(&keeper, marks, "n2", fence).await.stop().await;
@@ -71,7 +72,10 @@ async fn a_returning_node_stops_a_cluster_that_has_overtaken_its_mark() {
     // Earlier releases advise deleting a persistent `leader`.
     vandalize(&keeper.hosts(), vec![Op::Delete { path: "/taskd/leader".into(), version: None }]).await;
     for _ in 0..2 {
-        assert_eq!(nodes[0].handle.accept_rollback().await.unwrap().evidence, Some(evidence.clone()));
+        assert_eq!(
+            nodes[0].handle.accept_rollback(AcceptRollback::default()).await.unwrap().evidence,
+            Some(evidence.clone())
+        );
     }
     // The acceptance outlives the node that recorded it.
     nodes.remove(0).stop().await;
@@ -82,7 +86,7 @@ async fn a_returning_node_stops_a_cluster_that_has_overtaken_its_mark() {
     nodes.push(start(&keeper, marks, "n3", fence).await);
     assert_eq!(leader(&nodes).await.1, resumed, "a mark from before the rollback raises no second alarm");
     for node in nodes {
-        assert_eq!(node.handle.accept_rollback().await.unwrap().evidence, None);
+        assert_eq!(node.handle.accept_rollback(AcceptRollback::default()).await.unwrap().evidence, None);
         node.stop().await;
     }
 }
@@ -96,7 +100,7 @@ async fn the_longest_known_fence_counts_and_the_newest_data_resolves_a_rollback(
     keeper.restore(backup.path()).await;
     // Only the mark of n2 still knows the long fence.
     let nodes = [start(&keeper, marks, "n2", fence).await, start(&keeper, marks, "n1", fence).await];
-    let accepted = nodes[1].handle.accept_rollback().await.unwrap();
+    let accepted = nodes[1].handle.accept_rollback(AcceptRollback::default()).await.unwrap();
     assert!(accepted.resumes_in_ms > 3_000_000, "{accepted:?}");
 
     keeper.restore(newest.path()).await;

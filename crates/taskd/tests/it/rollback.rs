@@ -155,6 +155,15 @@ async fn the_wait_includes_the_tolerance_of_a_task_that_the_restored_state_lacks
 
     let accepted = cluster.cli(&["cluster", "accept-rollback", "--no-wait", "-o", "json"]).await.json();
     assert!((3_400_000..3_700_000).contains(&accepted["resumes_in_ms"].as_u64().unwrap()), "{accepted:#}");
+    assert!(accepted["tolerance_ms"].as_u64().unwrap() > 3_400_000, "{accepted:#}");
+    let repeated = cluster.cli(&["cluster", "accept-rollback", "--no-wait"]).await;
+    assert!(repeated.stdout.contains("--ignore-tolerance"), "{repeated:?}");
+
+    let ran = cluster.cli(&["cluster", "accept-rollback", "--ignore-tolerance", "-o", "json"]).await;
+    assert!(ran.code == 0 && !ran.stderr.contains("--ignore-tolerance"), "{ran:?}");
+    assert!(ran.json()["epoch"].as_u64().unwrap() > 1_000, "{ran:?}");
+    let audit = cluster.cli(&["audit", "-o", "json"]).await.stdout;
+    assert_eq!(audit.matches("--ignore-tolerance").count(), 1, "{audit}");
 }
 
 /// Returns the newest log file of the embedded keeper.

@@ -12,6 +12,7 @@ use proto::config::ConfigChange;
 use proto::job::RunQuery;
 use proto::level::FinishUpgrade;
 use proto::operate::{OperateOrder, Said};
+use proto::rollback::AcceptRollback;
 use proto::schedule::ScheduleOrder;
 use proto::task::TaskSpec;
 use proto::vip::VipOrder;
@@ -91,7 +92,7 @@ fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::Operate { via, order: OperateOrder::Undrain { node: node.clone() } }, Operator),
         (ApiRequest::Operations { via }, Reader),
         (ApiRequest::FinishUpgrade { via, order: FinishUpgrade::default() }, Operator),
-        (ApiRequest::AcceptRollback { via }, Operator),
+        (ApiRequest::AcceptRollback { via, request: AcceptRollback::default() }, Operator),
         (ApiRequest::ReleaseNode { via, node: node.clone() }, Operator),
         (ApiRequest::ForgetNode { via, node }, Operator),
         (ApiRequest::Incarnation { via }, Reader),

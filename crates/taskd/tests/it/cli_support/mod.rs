@@ -15,7 +15,7 @@ use proto::job::{JobList, JobName, RunQuery, RunView};
 use proto::level::{FinishUpgrade, UpgradeFinished};
 use proto::notify::TargetStatus;
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
-use proto::rollback::RollbackAccepted;
+use proto::rollback::{AcceptRollback, RollbackAccepted};
 use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::status::{
@@ -391,7 +391,12 @@ impl Api for Fake {
         Ok(UpgradeFinished { level: 2, was: 1, notes })
     }
 
-    async fn accept_rollback(self, _: Context, _: Via) -> Result<RollbackAccepted, ApiError> {
+    async fn accept_rollback(
+        self,
+        _: Context,
+        _: Via,
+        _: AcceptRollback,
+    ) -> Result<RollbackAccepted, ApiError> {
         Ok(RollbackAccepted::default())
     }
 
