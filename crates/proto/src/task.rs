@@ -382,7 +382,7 @@ pub struct Attempt {
     /// or its start has not been reported yet.
     #[serde(default)]
     pub started_ms: Option<u64>,
-    /// The time at which the leader recorded the outcome, in Unix milliseconds.
+    /// The time at which the leader recorded the outcome or, if a node reported it late, the attempt ended, in Unix milliseconds.
     #[serde(default)]
     pub ended_ms: Option<u64>,
     /// The outcome of the attempt. Not set while the attempt is running.

@@ -325,6 +325,9 @@ pub(crate) fn is_known(file: &str) -> bool {
         }
         // A stop does not wait for the probe of free space, which may be on a disk that does not respond.
         _ if file.starts_with("runner/reserve/") || file.starts_with("runner/probe/") => true,
+        ("archive-cursor", _) => true,
+        _ if file.starts_with("archive-index/") => true,
+        _ if file.starts_with("archive/") => file.ends_with(".jsonl.gz") || file.ends_with("/cluster.json"),
         _ if file.starts_with("audit/") => file.ends_with(".jsonl"),
         _ => file.starts_with("keeper/") && !file.ends_with(".tmp"),
     }
