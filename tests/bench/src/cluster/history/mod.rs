@@ -26,7 +26,7 @@ pub(crate) struct Options {
     #[command(flatten)]
     cluster: ClusterArgs,
     /// Number of tasks in each round that measures throughput
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
+    #[arg(long, default_value_t = 300_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
     tasks: u32,
     /// Number of records in the larger archive; the smaller one has a tenth of them
     #[arg(long, default_value_t = 5_000_000, value_parser = clap::value_parser!(u64).range(100_000..=8_000_000))]
