@@ -5,7 +5,6 @@ use std::time::Duration;
 use proto::NodeId;
 use proto::failsafe::FailsafeStatus;
 use proto::level::names;
-use proto::status::ClusterStatus;
 
 use crate::finding::Finding;
 use crate::input::{Link, StatusInput};
@@ -36,17 +35,6 @@ pub(crate) fn status(input: &StatusInput) -> Option<FailsafeStatus> {
     let present = input.members.iter().filter(|member| member.phase != UNREACHABLE);
     let present: Vec<_> = present.map(|member| &member.node).collect();
     Some(failsafe_status(input.failsafe.clone()?, &present, input.serving_leader().is_some()))
-}
-
-/// Records that a node on the roster has responded with failsafe mode off. The roster shows that only after the promises of the
-/// node's previous daemon have expired.
-pub(crate) fn merge_response(input: &mut StatusInput, theirs: &ClusterStatus) {
-    let node = &theirs.answered_by;
-    if theirs.failsafe.as_ref().is_some_and(|status| !status.enabled)
-        && let Some(ours) = input.failsafe.as_mut().filter(|ours| ours.enabled && ours.roster.contains(node))
-    {
-        ours.problem.get_or_insert_with(|| format!("it is off on {node}"));
-    }
 }
 
 /// Returns true if promises are currently keeping virtual IPs or attempts.

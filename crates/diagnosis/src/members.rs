@@ -26,6 +26,17 @@ pub(crate) fn sessionless(node: &NodeId) -> String {
     format!("{node} is running but has no ZooKeeper session")
 }
 
+/// Records that a node on the roster has responded with failsafe mode off. The roster shows that only after the promises of the
+/// node's previous daemon have expired.
+fn merge_failsafe(input: &mut StatusInput, theirs: &ClusterStatus) {
+    let node = &theirs.answered_by;
+    if theirs.failsafe.as_ref().is_some_and(|status| !status.enabled)
+        && let Some(ours) = input.failsafe.as_mut().filter(|ours| ours.enabled && ours.roster.contains(node))
+    {
+        ours.problem.get_or_insert_with(|| format!("it is off on {node}"));
+    }
+}
+
 /// True if the node that gave this answer leads and serves now.
 fn leads(theirs: &ClusterStatus) -> bool {
     theirs.health != Health::NoLeader
@@ -93,7 +104,7 @@ pub fn merge_response(
         member.machine = own.and_then(|own| own.machine.clone());
     }
     input.archives.entry(theirs.answered_by.clone()).or_insert_with(|| theirs.archive.as_deref().cloned());
-    crate::failsafe::merge_response(input, &theirs);
+    merge_failsafe(input, &theirs);
     if !leads(&theirs) {
         return;
     }

@@ -9,8 +9,8 @@ use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use proto::hello::{Hello, MAGIC, PROTOCOL, Service, Welcome};
 use proto::failsafe::{PromiseRequest, PromiseResponse};
+use proto::hello::{Hello, MAGIC, PROTOCOL, Service, Welcome};
 use proto::leader::{Heartbeat, HeartbeatReply, LeaderRpc, NotLeading, OutcomeReport, Padding};
 use proto::{AttemptId, ClusterId, NodeId};
 use tarpc::context::Context;
