@@ -1,6 +1,5 @@
 //! The syncs of workers: forwards them to the leader, and renews a lease with promises while no leader responds.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind, Via};
@@ -46,7 +45,7 @@ impl ApiServer {
 
         let due = Instant::now() + (fence / TIMEOUTS_PER_LEASE).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
         let leader = self.node_state.leader_address();
-        let mut renewal = pin!(self.renew_by_promises(worker));
+        let renewal = self.renew_by_promises(worker);
         match timeout_at(due + wait, &mut forwarded).await {
             // After an ordinary change of leader, the worker must retry without delay.
             Ok(Err(error)) if is_unanswered(&error) => {
@@ -62,7 +61,8 @@ impl ApiServer {
                     Err(error) if is_unanswered(&error) => renewal.await.ok_or(error),
                     response => response,
                 },
-                renewed = &mut renewal => match renewed {
+                // A renewal discards the leader's response, so a leader that is merely slow must not cause one.
+                () = self.disconnected() => match renewal.await {
                     Some(response) => Ok(response),
                     None => forwarded.await,
                 },
@@ -92,6 +92,14 @@ impl ApiServer {
     async fn next_leader(&self, former: Option<String>) {
         let mut node_state = self.node_state.clone();
         while node_state.leader_address().is_none_or(|leader| Some(leader) == former) {
+            node_state.changed().await;
+        }
+    }
+
+    /// Waits until this node has no connection to ZooKeeper.
+    async fn disconnected(&self) {
+        let mut node_state = self.node_state.clone();
+        while node_state.view().is_some_and(|view| view.link.connection().is_some()) {
             node_state.changed().await;
         }
     }
