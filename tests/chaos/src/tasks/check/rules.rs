@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::Value;
+
 use super::super::facts::{FAILS_WITH, Run};
 use super::super::job::{Condition, Job, Lost};
 use super::{ATTEMPTS_KEPT, Attempt, Case, Report, Rule, View};
@@ -123,12 +125,16 @@ fn after_the_end(case: &mut Case<'_>) {
         for run in case.runs.get(&**id).map(Vec::as_slice).unwrap_or_default() {
             let unfenced =
                 case.job_of(run).is_some_and(|job| job.lost == Lost::RequeueNow && job.limits.is_empty());
-            // One that was given up may go on, and even begin, if its node was paused with the order in its hands; one that
-            // nobody has given up may not.
+            // An attempt that was declared lost may continue, and may even start if its node was paused after receiving the
+            // request. If it then succeeds, the success replaces both its recorded end and the task's final state.
             let given_up = unfenced
                 && case.views.get(&**id).is_some_and(|view| {
                     let its = view.attempts.iter().find(|attempt| attempt.number == run.attempt);
-                    view.is_purged() || its.is_some_and(|attempt| attempt.end.get("lost").is_some())
+                    let is_replaced = view.state == "succeeded" && *state != view.state;
+                    let was_lost = |end: &Value| {
+                        end.get("lost").is_some() || (is_replaced && end["exited"]["code"] == 0)
+                    };
+                    view.is_purged() || its.is_some_and(|attempt| was_lost(&attempt.end))
                 });
             if run.heard > *place && !given_up {
                 wrong.push(format!("it was known in line {place} that the task is {state}; {}", run.what()));

@@ -137,6 +137,12 @@ fn nothing_runs_after_an_end_that_was_acknowledged() {
     finds(Rule::AfterTheEnd, &now, "A a; S a 1; E a 1 0; D a succeeded; S a 2; E a 2 0", &again);
     let held = [Job { limits: vec![("k".to_owned(), 1)], ..now[0].clone() }];
     finds(Rule::AfterTheEnd, &held, "A a; S a 2; E a 2 0; D a succeeded; S a 1; E a 1 0", &given_up);
+    // A late success replaces the record of the loss. It excuses no other attempt.
+    let late = "A a; D a dead; S a 1; E a 1 0";
+    clean(&now, late, &[well("a")]);
+    finds(Rule::AfterTheEnd, &held, late, &[well("a")]);
+    let second = [view("id-a", "a", "succeeded", &[exited(0), exited(7)])];
+    finds(Rule::AfterTheEnd, &now, &format!("{late}; S a 2; E a 2 7"), &second);
 }
 
 #[test]
