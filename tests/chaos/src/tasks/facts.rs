@@ -53,6 +53,16 @@ impl Run {
     }
 }
 
+/// The end of a task, as taskd reported it to a client.
+#[derive(Debug)]
+pub(super) struct End {
+    /// The line of the history.
+    pub(super) place: usize,
+    pub(super) state: String,
+    /// The number of attempts that had been assigned by then.
+    pub(super) attempts: u32,
+}
+
 /// The history, read.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
@@ -62,8 +72,8 @@ pub(crate) struct Facts {
     pub(super) acknowledged: BTreeMap<String, BTreeSet<String>>,
     /// Tasks whose cancelling was acknowledged.
     pub(super) cancelled: BTreeSet<String>,
-    /// Place at which each task was first known to be over, with its final state.
-    pub(super) over: BTreeMap<String, (usize, String)>,
+    /// The first acknowledged end of each task.
+    pub(super) over: BTreeMap<String, End>,
     /// Attempts that said twice that they start.
     pub(super) twice: Vec<String>,
     /// Lines that make no sense.
@@ -99,7 +109,12 @@ fn take(
             }
             // A reply that it is being cancelled says nothing about its end.
             if !matches!(second, "cancelling") {
-                facts.over.entry(first.to_owned()).or_insert((place, second.to_owned()));
+                let attempts = words.next().map_or(Some(0), |count| count.parse().ok())?;
+                facts.over.entry(first.to_owned()).or_insert(End {
+                    place,
+                    state: second.to_owned(),
+                    attempts,
+                });
             }
         }
         "S" | "P" | "E" => {

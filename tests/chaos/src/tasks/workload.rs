@@ -175,7 +175,7 @@ impl Shared {
             }
             let news = view.is_final() && !known.is_some_and(View::is_final);
             if news {
-                self.ledger.note(&format!("D {} {}", view.id, view.state));
+                self.ledger.note(&format!("D {} {} {}", view.id, view.state, view.attempt_count));
             }
             views.insert(view.id.clone(), view);
         }
@@ -317,7 +317,8 @@ impl<'a> Submitter<'a> {
         let Some((0, text)) = process::ask(&mut command, PATIENCE) else { return };
         let view = serde_json::from_str::<Value>(&text).unwrap_or_default();
         if let Some(state) = view["state"].as_str() {
-            self.shared.ledger.note(&format!("C {id} {state}"));
+            let attempts = view["attempt_count"].as_u64().unwrap_or(0);
+            self.shared.ledger.note(&format!("C {id} {state} {attempts}"));
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::super::facts::{FAILS_WITH, Run};
+use super::super::facts::{End, FAILS_WITH, Run};
 use super::super::job::{Condition, Job, Lost};
 use super::{ATTEMPTS_KEPT, Attempt, Case, Report, Rule, View};
 
@@ -121,7 +121,7 @@ fn keys(case: &mut Case<'_>) {
 /// Finds attempts that ran although their task's end had been acknowledged.
 fn after_the_end(case: &mut Case<'_>) {
     let mut wrong = Vec::new();
-    for (id, (place, state)) in &case.facts.over {
+    for (id, End { place, state, attempts }) in &case.facts.over {
         for run in case.runs.get(&**id).map(Vec::as_slice).unwrap_or_default() {
             let unfenced =
                 case.job_of(run).is_some_and(|job| job.lost == Lost::RequeueNow && job.limits.is_empty());
@@ -130,7 +130,8 @@ fn after_the_end(case: &mut Case<'_>) {
             let given_up = unfenced
                 && case.views.get(&**id).is_some_and(|view| {
                     let its = view.attempts.iter().find(|attempt| attempt.number == run.attempt);
-                    let is_replaced = view.state == "succeeded" && *state != view.state;
+                    let is_replaced =
+                        run.attempt <= *attempts && view.state == "succeeded" && *state != view.state;
                     let was_lost = |end: &Value| {
                         end.get("lost").is_some() || (is_replaced && end["exited"]["code"] == 0)
                     };
@@ -290,7 +291,7 @@ fn dependencies(case: &mut Case<'_>, job: &Job) {
             Condition::Always => true,
         };
         // An attempt that had been given up may have succeeded all the same: the one way in which an end changes.
-        let before = case.facts.over.get(&other.id).map(|(_, state)| &**state);
+        let before = case.facts.over.get(&other.id).map(|end| &*end.state);
         let before = before.filter(|state| other.state == "succeeded" && *state != "succeeded");
         was_unmet |= before.is_some_and(|state| !meets(state));
         if !meets(&other.state) && !before.is_some_and(meets) {

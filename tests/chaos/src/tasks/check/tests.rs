@@ -37,7 +37,7 @@ fn history(text: &str) -> String {
             let words: Vec<_> = line.split(' ').collect();
             match words[..] {
                 ["A", job] => format!("A {job} id-{job}\n"),
-                [kind @ ("C" | "D"), job, state] => format!("{kind} id-{job} {state}\n"),
+                [kind @ ("C" | "D"), job, ref rest @ ..] => format!("{kind} id-{job} {}\n", rest.join(" ")),
                 ["S" | "P", job, attempt] => format!("{} id-{job} {attempt} {job} 1.00 n1 \n", words[0]),
                 ["E", job, attempt, code] => format!("E id-{job} {attempt} {job} 1.00 n1 {code}\n"),
                 _ => format!("{line}\n"),
@@ -138,11 +138,14 @@ fn nothing_runs_after_an_end_that_was_acknowledged() {
     let held = [Job { limits: vec![("k".to_owned(), 1)], ..now[0].clone() }];
     finds(Rule::AfterTheEnd, &held, "A a; S a 2; E a 2 0; D a succeeded; S a 1; E a 1 0", &given_up);
     // A late success replaces the record of the loss. It excuses no other attempt.
-    let late = "A a; D a dead; S a 1; E a 1 0";
+    let late = "A a; D a dead 1; S a 1; E a 1 0";
     clean(&now, late, &[well("a")]);
     finds(Rule::AfterTheEnd, &held, late, &[well("a")]);
     let second = [view("id-a", "a", "succeeded", &[exited(0), exited(7)])];
     finds(Rule::AfterTheEnd, &now, &format!("{late}; S a 2; E a 2 7"), &second);
+    finds(Rule::AfterTheEnd, &now, "A a; C a cancelled 0; S a 1; E a 1 0", &[well("a")]);
+    let revived = [view("id-a", "a", "succeeded", &[exited(7), exited(0)])];
+    finds(Rule::AfterTheEnd, &now, "A a; S a 1; E a 1 7; D a failed 1; S a 2; E a 2 0", &revived);
 }
 
 #[test]
