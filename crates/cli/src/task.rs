@@ -49,18 +49,22 @@ async fn callers(client: &Client, task: &TaskView) -> Vec<AuditEntry> {
     page.ok().and_then(Result::ok).map(|page| page.entries).unwrap_or_default()
 }
 
+fn payload_of(spec: &TaskSpec, state: TaskState) -> String {
+    // A command cannot be submitted with an empty payload, but that of a job's step is hidden from all except operators.
+    let may_be_hidden = spec.rules().step.as_ref().is_some_and(|step| step.job.is_some());
+    if spec.kind == "exec" && spec.payload.is_empty() && state == TaskState::Succeeded && !may_be_hidden {
+        return "not retained (larger than 4 KiB)".to_owned();
+    }
+    payload(&spec.payload)
+}
+
 fn describe(task: &TaskView) -> String {
     let spec = &task.spec;
-    // A command cannot be submitted with an empty payload.
-    let is_deleted = spec.kind == "exec" && spec.payload.is_empty() && task.state == TaskState::Succeeded;
     let mut rows = vec![
         ("id", task.id.to_string()),
         ("state", task.state.to_string()),
         ("kind", spec.kind.clone()),
-        (
-            "payload",
-            if is_deleted { "not retained (larger than 4 KiB)".to_owned() } else { payload(&spec.payload) },
-        ),
+        ("payload", payload_of(spec, task.state)),
         ("submitted", format!("{} ({} ago)", date(task.submitted_ms), ago(task.submitted_ms))),
     ];
     if let Some(progress) = &task.progress {
@@ -377,4 +381,18 @@ pub(super) async fn acknowledge(client: &Client, output: Output, args: &AckArgs)
 fn changed(output: Output, task: &TaskView) -> std::io::Result<()> {
     output
         .either(|| json(task), || format!("{}  {}", task.id, Tone::of(task.state).paint(task.state.as_str())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hidden_payload_is_not_reported_as_deleted() {
+        let mut spec = TaskSpec::new("exec", Vec::new());
+        assert_eq!(payload_of(&spec, TaskState::Succeeded), "not retained (larger than 4 KiB)");
+        let step = proto::job::step_of(proto::TaskId::from_u128(1), "backup".parse().ok(), "copy".to_owned());
+        spec.rules.get_or_insert_default().step = Some(Box::new(step));
+        assert_eq!(payload_of(&spec, TaskState::Succeeded), "-");
+    }
 }

@@ -17,11 +17,11 @@ use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use super::LogHandle;
 use super::error::{BodyError, LogFailure};
 use super::handle::Shared;
 use super::names::FENCE;
 use super::store::{ReadError, Refusal, Step, Store, Why};
+use super::{LogHandle, cache};
 use crate::limit::ClosedConnections;
 
 /// Upper bound on the size in bytes of one part of a large payload, stored as one ZooKeeper node. The same as for a
@@ -63,10 +63,9 @@ impl BodyRef {
         self.crc
     }
 
-    /// Returns the body's number in the term that began with the segment `opening`, or `None` if another term stored it.
-    fn number_in(&self, opening: u64) -> Option<u64> {
+    fn cache_key(&self) -> Option<cache::Key> {
         let mut numbers = self.name.split('-').skip(1).map(|field| field.parse::<u64>().ok());
-        numbers.next()?.filter(|own| *own == opening).and(numbers.next()?)
+        numbers.next()?.zip(numbers.next()?)
     }
 
     pub(super) fn part_names(&self) -> impl Iterator<Item = String> {
@@ -135,7 +134,7 @@ impl LogHandle {
         });
         let created = try_join_all(parts);
         bounded(created).await?;
-        shared.cache().insert(n, data);
+        shared.cache().insert((shared.opening, n), data);
         Ok(body)
     }
 
@@ -148,7 +147,7 @@ impl LogHandle {
     /// Safe.
     pub async fn get_body(&self, body: &BodyRef) -> Result<Bytes, BodyError> {
         let shared = &*self.shared;
-        if let Some(data) = body.number_in(shared.opening).and_then(|number| shared.cache().get(number)) {
+        if let Some(data) = body.cache_key().and_then(|key| shared.cache().get(key)) {
             return Ok(data);
         }
         let reads = try_join_all(body.part_names().map(|part| read_part(shared, part)));
@@ -158,7 +157,13 @@ impl LogHandle {
             Some([only]) => only.clone(),
             Some(parts) => parts.concat().into(),
         };
-        if body.is_of(&data) { Ok(data) } else { Err(BodyError::Corrupt(body.name.clone())) }
+        if !body.is_of(&data) {
+            return Err(BodyError::Corrupt(body.name.clone()));
+        }
+        if let Some(key) = body.cache_key() {
+            shared.cache().insert(key, data.clone());
+        }
+        Ok(data)
     }
 
     /// Deletes a stored payload that no log record refers to any more. Succeeds if it is gone already.
@@ -169,8 +174,8 @@ impl LogHandle {
     /// # Cancel safety
     /// Safe: [`collect_bodies`](Self::collect_bodies) deletes the remaining parts in a later term.
     pub async fn delete_body(&self, body: &BodyRef) -> Result<(), BodyError> {
-        if let Some(number) = body.number_in(self.shared.opening) {
-            self.shared.cache().remove(number);
+        if let Some(key) = body.cache_key() {
+            self.shared.cache().remove(key);
         }
         let parts: Vec<String> = body.part_names().collect();
         bounded(delete_parts(&self.shared, &parts)).await

@@ -50,6 +50,8 @@ async fn the_number_of_transactions_follows_the_bytes() {
         service.take_requests();
         check_all(&next.handle(), &bodies).await;
         assert_eq!(service.take_requests(), Requests { transactions: 0, syncs: 0, reads: COUNT * parts });
+        check_all(&next.handle(), &bodies).await;
+        assert_eq!(service.take_requests().reads, 0, "a body of {bytes} bytes is read once");
         delete_all(&next.handle(), &bodies).await;
         let transactions = service.take_requests().transactions;
         assert!(transactions <= COUNT * parts / 10, "{transactions} to delete bodies of {bytes} bytes");

@@ -90,7 +90,7 @@ impl Core {
         self.db.get(id).map(error_of)
     }
 
-    /// Returns a task as `task show` displays it. A worker task includes its large payload and result.
+    /// Returns a task as `task show` displays it, including a large payload or result.
     ///
     /// # Errors
     /// No task or several tasks match `prefix`.
