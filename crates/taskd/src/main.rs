@@ -15,6 +15,9 @@ fn main() -> ExitCode {
             if let Some(code) = runner::shim::reap_if_pid_1() {
                 return code;
             }
+            // Returns freed pages to the kernel immediately. With a delay, small allocations reuse pages that are still fully
+            // resident, and a server's memory grows toward the sum of its threads' peaks.
+            mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
         }
         _ => {}
     }
