@@ -46,7 +46,10 @@ pub fn install(workspace: &Workspace) -> Result<PathBuf> {
     let mut commands = readme.lines().filter_map(|line| line.strip_prefix("$ "));
     let line = commands.find(|line| line.starts_with("cargo install --git "));
     let line = line.context("README.md has no `cargo install --git` command")?;
-    let root = workspace.target.join("cargo-install");
+    let (root, build) = (workspace.target.join("cargo-install"), workspace.target.join("install-build"));
+    // Cargo assumes that the sources in its Git checkouts never change, and would reuse the crates of an earlier commit.
+    let mut clean = workspace.cargo(&["clean", "--quiet", "--release", "--workspace", "--target-dir"]);
+    shell::run("cargo clean", clean.arg(&build))?;
     let mut command = shell::command("sh");
     // In the checkout, Cargo would read the project's configuration, which a user does not have.
     command.args(["-c", line]).current_dir(std::env::temp_dir());
@@ -54,7 +57,7 @@ pub fn install(workspace: &Workspace) -> Result<PathBuf> {
         .env("REPOSITORY", format!("file://{}", workspace.root.display()))
         .env("CARGO_INSTALL_ROOT", &root);
     // The compiled dependencies are then reused for the next commit.
-    command.env("CARGO_TARGET_DIR", &workspace.target).env_remove("RUSTC_WORKSPACE_WRAPPER");
+    command.env("CARGO_TARGET_DIR", &build).env_remove("RUSTC_WORKSPACE_WRAPPER");
     shell::run("cargo install", &mut command)?;
     Ok(root.join("bin/taskd"))
 }
