@@ -40,6 +40,9 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         install::zookeeper()?;
         install::curator()?;
     }
+    if options.long {
+        optional(install::network_lab())?;
+    }
     let is_default = options.args.is_empty() && !options.long && !options.zookeeper;
     let (binaries, suites) = thread::scope(|scope| -> Result<_> {
         let installation = is_default.then(|| scope.spawn(|| sdks::Suites::install(workspace)));
