@@ -40,12 +40,9 @@ fn a_run_that_must_not_overlap_leaves_its_slot_to_a_later_task() {
     world.settle();
 }
 
-/// `tasks_survive_everything` would be worth nothing in a world in which nothing happens.
-#[test]
-fn the_simulated_world_is_busy() {
+fn random_world(seed: u64, steps: usize) -> SimulatedCluster {
     let mut world = SimulatedCluster::new();
-    let mut bits = 0x9e37_79b9_7f4a_41cb_u64;
-    let steps = sized(1_700, 5_000);
+    let mut bits = 0x9e37_79b9_7f4a_41cb + seed;
     for _ in 0..steps {
         bits ^= bits << 13;
         bits ^= bits >> 7;
@@ -53,33 +50,34 @@ fn the_simulated_world_is_busy() {
         world.step((bits as u8, (bits >> 8) as u8, (bits >> 16) as u8));
     }
     world.settle();
+    world
+}
+
+/// `tasks_survive_everything` would be worth nothing in a world in which nothing happens.
+#[test]
+fn the_simulated_world_is_busy() {
+    // The count of a rare event varies tenfold between seeds, so the long test sums over several.
+    let (steps, seeds) = (sized(1_700, 5_000), sized(1, 3));
+    let worlds: Vec<_> = (0..seeds).map(|seed| random_world(seed, steps)).collect();
     // The minimums are given for 5,000 steps.
-    let scaled = |minimum: usize| minimum * steps / 5_000;
-    assert!(
-        world.submitted as usize > scaled(300) && world.starts as usize > scaled(200),
-        "{} {}",
-        world.submitted,
-        world.starts
-    );
-    assert!(
-        world.done.len() > scaled(30) && world.epoch as usize > scaled(20),
-        "{} {}",
-        world.done.len(),
-        world.epoch
-    );
-    let lost = world.core.db.iter().flat_map(|task| &task.attempts);
-    let lost = lost.filter(|attempt| matches!(attempt.end, Some(AttemptEnd::Lost { .. }))).count();
-    assert!(lost > scaled(20), "{lost}");
-    assert!(
-        world.adopted as usize > scaled(2) && world.extended as usize > scaled(2),
-        "{} {}",
-        world.adopted,
-        world.extended
-    );
-    assert!(world.parted.len() > scaled(2), "{}", world.parted.len());
-    assert!(world.moved() > scaled(2), "{}", world.moved());
-    let ticks = world.core.db.iter().filter(|task| task.spec.origin.is_some()).count();
-    assert!(world.scheduled.len() == NAMES.len() && ticks > scaled(200), "{ticks}");
+    let exceeds = |what: &str, minimum: usize, count: fn(&SimulatedCluster) -> usize| {
+        let total: usize = worlds.iter().map(count).sum();
+        assert!(total > minimum * steps * worlds.len() / 5_000, "only {total} {what}");
+    };
+    exceeds("submissions", 300, |world| world.submitted as usize);
+    exceeds("starts", 200, |world| world.starts as usize);
+    exceeds("finished tasks", 30, |world| world.done.len());
+    exceeds("terms", 20, |world| world.epoch as usize);
+    exceeds("lost attempts", 20, |world| {
+        let attempts = world.core.db.iter().flat_map(|task| &task.attempts);
+        attempts.filter(|attempt| matches!(attempt.end, Some(AttemptEnd::Lost { .. }))).count()
+    });
+    exceeds("adoptions", 2, |world| world.adopted as usize);
+    exceeds("extensions", 2, |world| world.extended as usize);
+    exceeds("departures", 2, |world| world.parted.len());
+    exceeds("attempts moved by a drain", 2, SimulatedCluster::moved);
+    exceeds("ticks", 200, |world| world.core.db.iter().filter(|task| task.spec.origin.is_some()).count());
+    assert!(worlds.iter().all(|world| world.scheduled.len() == NAMES.len()));
 }
 
 impl SimulatedCluster {
