@@ -119,11 +119,11 @@ fn finish(
 ) -> Result<()> {
     let mut wrong = Vec::new();
     let (acknowledged, failed) = load.finish();
-    let (mut tasks, over_ns) = (Vec::new(), boot_ns());
+    let (mut tasks, over_ns) = (None, boot_ns());
     let mut all_final = || {
         let Ok(known) = lab.client.tasks() else { return Ok(None) };
         let unfinished = known.iter().filter(|task| !task.is_final()).count();
-        tasks = known;
+        tasks = Some(known);
         Ok((unfinished == 0).then_some(()))
     };
     let mut done = lab.interrupt.until(FINAL, &mut all_final)?;
@@ -133,9 +133,10 @@ fn finish(
     if done.is_none() {
         wrong.push(format!("not every task is final {FINAL:?} after the last fault"));
     }
-    match load.trace.read() {
-        Ok(runs) => wrong.extend(trace::check(&runs, &tasks, &acknowledged)),
-        Err(error) => wrong.push(format!("{error:#}")),
+    match (load.trace.read(), &tasks) {
+        (Ok(runs), Some(tasks)) => wrong.extend(trace::check(&runs, tasks, &acknowledged)),
+        (Ok(_), None) => wrong.push("the tasks could not be listed, and were not checked".to_owned()),
+        (Err(error), _) => wrong.push(format!("{error:#}")),
     }
     let (at_ns, told) = (boot_ns(), Instant::now());
     for node in lab.nodes.iter().filter(|node| node.runs()) {
@@ -158,7 +159,7 @@ fn finish(
         "lab {}: down; {} tasks acknowledged, {} of them succeeded, submissions that failed by exit code: {failed:?}",
         batch.number,
         acknowledged.len(),
-        tasks.iter().filter(|task| task.state == "succeeded").count(),
+        tasks.iter().flatten().filter(|task| task.state == "succeeded").count(),
     );
     let place = format!("seed {} lab {}, in the end", options.seed, batch.number);
     results.close(&place, &wrong, acknowledged.len() as u64, report.effects, report.epochs);
