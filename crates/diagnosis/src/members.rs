@@ -98,8 +98,8 @@ pub fn merge_response(
         // Releases before 0.2.0 know no rules and let everybody in.
         let rules = theirs.access.as_ref().map_or(OPEN, |access| access.rules.as_str());
         member.access = Some(rules.to_owned());
-        // Releases that know no encryption have none.
-        member.encryption = Some(own.and_then(|own| own.encryption.clone()).unwrap_or_default());
+        // Release 0.1.0 has no encryption. That of a node that does not list itself yet is unknown.
+        member.encryption = own.map(|own| own.encryption.clone().unwrap_or_default());
         member.audit_trouble = own.and_then(|own| own.audit_trouble.clone());
         member.machine = own.and_then(|own| own.machine.clone());
     }

@@ -5,6 +5,7 @@ mod degradation;
 mod failsafe;
 mod leadership;
 mod operation;
+mod responses;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

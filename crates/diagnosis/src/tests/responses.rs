@@ -1,0 +1,61 @@
+//! Merging the responses of members into the status.
+
+use proto::status::{ClusterStatus, CoordinationStatus};
+
+use super::*;
+
+fn response(from: &str, members: Vec<MemberStatus>) -> ClusterStatus {
+    ClusterStatus {
+        health: Health::NoLeader,
+        summary: String::new(),
+        remedy: None,
+        command: None,
+        findings: Vec::new(),
+        notes: Vec::new(),
+        answered_by: node(from),
+        condition: None,
+        cluster: None,
+        level: None,
+        leader: None,
+        members,
+        coordination: CoordinationStatus {
+            hosts: String::new(),
+            state: "connected".to_owned(),
+            for_ms: 0,
+            session: None,
+            session_timeout_ms: 4_000,
+            servers: Vec::new(),
+            service: None,
+        },
+        log: None,
+        tasks: BTreeMap::new(),
+        fences: Vec::new(),
+        paused: None,
+        drained: BTreeMap::new(),
+        schedules_ahead: None,
+        stalled_work: None,
+        absent: Vec::new(),
+        access: None,
+        stalls: None,
+        archive: None,
+        failsafe: None,
+    }
+}
+
+#[test]
+fn a_starting_member_is_not_reported_as_lacking_a_certificate() {
+    let problems = |listed_by_n3| {
+        let mut input = healthy();
+        let required = EncryptionStatus { step: Some("require".to_owned()), ..EncryptionStatus::default() };
+        input.members.iter_mut().for_each(|member| member.encryption = Some(required.clone()));
+        let (mut status, address) = (response("n2", Vec::new()), input.members[2].address.clone());
+        members::merge_response(&mut input, &mut status, &address, Ok(response("n3", listed_by_n3)));
+        crate::encryption::findings(&input).into_iter().map(|finding| finding.problem).collect::<Vec<_>>()
+    };
+    assert_eq!(problems(Vec::new()), [""; 0]);
+    let of_release_1 = MemberStatus { encryption: None, ..member("n3", 3) };
+    assert_eq!(
+        problems(vec![of_release_1]),
+        ["n3 has no certificate, so some connections between nodes are not encrypted"]
+    );
+}
