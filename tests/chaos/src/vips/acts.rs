@@ -170,6 +170,8 @@ impl Cluster {
             played.wrong.push(format!("addresses are there {PATIENCE:?} after ZooKeeper went"));
         }
         self.interrupt.sleep(hold)?;
+        // Two of the three servers are enough for the addresses to return.
+        played.repair_ns = Some(boot_ns());
         self.servers.start(&self.interrupt)?;
         played.healed_ns = boot_ns();
         self.start_node(other)?;

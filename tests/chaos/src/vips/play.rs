@@ -32,6 +32,8 @@ pub(crate) struct Played {
     pub(crate) fault_ns: u64,
     /// Time from which the victim's addresses have to go; `None` stands for the fault itself.
     pub(crate) gone_from_ns: Option<u64>,
+    /// Time at which the healing began, if the addresses can return before it is complete.
+    pub(crate) repair_ns: Option<u64>,
     /// Time of the healing.
     pub(crate) healed_ns: u64,
     /// Violations that were seen meanwhile.
@@ -134,7 +136,7 @@ fn judge(side: &dyn Side, scenario: Scenario, played: &Played, record: &Record, 
             .unwrap_or_default(),
         back: match scenario {
             Scenario::AddressRemoved => Some(record.lacked(victim, FIRST, fault_ns, healed_ns)),
-            _ => back(&record.gaps(first), healing_ns, healed_ns),
+            _ => back(&record.gaps(first), healing_ns, played.repair_ns.unwrap_or(healed_ns), healed_ns),
         },
         excused: None,
         violations: played.wrong.clone(),
@@ -185,9 +187,9 @@ fn judge(side: &dyn Side, scenario: Scenario, played: &Played, record: &Record, 
     outcome
 }
 
-/// Returns the time from the healing to the end of a gap that was open then.
-fn back(gaps: &[Gap], healing_ns: u64, healed_ns: u64) -> Option<Duration> {
-    let open = gaps.iter().find(|gap| gap.from_ns < healing_ns && gap.to_ns > healed_ns);
+/// Returns the time from the healing to the end of the last gap that was open during the repair, or zero if that gap ended earlier.
+fn back(gaps: &[Gap], healing_ns: u64, repair_ns: u64, healed_ns: u64) -> Option<Duration> {
+    let open = gaps.iter().rfind(|gap| gap.from_ns < healing_ns && gap.to_ns > repair_ns);
     open.map(|gap| between(healed_ns, gap.to_ns))
 }
 
@@ -203,4 +205,17 @@ pub(crate) fn taken_over(
     within: Duration,
 ) -> Result<Option<usize>> {
     interrupt.until(within, || Ok(eyes.steady(ASKED[0], STEADY).filter(|node| Some(*node) != except)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_may_return_during_the_repair_but_not_before_it() {
+        let back = |to_ns| back(&[Gap { from_ns: 10, to_ns }], 90, 50, 100);
+        assert_eq!(back(130), Some(Duration::from_nanos(30)));
+        assert_eq!(back(70), Some(Duration::ZERO));
+        assert_eq!(back(40), None);
+    }
 }
