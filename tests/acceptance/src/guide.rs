@@ -5,6 +5,7 @@
 //!
 //! - "on each machine", "on n1" or "on n1 and n2" selects the machines. Without such a phrase, the previous selection applies.
 //! - "until" marks a check that the reader repeats until it succeeds.
+//! - "with three members" requires that the output reports that many.
 
 use anyhow::{Context, Result, ensure};
 
@@ -14,6 +15,8 @@ pub(super) struct Step {
     /// Numbers of the machines that run the script, in order.
     pub(super) machines: Vec<u8>,
     pub(super) repeats: bool,
+    /// Text that the output must contain, possibly empty.
+    pub(super) expected: &'static str,
     pub(super) script: String,
 }
 
@@ -38,7 +41,8 @@ pub(super) fn steps(page: &str, heading: &str, all: &[u8]) -> Result<Vec<Step>> 
                 sentence.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect();
             machines = selected(&words, all).or(machines);
             let machines = machines.clone().with_context(|| format!("no machine is named for: {script}"))?;
-            steps.push(Step { machines, repeats: words.contains(&"until"), script });
+            let expected = if sentence.contains("with three members") { ", 3 members" } else { "" };
+            steps.push(Step { machines, repeats: words.contains(&"until"), expected, script });
         }
         prose.clear();
     }
@@ -72,6 +76,7 @@ mod tests {
         let step = |machines: &[u8], repeats, script: &str| Step {
             machines: machines.to_vec(),
             repeats,
+            expected: "",
             script: script.to_owned(),
         };
         assert_eq!(
@@ -79,6 +84,12 @@ mod tests {
             [step(&[1, 2, 3], false, "# comment\na"), step(&[1, 2], true, "c"), step(&[1, 2], false, "d")]
         );
         assert_eq!(steps(PAGE, "Unplaced", &[1]).unwrap(), [step(&[1], false, "e")]);
+    }
+
+    #[test]
+    fn a_number_of_members_is_expected_in_the_output() {
+        let page = "# Check\nRepeat this until it reports `HEALTHY` with three members:\n```sh\nc\n```\n";
+        assert_eq!(steps(page, "Check", &[1]).unwrap()[0].expected, ", 3 members");
     }
 
     #[test]

@@ -42,12 +42,16 @@ impl Operator {
     pub(super) fn follow(&self, procedure: Procedure, all: &[u8]) -> Result<()> {
         let Procedure(page, heading) = procedure;
         println!("== {page}: {heading}");
-        for Step { machines, repeats, script } in procedure.steps(&self.root, all)? {
+        for Step { machines, repeats, expected, script } in procedure.steps(&self.root, all)? {
             for number in machines {
                 let start = Instant::now();
                 println!("n{number} $ {}", script.replace('\n', "\n     "));
                 let script = format!("exec 2>&1; set -e -o pipefail\n{script}");
-                let run = || self.machines.done(number, &script, STEP_WITHIN);
+                let run = || {
+                    let output = self.machines.done(number, &script, STEP_WITHIN)?;
+                    ensure!(output.contains(expected), "expected {expected:?} in the output: {output}");
+                    Ok(output)
+                };
                 let output = if repeats { eventually(run) } else { run() };
                 let output = output.inspect_err(|_| self.print_log(number));
                 let output = output.with_context(|| format!("{page}: {heading}"))?;
