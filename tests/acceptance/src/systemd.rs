@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use harness::process;
+use nix::sys::signal::Signal;
 use tooling::install;
 use tooling::shell;
 use tooling::workspace::{Profile, Workspace};
@@ -147,7 +148,7 @@ fn emulate(root: &Path, disk: &Path, log: &Path) -> Result<Vec<String>> {
         .filter_map(|entry| Some(entry.ok()?.path()))
         .find(|path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"vmlinuz-")))
         .context("the Debian has no kernel")?;
-    let mut command = Command::new("qemu-system-x86_64");
+    let mut command = process::tied_to_us("qemu-system-x86_64", Signal::SIGKILL, None);
     command.args([
         "-accel",
         "tcg,thread=multi",
