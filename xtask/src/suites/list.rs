@@ -83,7 +83,7 @@ pub(super) const SUITES: &[Suite] = &[
         "Failover demo from the README"),
     suite("upgrade", 3, 80, Own, "TASKD_UPGRADE_FULL=1 test -E 'test(/^released::upgrade/)'",
         "Upgrade from each release and back, with 1,000 tasks and a schedule"),
-    suite("sweep", 10, ALONE, Own, "TASKD_SWEEP_FULL=1 test -E 'package(taskd)&test(/^sweep::/)'",
+    suite("sweep", 25, ALONE, Own, "TASKD_SWEEP_FULL=1 test -E 'package(taskd)&test(/^sweep::/)'",
         "Shutdown at every await point"),
     suite("stop-anytime", 1, 10, Production, "acceptance stop-anytime --base-port 10801",
         "SIGTERM at arbitrary times, on a production build"),
