@@ -144,8 +144,10 @@ impl Cluster {
                 loop {
                     status = node.status().await.unwrap_or_default();
                     let listed = status["members"].as_array().map(Vec::as_slice).unwrap_or_default();
-                    // The leader gives work to whom it has heard of.
-                    let heard_of = listed.iter().all(|member| !member["slots"].is_null());
+                    // Until its first heartbeat, a member is listed with zero slots.
+                    let heard_of = listed.iter().all(|member| {
+                        member["slots"]["total"].as_u64() > Some(0) || !member["heard_ms"].is_null()
+                    });
                     if is_well(&status) && listed.len() == members && heard_of {
                         return;
                     }
