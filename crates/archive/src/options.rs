@@ -62,7 +62,7 @@ pub trait Sources: Debug + Send + Sync + 'static {
     fn output_backlog(&self) -> BoxFuture<'_, Option<OutputBacklog>>;
 
     /// Returns up to about `bytes_max` bytes of that output. The same output is returned until it is confirmed.
-    fn unarchived_output(&self, bytes_max: usize) -> BoxFuture<'_, Vec<OutputPiece>>;
+    fn unarchived_output(&self, bytes_max: usize) -> BoxFuture<'_, io::Result<Vec<OutputPiece>>>;
 
     /// Confirms output. Each item has the attempt, the offset up to which its output is stored, and whether that is its end.
     fn output_archived(&self, ends: Vec<(AttemptId, u64, bool)>) -> BoxFuture<'_, ()>;

@@ -61,6 +61,8 @@ pub(crate) struct Supply {
     /// Whether confirmations of batches fail, as they do when the leader is deposed.
     pub(crate) loses_confirmations: bool,
     pub(crate) pieces: Vec<OutputPiece>,
+    /// Whether reads of output fail, as they do on an unresponsive disk.
+    pub(crate) fails_reads: bool,
     pub(crate) confirmed_output: Vec<(AttemptId, u64, bool)>,
     pub(crate) output_gap: Option<Gap>,
     /// The audit log. A cursor is an index.
@@ -120,8 +122,14 @@ impl Sources for Fake {
         ready(Some(OutputBacklog { attempts: self.supply().pieces.len() as u64, is_urgent: false })).boxed()
     }
 
-    fn unarchived_output(&self, _: usize) -> BoxFuture<'_, Vec<OutputPiece>> {
-        ready(self.supply().pieces.clone()).boxed()
+    fn unarchived_output(&self, _: usize) -> BoxFuture<'_, io::Result<Vec<OutputPiece>>> {
+        let supply = self.supply();
+        ready(if supply.fails_reads {
+            Err(io::ErrorKind::TimedOut.into())
+        } else {
+            Ok(supply.pieces.clone())
+        })
+        .boxed()
     }
 
     fn output_archived(&self, ends: Vec<(AttemptId, u64, bool)>) -> BoxFuture<'_, ()> {

@@ -150,6 +150,19 @@ async fn output_is_confirmed_once_after_all_of_its_files_are_stored() {
 }
 
 #[tokio::test]
+async fn a_failed_read_of_output_is_reported_and_loses_no_gap() {
+    let fixture = Fixture::new();
+    fixture.fake.supply().output_gap = Some(GAP);
+    fixture.fake.supply().fails_reads = true;
+    let (context, mut uploader) = (open(&fixture).await, OutputUploader::default());
+    assert_eq!(uploader.drain(&context, CLUSTER).await.unwrap_err().to_string(), "timed out");
+
+    fixture.fake.supply().fails_reads = false;
+    uploader.drain(&context, CLUSTER).await.unwrap();
+    assert_eq!(column(&fixture, Stream::Gaps, "outputs"), json!([[1]]));
+}
+
+#[tokio::test]
 async fn output_that_an_outage_has_delayed_gets_a_recent_name() {
     let fixture = Fixture::new();
     fixture.fake.supply().pieces = vec![piece(1, 0, b"late", true)];

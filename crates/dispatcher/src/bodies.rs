@@ -90,7 +90,8 @@ impl Incomplete<TaskView, InView> {
     pub(crate) async fn read(self, log: &Weak<dyn Log>) -> Result<TaskView, ApiError> {
         let mut view = self.response;
         for (position, read) in read(log, self.bodies, READ_WITHIN).await {
-            fill_view(&mut view, position, read)?;
+            fill_view(&mut view, position, read)
+                .map_err(|message| ApiError::new(ApiErrorKind::NoLeader, format!("{message}; try again")))?;
         }
         Ok(view)
     }
@@ -100,31 +101,31 @@ impl Incomplete<Batch, InBatch> {
     /// Completes the batch.
     ///
     /// # Errors
-    /// A payload or a result cannot be read now.
+    /// A payload or a result cannot be read now. The kind is `NoLeader` only if the task log has stopped, because the archive
+    /// does not report that kind as a failure.
     pub(crate) async fn read(self, log: &Weak<dyn Log>) -> Result<Batch, ApiError> {
         let mut batch = self.response;
         for ((index, position), read) in read(log, self.bodies, BATCH_READ_WITHIN).await {
             let Some(finished) = batch.tasks.get_mut(index) else { continue };
             finished.is_result_lost |= position == InView::Result && read == Err(BodyFailure::Missing);
-            fill_view(&mut finished.task, position, read)?;
+            fill_view(&mut finished.task, position, read).map_err(|message| {
+                let is_deposed = log.strong_count() == 0;
+                ApiError::new(
+                    if is_deposed { ApiErrorKind::NoLeader } else { ApiErrorKind::Unknown },
+                    message,
+                )
+            })?;
         }
         Ok(batch)
     }
 }
 
-fn fill_view(
-    view: &mut TaskView,
-    position: InView,
-    read: Result<Bytes, BodyFailure>,
-) -> Result<(), ApiError> {
+fn fill_view(view: &mut TaskView, position: InView, read: Result<Bytes, BodyFailure>) -> Result<(), String> {
     match (position, read) {
         (InView::Payload, Ok(payload)) => view.spec.payload = payload.to_vec(),
         (InView::Result, Ok(result)) => view.result = Some(text(&result)),
         (_, Err(BodyFailure::Missing)) => {}
-        (_, Err(failure)) => {
-            let message = format!("cannot read the data of task {}: {failure}; try again", view.id);
-            return Err(ApiError::new(ApiErrorKind::NoLeader, message));
-        }
+        (_, Err(failure)) => return Err(format!("cannot read the data of task {}: {failure}", view.id)),
     }
     Ok(())
 }

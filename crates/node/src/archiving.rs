@@ -98,9 +98,9 @@ impl archive::Sources for Sources {
         Box::pin(async { self.node_state.runner()?.output_backlog().await })
     }
 
-    fn unarchived_output(&self, bytes_max: usize) -> BoxFuture<'_, Vec<OutputPiece>> {
+    fn unarchived_output(&self, bytes_max: usize) -> BoxFuture<'_, io::Result<Vec<OutputPiece>>> {
         Box::pin(async move {
-            let Some(runner) = self.node_state.runner() else { return Vec::new() };
+            let Some(runner) = self.node_state.runner() else { return Ok(Vec::new()) };
             runner.unarchived_output(bytes_max).await
         })
     }

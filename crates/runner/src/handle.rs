@@ -1,5 +1,6 @@
 //! The cheap-clone [`Handle`] to a runner, and the requests that it sends to the owner loop.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -167,9 +168,14 @@ pub trait OutputCalls {
     fn output_backlog(&self) -> impl Future<Output = Option<OutputBacklog>> + Send;
 
     /// Returns up to `bytes_max` of unarchived output, of running and ended attempts. The pieces of an attempt are in order, and are
-    /// returned again until [`output_archived`](Self::output_archived) confirms them. Returns nothing if the disk does not respond
-    /// within 10 s.
-    fn unarchived_output(&self, bytes_max: usize) -> impl Future<Output = Vec<OutputPiece>> + Send;
+    /// returned again until [`output_archived`](Self::output_archived) confirms them.
+    ///
+    /// # Errors
+    /// The disk does not respond within 10 s.
+    fn unarchived_output(
+        &self,
+        bytes_max: usize,
+    ) -> impl Future<Output = io::Result<Vec<OutputPiece>>> + Send;
 
     /// Confirms archived pieces, each by its attempt, its end offset and [`OutputPiece::is_last`]. A piece also confirms the earlier
     /// pieces of its attempt.
@@ -184,8 +190,8 @@ impl OutputCalls for Handle {
         Some(self.outbox.as_ref()?.backlog().await)
     }
 
-    async fn unarchived_output(&self, bytes_max: usize) -> Vec<OutputPiece> {
-        let Some(outbox) = &self.outbox else { return Vec::new() };
+    async fn unarchived_output(&self, bytes_max: usize) -> io::Result<Vec<OutputPiece>> {
+        let Some(outbox) = &self.outbox else { return Ok(Vec::new()) };
         outbox.read(bytes_max).await
     }
 

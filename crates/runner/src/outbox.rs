@@ -14,6 +14,7 @@ pub(crate) mod markers;
 mod pieces;
 mod queue;
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -66,16 +67,16 @@ impl Outbox {
         self.queue().backlog()
     }
 
-    /// Returns up to `bytes_max` of unarchived output.
-    pub(crate) async fn read(self: &Arc<Self>, bytes_max: usize) -> Vec<OutputPiece> {
+    /// Returns up to `bytes_max` of unarchived output. Fails if the disk does not respond.
+    pub(crate) async fn read(self: &Arc<Self>, bytes_max: usize) -> io::Result<Vec<OutputPiece>> {
         let read = self.on_disk(READ_TIMEOUT, move |outbox| {
             let running = outbox.queue().next_running(usize::MAX);
             outbox.measure(running);
             pieces::collect(outbox, bytes_max as u64)
         });
-        read.await.unwrap_or_else(|| {
-            tracing::warn!("timed out reading task output for the archive; the disk is not responding");
-            Vec::new()
+        read.await.ok_or_else(|| {
+            let message = format!("timed out reading task output in {}", self.attempts.display());
+            io::Error::new(io::ErrorKind::TimedOut, message)
         })
     }
 
@@ -129,4 +130,17 @@ impl Outbox {
 /// Returns the offset after the last stored byte of the output in `dir`, or 0 if it cannot be read. Blocking.
 fn stored_end(dir: &Path) -> u64 {
     capture::end(dir).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unresponsive_disk_is_an_error() {
+        let outbox = Arc::new(Outbox::new("/attempts".into(), Queue::new(1, 1)));
+        let _hung_access = outbox.disk.acquire().await.unwrap();
+        let error = outbox.read(1).await.unwrap_err();
+        assert_eq!(error.to_string(), "timed out reading task output in /attempts");
+    }
 }

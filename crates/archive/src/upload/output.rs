@@ -92,7 +92,7 @@ impl OutputUploader {
         if let Some(gap) = within("reading output", sources.take_output_gap()).await? {
             self.gap = Some(proto::archive::merge_gaps(gap, self.gap));
         }
-        let pieces = within("reading output", sources.unarchived_output(UPLOAD_BYTES)).await?;
+        let pieces = within("reading output", sources.unarchived_output(UPLOAD_BYTES)).await??;
         let bytes: usize = pieces.iter().map(|piece| piece.bytes.len()).sum();
         let is_full = bytes >= UPLOAD_BYTES / 2 || pieces.len() >= FULL_PIECES;
         let (mut ends, mut others, mut bulk) = (Vec::new(), Vec::new(), Vec::new());

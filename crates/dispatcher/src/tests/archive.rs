@@ -41,6 +41,25 @@ async fn a_batch_is_committed_before_it_is_returned_and_repeated_until_it_is_con
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_unreadable_payload_is_not_reported_as_a_leader_change() {
+    let (log, runners) = (MemoryLog::new(), [FakeRunner::new("n1", 2)]);
+    let term = lead_with(&log, TokioClock::start(), 1, &runners, with_archive).await;
+    let mut large = task(1, "resize");
+    large.spec.payload = format!("{:?}", "x".repeat(200)).into_bytes();
+    let id = submit(&term.handle, large.clone()).await;
+    term.handle.cancel(id.to_string()).await.expect("cancelled");
+
+    log.state().stalls_reads = true;
+    let error = term.handle.archive_batch().await.expect_err("the read times out");
+    assert_eq!(error.kind, ApiErrorKind::Unknown);
+    assert!(error.message.contains(&format!("task {id}: the read timed out")), "{error}");
+
+    log.state().stalls_reads = false;
+    let batch = term.handle.archive_batch().await.expect("leads").expect("one task");
+    assert_eq!(batch.tasks[0].task.spec.payload, large.spec.payload);
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_is_stored_for_the_archive_below_level_three() {
     let log = MemoryLog::new();
     let enable = |config: &mut Config| config.archive_backlog_bytes = Some(1 << 20);

@@ -29,6 +29,8 @@ pub(super) struct State {
     /// Nothing is taken.
     pub(super) busy: bool,
     pub(super) room: u64,
+    /// Reads of bodies never complete.
+    pub(super) stalls_reads: bool,
 }
 
 /// Shared by every term of a test.
@@ -147,6 +149,9 @@ impl Log for MemoryLog {
     }
 
     fn get_body(&self, body: BodyRef) -> BoxFuture<'static, Result<Bytes, BodyFailure>> {
+        if self.state().stalls_reads {
+            return std::future::pending().boxed();
+        }
         let found = self.state().bodies.get(&u128::from(key_of(&body))).cloned();
         async move { found.ok_or(BodyFailure::Missing) }.boxed()
     }

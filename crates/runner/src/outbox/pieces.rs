@@ -135,8 +135,8 @@ mod tests {
 
     /// Uploads one batch. Returns the task, offset, length and `is_last` of each piece.
     async fn upload(outbox: &Arc<Outbox>, bytes_max: usize) -> Vec<(u128, u64, usize, bool)> {
-        let pieces = outbox.read(bytes_max).await;
-        assert_eq!(outbox.read(bytes_max).await, pieces, "the same pieces until they are confirmed");
+        let pieces = outbox.read(bytes_max).await.unwrap();
+        assert_eq!(outbox.read(bytes_max).await.unwrap(), pieces, "the same pieces until they are confirmed");
         let ends = pieces.iter().map(|it| (it.attempt, it.offset + it.bytes.len() as u64, it.is_last));
         outbox.confirm(ends.collect()).await;
         pieces.iter().map(|it| (it.attempt.task.as_u128(), it.offset, it.bytes.len(), it.is_last)).collect()

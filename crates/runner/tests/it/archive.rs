@@ -21,7 +21,7 @@ async fn boot(dir: &Path, link: &Link, incarnation: u128, archives_output: bool)
 async fn pieces(handle: &Handle, count: usize) -> BTreeMap<u128, OutputPiece> {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let pieces = handle.unarchived_output(1 << 20).await;
+        let pieces = handle.unarchived_output(1 << 20).await.unwrap();
         if pieces.len() == count {
             return pieces.into_iter().map(|piece| (piece.attempt.task.as_u128(), piece)).collect();
         }
