@@ -72,7 +72,26 @@ pub(crate) fn ensemble(servers: &[Server], members: usize) -> Report {
         );
         report.unchecked.extend(Report::unchecked(CHECK, reason).unchecked);
     }
-    report
+    // Not a finding: Debian's packages are affected, and a finding would change the exit code on every such cluster.
+    Report::all([report, write_loss(servers).map(|note| Report::note(CHECK, note)).unwrap_or_default()])
+}
+
+/// Recommends an upgrade of the ensemble's servers whose release can lose committed writes.
+fn write_loss(servers: &[Server]) -> Option<String> {
+    let describe = |server: &Server| match &server.srvr {
+        Ok(Srvr::Serves { version, mode, .. }) if *mode != Mode::Standalone && can_lose_writes(version) => {
+            Some(format!("{} ({version})", server.address))
+        }
+        _ => None,
+    };
+    let affected: Vec<_> = servers.iter().filter_map(describe).collect();
+    (!affected.is_empty()).then(|| {
+        format!(
+            "the ZooKeeper release on {} can lose recent writes when the ensemble's leader fails; upgrade to 3.8.4 \
+             or a later 3.8 release, or to 3.9.4 or later (see docs/guides/zookeeper.md)",
+            text::and(&affected)
+        )
+    })
 }
 
 /// Reports servers that accept connections, but with which TLS fails.
@@ -201,8 +220,16 @@ more => format!("{more} failures"),
 
 /// True for versions before 3.6.
 fn is_old(version: &str) -> bool {
-    let mut numbers = version.split('.').map_while(|part| part.parse::<u32>().ok());
-    matches!((numbers.next(), numbers.next()), (Some(major), Some(minor)) if (major, minor) < (3, 6))
+    matches!(numbers(version)[..], [major, minor, ..] if (major, minor) < (3, 6))
+}
+
+/// True for the supported versions that have ZOOKEEPER-4785 or ZOOKEEPER-4925.
+fn can_lose_writes(version: &str) -> bool {
+    matches!(numbers(version)[..], [3, 6 | 7, ..] | [3, 8, 0..=3, ..] | [3, 9, 0 | 1 | 3, ..])
+}
+
+fn numbers(version: &str) -> Vec<u32> {
+    version.split('.').map_while(|part| part.parse().ok()).collect()
 }
 
 /// Judges whether the servers' timing fits that of the nodes.
@@ -355,6 +382,23 @@ mod tests {
         let conf = ZooCfg::parse("server.1=a:1:2\nserver.2=b:1:2\nserver.3=c:1:2\nserver.4=d:1:2:observer\n");
         let one = Server { conf: Some(conf), ..serves(1, Follower) };
         assert_eq!(ids(&ensemble(&[one], 3)), [""; 0]);
+    }
+
+    #[test]
+    fn a_release_that_can_lose_writes_gets_a_note() {
+        let notes = |version: &str, mode| {
+            let server = server(1, Ok(Srvr::Serves { version: version.to_owned(), mode, zxid: 1 }));
+            let report = ensemble(&[server], 1);
+            assert_eq!(ids(&report), [""; 0]);
+            report.notes
+        };
+        for version in ["3.6.3", "3.7.2", "3.8.0", "3.8.3", "3.9.1", "3.9.3"] {
+            assert!(notes(version, Mode::Follower)[0].message.contains(&format!("zk:1 ({version})")));
+            assert_eq!(notes(version, Mode::Standalone), []);
+        }
+        for version in ["3.8.4", "3.8.10", "3.9.2", "3.9.4", "3.10.0", "4.0.0", "unknown"] {
+            assert_eq!(notes(version, Mode::Leader), [], "{version}");
+        }
     }
 
     #[test]
