@@ -1,7 +1,7 @@
 //! `taskd task submit`.
 
 use std::io::Read;
-use std::path::Path;
+use std::path::{Component, Path};
 use std::time::Duration;
 
 use client::{Client, draw_id};
@@ -251,6 +251,7 @@ pub(super) fn work<const SCHEDULE: bool>(
             document.give(option, &flag(option)).map_err(explain)?;
         }
         match value {
+            Value::Text(key, text) if option.name == "cwd" => document.set(option, key, &directory(text)?)?,
             Value::Text(key, text) if option.shape != Shape::Payload => document.set(option, key, text)?,
             _ => files.push((option, value)),
         }
@@ -266,6 +267,34 @@ pub(super) fn work<const SCHEDULE: bool>(
     }
     let after = document.take_after();
     Ok((document.validate().map_err(explain)?, after))
+}
+
+/// Resolves a `--cwd` whose first component is `.` or `..` against the current directory.
+///
+/// Nodes resolve every relative path against `/`. Scripts may rely on that for a path such as `srv/app`, so it only causes a warning.
+fn directory(given: &str) -> Result<String, String> {
+    match Path::new(given).components().next() {
+        Some(Component::CurDir | Component::ParentDir) => {
+            let mut path = std::env::current_dir()
+                .map_err(|error| format!("cannot resolve --cwd {given:?}: {error}; use an absolute path"))?;
+            let mut parts =
+                Path::new(given).components().filter(|part| *part != Component::CurDir).peekable();
+            // The task must not depend on the directories that `..` leaves. A later `..` can follow a symbolic link, so it stays.
+            while parts.next_if_eq(&Component::ParentDir).is_some() {
+                path.pop();
+            }
+            path.extend(parts);
+            let not_text = |path| format!("cannot use --cwd {given:?}: {path:?} is not valid UTF-8");
+            return path.into_os_string().into_string().map_err(not_text);
+        }
+        Some(Component::Normal(_)) => output::say(&format!(
+            "taskd: warning: --cwd {given:?} means {:?} on the node; for a path below the current directory, use {:?}",
+            format!("/{given}"),
+            format!("./{given}")
+        )),
+        _ => {}
+    }
+    Ok(given.to_owned())
 }
 
 /// Returns an option as it is written on the command line.

@@ -71,6 +71,9 @@ fn flag(option: &'static TaskOption) -> Arg {
         (Shape::Payload, _) => ("; given inline, as @FILE, or as - for stdin", ArgAction::Set),
         (Shape::One, Form::Content) => ("; read from a local file, or - for stdin", ArgAction::Set),
         (Shape::One, Form::Boolean) => ("", ArgAction::SetTrue),
+        (Shape::One, _) if option.name == "cwd" => {
+            ("; ./DIR is relative to the current directory", ArgAction::Set)
+        }
         (Shape::One, _) => ("", ArgAction::Set),
         (Shape::List, Form::Range(..)) => (" (comma-separated)", ArgAction::Append),
         (Shape::List | Shape::Table | Shape::Dependencies, _) => (" (repeatable)", ArgAction::Append),

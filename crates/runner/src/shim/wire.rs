@@ -78,7 +78,13 @@ impl Task {
     pub(super) fn not_executed(&self, error: &io::Error, limits: &ResourceLimits) -> Fault {
         // Truncated, since the text after it matters more to the reader.
         let program = self.argv.first().map_or("", |program| &program[..program.floor_char_boundary(256)]);
-        Fault::new(Step::Program, format!("execute {program:?}"), error, limits)
+        let is_relative = program.contains('/') && !program.starts_with('/');
+        let hint = if is_relative && self.uses_attempt_dir() && error.kind() == io::ErrorKind::NotFound {
+            " in the task's empty working directory (use an absolute path, or set cwd)"
+        } else {
+            ""
+        };
+        Fault::new(Step::Program, format!("execute {program:?}{hint}"), error, limits)
     }
 }
 

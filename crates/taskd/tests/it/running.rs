@@ -111,6 +111,34 @@ async fn who_says_nothing_for_too_long_is_ended_and_tried_again() {
 }
 
 #[tokio::test]
+async fn relative_paths_of_a_command() {
+    let cluster = alone(|_| ()).await;
+    let submit = async |args: &[&str]| {
+        let mut taskd =
+            crate::support::node::taskd(&["task", "submit", "--wait", "--addr", &cluster.addresses()]);
+        taskd.args(args).current_dir("/usr/share");
+        let done =
+            tokio::time::timeout(SOON, tokio::process::Command::from(taskd).kill_on_drop(true).output());
+        let done = done.await.unwrap().unwrap();
+        (String::from_utf8(done.stdout).unwrap(), String::from_utf8(done.stderr).unwrap())
+    };
+    for (cwd, expected, warns) in [
+        (".", "/usr/share", false),
+        ("./../lib", "/usr/lib", false),
+        ("..", "/usr", false),
+        ("tmp", "/tmp", true),
+    ] {
+        let (stdout, stderr) = submit(&["--cwd", cwd, "--", "pwd"]).await;
+        assert_eq!((stdout.trim(), stderr.contains("warning")), (expected, warns), "{cwd}: {stderr}");
+    }
+    assert!(submit(&["--cwd", "../missing", "--", "pwd"]).await.1.contains("directory /usr/missing:"));
+    let hint = "use an absolute path, or set cwd";
+    assert!(submit(&["--", "./missing.sh"]).await.1.contains(hint));
+    let (_, stderr) = submit(&["--cwd", ".", "--", "./missing.sh"]).await;
+    assert!(stderr.contains("cannot execute") && !stderr.contains(hint), "{stderr}");
+}
+
+#[tokio::test]
 async fn a_command_gets_what_it_was_promised_and_no_more() {
     let cluster = alone(|config| config.set("exec.users", "[\"nobody\"]")).await;
     let stdin = file(&cluster, "stdin", "two\nlines\n");
