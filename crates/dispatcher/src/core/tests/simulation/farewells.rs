@@ -18,7 +18,10 @@ impl SimulatedCluster {
         self.deliver_beat(index, choice.is_multiple_of(5));
         let machine = &self.machines[index];
         if machine.parted {
-            self.parted.push((machine.node.clone(), machine.incarnation(), machine.has()));
+            // A machine that lost power after its farewell no longer shows what it had.
+            if machine.alive {
+                self.parted.push((machine.node.clone(), machine.incarnation(), machine.has()));
+            }
             self.crash(index);
             self.restart(index, Boot::Adopts);
         }
