@@ -1,6 +1,6 @@
 """Packages a taskd binary as the wheel `taskd-node`, which `taskd-worker dev` uses.
 
-Usage: python build_node_wheel.py [--fast] BINARY OUTPUT_DIRECTORY
+Usage: python build_node_wheel.py [--fast] [--license FILE] BINARY OUTPUT_DIRECTORY
 
 The platform tag is derived from the binary, so build the binary on the oldest supported distribution.
 """
@@ -13,7 +13,7 @@ import stat
 import struct
 import sys
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -75,7 +75,8 @@ def platform_tag(elf: bytes) -> str:
     return f"manylinux_2_{minor}_{architecture}"
 
 
-def build(binary: Path, directory: Path, fast: bool) -> Path:
+def build(binary: Path, directory: Path, fast: bool, extra_licenses: Sequence[Path] = ()) -> Path:
+    licenses = [*(HERE / license for license in LICENSES), *extra_licenses]
     elf = binary.read_bytes()
     tag = f"py3-none-{platform_tag(elf)}"
     version = re.findall(r'^version = "(.+)"$', (HERE / "pyproject.toml").read_text(), re.MULTILINE)[0]
@@ -86,7 +87,7 @@ def build(binary: Path, directory: Path, fast: bool) -> Path:
         f"Version: {version}",
         "Summary: The taskd daemon and command-line tool",
         "License-Expression: MIT OR Apache-2.0",
-        *(f"License-File: {license}" for license in LICENSES),
+        *(f"License-File: {license.name}" for license in licenses),
         "Classifier: Operating System :: POSIX :: Linux",
         "Description-Content-Type: text/markdown",
         "",
@@ -95,7 +96,7 @@ def build(binary: Path, directory: Path, fast: bool) -> Path:
     wheel = ["Wheel-Version: 1.0", "Generator: build_node_wheel", "Root-Is-Purelib: false", f"Tag: {tag}"]
     files = {
         f"{name}.data/scripts/taskd": elf,
-        **{f"{name}.dist-info/licenses/{license}": (HERE / license).read_bytes() for license in LICENSES},
+        **{f"{name}.dist-info/licenses/{license.name}": license.read_bytes() for license in licenses},
         f"{name}.dist-info/METADATA": lines(metadata),
         f"{name}.dist-info/WHEEL": lines(wheel),
     }
@@ -125,9 +126,10 @@ def main() -> None:
     parser.add_argument("binary", type=Path)
     parser.add_argument("directory", type=Path, help="output directory")
     parser.add_argument("--fast", action="store_true", help="do not compress the binary")
+    parser.add_argument("--license", type=Path, action="append", default=[], help="include this license file")
     args = parser.parse_args()
     try:
-        print(build(args.binary, args.directory, args.fast))
+        print(build(args.binary, args.directory, args.fast, args.license))
     except (OSError, ValueError, struct.error) as error:
         sys.exit(f"cannot package {args.binary}: {error}")
 

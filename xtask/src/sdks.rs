@@ -42,12 +42,22 @@ pub(crate) fn build_typescript(workspace: &Workspace) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Builds both wheels and the npm package in `output`. With `fast`, the binary is not compressed.
-pub(crate) fn package(workspace: &Workspace, taskd: &Path, output: &Path, fast: bool) -> Result<()> {
+/// Builds both wheels and the npm package in `output`. `licenses` contains the license texts of the binary's libraries.
+/// With `fast`, the binary is not compressed.
+pub(crate) fn package(
+    workspace: &Workspace,
+    taskd: &Path,
+    licenses: Option<&Path>,
+    output: &Path,
+    fast: bool,
+) -> Result<()> {
     let python = python(workspace)?;
     let source = workspace.root.join(PYTHON);
     let mut node = Command::new(&python);
     node.arg(source.join("build_node_wheel.py")).args(fast.then_some("--fast"));
+    if let Some(licenses) = licenses {
+        node.arg("--license").arg(licenses);
+    }
     shell::run("build_node_wheel.py", node.arg(taskd).arg(output))?;
     let mut pip = Command::new(&python);
     pip.args(["-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation", "--no-index"]);

@@ -17,9 +17,11 @@ def test_quick_start(tmp_path: Path) -> None:
     install, source, dev, client, output = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)
 
     wheels, project = tmp_path / "wheels", tmp_path / "project"
+    notices = tmp_path / "notices"
+    notices.write_text("license of a library")
     for arguments in (
         ["-m", "pip", "wheel", "--no-deps", "--no-build-isolation", "--no-index", "-w", wheels, TESTS.parent],
-        [TESTS.parent / "build_node_wheel.py", "--fast", binary(), wheels],
+        [TESTS.parent / "build_node_wheel.py", "--fast", "--license", notices, binary(), wheels],
         ["-m", "venv", tmp_path / "venv"],
     ):
         subprocess.run([sys.executable, *arguments], check=True, timeout=300)
@@ -31,6 +33,9 @@ def test_quick_start(tmp_path: Path) -> None:
 
     project.mkdir()
     shell(install)
+    (installed,) = tmp_path.glob("venv/lib/*/site-packages/taskd_node-*.dist-info")
+    assert (installed / "licenses/notices").read_text() == "license of a library"
+    assert "License-File: notices\n" in (installed / "METADATA").read_text()
     (project / "shop.py").write_text(source)
     with Worker(project, ["sh", "-c", f"exec {dev}"], env):
         assert shell(client) == output

@@ -39,7 +39,9 @@ pub(super) fn image(workspace: &Workspace, release: &Release, binary: &Path, out
     python.arg(workspace.root.join("etc/container/build_image.py"));
     python.arg(binary).arg(&release.version).arg(&path).args(release.is_trial.then_some("--fast"));
     if let Some(origins) = &release.origins {
-        python.arg("--doc").arg(&origins.list).arg("--doc").arg(&origins.licences);
+        for file in origins.list.iter().chain([&origins.licences]) {
+            python.arg("--doc").arg(file);
+        }
     }
     shell::run("build_image.py", &mut python)?;
     println!("made {}", path.display());

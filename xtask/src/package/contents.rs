@@ -46,7 +46,7 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    /// Lays out everything that the release has. One that cannot write pages is packed without.
+    /// Lays out everything that the release has. Only an earlier release may lack manual pages or a default configuration.
     pub(super) fn lay_out(workspace: &Workspace, release: &Release, stage: &Path) -> Result<Self> {
         let mut contents = Self { stage: stage.to_owned(), files: Vec::new() };
         let program = contents.place("usr/bin/taskd")?;
@@ -60,8 +60,8 @@ impl Contents {
         contents
             .copy(&workspace.root.join("etc/debian/keep-owners"), &format!("usr/lib/{NAME}/keep-owners"))?;
         contents.documents(workspace, release)?;
-        contents.defaults(workspace, &program)?;
-        contents.made_by(&program)?;
+        contents.defaults(workspace, release, &program)?;
+        contents.made_by(release, &program)?;
         contents.scripts(&workspace.root.join("etc/debian"))?;
         fs::write(stage.join("changelog"), changelog(&release.version)?)?;
         Ok(contents)
@@ -90,7 +90,9 @@ impl Contents {
         let (root, doc) = (&workspace.root, format!("usr/share/doc/{NAME}"));
         self.copy(&root.join("etc/debian/copyright"), &format!("{doc}/copyright"))?;
         if let Some(origins) = &release.origins {
-            self.copy(&origins.list, &format!("{doc}/taskd.cdx.json"))?;
+            if let Some(list) = &origins.list {
+                self.copy(list, &format!("{doc}/taskd.cdx.json"))?;
+            }
             self.copy(&origins.licences, &format!("{doc}/third-party-licences"))?;
         }
         if !release.is_current {
@@ -113,7 +115,7 @@ impl Contents {
 
     /// The configuration of a first installation, which `postinst` copies. An older program that does not know its keys comes
     /// without one.
-    fn defaults(&mut self, workspace: &Workspace, program: &Path) -> Result<()> {
+    fn defaults(&mut self, workspace: &Workspace, release: &Release, program: &Path) -> Result<()> {
         const OPERATORS: &str = "operator = [\"user:root\"]";
         let etc = workspace.root.join("etc");
         let access = fs::read_to_string(etc.join("access.toml"))?;
@@ -126,6 +128,7 @@ impl Contents {
         process::without_settings(&mut print).env("TASKD_ACCESS__FILE", etc.join("access.toml"));
         let known = process::output(&mut print, WRITTEN_WITHIN)?;
         if !known.status.success() {
+            ensure!(!release.is_current, "the binary rejects etc/debian/taskd.toml: {}", known.stderr.trim());
             println!("omitting the default configuration: this binary rejects etc/debian/taskd.toml");
             return Ok(());
         }
@@ -134,10 +137,11 @@ impl Contents {
     }
 
     /// What the program writes itself: a page for each command, and completions.
-    fn made_by(&mut self, program: &Path) -> Result<()> {
+    fn made_by(&mut self, release: &Release, program: &Path) -> Result<()> {
         let pages = self.stage.join("man1");
         let written = process::output(Command::new(program).arg("man").arg(&pages), WRITTEN_WITHIN)?;
         if !written.status.success() {
+            ensure!(!release.is_current, "`taskd man` failed: {}", written.stderr.trim());
             println!("omitting manual pages and completions: this binary does not generate them");
             return Ok(());
         }

@@ -89,13 +89,13 @@ pub(crate) struct Release {
 
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     // The wheels do not include the list of dependencies, whose tool takes minutes to install.
-    let lists_origins =
+    let needs_sbom =
         [Artifact::Deb, Artifact::Tarball, Artifact::Image].iter().any(|it| options.selects(*it));
     let (program, origins) = match &options.program {
         Some(program) => (program.clone(), None),
         None => (
             build(workspace, Profile::from_dev_flag(options.dev))?,
-            lists_origins.then(|| sbom::write(workspace)).transpose()?,
+            Some(sbom::write(workspace, needs_sbom)?),
         ),
     };
     let release = Release {
@@ -118,7 +118,8 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         archives::tarball(workspace, &release, &usr, &folder)?;
     }
     if options.selects(Artifact::Workers) {
-        sdks::package(workspace, &stripped, &folder, options.dev)?;
+        let licenses = release.origins.as_ref().map(|origins| origins.licences.as_path());
+        sdks::package(workspace, &stripped, licenses, &folder, options.dev)?;
     }
     if options.selects(Artifact::Image) {
         archives::image(workspace, &release, &stripped, &folder)?;

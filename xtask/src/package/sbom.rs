@@ -4,7 +4,7 @@
 //! member that depends on taskd as the program does.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -20,14 +20,14 @@ const NAME: &str = "taskd.cdx";
 /// Files about what a program was built from.
 #[derive(Debug)]
 pub(crate) struct Origins {
-    /// The list.
-    pub(crate) list: PathBuf,
+    /// The software bill of materials, if it was requested.
+    pub(crate) list: Option<PathBuf>,
     /// The licences' texts.
     pub(crate) licences: PathBuf,
 }
 
-/// Writes the files.
-pub(super) fn write(workspace: &Workspace) -> Result<Origins> {
+/// Writes the license texts, and with `needs_sbom` also the software bill of materials.
+pub(super) fn write(workspace: &Workspace, needs_sbom: bool) -> Result<Origins> {
     let folder = workspace.target.join("package/sbom");
     fs::create_dir_all(&folder).with_context(|| format!("failed to create {}", folder.display()))?;
     let manifest = folder.join("Cargo.toml");
@@ -44,9 +44,15 @@ pub(super) fn write(workspace: &Workspace) -> Result<Origins> {
     fs::write(folder.join("lib.rs"), "")?;
     // The versions that are built.
     fs::copy(workspace.root.join("Cargo.lock"), folder.join("Cargo.lock"))?;
+    let list = needs_sbom.then(|| write_list(workspace, &folder)).transpose()?;
+    Ok(Origins { list, licences: notices::write(workspace, &manifest)? })
+}
+
+/// Writes the software bill of materials of the package in `folder`, and returns its path.
+fn write_list(workspace: &Workspace, folder: &Path) -> Result<PathBuf> {
     let mut command = Command::new(install::CYCLONEDX.ensure(workspace)?);
     command.args(["cyclonedx", "--quiet", "--format", "json", "--spec-version", "1.5"]);
-    command.args(["--override-filename", NAME, "--manifest-path"]).arg(&manifest);
+    command.args(["--override-filename", NAME, "--manifest-path"]).arg(folder.join("Cargo.toml"));
     shell::run("cargo cyclonedx", &mut command)?;
     let list = folder.join(format!("{NAME}.json"));
     let text = fs::read_to_string(&list).context("cargo cyclonedx has written no list")?;
@@ -57,5 +63,5 @@ pub(super) fn write(workspace: &Workspace) -> Result<Origins> {
     let mut sbom = serde_json::from_str(&text).context("failed to parse the output of cargo cyclonedx")?;
     vendored::add_to_sbom(&mut sbom).context("the output of cargo cyclonedx has an unexpected structure")?;
     fs::write(&list, serde_json::to_string_pretty(&sbom)?)?;
-    Ok(Origins { list, licences: notices::write(workspace, &manifest)? })
+    Ok(list)
 }
