@@ -405,12 +405,14 @@ async fn a_killed_node_is_succeeded_after_its_session_and_the_grace() {
     assert!(!cluster.nodes[0].has_it());
     assert!(cluster.nodes[1..].iter().any(|node| node.told("waiting 2000 ms")));
 
+    // The observer stops first, because the test itself is about to put the address on a second machine.
+    cluster.observer.end();
+
     // It starts again: what it left is cleaned, and it takes nothing back.
     let node = &mut cluster.nodes[0];
     let net = "172.0.20.241/24".parse().expect("an address");
     assert!(node.machine.leave(node.link, net, true, None), "as if the kernel had kept it");
     let begun = Instant::now();
-    cluster.observer.end();
     let vip = serve(&node.name, &node.machine, &node.network, &node.dir, None).await;
     assert!(!node.has_it(), "cleaned before it joins");
     eprintln!("cleaned in {:?}", begun.elapsed());
