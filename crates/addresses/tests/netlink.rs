@@ -143,8 +143,8 @@ fn a_renewal_counts_from_itself() {
         let mut watch = kernel.watch().await.unwrap();
         for address in [net(VIP), net(VIP_6)] {
             kernel.put(link, address, 1).unwrap();
-            kernel.put(link, address, 4).unwrap();
             let renewed = Instant::now();
+            kernel.put(link, address, 4).unwrap();
             assert_eq!(find(&kernel, address).await.map(|one| (one.link, one.ours)), Some((link, true)));
             let gone = event(&mut watch, "expiry", |event| gone(event, address)).await;
             let lived = renewed.elapsed();

@@ -71,7 +71,9 @@ async fn output_and_exit_code_of_an_adopted_task_are_whole() {
         mode.set(&mut options);
         let node = Node::boot(options, &link).await;
         node.start(attempt(1), sh(&script)).await;
-        node.start(attempt(2), sh("sleep 0.3; echo alone; exit 3")).await;
+        let detached = dir.path().join("detached");
+        let script = format!("until [ -e {} ]; do sleep 0.02; done; echo alone; exit 3", detached.display());
+        node.start(attempt(2), sh(&script)).await;
         node.start(attempt(3), TaskSpec::new("sleep", br#"{"ms": 100000}"#.to_vec())).await;
         for n in 1..=2 {
             let shim = dir.path().join(format!("runner/attempts/{}/shim.json", attempt(n)));
@@ -94,6 +96,7 @@ async fn output_and_exit_code_of_an_adopted_task_are_whole() {
         );
         assert_eq!(link.outcome(attempt(1)), None);
         // One ends while nobody is there.
+        std::fs::write(&detached, "").unwrap();
         let exit = dir.path().join(format!("runner/attempts/{}/exit.json", attempt(2)));
         eventually("the end of the second", || exit.exists().then_some(())).await;
 

@@ -22,14 +22,13 @@ fn server(dir: &std::path::Path) -> Option<i32> {
 async fn shims_outlive_the_process_that_forked_them_and_it_is_replaced() {
     let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
     let node = Node::boot(options(dir.path(), &link, 1), &link).await;
-    let gate = dir.path().join("gate");
-    let waits = format!("until [ -e {} ]; do sleep 0.02; done; exit 3", gate.display());
+    let (started, gate) = (dir.path().join("started"), dir.path().join("gate"));
+    let waits =
+        format!("touch {}; until [ -e {} ]; do sleep 0.02; done; exit 3", started.display(), gate.display());
     node.start(attempt(1), sh(&waits)).await;
     let first = eventually("the server", || server(dir.path())).await;
-    eventually("the shim's state", || {
-        dir.path().join(format!("runner/attempts/{}/shim.json", attempt(1))).exists().then_some(())
-    })
-    .await;
+    // The shim writes its state earlier, while the start can still be canceled.
+    eventually("the command's start", || started.exists().then_some(())).await;
     signal(first, Signal::SIGKILL);
     // It would take the next order with it.
     eventually("its end", || server(dir.path()).is_none().then_some(())).await;

@@ -576,6 +576,9 @@ async fn after_a_reconnect_nothing_stays_that_the_session_owns_and_nobody_knows_
     })
     .await;
     assert!(link.state().borrow().ended().is_none(), "it did not go with its session");
-    assert!(node.told("orphaned holder record"));
+    harness::until("the event is published", SOON, async || {
+        node.told("orphaned holder record").then_some(())
+    })
+    .await;
     node.stop().await;
 }

@@ -173,11 +173,12 @@ async fn a_take_that_nobody_waits_for_leaves_no_holder() {
         let mut unread = pin!(take(&n1, 1, 0, GRACE));
         let woken = Woken::default();
         until("it is taken", SOON, async || {
-            // Looked at before it is polled, so that its answer is never read.
+            // Only a wakeup from before the check is followed by a poll, so the write's response is never read.
+            let was_woken = woken.0.swap(false, Ordering::SeqCst);
             if n2.exists(&path).await {
                 return Some(());
             }
-            if woken.0.swap(false, Ordering::SeqCst) {
+            if was_woken {
                 assert!(woken.poll(unread.as_mut()).is_pending());
             }
             None
