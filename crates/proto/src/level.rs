@@ -15,6 +15,7 @@
 //! | 1 | 0.1.0, which knows no levels |
 //! | 2 | 0.2.0 |
 //! | 3 | 0.3.0 |
+//! | 4 | 0.4.0 |
 
 use std::collections::BTreeMap;
 
@@ -30,6 +31,9 @@ pub const FIRST: u32 = 1;
 
 /// The level of release 0.3.0, which all of its features share.
 pub const THIRD: u32 = 3;
+
+/// The level of release 0.4.0, which all of its features share.
+pub const FOURTH: u32 = 4;
 
 /// Lowest level at which tasks can name a command to run after their failure
 /// ([`Rules::on_failure`](crate::task::Rules::on_failure)).

@@ -9,7 +9,7 @@ from ._job import Job
 from ._task import Task
 from ._testing import Testing
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 __all__ = [
     "App",
