@@ -47,7 +47,7 @@ pub use session::{
 };
 
 mod write;
-pub use write::{Mode, Op, OpResult, ReadBack, Rejection, Undo, Write, WriteError};
+pub use write::{Mode, Op, OpResult, ReadBack, Rejection, Undo, Write, WriteError, next_version};
 
 mod lease;
 pub use lease::{GroupLease, Hold, Lease, LeaseFlag, LeaseState, LeaseTiming};

@@ -19,13 +19,16 @@ use crate::join::{self, OwnMember};
 use crate::protection::fingerprint;
 use crate::record::{
     CandidateRecord, EpochRecord, FEATURE_LEVEL, MemberRecord, PriorityRecord, candidate_name,
-    decode_or_default, encode, parse_candidate, parse_member, report_name,
+    decode_or_default, encode, member_sequence, parse_candidate, parse_member, report_name,
 };
 use crate::rollback::VerifyError;
 use crate::view::Member;
 
 /// Upper bound on attempts to change a record that other nodes keep changing at the same time.
 pub(crate) const CONTENDED_MAX: usize = 5;
+
+/// The last epoch that can be claimed. Fencing requires that the epoch never overflows, and handovers and rollbacks also raise it.
+const EPOCH_MAX: i32 = 2_147_000_000;
 
 /// Makes the ZooKeeper calls that membership and election need.
 #[derive(Clone, Debug)]
@@ -113,10 +116,11 @@ impl Calls {
         if let Some(obstacle) = obstacle {
             return Ok(Survey { obstacle: Some(obstacle), ..Survey::default() });
         }
-        let (leader, unreadable) = match leader {
+        let version = epoch.as_ref().map_or(0, |node| node.stat.version);
+        let (leader, obstacle) = match leader {
             Some(Ok(leader)) => (Some(leader), None),
             Some(Err(why)) => (None, Some(blocked(&layout.leader(), &why))),
-            None => (None, None),
+            None => (None, (!(0..EPOCH_MAX).contains(&version)).then(exhausted)),
         };
         let priority = link.get(&layout.priority()).await?;
         let terms = link.get(&layout.terms()).await?;
@@ -125,10 +129,10 @@ impl Calls {
         let priorities: PriorityRecord =
             priority.map(|node| decode_or_default(&layout.priority(), &node.data)).unwrap_or_default();
         Ok(Survey {
-            epoch: epoch.map_or(0, |node| node.stat.version),
+            epoch: version,
             target: record.handover_to,
             leader,
-            obstacle: unreadable,
+            obstacle,
             candidates: self.candidates().await?,
             priorities: priorities.nodes,
             terms: terms.map(|node| decode_or_default(&layout.terms(), &node.data)).unwrap_or_default(),
@@ -369,7 +373,7 @@ impl Calls {
             }
             let data = encode(&terms);
             let ops = vec![
-                Op::Check { path: self.layout.epoch(), version: i32::try_from(epoch.0).unwrap_or(-1) },
+                Op::Check { path: self.layout.epoch(), version: i32::try_from(epoch.0).unwrap_or(i32::MAX) },
                 Op::Set { path: path.clone(), data: data.clone(), version: Some(version) },
             ];
             let written = self.write(ops, ReadBack::Data { path: path.clone(), data }, Undo::Keep).await;
@@ -470,6 +474,11 @@ fn blocked(path: &str, why: &str) -> String {
     )
 }
 
+/// Describes that no further epoch is available, and what to do about it.
+fn exhausted() -> String {
+    format!("the cluster has used its last epoch ({EPOCH_MAX}): create a new cluster under another root")
+}
+
 /// Describes the loss of the epoch node at `path`, and what to do about it.
 fn wiped(path: &str) -> String {
     format!(
@@ -496,7 +505,7 @@ pub(crate) async fn list_members(
         let Some(node) = link.get(&path).await? else { continue };
         match serde_json::from_slice::<MemberRecord>(&node.data) {
             Ok(record) => {
-                members.insert(name, member(&record, path, sequence));
+                members.insert(name, member(&record, path, member_sequence(sequence, node.stat.czxid)));
             }
             Err(error) => tracing::warn!(%path, %error, "ignoring an unreadable member record"),
         }

@@ -20,7 +20,7 @@ use crate::offset::{Compared, Setting, between};
 use crate::protection::{fingerprint, is_opened};
 use crate::record::{
     ClusterRecord, ClusterSeen, FEATURE_LEVEL, FORMAT, FORMAT_WITHOUT_LEVELS, MemberRecord, encode,
-    member_prefix, parse_member,
+    member_prefix, member_sequence, parse_member,
 };
 use crate::rollback::{Verifier, VerifyError};
 
@@ -458,7 +458,7 @@ pub(crate) async fn create_member(
         let (_, sequence) = parse_member(path.rsplit('/').next()?)?;
         let clocks = (stat.ctime_ms != 0)
             .then(|| Compared { ahead_ms: between(sent, stat.ctime_ms, received), setting });
-        Some(Created { path, sequence, clocks })
+        Some(Created { path, sequence: member_sequence(sequence, stat.czxid), clocks })
     });
     let created = created.ok_or_else(|| {
         let failure = CallFailure::Other("the response to a sequential create has no sequence number".into());

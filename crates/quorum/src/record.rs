@@ -132,9 +132,20 @@ pub(crate) fn is_report(name: &str) -> bool {
 }
 
 /// Returns the random id and the sequence in the name of a member's ZooKeeper node.
-pub(crate) fn parse_member(name: &str) -> Option<(MemberUuid, u64)> {
+pub(crate) fn parse_member(name: &str) -> Option<(MemberUuid, i32)> {
     let (uuid, sequence) = name.strip_prefix("_c_")?.split_once("-z-")?;
     Some((uuid.parse().ok()?, sequence.parse().ok()?))
+}
+
+/// Returns a member's position in the order of joining, given the sequence in its name and the transaction that created it.
+///
+/// ZooKeeper's sequence stops at `i32::MAX`, and is then negative for concurrent requests. The transaction continues the order.
+pub(crate) fn member_sequence(sequence: i32, czxid: i64) -> u64 {
+    if (0..i32::MAX).contains(&sequence) {
+        sequence.unsigned_abs().into()
+    } else {
+        i32::MAX as u64 + czxid.unsigned_abs()
+    }
 }
 
 /// Splits the name of a candidate's ZooKeeper node into the membership's random id and the taskd node's name.
@@ -176,6 +187,8 @@ mod tests {
         let uuid = MemberUuid(0xfeed);
         let node: NodeId = "n-1".parse().unwrap();
         assert_eq!(parse_member(&format!("{}0000000759", member_prefix(uuid))), Some((uuid, 759)));
+        assert_eq!(parse_member(&format!("{}-2147483648", member_prefix(uuid))), Some((uuid, i32::MIN)));
+        assert!(member_sequence(i32::MAX, 7) < member_sequence(i32::MIN, 8));
         assert_eq!(parse_candidate(&candidate_name(uuid, &node)), Some((uuid, node)));
         for alien in ["", "_c_", "_c_12-z-1", "z-0000000759", "_c_zz-n1", "lock-_c_"] {
             assert_eq!((parse_member(alien), parse_candidate(alien)), (None, None), "{alien:?}");

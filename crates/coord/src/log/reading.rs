@@ -6,11 +6,14 @@ use bytes::Bytes;
 
 use super::body::{self, BodyRef};
 use super::codec;
-use super::names::Names;
+use super::names::{self, Names};
 use crate::{CallError, Layout, Link};
 
 /// Upper bound on attempts to read all segments. One fails if the log's writer deletes a segment in the meantime.
 const TRIES: usize = 100;
+
+/// The value at which ZooKeeper stops counting the children that were created under a node.
+const CREATIONS_MAX: u64 = i32::MAX as u64;
 
 /// A segment of the log as stored in ZooKeeper.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +64,15 @@ pub struct Stored {
     pub segments: Vec<RawSegment>,
     /// True if the log was ever written to. If so and no segment exists, the log is damaged.
     pub begun: bool,
+}
+
+/// The progress of the log. Neither number decreases, unless writes are lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Written {
+    /// Number of nodes that were ever created in the log's directory. It stops at `i32::MAX`.
+    pub created: u64,
+    /// Position of the newest segment, which takes longer to read. `None` until `created` has stopped.
+    pub tail: Option<u64>,
 }
 
 /// Failure to read the stored log.
@@ -130,18 +142,46 @@ pub async fn read(link: &Link, layout: &Layout) -> Result<Stored, ReadLogError> 
     Err(ReadLogError::Moving(dir))
 }
 
-/// Returns the number of segments that were ever written, including deleted ones. The response has a constant size. Does not call
-/// `sync`.
+/// Returns the progress of the log. `hint` is an earlier [`Written::tail`], which avoids listing all segments. Does not call `sync`.
 ///
 /// # Errors
 /// Fails if the coordination service does not respond.
 ///
 /// # Cancel safety
 /// Safe.
-pub async fn written(link: &Link, layout: &Layout) -> Result<u64, CallError> {
+pub async fn written(link: &Link, layout: &Layout, hint: Option<u64>) -> Result<Written, CallError> {
     // `cversion` is creations plus deletions, and `num_children` is creations minus deletions. The former may have overflowed.
     let creations = |stat: crate::Stat| stat.cversion.wrapping_add(stat.num_children).cast_unsigned() / 2;
-    Ok(link.exists(&layout.log_dir()).await?.map_or(0, creations).into())
+    let dir = layout.log_dir();
+    let created = link.exists(&dir).await?.map_or(0, creations).into();
+    let tail = if created < CREATIONS_MAX { None } else { Some(tail(link, &dir, hint).await?) };
+    Ok(Written { created, tail })
+}
+
+/// Returns the position of a segment that was the newest at some time during the call, or 0 if there is none.
+async fn tail(link: &Link, dir: &str, hint: Option<u64>) -> Result<u64, CallError> {
+    let exists = |sequence| async move {
+        link.exists(&names::segment(dir, sequence)).await.map(|stat| stat.is_some())
+    };
+    if let Some(mut last) = hint {
+        // Exponential search, because segments are consecutive.
+        let mut step = 1;
+        while exists(last + step).await? {
+            last += step;
+            step *= 2;
+        }
+        while step > 1 {
+            step /= 2;
+            if exists(last + step).await? {
+                last += step;
+            }
+        }
+        // Segments are deleted in order. If this one still exists, its successor was missing because it was not yet written.
+        if exists(last).await? {
+            return Ok(last);
+        }
+    }
+    Ok(link.children(dir).await?.iter().filter_map(|name| Names::sequence(name)).max().unwrap_or(0))
 }
 
 /// Lists the nodes that store large payloads in parts: their names, with the sizes of the parts in bytes.

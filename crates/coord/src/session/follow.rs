@@ -65,7 +65,8 @@ impl NodeFollower {
 #[derive(Debug)]
 pub struct ChildrenFollower {
     core: Core,
-    seen: Option<i64>,
+    /// The parent's `pzxid` and number of children. After 2³¹ creations, only deletions update `pzxid`.
+    seen: Option<(i64, usize)>,
 }
 
 impl ChildrenFollower {
@@ -90,8 +91,8 @@ impl ChildrenFollower {
         loop {
             self.core.due().await?;
             let Some((names, changed_by)) = self.core.list().await? else { continue };
-            if self.seen != Some(changed_by) {
-                self.seen = Some(changed_by);
+            if self.seen != Some((changed_by, names.len())) {
+                self.seen = Some((changed_by, names.len()));
                 return Ok(names);
             }
         }

@@ -29,6 +29,7 @@ use tokio::task::unconstrained;
 use zookeeper_client as zk;
 
 use super::read_back::{WriteOutcome, read_back};
+use super::versions::{next_version, skip_wildcard};
 use super::{Done, Mode, Op, OpResult, QUEUE_MAX, Rejection, Reply, Request, Undo, Write, WriteError};
 use crate::limit::ClosedConnections;
 use crate::session::{another, connected, over};
@@ -322,7 +323,10 @@ pub(crate) async fn commit(
     }
     let mut bytes = 0;
     let mut writer = client.new_multi_writer();
-    for (op, step) in ops.iter().enumerate() {
+    let skips: Vec<_> =
+        ops.iter().enumerate().filter_map(|(op, step)| Some((op, skip_wildcard(step)?))).collect();
+    let steps = || ops.iter().enumerate().chain(skips.iter().map(|(op, step)| (*op, step)));
+    for (op, step) in steps() {
         bytes += op_bytes(step);
         if bytes > REQUEST_BYTES_MAX {
             return Err(Refusal::Rejected { op, reason: Rejection::TooLarge });
@@ -331,7 +335,9 @@ pub(crate) async fn commit(
     }
     let results = writer.commit().await.map_err(|error| match error {
         zk::MultiWriteError::RequestFailed { source } => refusal(0, source),
-        zk::MultiWriteError::OperationFailed { index, source } => refusal(index, source),
+        zk::MultiWriteError::OperationFailed { index, source } => {
+            refusal(steps().nth(index).map_or(index, |(op, _)| op), source)
+        }
     })?;
     let mut done = Vec::with_capacity(results.len());
     for (op, result) in ops.iter().zip(results) {
@@ -346,7 +352,10 @@ pub(crate) async fn commit(
                 OpResult::Created { path, stat: stat.map(Into::into).unwrap_or_default() }
             }
             zk::MultiWriteResult::Create { path, stat } => OpResult::Created { path, stat: stat.into() },
-            zk::MultiWriteResult::SetData { stat } => OpResult::Set { version: stat.version },
+            zk::MultiWriteResult::SetData { stat } => match op {
+                Op::Set { version: Some(version), .. } => OpResult::Set { version: next_version(*version) },
+                _ => OpResult::Set { version: stat.version },
+            },
             zk::MultiWriteResult::Delete => OpResult::Deleted,
             // `add` sends no ops with other results, and a check has no result to report.
             _ => OpResult::Checked,

@@ -2,6 +2,8 @@
 
 pub(crate) mod actor;
 mod read_back;
+mod versions;
+pub use versions::next_version;
 
 use std::future::Future;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Reads back whether a write was done, after its answer was lost and the session has reconnected.
 
-use super::{Mode, Op, OpResult, ReadBack, Write};
+use super::{Mode, Op, OpResult, ReadBack, Write, next_version};
 use crate::{CallError, CallFailure, Link, SessionId, Stat};
 
 /// Whether a write was done whose answer was lost.
@@ -65,7 +65,7 @@ async fn result(link: &Link, op: &Op, found: &str) -> Result<OpResult, CallError
         Op::Create { path, .. } => {
             OpResult::Created { path: path.clone(), stat: link.exists(path).await?.unwrap_or_default() }
         }
-        Op::Set { version: Some(version), .. } => OpResult::Set { version: version.wrapping_add(1) },
+        Op::Set { version: Some(version), .. } => OpResult::Set { version: next_version(*version) },
         Op::Set { path, version: None, .. } => {
             OpResult::Set { version: link.exists(path).await?.unwrap_or_default().version }
         }

@@ -6,6 +6,7 @@
 
 mod canaries;
 mod common;
+mod counters;
 mod ensemble;
 mod follow;
 mod group_lease;

@@ -74,8 +74,10 @@ impl Ledger {
                     return Err(self.denial("has a newer cluster configuration"));
                 }
                 if let Some(claim) = self.claims.get_mut(name).filter(|_| !is_own) {
-                    claim.is_superseded |= claim.term.is_some_and(|own| own < *term);
-                    let is_superseded = *revision == self.revision && claim.term > Some(*term);
+                    // Terms are ZooKeeper versions, which wrap around.
+                    let lead = claim.term.map_or(0, |own| own.wrapping_sub(*term));
+                    claim.is_superseded |= lead < 0;
+                    let is_superseded = *revision == self.revision && lead > 0;
                     return Err(Denial { is_superseded, ..self.denial("has taken the service") });
                 }
                 Key::Service(name.clone())

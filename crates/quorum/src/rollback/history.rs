@@ -12,11 +12,14 @@ const EPOCH_LEAP: u64 = 1_000;
 /// Upper bound on the recorded terms, which keeps the record at about 6 KiB. A mark from before them is not compared.
 const TERMS_MAX: usize = 64;
 
-/// Progress of the cluster's data. Both numbers only grow, unless the state is rolled back.
+/// Progress of the cluster's data. The numbers only grow, unless the state is rolled back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
-    /// Number of segments that were written to the task log.
+    /// Number of segments that were written to the task log. It stops at `i32::MAX`.
     pub(super) log: u64,
+    /// Position of the newest segment, once `log` has stopped. Release 0.3.0 drops it from every record that it rewrites.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) tail: Option<u64>,
     /// Id of the transaction that last wrote the cluster's configuration.
     pub(super) config: i64,
 }
@@ -36,6 +39,14 @@ pub(super) struct TermStart {
     pub(super) at: Point,
     /// Distinguishes two terms that have the same epoch because of a rollback between them.
     pub(super) by: Incarnation,
+}
+
+impl TermStart {
+    /// Returns the part of the record that every release preserves.
+    const fn without_tail(mut self) -> Self {
+        self.at.position.tail = None;
+        self
+    }
 }
 
 /// What a node has seen of its cluster.
@@ -165,8 +176,9 @@ impl History {
         if epoch < self.since {
             return None;
         }
-        if let Some(term) = mark.term.filter(|term| term.at.epoch >= self.since && !self.terms.contains(term))
-        {
+        let is_recorded =
+            |term: &TermStart| self.terms.iter().any(|it| it.without_tail() == term.without_tail());
+        if let Some(term) = mark.term.filter(|term| term.at.epoch >= self.since && !is_recorded(term)) {
             return Some(format!(
                 "has seen a leader in epoch {} that is missing from the stored history",
                 term.at.epoch
@@ -176,10 +188,11 @@ impl History {
         let next = self.terms.iter().find(|term| term.at.epoch > epoch);
         let reached = next.map_or(now.position, |next| next.at.position);
         let log = reached.log.min(now.position.log);
-        if log < seen.log {
+        let tail = reached.tail.into_iter().chain(now.position.tail).min();
+        let mut counters = tail.zip(seen.tail).into_iter().chain([(log, seen.log)]);
+        if let Some((stored, seen)) = counters.find(|(stored, seen)| stored < seen) {
             return Some(format!(
-                "has seen segment {} of the task log in epoch {epoch}, but the stored log had only reached segment {log}",
-                seen.log
+                "has seen segment {seen} of the task log in epoch {epoch}, but the stored log had only reached segment {stored}"
             ));
         }
         (reached.config < seen.config)
@@ -195,6 +208,8 @@ pub(super) fn millis(span: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const LOG_MAX: u64 = i32::MAX as u64;
 
     /// A cluster's stored state. A clone is a backup.
     #[derive(Clone, Default)]
@@ -218,7 +233,9 @@ mod tests {
         }
 
         fn write(mut self, segments: u64) -> Self {
-            self.now.position.log += segments;
+            let Position { log, tail, .. } = &mut self.now.position;
+            let written = tail.unwrap_or(*log) + segments;
+            (*log, *tail) = (written.min(LOG_MAX), (written >= LOG_MAX).then_some(written));
             self
         }
 
@@ -324,5 +341,26 @@ mod tests {
             incident.include(Epoch(epoch), Duration::from_secs(wait), Duration::from_secs(ordinary_wait));
             assert_eq!((incident.wait().as_secs(), incident.tolerance().as_secs()), expected, "{epoch}");
         }
+    }
+
+    /// Returns a record as release 0.3.0 rewrites it.
+    fn rewritten<T: Serialize + serde::de::DeserializeOwned>(record: &T) -> T {
+        serde_json::from_str(&serde_json::to_string(record).unwrap().replace("tail", "ignored")).unwrap()
+    }
+
+    #[test]
+    fn releases_mix_after_the_count_of_segments_has_stopped() {
+        let early = Stored::default().elect(1).write(LOG_MAX - 5);
+        let backup = early.clone().write(10).elect(2);
+        let mark = backup.clone().write(5).mark();
+        let old = |stored: &Stored| Stored { history: rewritten(&stored.history), now: stored.now };
+        let newest = backup.clone().write(5).elect(3);
+        for mark in [early.mark(), mark, rewritten(&mark)] {
+            assert_eq!([newest.evidence(&mark), old(&newest).evidence(&mark)], [None, None]);
+        }
+        for restored in [old(&backup), backup.clone(), backup.elect(3).write(100)] {
+            assert!(restored.evidence(&mark).is_some_and(|it| it.contains("segment 2147483659")));
+        }
+        assert!(early.evidence(&early.clone().write(10).mark()).is_some());
     }
 }

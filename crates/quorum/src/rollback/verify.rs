@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coord::log::reading;
+use coord::log::reading::{self, Written};
 use coord::{CallError, Layout, Link, Mode, Op, ReadBack, Rejection, Undo, Write, WriteError};
 use proto::{ClusterId, Epoch};
 use tokio::time::sleep;
@@ -118,10 +118,19 @@ impl Verifier<'_> {
 
     /// Waits until the task log differs from the mark. Polls, because a watch on the segments would have to list them all.
     async fn log_changed(&self) {
-        let seen = || self.options.marks.mark(self.cluster).seen.position.log;
-        while reading::written(self.link, self.layout).await.is_ok_and(|written| written == seen()) {
+        while self.written().await.is_ok_and(|written| written == self.seen_written()) {
             sleep(FOLLOW_PAUSE).await;
         }
+    }
+
+    async fn written(&self) -> Result<Written, CallError> {
+        reading::written(self.link, self.layout, self.seen_written().tail).await
+    }
+
+    /// Returns the progress of the task log according to the mark.
+    fn seen_written(&self) -> Written {
+        let Position { log, tail, .. } = self.options.marks.mark(self.cluster).seen.position;
+        Written { created: log, tail }
     }
 
     /// Records the start of this node's term in ZooKeeper and on disk, and then permits the node to act. Retries until it is
@@ -222,7 +231,8 @@ impl Verifier<'_> {
         let (config, cluster, history) = (layout.config(), layout.cluster(), layout.history());
         link.sync(layout.root()).await?;
         // The position is read before the epoch, so that it cannot belong to a later term.
-        let (log, config) = tokio::try_join!(reading::written(link, layout), link.exists(&config))?;
+        let (Written { created: log, tail }, config) =
+            tokio::try_join!(self.written(), link.exists(&config))?;
         let epoch = layout.epoch();
         let (epoch, record, node) =
             tokio::try_join!(link.exists(&epoch), link.get(&cluster), link.get(&history))?;
@@ -239,7 +249,7 @@ impl Verifier<'_> {
         let config =
             config.map_or(self.options.marks.mark(self.cluster).seen.position.config, |stat| stat.mzxid);
         Ok(Stored {
-            now: Point { epoch: epoch_of(epoch.version), position: Position { log, config } },
+            now: Point { epoch: epoch_of(epoch.version), position: Position { log, tail, config } },
             history: node.as_ref().map(|node| decode_or_default(&history, &node.data)).unwrap_or_default(),
             history_version: node.map(|node| node.stat.version),
             epoch_version: epoch.version,

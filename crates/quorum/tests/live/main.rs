@@ -3,6 +3,8 @@
 #[cfg(test)]
 mod cluster;
 #[cfg(test)]
+mod counters;
+#[cfg(test)]
 mod exclusion;
 #[cfg(test)]
 mod late;

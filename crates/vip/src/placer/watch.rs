@@ -195,7 +195,9 @@ impl ServiceMemory {
     fn note_write(&mut self, now: Instant, known: &Known) {
         let seen = |pending: &Pending| {
             let version = known.assignment.as_ref().map(|assigned| assigned.version);
-            pending.version.is_some_and(|wanted| version.is_some_and(|version| version >= wanted))
+            pending
+                .version
+                .is_some_and(|wanted| version.is_some_and(|version| version.wrapping_sub(wanted) >= 0))
         };
         if self.pending.as_ref().is_some_and(|pending| seen(pending) || now >= pending.since + WRITE_MAX) {
             self.pending = None;

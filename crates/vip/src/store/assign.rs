@@ -71,7 +71,7 @@ impl Store {
                 Some(present) => {
                     let version = present.stat.version;
                     ops.push(Op::Set { path: path.clone(), data: data.clone(), version: Some(version) });
-                    version.wrapping_add(1)
+                    coord::next_version(version)
                 }
                 None => {
                     ops.push(persistent(path.clone(), data.clone()));

@@ -65,7 +65,7 @@ impl Store {
             // A holder that is created too late stays, because it keeps other nodes away until the next call replaces it.
             match self.link.write(Write { ops, read_back, undo: Undo::Keep }, self.link.call_deadline()).await
             {
-                Ok(_) => return Ok(Taken { term_version: version.wrapping_add(1), sent, ..taken }),
+                Ok(_) => return Ok(Taken { term_version: coord::next_version(version), sent, ..taken }),
                 // The old session has expired, or another write came first.
                 Err(error @ WriteError::Rejected { op: 1.., .. }) if stale(&error) => {}
                 Err(WriteError::Rejected { reason, .. }) => return Err(TakeError::Failed(reason)),

@@ -172,7 +172,7 @@ impl Store {
                 service: service.clone(),
                 node: node.clone(),
                 take: *take,
-                term_version: before.version.wrapping_add(1),
+                term_version: coord::next_version(before.version),
                 wait,
                 grace,
                 sent,
@@ -198,7 +198,7 @@ impl Store {
             Op::Check { path: self.layout.vip_holder(&taken.service), version: 0 },
             Op::Set { path: path.clone(), data: data.clone(), version: Some(taken.term_version) },
         ];
-        let (sent, term_version) = (self.clock.now(), taken.term_version.wrapping_add(1));
+        let (sent, term_version) = (self.clock.now(), coord::next_version(taken.term_version));
         let write = Write { ops, read_back: ReadBack::Data { path, data }, undo: Undo::Keep };
         match self.link.write(write, self.link.call_deadline()).await {
             Ok(_) => Ok(Taken { take, term_version, wait: Duration::ZERO, grace, sent, ..taken }),

@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::counters::{Counter, set_in_keeper, set_in_zookeeper};
 use crate::{Ensemble, Keeper, ZooKeeper, missing};
 
 /// Environment variable that chooses the servers: `keeper` (the default) or `zookeeper`.
@@ -103,6 +104,24 @@ impl Coordinator {
             Server::Ensemble(ensemble) => ensemble.start_again().await,
             Server::Shared(_) => {}
         }
+    }
+
+    /// Restarts the service with new values for the counters of existing znodes.
+    ///
+    /// # Panics
+    /// The service is not the test's own, or a znode does not exist.
+    pub async fn set_counters(&mut self, counters: &[(&str, Counter)]) {
+        self.stop().await;
+        match self.ours() {
+            Server::Keeper(keeper) => set_in_keeper(keeper.data_dir(), counters),
+            Server::Ensemble(ensemble) => {
+                for server in &ensemble.servers {
+                    set_in_zookeeper(server.data_dir(), counters).await;
+                }
+            }
+            Server::Shared(_) => {}
+        }
+        self.start_again().await;
     }
 
     /// Connections stay open, nothing is answered.

@@ -3,6 +3,9 @@
 mod coordinator;
 pub use coordinator::{COORDINATION, Coordinator, ENSEMBLE};
 
+mod counters;
+pub use counters::Counter;
+
 mod keeper;
 pub use keeper::{Alive, Keeper};
 

@@ -150,6 +150,10 @@ impl ZooKeeper {
         std::fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
+    pub(super) fn data_dir(&self) -> &Path {
+        self.dir.path()
+    }
+
     fn log_path(&self) -> PathBuf {
         self.dir.path().join("server.log")
     }

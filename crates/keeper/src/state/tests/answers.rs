@@ -253,6 +253,22 @@ fn counters_wrap_around_like_java_ints() {
 }
 
 #[test]
+fn zxids_continue_beyond_32_bits() {
+    use crate::state::{State, Txn};
+
+    let mut asker = Asker::new();
+    asker.state.last_zxid = 0xffff_fffe;
+    for path in ["/a", "/b", "/c"] {
+        let (mut image, mut txn) = (Vec::new(), Vec::new());
+        asker.state.image().write_to(&mut image).unwrap();
+        asker.write(plain(path)).txn.encode(&mut txn);
+        asker.state = State::read_from(&image[..]).unwrap();
+        asker.state.replay(&Txn::decode(&txn).unwrap()).unwrap();
+    }
+    assert_eq!([asker.stat("/b").czxid, asker.stat("/c").czxid], [1 << 32, (1 << 32) + 1]);
+}
+
+#[test]
 fn reads() {
     use Code::{BadArguments, NoAuth, NoNode};
     let mut asker = Asker::new();

@@ -205,3 +205,13 @@ fn an_address_that_disappears_at_the_end_of_authority_has_lapsed() {
         assert!(!format!("{effects:?}").contains("another process"), "{effects:?}");
     }
 }
+
+#[test]
+fn the_later_term_supersedes_across_the_overflow_of_its_version() {
+    for (own, other, is_superseded) in [(i32::MAX, i32::MIN, true), (i32::MIN, i32::MAX, false)] {
+        let (ledger, _) = admitted();
+        ledger.lock().claimed(&web(), own);
+        assert!(!promises(&ledger, other, 0));
+        assert_eq!(ledger.lock().is_superseded(&web()), is_superseded);
+    }
+}

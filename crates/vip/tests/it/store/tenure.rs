@@ -276,3 +276,30 @@ pub(crate) async fn until_it_writes<F: Future>(reads: usize, work: F, before: im
     before();
     work.await
 }
+
+#[tokio::test]
+async fn terms_and_assignments_fence_across_the_overflow_of_their_versions() {
+    for first in [i32::MAX - 1, -4, -3] {
+        let mut server = harness::Coordinator::from(harness::keeper().await);
+        let (n1, n2) = pair(&server.hosts(), &server.hosts()).await;
+        let paths = [layout().vip_term(&web()), layout().vip_assignment(&web())];
+        server
+            .set_counters(&paths.each_ref().map(|path| (path.as_str(), harness::Counter::Version(first))))
+            .await;
+        until("both nodes have reconnected", SOON, async || {
+            n1.store.link().sync("/").await.and(n2.store.link().sync("/").await).ok()
+        })
+        .await;
+        let (term, mut stale) = (n2.elect().await, first);
+        for (id, order) in (1..=4).zip([["n1", "n2"], ["n2", "n1"]].iter().cycle()) {
+            let version = n2.store.assign(&term, &assignment(order)).await.unwrap();
+            assert!(take(&n1, id, stale, GRACE).await.is_err(), "assignment {stale} is outdated");
+            let taken = take(&n1, id, version, GRACE).await.unwrap();
+            assert_ne!(taken.term_version, -1, "the lease would accept any term");
+            assert_eq!(n1.store.release(&taken, Uuid::from_u128(id)).await, Ok(Release::Done));
+            stale = version;
+        }
+        n1.end().await;
+        n2.end().await;
+    }
+}
