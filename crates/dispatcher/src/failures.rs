@@ -5,12 +5,12 @@ use std::time::Duration;
 use clock::Instant;
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
-use task_store::Task;
+use task_store::{Account, Shares, Task};
 
 use crate::outcome::why_ended;
 
-/// Number of failed tasks that the leader reports one by one within [`WINDOW`]. After that it only counts them.
-const NAMED_MAX: u32 = 100;
+/// [Shared](Shares) limit on the failed tasks that the leader logs individually within [`WINDOW`]. It only counts further ones.
+const NAMED_MAX: usize = 100;
 
 /// Length of the period to which [`NAMED_MAX`] applies.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -47,6 +47,13 @@ impl Failure {
         }
     }
 
+    /// Returns the name of the task's schedule, or else of its kind. Limits on reporting failures are divided among these.
+    pub(crate) fn source(&self) -> String {
+        self.schedule
+            .as_ref()
+            .map_or_else(|| format!("kind {}", self.kind), |name| format!("schedule {name}"))
+    }
+
     /// Returns the environment variables that describe the failure to the command that runs after it.
     pub(crate) fn variables(&self) -> impl Iterator<Item = (String, String)> {
         let optional = |value: Option<&str>| value.unwrap_or_default().to_owned();
@@ -65,12 +72,12 @@ impl Failure {
     }
 }
 
-/// Reports failed tasks in the leader's log output. After a hundred failures within a minute it only counts further ones.
+/// Reports failed tasks in the leader's log output. Beyond [`NAMED_MAX`], it only counts them.
 #[derive(Debug, Default)]
 pub(crate) struct FailureLog {
     /// Start of the present period of counting; none if no task has failed in it.
     since: Option<Instant>,
-    named: u32,
+    named: Shares,
     unnamed: u64,
     /// Number of failures that were only counted and whose configured command cannot run.
     without_hook: u64,
@@ -81,12 +88,13 @@ impl FailureLog {
     pub(crate) fn name(&mut self, now: Instant, failure: &Failure) {
         self.count_rest(now);
         self.since.get_or_insert(now);
-        if self.named == NAMED_MAX {
+        let account = Account::named(&failure.source());
+        if !self.named.admits(account, 1, NAMED_MAX) {
             self.unnamed += 1;
             self.without_hook += u64::from(matches!(failure.hook, Some(Err(_))));
             return;
         }
-        self.named += 1;
+        self.named.add(account, 1);
         let Failure { task, name, state, node, reason, attempts, hook, .. } = failure;
         let hook = hook.as_ref().map(|hook| match hook {
             Ok(task) => task.to_string(),
@@ -139,12 +147,14 @@ mod tests {
         for ms in 0..10_000 {
             log.name(at(ms), &failure);
         }
-        assert_eq!((log.named, log.unnamed), (NAMED_MAX, 10_000 - u64::from(NAMED_MAX)));
+        assert_eq!((log.named.total(), log.unnamed), (NAMED_MAX, 10_000 - NAMED_MAX as u64));
         log.count_rest(at(59_999));
-        assert_eq!(log.named, NAMED_MAX, "the minute is not over");
+        assert_eq!(log.named.total(), NAMED_MAX, "the minute is not over");
+        log.name(at(59_999), &Failure { kind: "other".to_owned(), ..failure.clone() });
+        assert_eq!(log.named.total(), NAMED_MAX + 1, "another kind is still logged");
         log.count_rest(at(60_000));
-        assert_eq!((log.named, log.unnamed, log.since), (0, 0, None));
+        assert_eq!((log.named.total(), log.unnamed, log.since), (0, 0, None));
         log.name(at(60_001), &failure);
-        assert_eq!(log.named, 1);
+        assert_eq!(log.named.total(), 1);
     }
 }

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use proto::task::ExecPayload;
+use proto::task::{ExecPayload, TaskSpec};
 use proto::{AttemptId, NodeId, TaskId, hook};
-use task_store::{Task, hook_of};
+use task_store::{Account, Shares, Task, hook_of};
 
 /// Number of a node's hook slots that hooks with the same command may occupy. The rest stays free if that command hangs.
 const SAME_COMMAND_MAX: u32 = 2;
@@ -32,13 +32,37 @@ impl Command {
 /// Position of a waiting hook: first attempts precede retries, and older hooks precede newer ones.
 type Rank = (bool, u64);
 
+/// The command and the fairness key of hooks. Lanes take turns, so that one kind's failures do not delay the hooks of another.
+type LaneId = (Command, Account);
+
+#[derive(Debug, Default)]
+struct Lane {
+    /// The lane's position in the rotation.
+    turn: u64,
+    hooks: BTreeMap<Rank, TaskId>,
+}
+
+impl Lane {
+    /// Returns the lane's position among all lanes, and its first hook.
+    fn head(&self) -> Option<((bool, u64), TaskId)> {
+        self.hooks.first_key_value().map(|((is_retry, _), id)| ((*is_retry, self.turn), *id))
+    }
+}
+
+/// Returns the account of a hook's fairness key.
+pub(crate) fn account(hook: &TaskSpec) -> Account {
+    hook.rules().keys.as_ref().and_then(|keys| keys.fair.as_deref()).map(Account::named).unwrap_or_default()
+}
+
 /// The hooks of the cluster that wait for a slot or run.
 #[derive(Debug, Default)]
 pub(crate) struct HookSlots {
-    ranks: BTreeMap<TaskId, (Command, Rank)>,
-    waiting: BTreeMap<Command, BTreeMap<Rank, TaskId>>,
-    /// The commands in `waiting`, by the rank of their first hook.
-    heads: BTreeSet<(Rank, Command)>,
+    ranks: BTreeMap<TaskId, (LaneId, Rank)>,
+    waiting: Shares,
+    lanes: BTreeMap<LaneId, Lane>,
+    /// The first hook of each lane, by the lane's position.
+    heads: BTreeMap<(bool, u64), (Command, TaskId)>,
+    turns: u64,
     running: BTreeMap<NodeId, BTreeMap<AttemptId, Command>>,
     /// Number of attempts in `running` for each command.
     counts: BTreeMap<Command, u32>,
@@ -47,9 +71,9 @@ pub(crate) struct HookSlots {
 }
 
 impl HookSlots {
-    /// Returns the number of hooks that wait for a slot.
-    pub(crate) fn waiting(&self) -> usize {
-        self.ranks.len()
+    /// Returns the numbers of hooks that wait for a slot, by [`account`].
+    pub(crate) const fn waiting(&self) -> &Shares {
+        &self.waiting
     }
 
     /// Adds a task that has entered the queue, if it is a hook.
@@ -57,35 +81,44 @@ impl HookSlots {
         let Some(command) = Command::of(task) else { return };
         let rank = (!task.has_not_run(), task.order());
         self.dequeue(task.id());
-        self.ranks.insert(task.id(), (command, rank));
-        self.change_waiting(command, |hooks| hooks.insert(rank, task.id()));
+        let lane = (command, account(&task.spec));
+        self.ranks.insert(task.id(), (lane, rank));
+        self.waiting.add(lane.1, 1);
+        self.change_lane(lane, |hooks| hooks.insert(rank, task.id()));
         self.due = true;
     }
 
     /// Removes a task that has left the queue.
     pub(crate) fn dequeue(&mut self, id: TaskId) {
-        if let Some((command, rank)) = self.ranks.remove(&id) {
-            self.change_waiting(command, |hooks| hooks.remove(&rank));
+        if let Some((lane, rank)) = self.ranks.remove(&id) {
+            self.waiting.remove(lane.1, 1);
+            self.change_lane(lane, |hooks| hooks.remove(&rank));
         }
     }
 
-    fn change_waiting<R>(&mut self, command: Command, change: impl FnOnce(&mut BTreeMap<Rank, TaskId>) -> R) {
-        let hooks = self.waiting.entry(command).or_default();
-        if let Some(rank) = hooks.keys().next() {
-            self.heads.remove(&(*rank, command));
+    /// Changes the hooks of a lane. A lane with a new first hook moves to the end of the rotation.
+    fn change_lane<R>(&mut self, id: LaneId, change: impl FnOnce(&mut BTreeMap<Rank, TaskId>) -> R) {
+        let lane = self.lanes.entry(id).or_default();
+        let before = lane.head();
+        change(&mut lane.hooks);
+        if lane.head() == before {
+            return;
         }
-        change(hooks);
-        match hooks.keys().next() {
-            Some(rank) => _ = self.heads.insert((*rank, command)),
-            None => _ = self.waiting.remove(&command),
+        if let Some((position, _)) = before {
+            self.heads.remove(&position);
+        }
+        self.turns += 1;
+        lane.turn = self.turns;
+        match lane.head() {
+            Some((position, hook)) => _ = self.heads.insert(position, (id.0, hook)),
+            None => _ = self.lanes.remove(&id),
         }
     }
 
-    /// Returns the first waiting hook of each command, in the order in which they should start.
+    /// Returns the next waiting hook of each command, in the order in which they should start.
     pub(crate) fn heads(&self) -> impl Iterator<Item = (Command, TaskId)> {
-        let first =
-            |(rank, command): &(Rank, Command)| Some((*command, *self.waiting.get(command)?.get(rank)?));
-        self.heads.iter().filter_map(first)
+        let mut seen = BTreeSet::new();
+        self.heads.values().copied().filter(move |(command, _)| seen.insert(*command))
     }
 
     /// Requests another attempt to start the waiting hooks.

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use clock::Instant;
 use proto::task::{Limit, Rate};
+use task_store::{Account, Shares};
 
-/// Upper bound on the keys with a start within their period. Tasks with further keys wait until a key expires.
+/// [Shared](Shares) limit on the keys with a start within their period. Tasks with further keys wait until a key expires.
 pub(crate) const KEYS_MAX: usize = 100_000;
 
 /// Starts that are closer together than their age divided by this number are merged into one entry, at the later time. That
@@ -26,12 +27,14 @@ const STEPS_MAX: usize = 4_096;
 /// before the machine booted can be represented.
 const OFFSET_NS: u64 = 86_400_000_000_000;
 
-/// The queue's key for tasks that wait because there are too many rate keys.
+/// Prefix of the queue's keys for tasks that wait because their kind has too many rate keys.
 const TABLE_KEY: &str = "\u{1}rate keys";
 
 /// The starts under one key within the longest period of the tasks that made them.
 #[derive(Debug, Default)]
 struct Window {
+    /// The account of the task that used the key first.
+    account: Account,
     /// Times of starts, oldest first, each with the number of starts up to and including it.
     starts: VecDeque<(u64, u64)>,
     /// The number of starts before the first entry.
@@ -97,7 +100,7 @@ pub(crate) fn queue_limit(key: &str, rate: Rate) -> Limit {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Delay {
     pub(crate) until: Instant,
-    /// True if the task's key is new and [`KEYS_MAX`] keys are in use.
+    /// True if the task's key is new and its kind has exhausted its share of [`KEYS_MAX`].
     pub(crate) has_too_many_keys: bool,
 }
 
@@ -105,6 +108,7 @@ pub(crate) struct Delay {
 #[derive(Debug, Default)]
 pub(crate) struct Rates {
     windows: BTreeMap<Arc<str>, Window>,
+    keys: Shares,
     expiries: BTreeSet<(u64, Arc<str>)>,
     /// The times at which tasks that wait under a key of the queue may start.
     timers: BTreeSet<(Instant, String)>,
@@ -112,10 +116,10 @@ pub(crate) struct Rates {
 
 impl Rates {
     /// Returns how long a task with this key and rate has to wait, or `None` if it may start now.
-    pub(crate) fn delay(&self, key: &str, rate: Rate, now: Instant) -> Option<Delay> {
+    pub(crate) fn delay(&self, account: Account, key: &str, rate: Rate, now: Instant) -> Option<Delay> {
         let (until_ns, has_too_many_keys) = match self.windows.get(key) {
             Some(window) => (window.newest(rate.count)? + period_ns(rate), false),
-            None if self.windows.len() < KEYS_MAX => return None,
+            None if self.keys.admits(account, 1, KEYS_MAX) => return None,
             None => (self.expiries.first()?.0, true),
         };
         let until = Instant::from_nanos(until_ns.saturating_sub(OFFSET_NS));
@@ -124,10 +128,10 @@ impl Rates {
 
     /// Returns the limit under which a task has to wait in the queue, or `None` if it may start now. [`take_due`](Self::take_due)
     /// returns the limit's key when the wait is over.
-    pub(crate) fn wait(&mut self, key: &str, rate: Rate, now: Instant) -> Option<Limit> {
-        let Delay { until, has_too_many_keys } = self.delay(key, rate, now)?;
+    pub(crate) fn wait(&mut self, account: Account, key: &str, rate: Rate, now: Instant) -> Option<Limit> {
+        let Delay { until, has_too_many_keys } = self.delay(account, key, rate, now)?;
         let limit = if has_too_many_keys {
-            Limit { key: TABLE_KEY.to_owned(), max: 1 }
+            Limit { key: format!("{TABLE_KEY} {account:?}"), max: 1 }
         } else {
             queue_limit(key, rate)
         };
@@ -136,9 +140,20 @@ impl Rates {
     }
 
     /// Counts starts that took place `age` before `now`. The starts of one key must be added in chronological order.
-    pub(crate) fn add(&mut self, key: &str, rate: Rate, count: u64, now: Instant, age: Duration) {
+    pub(crate) fn add(
+        &mut self,
+        account: Account,
+        key: &str,
+        rate: Rate,
+        count: u64,
+        now: Instant,
+        age: Duration,
+    ) {
         let key = self.windows.get_key_value(key).map_or_else(|| key.into(), |(key, _)| Arc::clone(key));
-        let window = self.windows.entry(Arc::clone(&key)).or_default();
+        let window = self.windows.entry(Arc::clone(&key)).or_insert_with(|| {
+            self.keys.add(account, 1);
+            Window { account, ..Window::default() }
+        });
         self.expiries.remove(&(window.expires_ns, Arc::clone(&key)));
         window.add(time_ns(now, age), count, period_ns(rate));
         self.expiries.insert((window.expires_ns, key));
@@ -167,7 +182,9 @@ impl Rates {
         for _ in 0..STEPS_MAX {
             let expired = self.expiries.first().is_some_and(|(at, _)| *at <= now_ns);
             let Some((_, key)) = expired.then(|| self.expiries.pop_first()).flatten() else { break };
-            self.windows.remove(&key);
+            if let Some(window) = self.windows.remove(&key) {
+                self.keys.remove(window.account, 1);
+            }
         }
         while due.len() < STEPS_MAX && self.next_timer().is_some_and(|at| at <= now) {
             due.extend(self.timers.pop_first().map(|(_, key)| key));
@@ -200,8 +217,8 @@ mod tests {
         let (mut rates, rate) = (Rates::default(), Rate::new(20_000, 60 * SECOND));
         let (mut now, mut starts, mut entries) = (Instant::from_nanos(0), Vec::new(), 0);
         while starts.len() < 100_001 {
-            now = rates.delay("k", rate, now).map_or(now, |delay| delay.until);
-            rates.add("k", rate, 1, now, Duration::ZERO);
+            now = rates.delay(Account::default(), "k", rate, now).map_or(now, |delay| delay.until);
+            rates.add(Account::default(), "k", rate, 1, now, Duration::ZERO);
             starts.push(now);
             entries = entries.max(rates.windows["k"].starts.len());
             now = now + Duration::from_millis(1);
@@ -217,19 +234,24 @@ mod tests {
         let (mut rates, start) = (Rates::default(), Instant::from_nanos(0));
         let (hourly, fast) = (Rate::new(3, 3_600 * SECOND), Rate::new(1, SECOND));
         for (second, rate) in [(0, hourly), (10, fast), (20, fast)] {
-            rates.add("k", rate, 1, start + second * SECOND, Duration::ZERO);
+            rates.add(Account::default(), "k", rate, 1, start + second * SECOND, Duration::ZERO);
         }
-        let until = |rate| rates.delay("k", rate, start + 20 * SECOND).map(|delay| delay.until.since(start));
+        let until = |rate| {
+            rates
+                .delay(Account::default(), "k", rate, start + 20 * SECOND)
+                .map(|delay| delay.until.since(start))
+        };
         assert_eq!([until(fast), until(hourly)], [Some(21 * SECOND), Some(3_600 * SECOND)]);
     }
 
     #[test]
     fn a_new_key_waits_while_the_table_is_full() {
         let (mut rates, rate, now) = (Rates::default(), Rate::new(2, SECOND), Instant::from_nanos(0));
-        (0..KEYS_MAX).for_each(|key| rates.add(&key.to_string(), rate, 1, now, Duration::ZERO));
-        assert_eq!(rates.wait("7", rate, now), None);
-        let limit = rates.wait("new", rate, now).expect("no room for the key");
+        (0..KEYS_MAX)
+            .for_each(|key| rates.add(Account::default(), &key.to_string(), rate, 1, now, Duration::ZERO));
+        assert_eq!(rates.wait(Account::default(), "7", rate, now), None);
+        let limit = rates.wait(Account::default(), "new", rate, now).expect("no room for the key");
         assert_eq!(rates.take_due(now + SECOND), [limit.key]);
-        assert_eq!(rates.wait("new", rate, now + SECOND), None);
+        assert_eq!(rates.wait(Account::default(), "new", rate, now + SECOND), None);
     }
 }

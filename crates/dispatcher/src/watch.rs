@@ -4,21 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clock::Instant;
 use proto::TaskId;
-use task_store::Database;
+use task_store::{Account, Database, Shares};
 
-/// Number of calls that may wait for changes of tasks at the same time.
+/// [Shared](Shares) limit on the calls that wait for changes of tasks at the same time.
 pub(crate) const WATCHERS_MAX: usize = 10_000;
 
 /// Number of tasks for which one call may wait.
 pub(crate) const WATCHED_MAX: usize = 10_000;
 
-/// Number of tasks for which all calls together may wait.
+/// [Shared](Shares) limit on the tasks for which calls wait.
 const WATCHED_IN_ALL_MAX: usize = 500_000;
 
 #[derive(Debug)]
 struct Watcher<R> {
     /// The tasks to wait for, each with the newest revision that the caller has seen.
     tasks: Vec<(TaskId, u64)>,
+    account: Account,
     until: Instant,
     reply: R,
 }
@@ -27,7 +28,8 @@ struct Watcher<R> {
 #[derive(Debug)]
 pub(crate) struct Watchers<R> {
     next: u64,
-    watched: usize,
+    calls: Shares,
+    watched: Shares,
     all: BTreeMap<u64, Watcher<R>>,
     /// For each task, the calls that wait for it, with the revision that each caller has seen.
     by_task: BTreeMap<TaskId, BTreeMap<u64, u64>>,
@@ -36,7 +38,14 @@ pub(crate) struct Watchers<R> {
 
 impl<R> Default for Watchers<R> {
     fn default() -> Self {
-        Self { next: 0, watched: 0, all: BTreeMap::new(), by_task: BTreeMap::new(), by_time: BTreeSet::new() }
+        Self {
+            next: 0,
+            calls: Shares::default(),
+            watched: Shares::default(),
+            all: BTreeMap::new(),
+            by_task: BTreeMap::new(),
+            by_time: BTreeSet::new(),
+        }
     }
 }
 
@@ -45,21 +54,25 @@ impl<R> Watchers<R> {
         self.all.is_empty()
     }
 
-    /// Returns true if another call that waits for this number of tasks would exceed the limits.
-    pub(crate) fn is_full(&self, tasks: usize) -> bool {
-        self.all.len() >= WATCHERS_MAX || self.watched + tasks > WATCHED_IN_ALL_MAX
+    /// Returns true if another call that waits for these tasks would exceed the limits.
+    pub(crate) fn is_full(&self, db: &Database, tasks: &[(TaskId, u64)]) -> bool {
+        let account = account(db, tasks);
+        !self.calls.admits(account, 1, WATCHERS_MAX)
+            || !self.watched.admits(account, tasks.len(), WATCHED_IN_ALL_MAX)
     }
 
-    pub(crate) fn insert(&mut self, tasks: Vec<(TaskId, u64)>, until: Instant, reply: R) {
+    pub(crate) fn insert(&mut self, db: &Database, tasks: Vec<(TaskId, u64)>, until: Instant, reply: R) {
         let number = self.next;
         self.next += 1;
-        self.watched += tasks.len();
+        let account = account(db, &tasks);
+        self.calls.add(account, 1);
+        self.watched.add(account, tasks.len());
         for (id, known) in &tasks {
             let least = self.by_task.entry(*id).or_default().entry(number).or_insert(*known);
             *least = (*least).min(*known);
         }
         self.by_time.insert((until, number));
-        self.all.insert(number, Watcher { tasks, until, reply });
+        self.all.insert(number, Watcher { tasks, account, until, reply });
     }
 
     /// Removes and returns the calls that can be answered because one of their tasks has changed.
@@ -93,7 +106,8 @@ impl<R> Watchers<R> {
     fn take(&mut self, number: u64) -> Option<(Vec<(TaskId, u64)>, R)> {
         let watcher = self.all.remove(&number)?;
         self.by_time.remove(&(watcher.until, number));
-        self.watched -= watcher.tasks.len();
+        self.calls.remove(watcher.account, 1);
+        self.watched.remove(watcher.account, watcher.tasks.len());
         for (id, _) in &watcher.tasks {
             if let Some(numbers) = self.by_task.get_mut(id) {
                 numbers.remove(&number);
@@ -104,6 +118,11 @@ impl<R> Watchers<R> {
         }
         Some((watcher.tasks, watcher.reply))
     }
+}
+
+/// Returns the account of a call, which is that of its first retained task.
+fn account(db: &Database, tasks: &[(TaskId, u64)]) -> Account {
+    tasks.iter().find_map(|(id, _)| db.get(*id)).map(Account::of).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -118,9 +137,9 @@ mod tests {
         let now = Instant::default();
         let mut watchers = Watchers::default();
         let db = Database::default(); // That the tasks are gone is news.
-        watchers.insert(vec![(a, 1), (b, 1)], now + Duration::from_secs(1), "both");
-        watchers.insert(vec![(b, 1)], now + Duration::from_secs(2), "b");
-        watchers.insert(vec![(a, 1)], now + Duration::from_secs(3), "a");
+        watchers.insert(&db, vec![(a, 1), (b, 1)], now + Duration::from_secs(1), "both");
+        watchers.insert(&db, vec![(b, 1)], now + Duration::from_secs(2), "b");
+        watchers.insert(&db, vec![(a, 1)], now + Duration::from_secs(3), "a");
         let names = |woken: Vec<(Vec<(TaskId, u64)>, &'static str)>| {
             woken.into_iter().map(|(_, name)| name).collect::<Vec<_>>()
         };
@@ -128,6 +147,21 @@ mod tests {
         assert_eq!(names(watchers.wake(&db, [b].into_iter())), Vec::<&str>::new());
         assert!(watchers.expire(now + Duration::from_secs(2)).is_empty());
         assert_eq!(names(watchers.expire(now + Duration::from_secs(3))), ["a"]);
-        assert!(watchers.by_task.is_empty() && watchers.by_time.is_empty() && watchers.watched == 0);
+        assert!(watchers.by_task.is_empty() && watchers.by_time.is_empty());
+        assert_eq!((watchers.calls.total(), watchers.watched.total()), (0, 0));
+    }
+
+    #[test]
+    fn the_watchers_of_one_kind_leave_room_for_others() {
+        let (mut db, mut watchers) = (Database::default(), Watchers::default());
+        let [busy, light] = [(1, "busy"), (2, "light")].map(|(id, kind)| {
+            let id = TaskId::from_u128(id);
+            db.insert(task_store::Task::new(id, proto::task::TaskSpec::new(kind, Vec::new()), None, 1));
+            [(id, 1)]
+        });
+        while !watchers.is_full(&db, &busy) {
+            watchers.insert(&db, busy.to_vec(), Instant::default(), ());
+        }
+        assert_eq!((watchers.all.len(), watchers.is_full(&db, &light)), (WATCHERS_MAX, false));
     }
 }

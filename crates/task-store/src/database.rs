@@ -44,6 +44,7 @@ use self::usage::Usage;
 use self::worker_tasks::WorkerTasks;
 use crate::moved::Moved;
 use crate::record::{Key, Meta, Schedule, Task};
+use crate::shares::EvictionQueue;
 use crate::tally::Tally;
 
 pub use self::holds::{FRESH, READER, WAITER};
@@ -72,12 +73,12 @@ pub struct Database {
     disorder_ms: u64,
     /// Idempotency keys whose tasks have been forgotten, by the key of their record in the log.
     kept_keys: BTreeMap<u128, Key>,
-    kept_by_end: BTreeSet<(u64, u128)>,
+    kept_by_end: EvictionQueue<(u64, u128)>,
     /// Keys of the records in `kept_keys`, by the id of their task.
     kept_by_task: KeyMap<u128>,
     /// Number of bytes that `kept_keys` occupy in the log.
     kept_bytes: u64,
-    purged: Purged,
+    purged: Box<Purged>,
     term: holds::Term,
     keys_dirty: BTreeSet<u128>,
     keys_buried: Vec<(u128, u64)>,

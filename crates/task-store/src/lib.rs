@@ -31,14 +31,15 @@
 //! | `record` | the stored types, their keys and their encoding |
 //! | `database` | indices, queries, purging, replay, and the order of writes |
 //! | `retention` | the limits that purging applies |
+//! | `shares` | the division of shared limits among kinds |
 //! | `moved`, `tally` | summaries of changes, for the change feed and the metrics |
 //! | `inspect` | single records in readable form |
 
 mod record;
 pub use record::{
-    Fingerprint, Meta, NEVER_STARTED, Owner, Returned, Revocation, RunRecord, Schedule, ScheduleProgress,
-    Spared, Task, Unreadable, boot_task, hook_key, hook_of, hook_task, node_key, record_bytes, rules_bytes,
-    schedule_key, tick_task, unique_key,
+    Account, Fingerprint, Meta, NEVER_STARTED, Owner, Returned, Revocation, RunRecord, Schedule,
+    ScheduleProgress, Spared, Task, Unreadable, boot_task, hook_key, hook_of, hook_task, node_key,
+    record_bytes, rules_bytes, schedule_key, tick_task, unique_key,
 };
 
 mod database;
@@ -46,6 +47,9 @@ pub use database::{Backlog, Cursor, Database, FRESH, INPUTS_MAX, READER, Selecti
 
 mod retention;
 pub use retention::Retention;
+
+mod shares;
+pub use shares::Shares;
 
 mod moved;
 pub use moved::Moved;

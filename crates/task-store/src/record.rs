@@ -1,5 +1,6 @@
 //! Records of the task log and their encoding: the absolute state of each task or schedule, in MessagePack with named fields.
 
+mod account;
 mod compact;
 mod entry;
 mod final_states;
@@ -23,6 +24,7 @@ use proto::TaskId;
 use proto::task::TaskState;
 use serde::{Deserialize, Serialize};
 
+pub use self::account::Account;
 pub use self::entry::Owner;
 pub(crate) use self::entry::{Part, part_key, part_number};
 pub(crate) use self::final_states::{FinalStates, final_states_key, final_states_page, purged_view};
@@ -97,6 +99,9 @@ pub(crate) struct Key {
     /// Fingerprint of the purged task. None if a release before 0.3.0 wrote the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) spec: Option<Fingerprint>,
+    /// Account of the purged task. Releases before 0.4.0 omit it.
+    #[serde(default, rename = "a")]
+    pub(crate) account: Account,
 }
 
 /// Reason why a record cannot be read.

@@ -6,7 +6,7 @@
 use std::ops::Bound::{Excluded, Unbounded};
 
 use proto::NodeId;
-use task_store::Task;
+use task_store::{Account, Task};
 
 use super::Core;
 use crate::effect::Now;
@@ -117,7 +117,9 @@ impl Core {
             return self.queue.set_aside(place, lock);
         }
         let rate = stored.and_then(Task::rate);
-        if let Some(limit) = rate.and_then(|(key, rate)| self.rates.wait(key, rate, now.at)) {
+        if let Some(limit) =
+            rate.and_then(|(key, rate)| self.rates.wait(Account::of(stored?), key, rate, now.at))
+        {
             return self.queue.set_aside(place, limit);
         }
         let limits = rules.into_iter().flat_map(|rules| rules.limits.iter().cloned());

@@ -12,6 +12,7 @@ use task_store::{Task, hook_key, hook_of, hook_task, record_bytes};
 use super::Core;
 use crate::effect::{Effect, Now};
 use crate::failures::Failure;
+use crate::hook_slots;
 
 /// Upper bound on the number of hooks that are created at once, so that other requests do not wait for long. A hook is a task
 /// that runs a command because another task has failed.
@@ -34,8 +35,8 @@ const BACKOFF_MS: u64 = 10_000;
 /// Run timeout of a command that runs after a failure, in milliseconds. It keeps a command that hangs from blocking the others.
 const RUN_TIMEOUT_MS: u64 = 600_000;
 
-/// Number of waiting hooks below which a new hook is exempt from the limits of the queue. Hung tasks can fill the queue, and
-/// the failures that follow must still be reported.
+/// [Shared](task_store::Shares) limit on the waiting hooks that are exempt from the limits of the queue. Hung tasks can fill the
+/// queue, and the failures that follow must still be reported.
 const WAITING_EXEMPT: usize = 64;
 
 /// Maximum length of the failed task's name inside the name of the task that runs the command, in bytes.
@@ -138,10 +139,14 @@ impl Core {
         spec.idempotency_key = Some(key);
         let (limit, max) = AT_A_TIME;
         let limits = vec![Limit { key: limit.to_owned(), max }];
-        spec.rules = Some(Box::new(Rules { limits, ..Rules::default() }));
+        let mut rules = Rules { limits, ..Rules::default() };
+        if self.settings.levels.borrow().cluster >= level::THIRD {
+            rules.keys.get_or_insert_default().fair = Some(text::excerpt(&failure.source(), NAME_BYTES_MAX));
+        }
+        spec.rules = Some(Box::new(rules));
 
         self.check_kind(KIND)?;
-        if self.hook_slots.waiting() >= WAITING_EXEMPT {
+        if !self.hook_slots.waiting().admits(hook_slots::account(&spec), 1, WAITING_EXEMPT) {
             self.check_room(KIND, spec.payload.len() as u64).map_err(|error| error.message)?;
         }
         let bytes = record_bytes(&spec) + spec.payload.len() as u64;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clock::Instant;
 use proto::{AttemptId, TaskId};
-use task_store::Task;
+use task_store::{Account, Task};
 use text::seconds;
 
 use super::Core;
@@ -15,8 +15,10 @@ use crate::rates::{KEYS_MAX, queue_limit};
 impl Core {
     /// Counts a start of the task against its rate, if it has one.
     pub(super) fn count_rate(&mut self, now: Now, id: TaskId) {
-        if let Some((key, rate)) = self.db.get(id).and_then(Task::rate) {
-            self.rates.add(key, rate, 1, now.at, Duration::ZERO);
+        if let Some(task) = self.db.get(id)
+            && let Some((key, rate)) = task.rate()
+        {
+            self.rates.add(Account::of(task), key, rate, 1, now.at, Duration::ZERO);
         }
     }
 
@@ -36,11 +38,11 @@ impl Core {
             let Some((key, rate)) = task.rate() else { continue };
             let recent =
                 task.starts().filter(|(at_ms, _)| at_ms.saturating_add(rate.period_ms) > now.wall_ms);
-            starts.extend(recent.map(|(at_ms, count)| (at_ms, key, rate, count)));
+            starts.extend(recent.map(|(at_ms, count)| (at_ms, Account::of(task), key, rate, count)));
         }
         starts.sort_unstable_by_key(|(at_ms, ..)| *at_ms);
-        for (at_ms, key, rate, count) in starts {
-            self.rates.add(key, rate, count.into(), now.at, age(now, at_ms));
+        for (at_ms, account, key, rate, count) in starts {
+            self.rates.add(account, key, rate, count.into(), now.at, age(now, at_ms));
         }
     }
 
@@ -59,11 +61,13 @@ impl Core {
     /// Explains that the task's rate does not allow a start. Returns `None` if it does.
     pub(super) fn why_rate_limited(&self, now: Now, task: &Task) -> Option<Reason> {
         let (key, rate) = task.rate()?;
-        let delay = self.rates.delay(key, rate, now.at)?;
+        let delay = self.rates.delay(Account::of(task), key, rate, now.at)?;
         let left = seconds(delay.until.since(now.at));
         Some(if delay.has_too_many_keys {
             (
-                format!("too many rate keys are in use (limit {KEYS_MAX}); the next one expires in {left}"),
+                format!(
+                    "too many rate keys are in use (at most {KEYS_MAX} per kind); the next one expires in {left}"
+                ),
                 Some("use fewer rate keys or shorter periods".to_owned()),
             )
         } else {

@@ -417,10 +417,10 @@ impl Driver {
             || tasks.iter().any(|(id, known)| self.core.db().has_changed(*id, *known))
         {
             Ok(self.views(&tasks))
-        } else if self.watchers.is_full(tasks.len()) {
+        } else if self.watchers.is_full(self.core.db(), &tasks) {
             Err(ApiError::new(Full, "too many clients are waiting for task updates; try again later"))
         } else {
-            return self.watchers.insert(tasks, now.at + patience, Watching::Views(reply));
+            return self.watchers.insert(self.core.db(), tasks, now.at + patience, Watching::Views(reply));
         };
         self.tell(reply, answer);
     }

@@ -169,8 +169,8 @@ impl Driver {
                 .any(|(id, known)| self.core.db().has_changed(*id, *known) && self.is_recorded(*id))
         {
             self.respond_to_watcher(&tasks, watching);
-        } else if !self.watchers.is_full(tasks.len()) {
-            self.watchers.insert(tasks, now.at + timeout, watching);
+        } else if !self.watchers.is_full(self.core.db(), &tasks) {
+            self.watchers.insert(self.core.db(), tasks, now.at + timeout, watching);
         } else if let Watching::Results(_, reply) = watching {
             let message = "too many clients are waiting for task updates; try again later";
             let _ = reply.send(Err(ApiError::new(ApiErrorKind::Full, message))); // The caller may have given up.

@@ -1,6 +1,6 @@
 //! Final tasks in the order of their ends, and the rules by which some outlive others.
 //!
-//! There are three groups, and in each the oldest task goes first:
+//! There are three groups, and in each the oldest task goes first, unless its kind is within its [share](EvictionQueue):
 //!
 //! - *Runs*: the newest runs of each existing schedule.
 //! - *Failures*.
@@ -21,8 +21,9 @@ use proto::TaskId;
 use proto::schedule::ScheduleName;
 
 use super::holds::Hold;
-use crate::record::Task;
+use crate::record::{Account, Task};
 use crate::retention::Retention;
+use crate::shares::EvictionQueue;
 
 /// Divisor for the bytes of finished tasks; 2 means that failed tasks and runs of schedules may occupy one half. The rest is for
 /// successful tasks, so that clients that wait for a task can still see its result.
@@ -40,10 +41,15 @@ pub(super) type End = (u64, TaskId);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Group {
-    Run { schedule: ScheduleName, failed: bool },
+    Run {
+        schedule: ScheduleName,
+        failed: bool,
+    },
     Failure,
     Other,
     Held(Hold),
+    /// One of the others that the current purge has to skip.
+    Skipped,
 }
 
 #[derive(Debug)]
@@ -53,6 +59,7 @@ struct Entry {
     /// Position of the task in the order of submission.
     order: u64,
     is_for_worker: bool,
+    account: Account,
     group: Group,
 }
 
@@ -79,18 +86,23 @@ pub(super) struct Finished {
     runs_of: BTreeMap<ScheduleName, BTreeSet<End>>,
     /// Schedules of which more runs may be kept than the limit allows.
     unsettled: BTreeSet<ScheduleName>,
-    failures: BTreeSet<End>,
-    /// The others, except for worker tasks.
-    others: BTreeSet<End>,
+    /// The failures, weighted by count and by bytes.
+    failures: EvictionQueue<End>,
+    failure_bytes: EvictionQueue<End>,
+    /// The others, except for worker tasks, weighted by count.
+    others: EvictionQueue<End>,
+    /// All others, followed by the tasks in `awaited` with the end of their hold, weighted by bytes.
+    evictable: EvictionQueue<(Option<u64>, End)>,
     /// The worker tasks among the others, and their bytes.
     results: BTreeSet<End>,
     result_bytes: u64,
     /// Tasks that clients hold, by the time at which the hold ends.
     awaited: BTreeSet<(u64, End)>,
-    /// Tasks that are retained with another task: in the order of submission, by that other task, and their bytes.
-    attached: BTreeSet<(u64, End)>,
+    /// Tasks that are retained with another task: in the order of submission and weighted by bytes, and by that other task.
+    attached: EvictionQueue<(u64, End)>,
     attached_to: BTreeSet<(TaskId, End)>,
-    attached_bytes: u64,
+    /// Bytes of the tasks with [`Hold::Archive`].
+    unarchived_bytes: u64,
     /// Tasks with [`Hold::Pending`], by the prerequisite that cannot be purged.
     pending_on: BTreeSet<(TaskId, End)>,
     /// Prerequisites in `pending_on` that may have become purgeable.
@@ -106,6 +118,10 @@ impl Finished {
     /// [`Hold::Pending`] or [`Hold::Archive`] are left out.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub(super) const fn unarchived_bytes(&self) -> u64 {
+        self.unarchived_bytes
     }
 
     pub(super) fn range(&self, range: impl RangeBounds<End>) -> impl DoubleEndedIterator<Item = End> {
@@ -137,7 +153,13 @@ impl Finished {
         };
         self.put(
             (at, task.id),
-            Entry { bytes: 0, order: task.order, is_for_worker: task.is_for_worker(), group },
+            Entry {
+                bytes: 0,
+                order: task.order,
+                is_for_worker: task.is_for_worker(),
+                account: Account::of(task),
+                group,
+            },
         );
     }
 
@@ -147,17 +169,25 @@ impl Finished {
 
     /// Sets the number of bytes that a finished task occupies in the log.
     pub(super) fn weigh(&mut self, end: End, bytes: u64) {
-        let Some(entry) = self.all.get_mut(&end) else { return };
-        let before = entry.counted_bytes();
-        entry.bytes = bytes;
-        self.bytes = self.bytes.saturating_sub(before) + entry.counted_bytes();
-        let share = match entry.group {
-            Group::Run { .. } | Group::Failure => &mut self.outliving_bytes,
-            Group::Held(Hold::With(_)) => &mut self.attached_bytes,
-            Group::Other if entry.is_for_worker => &mut self.result_bytes,
-            Group::Other | Group::Held(Hold::Until(_) | Hold::Pending(_) | Hold::Archive) => return,
-        };
-        *share = share.saturating_sub(before) + bytes;
+        if let Some(entry) = self.take(end) {
+            self.put(end, Entry { bytes, ..entry });
+        }
+    }
+
+    /// Charges a task to the account of a related task.
+    pub(super) fn charge_with(&mut self, end: End, related: End) {
+        if let Some(account) = self.all.get(&related).map(|entry| entry.account)
+            && let Some(entry) = self.take(end)
+        {
+            self.put(end, Entry { account, ..entry });
+        }
+    }
+
+    /// Excludes a task from [`surplus`](Self::surplus) until [`pass_on`](Self::pass_on) is called for it.
+    pub(super) fn skip(&mut self, end: End) {
+        if let Some(entry) = self.take(end) {
+            self.put(end, Entry { group: Group::Skipped, ..entry });
+        }
     }
 
     /// Increases the number of bytes that a finished task occupies in the log.
@@ -257,14 +287,11 @@ impl Finished {
         }
         let failed_before_ms = now_ms.saturating_sub(super::retention::millis(retention.failed_age));
         for _ in 0..limit {
-            let Some(oldest) = self.failures.first().copied() else { break };
-            if self.failures.len() <= retention.failed_count && oldest.0 >= failed_before_ms {
-                break;
-            }
+            let Some(oldest) = self.failures.surplus(retention.failed_count, failed_before_ms) else { break };
             self.pass_on(oldest);
         }
         for _ in 0..limit {
-            let Some(oldest) = self.failures.first().or(self.runs.first()).copied() else { break };
+            let Some(oldest) = self.failure_bytes.victim().or(self.runs.first().copied()) else { break };
             if self.outliving_bytes <= retention.bytes / OUTLIVING_SHARE {
                 break;
             }
@@ -272,46 +299,49 @@ impl Finished {
         }
     }
 
-    /// Returns the next finished task that exceeds the limits; none if all are within them. `after` is the task that was returned
-    /// before, if that has to be retained. Only the limit of bytes applies to tasks that finished within `fresh`.
+    /// Returns true if the limit of bytes requires a purge. Failures and runs beyond their share do not count, because they yield
+    /// as soon as [`settle`](Self::settle) reaches them.
+    fn is_full(&self, retention: &Retention) -> bool {
+        let unsettled = self.outliving_bytes.saturating_sub(retention.bytes / OUTLIVING_SHARE);
+        self.bytes.saturating_sub(unsettled) > retention.bytes
+    }
+
+    /// Returns the next task without a hold that exceeds the limits. Only the limit of bytes applies to tasks that finished within
+    /// `fresh`.
     pub(super) fn surplus(
         &self,
         retention: &Retention,
         before_ms: u64,
         fresh: &RangeInclusive<u64>,
-        after: Option<End>,
     ) -> Option<End> {
-        use std::ops::Bound::{Excluded, Unbounded};
-        let is_full = self.bytes > retention.bytes;
-        let oldest = |tasks: &BTreeSet<End>, count_max: usize| {
-            let oldest = *tasks.range((after.map_or(Unbounded, Excluded), Unbounded)).next()?;
-            let exceeds = tasks.len() > count_max || oldest.0 < before_ms;
-            (is_full || exceeds && !fresh.contains(&oldest.0)).then_some(oldest)
-        };
-        let (other, result) = (oldest(&self.others, retention.count), oldest(&self.results, usize::MAX));
-        if is_full && self.result_bytes > retention.bytes / RESULTS_SHARE {
-            return result.or(other);
+        let other = self.others.surplus(retention.count, before_ms);
+        let result = self.oldest_result().filter(|(at, _)| *at < before_ms);
+        let expired = other.into_iter().chain(result).filter(|(at, _)| !fresh.contains(at)).min();
+        if expired.is_some() || !self.is_full(retention) {
+            return expired;
         }
-        other.into_iter().chain(result).min()
+        let results_yield = self.result_bytes > retention.bytes / RESULTS_SHARE;
+        let unheld = self.evictable.candidates().filter(|(until, _)| until.is_none()).map(|(_, end)| end);
+        unheld.min_by_key(|end| (results_yield && !self.results.contains(end), *end))
     }
 
-    /// Returns a task whose hold has to yield, because the limit of bytes is exceeded. `last_resort` tells that no task without a
-    /// hold is left.
+    /// Returns a task whose hold has to yield, because the limit of bytes is exceeded. `last_resort` tells that there is no
+    /// [`surplus`](Self::surplus).
     ///
-    /// Of the tasks that are retained with others, this is the one that was submitted first. A prerequisite precedes its
-    /// dependents, so none of that task's prerequisites is among them.
+    /// Of the tasks that are retained with others, this is the one that was submitted first in its account. A prerequisite precedes
+    /// its dependents, so none of that task's prerequisites is in that account.
     pub(super) fn excess(&self, retention: &Retention, last_resort: bool) -> Option<End> {
-        if self.bytes <= retention.bytes {
+        if !self.is_full(retention) {
             return None;
         }
-        if self.attached_bytes <= retention.bytes / ATTACHED_SHARE {
-            return self.awaited.first().filter(|_| last_resort).map(|(_, end)| *end);
+        if self.attached.weight() <= retention.bytes / ATTACHED_SHARE {
+            return self.evictable.victim().filter(|_| last_resort).map(|(_, end)| end);
         }
-        self.attached.first().map(|(_, end)| *end)
+        self.attached.victim().map(|(_, end)| end)
     }
 
     /// Ends the special treatment of a task. A failed run is treated like other failed tasks first.
-    fn pass_on(&mut self, end: End) {
+    pub(super) fn pass_on(&mut self, end: End) {
         if let Some(entry) = self.take(end) {
             let group = match entry.group {
                 Group::Run { failed: true, .. } => Group::Failure,
@@ -332,21 +362,29 @@ impl Finished {
             }
             Group::Failure => {
                 self.outliving_bytes += entry.bytes;
-                self.failures.insert(end);
+                self.failures.insert(entry.account, end, 1);
+                self.failure_bytes.insert(entry.account, end, entry.bytes);
             }
             Group::Other if entry.is_for_worker => {
                 self.result_bytes += entry.bytes;
                 self.results.insert(end);
+                self.evictable.insert(entry.account, (None, end), entry.bytes);
             }
-            Group::Other => _ = self.others.insert(end),
-            Group::Held(Hold::Until(until_ms)) => _ = self.awaited.insert((*until_ms, end)),
+            Group::Other => {
+                self.others.insert(entry.account, end, 1);
+                self.evictable.insert(entry.account, (None, end), entry.bytes);
+            }
+            Group::Held(Hold::Until(until_ms)) => {
+                self.awaited.insert((*until_ms, end));
+                self.evictable.insert(entry.account, (Some(*until_ms), end), entry.bytes);
+            }
             Group::Held(Hold::With(owner)) => {
-                self.attached_bytes += entry.bytes;
-                self.attached.insert((entry.order, end));
+                self.attached.insert(entry.account, (entry.order, end), entry.bytes);
                 self.attached_to.insert((*owner, end));
             }
             Group::Held(Hold::Pending(on)) => _ = self.pending_on.insert((*on, end)),
-            Group::Held(Hold::Archive) => {}
+            Group::Held(Hold::Archive) => self.unarchived_bytes += entry.bytes,
+            Group::Skipped => {}
         }
         self.all.insert(end, entry);
     }
@@ -367,21 +405,29 @@ impl Finished {
             }
             Group::Failure => {
                 self.outliving_bytes = self.outliving_bytes.saturating_sub(entry.bytes);
-                self.failures.remove(&end);
+                self.failures.remove(entry.account, end, 1);
+                self.failure_bytes.remove(entry.account, end, entry.bytes);
             }
             Group::Other if entry.is_for_worker => {
                 self.result_bytes = self.result_bytes.saturating_sub(entry.bytes);
                 self.results.remove(&end);
+                self.evictable.remove(entry.account, (None, end), entry.bytes);
             }
-            Group::Other => _ = self.others.remove(&end),
-            Group::Held(Hold::Until(until_ms)) => _ = self.awaited.remove(&(*until_ms, end)),
+            Group::Other => {
+                self.others.remove(entry.account, end, 1);
+                self.evictable.remove(entry.account, (None, end), entry.bytes);
+            }
+            Group::Held(Hold::Until(until_ms)) => {
+                self.awaited.remove(&(*until_ms, end));
+                self.evictable.remove(entry.account, (Some(*until_ms), end), entry.bytes);
+            }
             Group::Held(Hold::With(owner)) => {
-                self.attached_bytes = self.attached_bytes.saturating_sub(entry.bytes);
-                self.attached.remove(&(entry.order, end));
+                self.attached.remove(entry.account, (entry.order, end), entry.bytes);
                 self.attached_to.remove(&(*owner, end));
             }
             Group::Held(Hold::Pending(on)) => _ = self.pending_on.remove(&(*on, end)),
-            Group::Held(Hold::Archive) => {}
+            Group::Held(Hold::Archive) => self.unarchived_bytes -= entry.bytes,
+            Group::Skipped => {}
         }
         Some(entry)
     }

@@ -5,7 +5,7 @@ use proto::TaskId;
 use proto::task::TaskState;
 
 use super::Database;
-use crate::record::{self, Record, Task, Unreadable};
+use crate::record::{self, Account, Record, Task, Unreadable};
 
 /// Change of one record in the log: its key, and its new content with the number of bytes. None means that the record was
 /// deleted.
@@ -90,7 +90,7 @@ impl Database {
         // Below level 3 the leader writes no final states, so a standby records what it sees.
         for (id, finished_ms) in succeeded {
             if self.purged.get(id).is_none() {
-                self.purged.add(id, TaskState::Succeeded, finished_ms);
+                self.purged.add(id, Account::default(), TaskState::Succeeded, finished_ms);
             }
         }
         self.purged.expire_local();

@@ -328,7 +328,7 @@ mod tests {
             db.insert(task(u128::from(finished() + n + 1) << 64, TaskState::Queued, None));
         }
         // The very task that the cursor names is forgotten.
-        let retention = crate::Retention { count: 5, failed_count: 0, ..crate::Retention::default() };
+        let retention = crate::Retention { count: 0, failed_count: 0, ..crate::Retention::default() };
         db.expire(&retention, 0, usize::MAX);
         let next =
             db.listed(&ListFilter { after: first.next.clone(), ..filter.clone() }).expect("listed").page;

@@ -1,7 +1,7 @@
 //! Final states of purged tasks, so that a repeated submission, a waiter and a dependent task still get the right answer.
 //!
-//! States are collected in pages, each of which is one record of the log. The oldest page expires first. An expired page shrinks
-//! to the states that retained tasks name as prerequisites, and is deleted with the last of them.
+//! States are collected in pages, each of which is one record of the log and belongs to one account. An expired page shrinks to
+//! the states that retained tasks name as prerequisites, and is deleted with the last of them.
 //!
 //! Below level 3 the log cannot hold such records. Pages are then *local*: they exist only in memory.
 
@@ -11,10 +11,14 @@ use coord::log::{Change, KeyMap};
 use proto::task::TaskState;
 use proto::{Epoch, TaskId};
 
-use crate::record::{self, FinalStates, Task, final_states_key};
+use crate::record::{self, Account, FinalStates, Task, final_states_key};
+use crate::shares::EvictionQueue;
 
 /// Number of tasks in a full page. The newest page is rewritten until it is full, so it has to be small.
 const PAGE_TASKS: usize = 32;
+
+/// Number of partly filled pages from which further accounts share one, because such pages exceed [`STATE_BYTES`].
+const OPEN_PAGES_MAX: usize = 1_024;
 
 /// Bytes that one final state occupies in the log, including its share of the page.
 pub(super) const STATE_BYTES: u64 = 22;
@@ -31,6 +35,7 @@ struct Page {
     /// Time at which the last of the tasks finished, in milliseconds since 1970.
     finished_ms: u64,
     tasks: Vec<TaskId>,
+    account: Account,
 }
 
 /// Ids and final states of purged tasks, and the changes that have yet to be written to the log.
@@ -39,11 +44,12 @@ pub(super) struct Purged {
     /// For each task, the number of its page and its final state.
     states: KeyMap<(u64, TaskState)>,
     pages: BTreeMap<u64, Page>,
-    /// Pages that have not expired, and the number of tasks in them.
+    /// Pages that have not expired.
     current: BTreeSet<u64>,
-    current_len: usize,
-    /// Page to which this node has added tasks last.
-    open: Option<u64>,
+    /// The same pages by their time and number, weighted by their tasks.
+    by_age: EvictionQueue<(u64, u64)>,
+    /// The page to which this node adds the tasks of each account. It is neither full nor expired.
+    open: BTreeMap<Account, u64>,
     local_pages: u64,
     stored_next: u64,
     /// True if new pages are written to the log.
@@ -64,7 +70,7 @@ impl Purged {
 
     pub(super) fn set_durable(&mut self, durable: bool) {
         if self.durable != durable {
-            (self.durable, self.open) = (durable, None);
+            (self.durable, self.open) = (durable, BTreeMap::new());
         }
     }
 
@@ -73,20 +79,44 @@ impl Purged {
     }
 
     /// Records the final state of a task.
-    pub(super) fn add(&mut self, id: TaskId, state: TaskState, finished_ms: u64) {
-        let has_room = |number: &u64| {
-            self.current.contains(number)
-                && self.pages.get(number).is_some_and(|it| it.tasks.len() < PAGE_TASKS)
-        };
-        let number = self.open.filter(has_room).unwrap_or_else(|| self.next_number());
-        self.open = Some(number);
-        self.current.insert(number);
-        self.current_len += 1;
-        let page = self.pages.entry(number).or_default();
+    pub(super) fn add(&mut self, id: TaskId, account: Account, state: TaskState, finished_ms: u64) {
+        let has_own_page = self.open.len() < OPEN_PAGES_MAX || self.open.contains_key(&account);
+        let account = if has_own_page { account } else { Account::default() };
+        // If an ID is in two pages, the higher number takes precedence.
+        let previous = self.states.get(id.as_u128()).map(|(number, _)| *number);
+        let open = self.open.get(&account).copied().filter(|number| Some(*number) >= previous);
+        let number = open.unwrap_or_else(|| self.next_number());
+        self.unindex(number);
+        let page = self.pages.entry(number).or_insert_with(|| Page { account, ..Page::default() });
         page.tasks.push(id);
         page.finished_ms = page.finished_ms.max(finished_ms);
+        if page.tasks.len() < PAGE_TASKS {
+            self.open.insert(account, number);
+        }
+        self.index(number);
         self.states.insert(id.as_u128(), (number, state));
         self.changed(number);
+        // The previous page may outlast this one, so it is rewritten without the ID.
+        if let Some(previous) = previous {
+            self.changed(previous);
+        }
+    }
+
+    /// Adds a page to those that have not expired.
+    fn index(&mut self, number: u64) {
+        let Some(page) = self.pages.get(&number) else { return };
+        self.current.insert(number);
+        self.by_age.insert(page.account, (page.finished_ms, number), page.tasks.len() as u64);
+    }
+
+    /// Reverses [`index`](Self::index), and closes the page.
+    fn unindex(&mut self, number: u64) {
+        let Some(page) = self.pages.get(&number) else { return };
+        self.current.remove(&number);
+        self.by_age.remove(page.account, (page.finished_ms, number), page.tasks.len() as u64);
+        if self.open.get(&page.account) == Some(&number) {
+            self.open.remove(&page.account);
+        }
     }
 
     fn next_number(&mut self) -> u64 {
@@ -135,14 +165,17 @@ impl Purged {
         }
     }
 
-    /// Expires at most `limit` pages whose tasks finished before `before_ms`, or are not among the newest `count`.
+    /// Expires at most `limit` pages whose tasks finished before `before_ms`, or without which `count` states remain.
     pub(super) fn expire(&mut self, count: usize, before_ms: u64, limit: usize) {
         for _ in 0..limit {
-            let Some(&number) = self.current.first() else { break };
-            let Some(page) = self.pages.get(&number) else { break };
-            if page.finished_ms >= before_ms && self.current_len - page.tasks.len() < count {
+            let is_surplus = |(_, number): &(u64, u64)| {
+                let tasks = self.pages.get(number).map_or(0, |page| page.tasks.len());
+                self.by_age.weight() >= count.saturating_add(tasks) as u64
+            };
+            let expired = self.by_age.first().filter(|(at, _)| *at < before_ms);
+            let Some((_, number)) = expired.or_else(|| self.by_age.victim().filter(is_surplus)) else {
                 break;
-            }
+            };
             self.shrink(number);
         }
         self.shrink_released(limit);
@@ -171,6 +204,7 @@ impl Purged {
 
     /// Expires a page, and removes the states from it that are not needed.
     fn shrink(&mut self, number: u64) {
+        self.unindex(number);
         let Self { pages, states, needed, .. } = self;
         let Some(page) = pages.get_mut(&number) else { return };
         let before = page.tasks.len();
@@ -184,9 +218,6 @@ impl Purged {
             here
         });
         let left = page.tasks.len();
-        if self.current.remove(&number) {
-            self.current_len -= before;
-        }
         if left < before || left == 0 {
             self.changed(number);
         }
@@ -203,9 +234,10 @@ impl Purged {
     }
 
     /// Adds or replaces a page that was read from the log.
-    pub(super) fn load(&mut self, number: u64, FinalStates { revision, finished_ms, tasks }: FinalStates) {
+    pub(super) fn load(&mut self, number: u64, stored: FinalStates) {
+        let FinalStates { revision, finished_ms, tasks, account } = stored;
         self.unload(number);
-        let mut page = Page { revision, finished_ms, tasks: Vec::new() };
+        let mut page = Page { revision, finished_ms, tasks: Vec::new(), account };
         for (state, ids) in tasks {
             for id in &ids {
                 if self.states.get(id.as_u128()).is_none_or(|(other, _)| *other < number) {
@@ -215,17 +247,14 @@ impl Purged {
             page.tasks.extend(ids);
         }
         self.stored_next = self.stored_next.max(number);
-        self.current.insert(number);
-        self.current_len += page.tasks.len();
         self.pages.insert(number, page);
+        self.index(number);
     }
 
     /// Removes a page that was deleted from the log.
     pub(super) fn unload(&mut self, number: u64) {
+        self.unindex(number);
         let Some(page) = self.pages.remove(&number) else { return };
-        if self.current.remove(&number) {
-            self.current_len -= page.tasks.len();
-        }
         for id in page.tasks {
             if self.states.get(id.as_u128()).is_some_and(|(page, _)| *page == number) {
                 self.states.remove(id.as_u128());
@@ -259,6 +288,7 @@ impl Purged {
             revision: page.revision,
             finished_ms: page.finished_ms,
             tasks: tasks.into_iter().collect(),
+            account: page.account,
         }
     }
 }

@@ -11,11 +11,11 @@ use proto::task::TaskState;
 use super::Database;
 use super::finished::End;
 use super::holds::{Hold, Step};
-use crate::record::{self, Fingerprint, Key, Owner, Task, key_key};
+use crate::record::{self, Account, Fingerprint, Key, Owner, Task, key_key};
 use crate::retention::Retention;
 
 /// Approximate bytes that the record of an idempotency key occupies in the log besides the key's text.
-const KEY_BYTES: u64 = 162;
+const KEY_BYTES: u64 = 169;
 
 impl Database {
     /// Returns the task that a new submission with this idempotency key would repeat, with its state. None if the key is free.
@@ -57,10 +57,10 @@ impl Database {
     /// expire before the task.
     pub(super) fn record_prerequisites(&mut self, task: &Task) {
         for id in task.spec.rules().after.iter().map(|dependency| dependency.task) {
-            if let Some(&Key { state, finished_ms, .. }) = self.key_of(id)
+            if let Some(&Key { state, finished_ms, account, .. }) = self.key_of(id)
                 && self.purged.get(id).is_none()
             {
-                self.purged.add(id, state, finished_ms);
+                self.purged.add(id, account, state, finished_ms);
             }
         }
     }
@@ -97,41 +97,53 @@ impl Database {
         self.finished.settle(retention, now_ms, |name| schedules.contains_key(name), limit);
         self.review_pending(limit);
         let mut purged = Vec::new();
-        let mut after = None;
+        let mut skipped = Vec::new();
         for _ in 0..limit {
-            let surplus = self.finished.surplus(retention, before_ms, &fresh, after);
-            let step = match (self.finished.excess(retention, surplus.is_none()), surplus) {
+            let surplus = self.finished.surplus(retention, before_ms, &fresh);
+            let excess = self.finished.excess(retention, surplus.is_none());
+            let step = match (excess, surplus) {
                 (Some(end), _) => self.evict(end),
                 (None, None) => break,
                 (None, Some(end)) => {
                     let Some(task) = self.get(end.1).filter(|task| purgeable(task).is_some()) else {
-                        after = Some(end);
+                        self.finished.skip(end);
+                        skipped.push(end);
                         continue;
                     };
                     self.hold_on(task, now_ms).map_or(Step::Purge(end), |hold| Step::Hold(end, hold))
                 }
             };
+            // Related tasks share an account: a task joins its owner's, and an owner joins that of the task whose eviction it blocks.
+            if let Step::Hold(end, Hold::With(owner)) = step
+                && let Some(related) = excess.or_else(|| self.get(owner).and_then(purgeable))
+            {
+                self.finished.charge_with(end, related);
+            }
             match step {
                 Step::Purge(end) if self.awaits_archive(end.1) => self.finished.hold(end, Hold::Archive),
                 Step::Purge(end) => purged.extend(self.purge(end, retention, now_ms)),
                 Step::Hold(end, hold) => self.finished.hold(end, hold),
             }
         }
+        skipped.into_iter().for_each(|end| self.finished.pass_on(end));
         self.save_gap();
         self.purged.expire(retention.state_count, now_ms.saturating_sub(millis(retention.state_age)), limit);
         let key_before_ms = now_ms.saturating_sub(millis(retention.idempotency_age));
         for _ in 0..limit {
-            let Some(&(at, key)) = self.kept_by_end.first() else { break };
-            if at >= key_before_ms && self.kept_by_end.len() <= retention.idempotency_count {
+            let Some((_, key)) = self.kept_by_end.surplus(retention.idempotency_count, key_before_ms) else {
                 break;
-            }
+            };
             self.free_key(key);
         }
         purged
     }
 
     fn awaits_archive(&mut self, id: TaskId) -> bool {
-        self.unarchived.as_mut().zip(self.tasks.get(id.as_u128())).is_some_and(|(it, task)| it.holds(task))
+        let held = self.finished.unarchived_bytes();
+        self.unarchived
+            .as_mut()
+            .zip(self.tasks.get(id.as_u128()))
+            .is_some_and(|(it, task)| it.holds(task, held))
     }
 
     /// Replaces the record of a finished task by its final state and its idempotency key, as far as these have not expired.
@@ -143,10 +155,11 @@ impl Database {
         self.entries.remove_all(Owner::Task(id));
         self.buried.push((id, task.revision + 1));
         self.revision_first = self.revision_first.max(task.revision + 2);
+        let account = Account::of(&task);
         let is_within = |age| at >= now_ms.saturating_sub(millis(age));
         // An older state of this id, which a failed leader may have left, has to be replaced in any case.
         if is_within(retention.state_age) || self.purged.is_needed(id) || self.purged.get(id).is_some() {
-            self.purged.add(id, task.state, at);
+            self.purged.add(id, account, task.state, at);
         }
         if let Some(key) = &task.spec.idempotency_key
             && self.keys.get(key) == Some(&id)
@@ -155,7 +168,15 @@ impl Database {
             if is_within(retention.idempotency_age) && retention.idempotency_count > 0 {
                 let (key, revision) = (key.clone(), self.revision_first);
                 let spec = Some(Fingerprint::of_stored(&task));
-                self.keep_key(Key { key, task: id, state: task.state, finished_ms: at, revision, spec });
+                self.keep_key(Key {
+                    key,
+                    task: id,
+                    state: task.state,
+                    finished_ms: at,
+                    revision,
+                    spec,
+                    account,
+                });
             }
         }
         Some(*task)
@@ -173,7 +194,7 @@ impl Database {
 
     /// Adds the idempotency key of a forgotten task to the indices.
     pub(super) fn load_key(&mut self, key: u128, kept: Key) {
-        self.kept_by_end.insert((kept.finished_ms, key));
+        self.kept_by_end.insert(kept.account, (kept.finished_ms, key), 1);
         self.kept_by_task.insert(kept.task.as_u128(), key);
         self.kept_bytes += KEY_BYTES + kept.key.len() as u64;
         self.kept_keys.insert(key, kept);
@@ -182,7 +203,7 @@ impl Database {
     /// Removes the idempotency key of a forgotten task from the indices. Its record in the log is not touched.
     pub(super) fn unload_key(&mut self, key: u128) -> Option<Key> {
         let kept = self.kept_keys.remove(&key)?;
-        self.kept_by_end.remove(&(kept.finished_ms, key));
+        self.kept_by_end.remove(kept.account, (kept.finished_ms, key), 1);
         if self.kept_by_task.get(kept.task.as_u128()) == Some(&key) {
             self.kept_by_task.remove(kept.task.as_u128());
         }

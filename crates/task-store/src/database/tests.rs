@@ -2,6 +2,7 @@
 
 mod archiving;
 mod eviction;
+mod isolation;
 mod sizes;
 
 use std::time::Duration;

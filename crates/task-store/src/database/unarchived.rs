@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Database;
 use super::retention::purgeable;
-use crate::record::{Owner, Task};
+use crate::record::{Account, Owner, Task};
+use crate::shares::Shares;
 
 /// The maximum number of tasks in a batch.
 const BATCH_TASKS_MAX: usize = 10_000;
@@ -27,6 +28,8 @@ const RENUMBERED_BYTES_MAX: u64 = 1 << 20;
 const HELD_INTERVAL_MS: u64 = 1_000;
 /// The number of predecessors that are stored. The archive itself records the predecessors of each of them.
 const PREDECESSORS_MAX: usize = 16;
+/// Divisor of the backlog's limit for the space above it, which only kinds with a small backlog may use.
+const HEADROOM_SHARE: u64 = 8;
 /// The name of the entry.
 const ENTRY: &str = "progress";
 
@@ -74,7 +77,7 @@ pub(super) struct Unarchived {
     bytes_max: u64,
     /// The size of each task in the log, by its number and ID.
     tasks: BTreeMap<(u64, TaskId), u64>,
-    bytes: u64,
+    bytes: Shares,
     next: u64,
     progress: Progress,
     /// The time of the latest batch of this term, in Unix milliseconds.
@@ -97,20 +100,31 @@ impl Unarchived {
 
     /// Removes a task. Returns true if it was waiting.
     pub(super) fn remove(&mut self, task: &Task) -> bool {
-        self.tasks.remove(&(task.archive, task.id)).map(|bytes| self.bytes -= bytes).is_some()
+        self.weigh(task, 0);
+        self.tasks.remove(&(task.archive, task.id)).is_some()
     }
 
     /// Sets the size of a task in the log, if the task is waiting.
     pub(super) fn weigh(&mut self, task: &Task, bytes: u64) {
         if let Some(known) = self.tasks.get_mut(&(task.archive, task.id)) {
-            self.bytes = self.bytes - *known + bytes;
+            let account = Account::of(task);
+            self.bytes.add(account, bytes as usize);
+            self.bytes.remove(account, *known as usize);
             *known = bytes;
         }
     }
 
-    /// Returns true if retention has to wait until the task is archived.
-    pub(super) fn holds(&mut self, task: &Task) -> bool {
-        let holds = self.bytes <= self.bytes_max && self.tasks.contains_key(&(task.archive, task.id));
+    const fn bytes(&self) -> u64 {
+        self.bytes.total() as u64
+    }
+
+    /// Returns true if retention has to wait until the task is archived. It already waits for tasks of `held_bytes`.
+    pub(super) fn holds(&mut self, task: &Task, held_bytes: u64) -> bool {
+        let headroom =
+            (self.bytes_max / HEADROOM_SHARE).saturating_sub(held_bytes.saturating_sub(self.bytes_max));
+        let has_room =
+            self.bytes() <= self.bytes_max || self.bytes.used(Account::of(task)) as u64 <= headroom;
+        let holds = has_room && self.tasks.contains_key(&(task.archive, task.id));
         self.is_holding |= holds;
         holds
     }
@@ -154,16 +168,18 @@ impl Database {
             progress.restored_before = self.order_next;
         }
         let finished = self.finished.sizes().filter_map(|((_, id), bytes)| Some((self.get(id)?, bytes)));
+        let mut shares = Shares::default();
         let tasks: BTreeMap<_, _> = finished
             .filter(|(task, _)| {
                 task.archive > progress.through || task.archive == 0 && purgeable(task).is_some()
             })
+            .inspect(|(task, bytes)| shares.add(Account::of(task), *bytes as usize))
             .map(|(task, bytes)| ((task.archive, task.id), bytes))
             .collect();
         let highest = tasks.last_key_value().map_or(0, |((number, _), _)| *number);
         self.unarchived = Some(Box::new(Unarchived {
             bytes_max,
-            bytes: tasks.values().sum(),
+            bytes: shares,
             tasks,
             next: highest.max(progress.open.map_or(progress.through, |open| open.last)) + 1,
             progress,
@@ -181,12 +197,12 @@ impl Database {
         let backlog = self.unarchived.as_deref()?;
         let Progress { open, gap, predecessors, .. } = &backlog.progress;
         let is_full = backlog.tasks.len() >= BATCH_TASKS_MAX
-            || backlog.bytes >= BATCH_BYTES_MAX.min(backlog.bytes_max / 4).max(1);
+            || backlog.bytes() >= BATCH_BYTES_MAX.min(backlog.bytes_max / 4).max(1);
         let is_awaited = backlog.is_holding && self.wall_ms.abs_diff(backlog.batch_ms) >= HELD_INTERVAL_MS;
         let reported = open.and_then(|open| open.gap);
         Some(Backlog {
             tasks: backlog.tasks.len() as u64,
-            bytes: backlog.bytes,
+            bytes: backlog.bytes(),
             bytes_max: backlog.bytes_max,
             is_urgent: open.is_some() || is_full || is_awaited || backlog.numbered(0..=0).next().is_some(),
             gap: gap.map(|gap| proto::archive::merge_gaps(gap, reported)).or(reported),
@@ -230,8 +246,9 @@ impl Database {
         backlog.progress.through = open.last;
         let numbers = (1, TaskId::from_u128(0))..(open.last + 1, TaskId::from_u128(0));
         for ((_, id), bytes) in backlog.tasks.extract_if(numbers, |_, _| true) {
-            backlog.bytes -= bytes;
-            if let Some(end) = self.tasks.get(id.as_u128()).and_then(|task| purgeable(task)) {
+            let Some(task) = self.tasks.get(id.as_u128()) else { continue };
+            backlog.bytes.remove(Account::of(task), bytes as usize);
+            if let Some(end) = purgeable(task) {
                 self.finished.archived(end);
             }
         }

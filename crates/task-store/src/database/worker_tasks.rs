@@ -7,12 +7,13 @@ use proto::task::TaskState;
 use proto::worker::is_join;
 
 use super::Database;
-use crate::record::Task;
+use crate::record::{Account, Task};
+use crate::shares::Shares;
 
 /// Upper bound on the dependencies of one task, including joins and their dependencies.
 pub const INPUTS_MAX: usize = 10_000;
 
-/// Upper bound on the dependencies of all unfinished worker tasks together, which bounds the memory of their index.
+/// [Shared](Shares) limit on the dependencies of unfinished worker tasks, which bounds the memory of their index.
 const RETAINED_MAX: usize = 1_000_000;
 
 /// Numbers of unfinished worker tasks of one kind.
@@ -44,8 +45,8 @@ pub(super) struct WorkerTasks {
     inputs: BTreeMap<TaskId, Vec<TaskId>>,
     /// Pairs of a retained task and an unfinished task that needs it.
     consumers: BTreeSet<(TaskId, TaskId)>,
-    /// The total length of `inputs`.
-    retained: usize,
+    /// The lengths of `inputs`, by the kind of the unfinished task.
+    retained: Shares,
 }
 
 impl WorkerTasks {
@@ -69,7 +70,7 @@ impl WorkerTasks {
         }
         if to.is_none_or(TaskState::is_final) {
             for input in self.inputs.remove(&task.id).unwrap_or_default() {
-                self.retained -= 1;
+                self.retained.remove(Account::named(kind), 1);
                 self.consumers.remove(&(input, task.id));
             }
         }
@@ -111,9 +112,9 @@ impl Database {
         Some(all.filter(|id| !self.get(*id).is_some_and(|task| is_join(&task.spec))).collect())
     }
 
-    /// Returns true if another worker task with dependencies can be accepted.
-    pub const fn has_room_for_inputs(&self) -> bool {
-        self.worker_tasks.retained < RETAINED_MAX
+    /// Returns true if another worker task of this kind with dependencies can be accepted.
+    pub fn has_room_for_inputs(&self, kind: &str) -> bool {
+        self.worker_tasks.retained.admits(Account::named(kind), 1, RETAINED_MAX)
     }
 
     /// Retains the inputs of an unfinished worker task until it finishes. Has no effect on other tasks.
@@ -122,9 +123,11 @@ impl Database {
         let Some(inputs) = task.and_then(|task| self.with_joins(task)).filter(|it| !it.is_empty()) else {
             return;
         };
+        let account = task.map(|task| Account::named(&task.spec.kind)).unwrap_or_default();
         self.worker_tasks.consumers.extend(inputs.iter().map(|input| (*input, id)));
-        self.worker_tasks.retained += inputs.len();
-        self.worker_tasks.retained -= self.worker_tasks.inputs.insert(id, inputs).map_or(0, |old| old.len());
+        self.worker_tasks.retained.add(account, inputs.len());
+        let replaced = self.worker_tasks.inputs.insert(id, inputs).map_or(0, |old| old.len());
+        self.worker_tasks.retained.remove(account, replaced);
     }
 
     /// Returns the dependencies of a task in order, each join followed by its own dependencies.

@@ -5,6 +5,8 @@ use proto::history::Steps;
 use proto::task::{TaskSpec, TaskState, TaskView};
 use serde::{Deserialize, Serialize};
 
+use super::Account;
+
 /// Upper half of the keys of all [`FinalStates`] records. The lower half is the number of the page.
 const KEY_PREFIX: u128 = 0x9f1a_15e7_a7e5_0003;
 
@@ -20,6 +22,9 @@ pub(crate) struct FinalStates {
     pub(crate) finished_ms: u64,
     /// The tasks, grouped by final state.
     pub(crate) tasks: Vec<(TaskState, Vec<TaskId>)>,
+    /// Account of the tasks. Releases before 0.4.0 omit it.
+    #[serde(default, rename = "a")]
+    pub(crate) account: Account,
 }
 
 /// Returns the key under which the log stores the page with this number.

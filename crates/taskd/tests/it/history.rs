@@ -225,6 +225,10 @@ async fn failures_and_last_runs_outlive_successes_and_output_goes_with_its_task(
     };
     assert!(has_output(&backup) && has_output(&copy));
 
+    // Commands have to exceed their share before another kind can evict one.
+    for _ in 0..10 {
+        cluster.submit(&["--", "true"]).await;
+    }
     many(&cluster, "more", 60).await;
     until("the oldest success is forgotten", SOON, async || {
         (cluster.cli(&["task", "show", &copy]).await.code == 4).then_some(())

@@ -3,14 +3,18 @@
 use std::collections::BTreeMap;
 
 use proto::notify::Notice;
-use task_store::{Database, Owner};
+use task_store::{Account, Database, Owner};
 
 /// Number of waiting notices of one target from which further events are merged into them.
 const TARGET_MAX: usize = 256;
 
 /// Number of waiting notices of all targets from which further events are merged. Notices can use the log's reserve, so they are
-/// limited to about 15 MiB.
+/// limited to about 16 MiB.
 const TOTAL_MAX: usize = 4_096;
+
+/// Number of notices above both limits for sources that have none with the same event waiting, so that the failures of one kind do
+/// not hide those of another.
+const HEADROOM: usize = 256;
 
 /// Number of waiting notices of all targets from which further ones omit the output.
 const WITH_OUTPUT_MAX: usize = 512;
@@ -24,8 +28,8 @@ const VARIOUS: &str = "multiple subjects";
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// The notices of each target that has any, by ID.
-    targets: BTreeMap<String, BTreeMap<u64, Notice>>,
+    /// The notices of each target that has any, by ID, each with its [`source`].
+    targets: BTreeMap<String, BTreeMap<u64, (Account, Notice)>>,
     len: usize,
 }
 
@@ -33,12 +37,24 @@ fn entry_name(target: &str, id: u64) -> String {
     format!("{target}/{id}")
 }
 
+/// Returns the account of the task that a notice reports, or that of any other subject, such as a schedule.
+fn source(db: &Database, notice: &Notice) -> Account {
+    match notice.task.filter(|_| notice.schedule.is_none() && notice.job.is_none()) {
+        Some(id) => db.get(id).map(Account::of).unwrap_or_default(),
+        None => Account::named(&notice.subject),
+    }
+}
+
 impl Outbox {
     pub(super) fn recover(db: &Database) -> Self {
         let mut outbox = Self::default();
         for (name, notice) in db.entries::<Notice>(Owner::Notices) {
             let (target, _) = name.split_once('/').unwrap_or_default();
-            outbox.targets.entry(target.to_owned()).or_default().insert(notice.id, notice);
+            outbox
+                .targets
+                .entry(target.to_owned())
+                .or_default()
+                .insert(notice.id, (source(db, &notice), notice));
             outbox.len += 1;
         }
         outbox
@@ -49,10 +65,11 @@ impl Outbox {
         let waiting = self.targets.entry(target.to_owned()).or_default();
         let total = if waiting.len() < EXEMPT_MAX { 0 } else { self.len };
         notice.output.take_if(|_| total >= WITH_OUTPUT_MAX);
-        let is_full = waiting.len() >= TARGET_MAX || total >= TOTAL_MAX;
-        let with_subject = |subject: &str| {
-            waiting.values().rev().find(|it| it.event == notice.event && it.subject == subject)
-        };
+        let source = source(db, &notice);
+        let similar = || waiting.values().rev().filter(|(_, it)| it.event == notice.event);
+        let exceeds = |headroom| waiting.len() >= TARGET_MAX + headroom || total >= TOTAL_MAX + headroom;
+        let is_full = exceeds(HEADROOM) || exceeds(0) && similar().any(|(other, _)| *other == source);
+        let with_subject = |subject: &str| similar().map(|(_, it)| it).find(|it| it.subject == subject);
         let earlier =
             is_full.then(|| with_subject(&notice.subject).or_else(|| with_subject(VARIOUS))).flatten();
         match earlier {
@@ -69,19 +86,19 @@ impl Outbox {
             }
         }
         db.put_entry(Owner::Notices, &entry_name(target, notice.id), &notice);
-        waiting.insert(notice.id, notice);
+        waiting.insert(notice.id, (source, notice));
     }
 
     /// Removes `count` events of a notice. Those that were merged into it during its delivery remain.
     pub(super) fn delivered(&mut self, db: &mut Database, target: &str, id: u64, count: u64) {
         let Some(waiting) = self.targets.get_mut(target) else { return };
-        let Some(mut notice) = waiting.remove(&id) else { return };
+        let Some((source, mut notice)) = waiting.remove(&id) else { return };
         db.remove_entry(Owner::Notices, &entry_name(target, id));
         if notice.count > count {
             // A new ID makes the receiver accept the rest, and a repeated confirmation ignore it.
             (notice.id, notice.count) = (db.next_number(), notice.count - count);
             db.put_entry(Owner::Notices, &entry_name(target, notice.id), &notice);
-            waiting.insert(notice.id, notice);
+            waiting.insert(notice.id, (source, notice));
         } else {
             self.len -= 1;
         }
@@ -105,6 +122,11 @@ impl Outbox {
     }
 
     pub(super) fn of(&self, target: &str) -> Vec<Notice> {
-        self.targets.get(target).into_iter().flat_map(BTreeMap::values).cloned().collect()
+        self.targets
+            .get(target)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .map(|(_, notice)| notice.clone())
+            .collect()
     }
 }

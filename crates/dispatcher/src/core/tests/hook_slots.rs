@@ -1,12 +1,13 @@
 //! Hooks start while the regular slots are occupied, in a bounded number, under every leader.
 
 use proto::api::{Submission, Submitted};
+use proto::level::{self, Levels};
 use proto::operate::{OperateOrder, Quota, Said};
 use proto::placing::Placing;
 use proto::runner::Capacity;
 use proto::task::{Limit, Rules, TaskSpec, TaskState};
 use proto::{TaskId, hook};
-use task_store::{hook_of, hook_task};
+use task_store::{Task, hook_key, hook_of, hook_task};
 
 use super::cluster::{Cluster, capacity};
 
@@ -110,7 +111,7 @@ fn a_runner_of_an_earlier_release_gets_hooks_only_in_regular_slots() {
     end_one(&mut cluster, false);
     assert_eq!(running(&cluster), (1, 1));
     assert_eq!(cluster.core.runners(cluster.now())[0].slots.free, 0);
-    assert_eq!(cluster.core.hook_slots.waiting(), 1);
+    assert_eq!(cluster.core.hook_slots.waiting().total(), 1);
 }
 
 #[test]
@@ -171,4 +172,30 @@ fn a_submitted_task_cannot_pass_for_a_hook() {
     assert!(matches!(answers[..], [Submitted::Refused(_), Submitted::Accepted { .. }]), "{answers:?}");
     cluster.pass(100);
     assert_eq!(running(&cluster), (0, 1));
+}
+
+#[test]
+fn the_hooks_of_one_kind_neither_displace_nor_delay_those_of_another() {
+    // Without and with regular slots.
+    for slots in [0, 16] {
+        let mut cluster = if slots == 0 { full([node(1)]) } else { Cluster::new([node(slots)]) };
+        let levels = Levels { cluster: level::THIRD, members: Vec::new() };
+        cluster.core.settings.levels = tokio::sync::watch::channel(levels.into()).1;
+        let quota = Quota { queued: Some(1), ..Quota::default() };
+        cluster.core.db.change_settings(|settings| settings.set_quota("exec", Some(quota)));
+        cluster.core.db.recount_usage();
+        let last = TaskId::from_u128(100);
+        for id in (1..=100).map(TaskId::from_u128) {
+            let kind = if id == last { "pay" } else { "flood" }.to_owned();
+            let spec =
+                TaskSpec { kind, ..task(Rules { on_failure: Some("page".to_owned()), ..Rules::default() }) };
+            cluster.core.db.insert(Task::new(id, spec, None, cluster.ms));
+            cluster.core.db.change(id, |task| task.finish(TaskState::Failed, cluster.ms));
+            cluster.pass(100);
+        }
+        assert_eq!(cluster.core.hook_slots.waiting().total(), 65);
+        let hook = hook_task(&hook_key(cluster.core.db.get(last).expect("retained")));
+        (0..3).for_each(|_| end_one(&mut cluster, true));
+        assert_eq!(cluster.core.db.get(hook).map(|hook| hook.attempt_count), Some(1), "{slots} slots");
+    }
 }

@@ -273,7 +273,7 @@ fn a_failure_with_too_many_dependents_is_purged_before_them() {
 #[test]
 fn a_failure_and_its_hook_are_retained_for_each_other() {
     for failed_count in [0, 10] {
-        let mut cluster = Cluster::new(3, Retention { failed_count, ..ten() });
+        let mut cluster = Cluster::new(3, Retention { failed_count, count: 0, ..ten() });
         cluster.core.settings.on_failure.command = Some("true".to_owned());
         cluster.core.db.set_hook_for_all(true);
         cluster.run(1, Failed);

@@ -66,7 +66,7 @@ impl Core {
         if spec.kind == task_spec::EXEC {
             return Err(invalid("workers do not run commands: specify a kind, or omit worker".to_owned()));
         }
-        if !spec.rules().after.is_empty() && !self.db.has_room_for_inputs() {
+        if !spec.rules().after.is_empty() && !self.db.has_room_for_inputs(&spec.kind) {
             let message =
                 "too many dependencies of worker tasks are pending; nothing was queued. Try again later";
             return Err(ApiError::new(ApiErrorKind::Full, message));

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use proto::task::{Rate, TaskSpec, TaskState};
+use task_store::Account;
 
 use super::{cluster, task};
+use crate::rates::KEYS_MAX;
 
 fn limited(count: u32, seconds: u64) -> TaskSpec {
     task(|keys| keys.rate = Some(Rate::new(count, Duration::from_secs(seconds))))
@@ -52,4 +54,21 @@ fn a_new_leader_continues_the_window_although_retention_is_short() {
     assert_eq!(cluster.round(0), [second]);
     cluster.pass(1_000);
     assert!(cluster.core.db.get(first).is_none(), "retained only while it counts");
+}
+
+#[test]
+fn a_kind_that_has_exhausted_its_rate_keys_does_not_delay_another() {
+    let (mut cluster, spec) = (cluster(8), limited(3, 10));
+    let waiting = cluster.accept(spec.clone());
+    let (account, now) = (Account::of(cluster.core.db.get(waiting).expect("queued")), cluster.now().at);
+    for user in 0..KEYS_MAX {
+        let rate = Rate::new(3, Duration::from_secs(if user < 10 { 10 } else { 86_400 }));
+        cluster.core.rates.add(account, &user.to_string(), rate, 1, now, Duration::ZERO);
+    }
+    assert_eq!(cluster.round(0), []);
+    cluster.assert_why(waiting, "too many rate keys");
+    let other = cluster.accept(TaskSpec { kind: "exec".to_owned(), ..spec });
+    assert_eq!(cluster.round(0), [other]);
+    cluster.pass(10_000);
+    assert_eq!(cluster.round(0), [waiting]);
 }

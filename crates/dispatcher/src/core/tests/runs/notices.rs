@@ -4,7 +4,7 @@ use proto::config::{PlannedSchedule, Workload};
 use proto::job::Job;
 use proto::notify::{Event, Route};
 use proto::schedule::{Overlap, ScheduleSpec};
-use proto::task::AttemptEnd;
+use proto::task::{AttemptEnd, TaskSpec, TaskState};
 
 use super::fixture::{Leader, call, command, step, workload};
 use super::nodes::set_absent;
@@ -75,7 +75,7 @@ fn a_lost_node_and_a_moved_address_are_reported_once_even_if_the_leader_changes(
 
 #[test]
 fn a_storm_is_counted_in_a_bounded_number_of_notices() {
-    let route = Route { events: [Event::Failed].into(), kinds: vec!["exec".to_owned()], ..Route::default() };
+    let route = Route { events: [Event::Failed].into(), kinds: vec!["*".to_owned()], ..Route::default() };
     let mut leader =
         Leader::new(Workload { routes: [("ops".to_owned(), route)].into(), ..Workload::default() });
     let fail = |leader: &mut Leader, number: u128| {
@@ -88,8 +88,14 @@ fn a_storm_is_counted_in_a_bounded_number_of_notices() {
         leader.settle();
     };
     (0..400).for_each(|number| fail(&mut leader, number));
+    let (id, now_ms) = (proto::TaskId::from_u128(1_000), leader.cluster.ms);
+    let spec = TaskSpec { name: Some("payment".to_owned()), ..TaskSpec::new("pay", Vec::new()) };
+    leader.core().db.insert(task_store::Task::new(id, spec, None, now_ms));
+    leader.core().db.change(id, |task| task.finish(TaskState::Failed, now_ms));
+    leader.settle();
     let sent = leader.core().notices_of("ops");
-    assert_eq!((sent.len(), sent.iter().map(|it| it.count).sum::<u64>()), (257, 400));
+    assert!(sent.last().is_some_and(|it| it.subject.contains("payment")), "another kind is not merged");
+    assert_eq!((sent.len(), sent.iter().map(|it| it.count).sum::<u64>()), (258, 401));
 
     // One more failure is merged while the others are being delivered.
     fail(&mut leader, 400);
