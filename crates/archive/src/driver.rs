@@ -10,7 +10,7 @@ use futures::future::join_all;
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::cleaner::Cleaner;
 use crate::context::Context;
@@ -26,6 +26,8 @@ const CALLS_MAX: usize = 16;
 const QUEUED_CALLS_MAX: usize = 64;
 /// The maximum number of threads for file operations, name resolution and SQLite.
 const BLOCKING_THREADS_MAX: usize = 32;
+/// The maximum interval between heartbeats.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The running thread. Dropping it ends the thread's work without waiting.
 #[derive(Debug)]
@@ -100,13 +102,14 @@ async fn work(
         audit.run(context).boxed_local(),
         cleaner.run(context).boxed_local(),
         context.index.follow().boxed_local(),
-        serve(calls).boxed_local(),
+        serve(&context.options, calls).boxed_local(),
     ];
     let deadline = tokio::select! {
         biased;
         deadline = stop => deadline.ok()?,
         _ = join_all(loops) => return None,
     };
+    context.options.failpoints.hold("archive.stop").await;
     if let Some(cluster) = context.cluster() {
         let last = futures::future::join(output.drain(context, cluster), audit.drain(context, cluster));
         match timeout(deadline.saturating_duration_since(Instant::now()), Box::pin(last)).await {
@@ -120,14 +123,16 @@ async fn work(
     Some(deadline)
 }
 
-/// Runs the calls of the handles.
-async fn serve(mut calls: mpsc::Receiver<Call>) {
+/// Runs the calls of the handles. All loops share the thread, so the heartbeat stops if any of them blocks it.
+async fn serve(options: &Options, mut calls: mpsc::Receiver<Call>) {
     let mut running = JoinSet::new();
     loop {
+        options.failpoints.hold("archive.run").await;
+        options.heartbeat.step();
         tokio::select! {
             Some(call) = calls.recv(), if running.len() < CALLS_MAX => drop(running.spawn(call)),
             Some(_) = running.join_next() => {}
-            else => return,
+            () = sleep(HEARTBEAT_INTERVAL) => {}
         }
     }
 }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock::SharedClock;
+use failpoints::Failpoints;
 use futures::future::BoxFuture;
+use lifecycle::Progress;
 use proto::api::ApiError;
 use proto::archive::{Backlog, Batch, BatchId, Gap, OutputBacklog, OutputPiece};
 use proto::audit::AuditEntry;
@@ -39,6 +41,10 @@ pub struct Options {
     pub rng_seed: u64,
     /// The counters.
     pub metrics: Metrics,
+    /// The counter that the main loop increments about once per second.
+    pub heartbeat: Progress,
+    /// The faults that tests inject.
+    pub failpoints: Failpoints,
 }
 
 /// The dispatcher, the runner and the audit log, as the archive uses them.

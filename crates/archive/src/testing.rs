@@ -184,6 +184,8 @@ impl Fixture {
             clock: Arc::new(clock.clone()),
             rng_seed: 1,
             metrics: Metrics::default(),
+            heartbeat: lifecycle::Progress::default(),
+            failpoints: failpoints::Failpoints::none(),
         };
         Self { root, fake, clock, options, _directory: directory }
     }

@@ -67,7 +67,7 @@ pub struct StatusInput {
     pub sessionless: Vec<NodeId>,
     /// Size and limits of the task log, as the leader reports them.
     pub log: Option<LogStatus>,
-    /// Failures that keep the leader from making progress, as it reports them.
+    /// Failures that keep the leader from making progress, as it reports them, and the stalled components of all members.
     pub stalls: Stalls,
     /// The archive of each member that has responded, or `None` if the member has no archive.
     pub archives: BTreeMap<NodeId, Option<ArchiveStatus>>,

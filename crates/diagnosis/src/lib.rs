@@ -9,6 +9,8 @@
 //!
 //! **Invariant:** a cluster that is not healthy always has a remedy. A remedy has a command only if a shell takes it literally.
 //!
+//! **Invariant:** a cluster is not healthy without a recent response from the leader's dispatcher.
+//!
 //! `snapshots/` shows the sentences for each situation.
 //!
 //! | module | contents |

@@ -105,6 +105,8 @@ pub fn merge_response(
     }
     input.archives.entry(theirs.answered_by.clone()).or_insert_with(|| theirs.archive.as_deref().cloned());
     merge_failsafe(input, &theirs);
+    let mut stalls = theirs.stalls.clone().unwrap_or_default();
+    input.stalls.components.append(&mut stalls.components);
     if !leads(&theirs) {
         return;
     }
@@ -120,7 +122,8 @@ pub fn merge_response(
     // Only the leader receives heartbeats, and the status has no field for those of absent nodes.
     let is_sessionless = |node: &&NodeId| theirs.findings.iter().any(|it| it.problem == sessionless(node));
     input.sessionless = theirs.absent.iter().map(|it| &it.node).filter(is_sessionless).cloned().collect();
-    input.stalls = theirs.stalls.clone().unwrap_or_default();
+    stalls.components = std::mem::take(&mut input.stalls.components);
+    input.stalls = stalls;
     if theirs.log.is_some() {
         input.log = theirs.log;
         input.fences.clone_from(&theirs.fences);

@@ -1,4 +1,4 @@
-//! Failures that keep the leader from making progress although it holds its lease.
+//! Failures that keep the leader from making progress although it holds its lease, and stalled components.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::phrases::span;
 /// The automatic response to each of these failures.
 const HANDOVER: &str = "the leader will transfer leadership if another node is healthier";
 
-/// Returns a finding for each kind of failure that the leader reports.
+/// Returns a finding for each kind of failure that the leader reports, and for each stalled component.
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let Some((leader, _)) = input.serving_leader() else { return Vec::new() };
     let stalls = &input.stalls;
@@ -37,6 +37,14 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
             format!("check {path}; {HANDOVER}"),
         )
     }));
+    let restart = format!("check the load and the log of {leader}, and restart taskd there if this persists");
+    if let Some(ms) = stalls.requests_ms {
+        let problem = format!("the dispatcher has not responded to requests for {}", lasting(ms));
+        found.push(Finding::new(problem, restart));
+    } else if input.log.is_none() && stalls.commit_ms.is_none() {
+        // The leader is new, or runs a release before 0.4.0, which does not measure requests.
+        found.push(Finding::new("the dispatcher has not reported its state", restart));
+    }
     // A member that is excluded, or does not respond to this node either, has a finding of its own.
     let responds = |node: &NodeId| {
         input
@@ -53,6 +61,14 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
                 "check firewalls, routes and MTU between {leader} and {nodes}, in both directions; {HANDOVER}"
             ),
         ));
+    }
+    for (node, components) in &stalls.components {
+        found.extend(components.iter().map(|(component, ms)| {
+            Finding::new(
+                format!("the {component} component on {node} has made no progress for {}", lasting(*ms)),
+                format!("on {node}: check the log, and restart taskd"),
+            )
+        }));
     }
     found
 }

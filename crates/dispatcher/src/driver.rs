@@ -6,6 +6,7 @@ mod bulk;
 mod commits;
 mod events;
 mod feed;
+mod progress;
 mod purging;
 mod workers;
 
@@ -33,6 +34,7 @@ use self::batching::Batch;
 use self::bulk::Bulks;
 use self::commits::{Group, Release, first};
 use self::events::{Submissions, refuse};
+use self::progress::Progress;
 use self::purging::Purging;
 use self::workers::Syncs;
 use crate::attempt::{Answer, Ask, StartResult};
@@ -147,6 +149,7 @@ pub(crate) struct Driver {
     /// Wall-clock time of the last purge, in milliseconds since 1970.
     purged_ms: u64,
     purging: Purging,
+    progress: Progress,
     /// True if work was left over, so that the loop goes on without waiting for an event.
     behind: bool,
     /// The time at which a rate limit allows another start. Waiting for the next tick would lower a rate per second by a tenth.
@@ -167,6 +170,7 @@ impl Driver {
         let referenced = core.db().iter().flat_map(|task| task.bodies().cloned()).collect();
         let journal = Journal::new(parts.token.epoch, core.first_news());
         Self {
+            progress: Progress::new(parts.clock.now()),
             core,
             parts,
             log_failure,
@@ -322,6 +326,9 @@ impl Driver {
     /// Returns true if the loop may take further requests, because the log keeps up with the changes. While ZooKeeper takes no
     /// writes, this is true as well, because requests for changes are then refused at once.
     fn accepting(&self) -> bool {
+        if self.progress.ignores_requests() {
+            return false;
+        }
         self.refusing.is_some() || (self.unwritten.is_empty() && self.groups.len() < COMMITS_MAX)
     }
 
@@ -366,10 +373,7 @@ impl Driver {
             return;
         }
         let now = self.now();
-        // A limit of ZooKeeper is no stall: it would stop every other leader too, and the status names it.
-        if self.groups.is_empty() || self.refusing.is_some() {
-            self.parts.progressed.send_replace(now.at);
-        }
+        self.measure_progress(now.at);
         self.failures.count_rest(now.at);
         // Without the lease no heartbeat is answered, and no attempt may be given up: a newer leader may know better.
         if self.parts.lease.holds() {

@@ -84,6 +84,8 @@ pub(crate) enum Event {
     ArchiveBatch(Reply<Result<Option<Incomplete<Batch, InBatch>>, ApiError>>),
     BatchArchived(BatchId, Reply<Result<(), ApiError>>),
     Retained(Vec<TaskId>, Reply<Result<Vec<bool>, ApiError>>),
+    /// Tests the log with an empty commit, at most once per this interval.
+    ProbeLog(Duration),
     Stats(Reply<(LogStatus, Vec<(TaskState, u64)>)>),
     Capacities(Reply<Vec<RunnerSeen>>),
     Fences(Reply<Vec<FenceStatus>>),

@@ -1,6 +1,7 @@
 //! The production storage: the fenced log in ZooKeeper, over its own data session.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use coord::log::{
     AppendRefused, BodyError, CommitError, LogFailure, LogFollower, LogHandle, LogOptions, Replayed, TaskLog,
 };
 use coord::{ClientRuntime, Layout, LeaseFlag, Link, LinkState, Session, Term};
+use failpoints::Failpoints;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use lifecycle::Progress;
@@ -129,7 +131,9 @@ impl FencedLog {
             tell.closed().await;
         };
         self.relay.spawn(self.coord.stalls.watch("the task log monitor", relay));
-        Ok(Opened { log: Arc::new(Fenced { handle, failure }), live, standby, session_timeout })
+        let failpoints = self.coord.failpoints.clone();
+        let log = Fenced { handle, failure, failpoints, rejects_appends: AtomicBool::new(false) };
+        Ok(Opened { log: Arc::new(log), live, standby, session_timeout })
     }
 }
 
@@ -174,10 +178,18 @@ impl Storage for FencedLog {
 struct Fenced {
     handle: LogHandle,
     failure: watch::Receiver<Option<Failure>>,
+    failpoints: Failpoints,
+    /// True once the failpoint `dispatcher.append` has been triggered.
+    rejects_appends: AtomicBool,
 }
 
 impl Log for Fenced {
     fn append(&self, changes: Vec<Change>) -> Result<Commit, Refused> {
+        let is_held = self.failpoints.hold("dispatcher.append").now_or_never().is_none();
+        if self.rejects_appends.fetch_or(is_held, Ordering::Relaxed) || is_held {
+            return Err(Refused::Busy);
+        }
+        let failpoints = self.failpoints.clone();
         let commit = self.handle.append(changes).map_err(|error| match error {
             AppendRefused::Full { .. } => Refused::Full,
             AppendRefused::QueueFull { .. } => Refused::Busy,
@@ -185,6 +197,7 @@ impl Log for Fenced {
             AppendRefused::Stopped => Refused::Stopped,
         })?;
         Ok(async move {
+            failpoints.hold("dispatcher.commit").await;
             commit.await.map_err(|error| match error {
                 CommitError::Deposed => Failure::Deposed,
                 error => Failure::Broken(error.to_string()),

@@ -445,6 +445,12 @@ impl Handle {
         self.call(&self.reports, within, Event::Gauges).await.ok()
     }
 
+    /// Requests an empty commit, at most once per `interval`, so that [`progress_at`](Self::progress_at) also reveals an idle
+    /// leader that cannot commit. Does nothing if the channel for requests is full.
+    pub fn probe_log(&self, interval: Duration) {
+        let _ = self.events.try_send(Event::ProbeLog(interval));
+    }
+
     /// Returns the last time at which the task log committed a change, or the loop found that none was outstanding.
     pub fn progress_at(&self) -> clock::Instant {
         *self.progress_at.borrow()

@@ -40,6 +40,7 @@ pub(crate) async fn run(handle: Handle, stop: CancellationToken) {
     let file = File::open(&handle.options().data_dir).await;
     let mut driver = Driver::new(handle.clone(), file);
     stop.run_until_cancelled(join(driver.follow(), revision::follow(&handle))).await;
+    handle.options().failpoints.hold("failsafe.stop").await;
     driver.leave().await;
 }
 
@@ -122,6 +123,8 @@ impl Driver {
         self.absent.clear();
         self.backoff.reset();
         loop {
+            self.handle.options().failpoints.hold("failsafe.run").await;
+            self.handle.options().heartbeat.step();
             self.tick();
             self.store().await;
             if let (Some(session), Some(found)) = (&session, &found)

@@ -8,7 +8,7 @@ use clock::SharedClock;
 use coord::{Layout, Link, Node};
 use failpoints::Failpoints;
 use futures::future::BoxFuture;
-use lifecycle::StallDetector;
+use lifecycle::{Progress, StallDetector};
 use proto::ClusterId;
 use proto::failsafe::{PromiseRequest, PromiseResponse};
 
@@ -36,6 +36,8 @@ pub struct Options {
     pub clock: SharedClock,
     /// The detector for tasks that block a thread.
     pub stalls: StallDetector,
+    /// The counter that the main loop increments about once per second.
+    pub heartbeat: Progress,
     /// The faults that tests inject.
     pub failpoints: Failpoints,
 }

@@ -8,7 +8,7 @@ mod machine {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use lifecycle::OwnerLoop;
+    use lifecycle::{Ended, OwnerLoop};
     use tokio::time::Instant;
     use tokio_util::sync::CancellationToken;
 
@@ -60,6 +60,7 @@ mod machine {
             let handle = self.phase.handle;
             let (stalls, clock) = (handle.options().stalls.clone(), Arc::clone(&handle.options().clock));
             let stop = CancellationToken::new();
+            stalls.phase(PhaseId::Running.as_str(), clock.now());
             let owner = OwnerLoop::start(stalls, clock, crate::driver::run(handle.clone(), stop.clone()));
             Failsafe { phase: Running { handle, stop, owner } }
         }
@@ -73,7 +74,11 @@ mod machine {
             let Running { handle, stop, mut owner } = self.phase;
             stop.cancel();
             // A stop that is cut short has the same effect as a crash, which is safe.
-            drop(owner.end(Instant::now() + within).await);
+            if owner.end(Instant::now() + within).await != Ended::Reported(()) {
+                tracing::warn!(
+                    "failsafe mode did not stop in time; the next daemon may wait for its promises"
+                );
+            }
             handle.ledger().lock().set_roster(None);
             Failsafe { phase: Stopped }
         }

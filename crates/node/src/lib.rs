@@ -31,6 +31,7 @@
 //! | `dispatchers`, `standby` | builds the dispatcher of each term; reads the task log before a handover |
 //! | `notifier` | runs the delivery of notifications in each term |
 //! | `archiving` | chooses the archive and supplies its data |
+//! | `progress` | measures the dispatcher's responses and commits, and the heartbeats of other components |
 //! | `promising` | the settings and connections of failsafe mode |
 //! | `guard` | access control in front of the API |
 //! | `http`, `http_backend` | the HTTP port, and the node behind the crate `web` |
@@ -63,6 +64,7 @@ mod notifier;
 mod open_files;
 mod owner;
 mod peer_history;
+mod progress;
 mod promising;
 mod reach;
 mod reload;

@@ -59,6 +59,8 @@ pub(crate) struct NodeState {
     pub(crate) view: Option<Arc<quorum::View>>,
     /// Handle of the dispatcher and the epoch of its term, while this node leads.
     pub(crate) dispatcher: Option<(Epoch, dispatcher::Handle)>,
+    /// The time at which the latest dispatcher finished its recovery.
+    pub(crate) dispatching_since: Instant,
     /// Handle of the component for virtual IPs. `None` until it has started, or if the node does not manage virtual IPs.
     pub(crate) vips: Option<vip::Handle>,
     /// Address of another node that has reported that it leads. Set only while this node has no connection to ZooKeeper.

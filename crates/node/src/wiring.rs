@@ -28,6 +28,7 @@ use crate::listeners::Listeners;
 use crate::metrics::{self, Counters, Metrics};
 use crate::node_state::{NodeState, StateWatch};
 use crate::notifier::{self, NotifierHandle};
+use crate::progress::{self, Heartbeats};
 use crate::reach::{CoordinationProbe, MemberProbe, Prober};
 use crate::reload::Reloader;
 use crate::run::{Exclusive, NodeTask, Servers};
@@ -92,16 +93,17 @@ impl Resources {
         let marks = self.marks();
         let facts = watch::Sender::new(vips::facts(config));
         let vips_gone = watch::Sender::new(false);
+        let heartbeats = Heartbeats::new(self.archive.is_some());
 
         // The components.
         let mut rng = rand::rng();
         let rng_seed = rng.random();
         let archive = self
-            .archive_options(&node_state, rng.random())
+            .archive_options(&node_state, &heartbeats, rng.random())
             .map(|options| archive::Archive::new(options).start());
         let archive_handle = archive.as_ref().map(|archive| archive.handle());
         let failsafe_ready =
-            failsafe::Failsafe::new(self.failsafe_options(roster_peers.clone(), rng.random()));
+            failsafe::Failsafe::new(self.failsafe_options(roster_peers.clone(), &heartbeats, rng.random()));
         let failsafe = failsafe_ready.handle();
         let to_leader = ToLeader::new(
             node_state.clone(),
@@ -137,12 +139,14 @@ impl Resources {
             secrets: config.exec.secrets.clone(),
             link: notifier::link(config),
             clock: Arc::clone(clock),
-            stalls: self.stalls.dispatcher.clone(),
+            stalls: self.stalls.notifier.clone(),
+            heartbeat: heartbeats.notifier.clone(),
+            failpoints: self.failpoints.clone(),
             metrics: self.counters.notify.clone(),
         });
 
         // Servers of incoming connections.
-        let prober = self.prober(&node_state);
+        let prober = self.prober(&node_state, heartbeats);
         let metrics =
             self.metrics(&node_state, &prober, settler.targets(), archive_handle.clone(), &failsafe);
         let handles = (standby.clone(), settles, notifier, &prober, &failsafe);
@@ -237,6 +241,7 @@ impl Resources {
             failsafe: failsafe.clone(),
             machine: status::Machine::default(),
             stalls: prober.stalls.subscribe(),
+            progress: prober.progress.clone(),
         };
         let api = api_server::Options {
             node: node.clone(),
@@ -275,10 +280,18 @@ impl Resources {
         }
     }
 
-    fn prober(&self, node_state: &StateWatch) -> Prober {
+    fn prober(&self, node_state: &StateWatch, heartbeats: Heartbeats) -> Prober {
         let options = self.coord_options(&self.stalls.quorum);
+        let (node, unit) = (self.config.node.id.clone(), reachability::unit(self.config.tasks.fence_after));
         Prober {
-            unit: reachability::unit(self.config.tasks.fence_after),
+            unit,
+            progress: progress::Monitor::new(
+                node,
+                unit,
+                Arc::clone(&self.clock),
+                heartbeats,
+                self.failpoints.clone(),
+            ),
             node_state: node_state.clone(),
             gate: self.gate.clone(),
             clock: Arc::clone(&self.clock),
@@ -289,7 +302,6 @@ impl Resources {
             },
             coordination: CoordinationProbe::new(options, Arc::clone(&self.runtime), Arc::clone(&self.clock)),
             stalls: watch::Sender::default(),
-            failpoints: self.failpoints.clone(),
         }
     }
 
@@ -303,6 +315,7 @@ impl Resources {
     ) -> Metrics {
         let sources = metrics::Sources {
             leader_stalls: prober.stalls.subscribe(),
+            progress: prober.progress.clone(),
             targets,
             archive,
             failsafe: failsafe.clone(),

@@ -22,6 +22,8 @@ use crate::transport;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout of that query, during which requests wait.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum interval between heartbeats while there are no targets.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of queued requests. Further callers wait.
 const REQUESTS_MAX: usize = 16;
 /// The maximum number of concurrent test messages.
@@ -58,6 +60,7 @@ impl Driver {
     /// Runs until `stop` is canceled, and then joins all tasks.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         stop.run_until_cancelled(self.serve()).await;
+        self.options.failpoints.hold("notifier.stop").await;
         self.senders.shutdown().await;
         self.tests.shutdown().await;
     }
@@ -69,6 +72,8 @@ impl Driver {
         let mut tick = tokio::time::interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            self.options.failpoints.hold("notifier.run").await;
+            self.options.heartbeat.step();
             tokio::select! {
                 // A request that follows an apply must see the new targets.
                 biased;
@@ -92,7 +97,7 @@ impl Driver {
                     Request::Test(name, reply) => self.test(name, reply),
                 },
                 _ = tick.tick(), if !self.slots.is_empty() => self.poll().await,
-                else => std::future::pending().await,
+                () = tokio::time::sleep(HEARTBEAT_INTERVAL) => {}
             }
         }
     }

@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clock::SharedClock;
+use failpoints::Failpoints;
 use futures::future::BoxFuture;
-use lifecycle::StallDetector;
+use lifecycle::{Progress, StallDetector};
 use proto::ClusterId;
 use proto::api::ApiError;
 use proto::notify::Notice;
@@ -50,4 +51,8 @@ pub struct Options {
     pub stalls: StallDetector,
     /// The delivery counters.
     pub metrics: Metrics,
+    /// The counter that the main loop increments about once per second.
+    pub heartbeat: Progress,
+    /// The faults that tests inject.
+    pub failpoints: Failpoints,
 }

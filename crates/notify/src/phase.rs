@@ -57,6 +57,7 @@ mod machine {
             let (stalls, clock) = (options.stalls.clone(), Arc::clone(&options.clock));
             let (driver, handle) = Driver::new(options);
             let stop = CancellationToken::new();
+            stalls.phase(PhaseId::Running.as_str(), clock.now());
             let owner = OwnerLoop::start(stalls, clock, driver.run(stop.clone()));
             Notifier { phase: Running { handle, stop, owner } }
         }

@@ -80,7 +80,7 @@ pub struct ClusterStatus {
     /// The access rules of the responding node. Not set if the node runs a release before 0.2.0, which has no access control.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessStatus>,
-    /// The failures that prevent the leader from making progress. Not set if there are none or the leader did not respond.
+    /// The failures that prevent the leader or a component from making progress. Not set if no responding node reports any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stalls: Option<Stalls>,
     /// The state of the archive. Omitted if no archive is configured.
@@ -91,7 +91,7 @@ pub struct ClusterStatus {
     pub failsafe: Option<Box<FailsafeStatus>>,
 }
 
-/// Failures that prevent the leader from making progress even though it holds its lease. Each has persisted for several seconds.
+/// Failures that prevent the leader or a component of a running node from making progress. Each has persisted for several seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -105,6 +105,12 @@ pub struct Stalls {
     /// The members that the leader cannot reach, or that cannot reach the leader.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub members: BTreeMap<NodeId, ProbeFailure>,
+    /// How long the leader's dispatcher has not responded to requests, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requests_ms: Option<u64>,
+    /// The stalled components of each node, such as `archive`, with the duration of each stall in milliseconds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub components: BTreeMap<NodeId, BTreeMap<String, u64>>,
 }
 
 /// Consecutive failures of the leader's probes to one destination.
@@ -530,6 +536,12 @@ pub struct LogStatus {
     /// 0.3.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_bytes: Option<u64>,
+}
+
+/// Returns `true` if the leader responds to requests and commits changes. `log` is `None` if the leader has not reported it.
+pub fn is_serving(log: Option<&LogStatus>, stalls: Option<&Stalls>) -> bool {
+    log.is_some_and(|log| !log.limit.is_some_and(LogLimit::refuses))
+        && stalls.is_none_or(|stalls| stalls.commit_ms.is_none() && stalls.requests_ms.is_none())
 }
 
 /// Returns the size of the log's idempotency keys if they are at least half of its live records.

@@ -29,7 +29,7 @@ pub use crate::claim_check::ClaimCheck;
 use crate::history::History;
 
 /// Units without a successful probe, or without a commit, after which a leader is impaired.
-const FAILS_AFTER: u32 = 5;
+pub const FAILS_AFTER: u32 = 5;
 
 /// Consecutive successful probes, one unit apart, after which a candidate reaches a target.
 const PROVEN_AFTER: u32 = 3;
@@ -74,7 +74,7 @@ pub struct Probe {
 pub enum Role {
     /// The node leads.
     Leader {
-        /// Time for which its task log has had outstanding changes without committing any.
+        /// Time for which its task log has had outstanding changes without committing any, or its dispatcher has been unresponsive.
         uncommitted_for: Duration,
     },
     /// The node may lead.

@@ -98,6 +98,13 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
         (failure.for_ms, failure.error) = (7_000, error.to_owned());
         failure
     };
+    let mut input = StatusInput { log: None, ..healthy() };
+    row("the dispatcher has not been measured", &input);
+    input.stalls.requests_ms = Some(12_000);
+    row("requests are stalled", &input);
+    let mut input = healthy();
+    input.stalls.components = [(node("n3"), [("archive".to_owned(), 14_000)].into())].into();
+    row("a component is stalled", &input);
     let mut input = healthy();
     input.stalls.commit_ms = Some(6_000);
     row("commits are stalled", &input);

@@ -266,6 +266,7 @@ impl Driver {
                 let retained = ids.into_iter().map(|id| self.core.db().get(id).is_some()).collect();
                 self.tell(reply, Ok(retained));
             }
+            Event::ProbeLog(interval) => self.probe_log(now.at, interval),
             Event::Stats(reply) => {
                 let _ =
                     reply.send((self.core.db().log_status(self.parts.log.status()), self.core.db().counts()));
@@ -490,7 +491,7 @@ pub(super) fn refuse(node: &NodeId, event: Event) {
         Event::Sync(_, reply) => drop(reply.send(Err(error))),
         Event::Wait(.., reply) => drop(reply.send(Err(error))),
         Event::Workers(reply) => drop(reply.send(Err(error))),
-        Event::VipMoved(..) | Event::PayloadMissing(_) => {}
+        Event::VipMoved(..) | Event::PayloadMissing(_) | Event::ProbeLog(_) => {}
         Event::Stats(reply) => drop(reply),
         Event::Capacities(reply) => drop(reply),
         Event::Fences(reply) => drop(reply),

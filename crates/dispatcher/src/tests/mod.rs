@@ -12,6 +12,7 @@ mod fences;
 mod memory;
 mod operations;
 mod overlaps;
+mod progress;
 mod rates;
 mod requeue;
 mod reused_ids;

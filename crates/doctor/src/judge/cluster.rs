@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::NodeId;
 use proto::level::{FIRST, Levels, MemberLevel, names};
-use proto::status::{ClusterStatus, Health, MachineStatus};
+use proto::status::{ClusterStatus, Health, MachineStatus, is_serving};
 
 use crate::report::{Finding, Report};
 
@@ -40,6 +40,12 @@ fn health(status: &ClusterStatus) -> Report {
     let remedy = proto::finding::further_remedies(status).fold(remedy, |all, next| format!("{all}; {next}"));
     let finding = match status.health {
         Health::Healthy => None,
+        Health::Degraded if !is_serving(status.log.as_ref(), status.stalls.as_ref()) => Some(Finding::error(
+            "cluster-degraded",
+            &status.summary,
+            "the leader is not serving requests, so tasks are not accepted or started",
+            remedy,
+        )),
         Health::Degraded => Some(Finding::warning(
             "cluster-degraded",
             &status.summary,

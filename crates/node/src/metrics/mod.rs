@@ -65,6 +65,7 @@ impl Counters {
 pub(crate) struct Sources {
     /// Failures that this node has as the leader.
     pub(crate) leader_stalls: tokio::sync::watch::Receiver<proto::status::Stalls>,
+    pub(crate) progress: crate::progress::Monitor,
     pub(crate) node_state: StateWatch,
     pub(crate) targets: tokio::sync::watch::Receiver<notify::Targets>,
     pub(crate) archive: Option<::archive::Handle>,

@@ -13,7 +13,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use proto::NodeId;
 use proto::operate::NodeState as State;
-use proto::status::{AbsentNode, Stalls};
+use proto::status::{AbsentNode, LogStatus, Stalls, is_serving};
 use proto::vip::LocalPhase;
 use quorum::Role;
 
@@ -77,11 +77,15 @@ impl Snapshot {
     pub(super) async fn take(sources: &Sources) -> Self {
         let published = sources.node_state.snapshot();
         let dispatcher = published.dispatcher.as_ref().map(|(_, handle)| handle.clone());
-        let (led, notices) = match &dispatcher {
+        let (led, notices, sample) = match &dispatcher {
             Some(dispatcher) => {
-                tokio::join!(dispatcher.gauges(DISPATCHER_WITHIN), of_notices(sources, dispatcher))
+                tokio::join!(
+                    dispatcher.gauges(DISPATCHER_WITHIN),
+                    of_notices(sources, dispatcher),
+                    sources.progress.sample(&published, DISPATCHER_WITHIN)
+                )
             }
-            None => (None, None),
+            None => (None, None, None),
         };
         let stalled_schedules = led.as_ref().map(|led| led.stalled_schedules.clone());
         let mut gauges = of_node(sources, &published);
@@ -93,7 +97,8 @@ impl Snapshot {
             gauges.extend(led.iter().flat_map(|led| workers::gauges(&led.workers)));
             gauges.extend(led.into_iter().flat_map(|led| of_leader(&led, absent)));
             gauges.extend(notices);
-            gauges.extend(of_stalls(&sources.leader_stalls.borrow()));
+            let stalls = sources.progress.stalls(&published, sources.leader_stalls.borrow().clone());
+            gauges.extend(of_stalls(&stalls, sample.as_ref().map(|sample| &sample.log)));
         }
         Self { dispatches: dispatcher.is_some(), gauges, stalled_schedules }
     }
@@ -197,6 +202,12 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
             stalls,
         ),
         by(
+            "component_stalled_seconds",
+            "Time for which the main loop of a component has not run",
+            "component",
+            sources.progress.components().map(|(name, stall)| (name, stall.as_secs_f64())),
+        ),
+        by(
             "certificate_expiry_timestamp_seconds",
             "Expiration time of the certificate",
             "use",
@@ -260,9 +271,14 @@ fn of_leader(led: &Gauges, absent: &[AbsentNode]) -> Vec<Gauge> {
 }
 
 /// Returns the gauges for the leader's failures. They do not depend on a response from its dispatcher, which may be what is stalled.
-pub(super) fn of_stalls(stalls: &Stalls) -> Vec<Gauge> {
+pub(super) fn of_stalls(stalls: &Stalls, log: Option<&LogStatus>) -> Vec<Gauge> {
     let coordination_ms = stalls.coordination.as_ref().map(|failure| failure.for_ms);
     vec![
+        one(
+            "dispatcher_serving",
+            "1 if the dispatcher responds to requests and commits changes",
+            Some(yes(is_serving(log, Some(stalls)))),
+        ),
         one(
             "log_stalled_seconds",
             "Time for which the task log has not committed, or large requests to the coordination \

@@ -13,8 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock::SharedClock;
+use failpoints::Failpoints;
 use futures::future::BoxFuture;
-use lifecycle::StallDetector;
+use lifecycle::{Progress, StallDetector};
 use proto::api::{ApiError, ApiErrorKind};
 use proto::notify::{Notice, TargetStatus};
 use proto::{ClusterId, Epoch};
@@ -42,6 +43,8 @@ pub(crate) struct Options {
     pub(crate) clock: SharedClock,
     pub(crate) stalls: StallDetector,
     pub(crate) metrics: notify::Metrics,
+    pub(crate) heartbeat: Progress,
+    pub(crate) failpoints: Failpoints,
 }
 
 /// Sends requests to the notifier of the current term. Cheap to clone.
@@ -144,6 +147,8 @@ impl Notifiers {
             clock: Arc::clone(&options.clock),
             stalls: options.stalls.clone(),
             metrics: options.metrics.clone(),
+            heartbeat: options.heartbeat.clone(),
+            failpoints: options.failpoints.clone(),
         }
     }
 }

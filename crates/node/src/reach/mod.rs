@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use clock::{Instant, SharedClock};
 use coord::LinkState;
-use failpoints::{Bug, Failpoints};
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
@@ -23,7 +22,8 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::probes::{CoordinationProbe, MemberProbe};
 use crate::guard::{Gate, Mode};
-use crate::node_state::{NodeState, StateWatch};
+use crate::node_state::StateWatch;
+use crate::progress;
 
 /// Number of turns of the loop per unit of [`reachability`].
 const TURNS_PER_UNIT: u32 = 4;
@@ -49,15 +49,19 @@ pub(crate) struct Prober {
     pub(crate) clock: SharedClock,
     pub(crate) members: MemberProbe,
     pub(crate) coordination: CoordinationProbe,
-    /// Receives the failures that this node has as the leader.
+    /// Receives the failures of the probes that this node sends as the leader.
     pub(crate) stalls: watch::Sender<Stalls>,
-    pub(crate) failpoints: Failpoints,
+    pub(crate) progress: progress::Monitor,
 }
 
 impl Prober {
     /// Probes until `stop` is cancelled, or the node begins to stop.
     pub(crate) async fn run(self, stop: CancellationToken) {
-        stop.run_until_cancelled(self.measure()).await;
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = self.measure() => {}
+            () = self.progress.run(&self.node_state) => {}
+        }
         self.coordination.close().await;
     }
 
@@ -67,6 +71,7 @@ impl Prober {
         let mut turns = tokio::time::interval(self.unit / TURNS_PER_UNIT);
         turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut silent, mut refresh_at) = (Vec::new(), Instant::default());
+        let mut logged = Stalls::default();
         loop {
             tokio::select! {
                 biased;
@@ -87,7 +92,7 @@ impl Prober {
                 return;
             }
             let (Some(view), Some(quorum)) = (&state.view, &state.quorum) else { continue };
-            let (role, members) = (role(&state, view, now), self.others(view));
+            let (role, members) = (role(self.progress.impaired_for(&state), view), self.others(view));
             let connected_since = match view.link {
                 LinkState::Connected { since, .. } => Some(since),
                 LinkState::Disconnected { .. } | LinkState::Ended(_) => None,
@@ -131,7 +136,11 @@ impl Prober {
                 work.push(probing.map(|result| Done::Probed(probe, result)).boxed());
             }
             quorum.report(monitor.report(now));
-            self.publish(stalls(&monitor, &members, now));
+            let network = stalls(&monitor, &members, now);
+            self.stalls.send_replace(network.clone());
+            let stalls = self.progress.stalls(&state, network);
+            log_new(&logged, &stalls);
+            logged = stalls;
         }
     }
 
@@ -167,28 +176,27 @@ impl Prober {
         let silent = runners.into_iter().filter(|runner| runner.heard.is_none_or(|heard| heard > within));
         Done::Silent(silent.map(|runner| runner.node).collect())
     }
+}
 
-    /// Publishes the failures, and logs those that are new.
-    fn publish(&self, stalls: Stalls) {
-        if self.failpoints.injects(Bug::HideStall) {
-            return;
-        }
-        let before = self.stalls.send_replace(stalls.clone());
-        for (node, failure) in stalls.members.iter().filter(|(node, _)| !before.members.contains_key(*node)) {
-            tracing::warn!(%node, error = failure.error, "the leader cannot reach a member");
-        }
-        if let (None, Some(failure)) = (&before.coordination, &stalls.coordination) {
-            tracing::warn!(error = failure.error, "large requests to the coordination service are failing");
-        }
-        if before.commit_ms.is_none() && stalls.commit_ms.is_some() {
-            tracing::warn!("task log commits are stalled");
-        }
+/// Logs the failures that are new.
+fn log_new(before: &Stalls, stalls: &Stalls) {
+    for (node, failure) in stalls.members.iter().filter(|(node, _)| !before.members.contains_key(*node)) {
+        tracing::warn!(%node, error = failure.error, "the leader cannot reach a member");
+    }
+    if let (None, Some(failure)) = (&before.coordination, &stalls.coordination) {
+        tracing::warn!(error = failure.error, "large requests to the coordination service are failing");
+    }
+    if before.commit_ms.is_none() && stalls.commit_ms.is_some() {
+        tracing::warn!("task log commits are stalled");
+    }
+    if before.requests_ms.is_none() && stalls.requests_ms.is_some() {
+        tracing::warn!("the dispatcher is not responding to requests");
     }
 }
 
-fn role(state: &NodeState, view: &View, now: Instant) -> Role {
-    if let Some((_, dispatcher)) = &state.dispatcher {
-        Role::Leader { uncommitted_for: now.since(dispatcher.progress_at()) }
+fn role(impaired_for: Option<Duration>, view: &View) -> Role {
+    if let Some(uncommitted_for) = impaired_for {
+        Role::Leader { uncommitted_for }
     } else if view.obstacle.is_some() || view.readiness != Readiness::Ready {
         Role::Bystander
     } else {
@@ -206,7 +214,6 @@ fn role(state: &NodeState, view: &View, now: Instant) -> Role {
 fn stalls(monitor: &Monitor, members: &BTreeMap<u64, &Member>, now: Instant) -> Stalls {
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     let mut stalls = Stalls::default();
-    stalls.commit_ms = monitor.stall().map(millis);
     for (target, span, error) in monitor.failures(now) {
         let mut failure = ProbeFailure::default();
         (failure.for_ms, failure.error) = (millis(span), error.to_owned());

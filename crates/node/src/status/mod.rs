@@ -32,6 +32,7 @@ use crate::coordination;
 use crate::encryption::Encryption;
 use crate::guard::Gate;
 use crate::node_state::{NodeState, StateWatch};
+use crate::progress;
 
 /// Timeout of asking one member for its state.
 const MEMBER_WITHIN: Duration = Duration::from_millis(700);
@@ -44,7 +45,7 @@ const MEMBERS_AT_ONCE: usize = 16;
 const MEMBERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Timeout of counting tasks when another member asks for this node's status. Shorter than [`MEMBER_WITHIN`], so that the answer
-/// arrives without these numbers if the dispatcher hangs.
+/// arrives even if the dispatcher is busy or hangs.
 const FIGURES_WITHIN: Duration = Duration::from_millis(400);
 
 /// Settings of this node that `taskd cluster status` needs. They do not change while the node runs.
@@ -97,6 +98,7 @@ pub(crate) struct Reporter {
     pub(crate) machine: Machine,
     /// Failures that this node has as the leader.
     pub(crate) stalls: watch::Receiver<Stalls>,
+    pub(crate) progress: progress::Monitor,
 }
 
 impl Reporter {
@@ -106,7 +108,6 @@ impl Reporter {
         let now = self.clock.now();
         let mut input = self.input(&published, now);
         input.wall_ms = self.clock.wall().0;
-        input.stalls.clone_from(&self.stalls.borrow());
         input.archives.insert(input.node.clone(), self.archive.as_ref().map(archive::Handle::status));
         let mut status = frame(&self.identity, &published, now);
         let access = self.gate.status();
@@ -120,30 +121,17 @@ impl Reporter {
             me.machine = self.machine.status().await;
         }
         status.access = Some(access);
-        if let Some((_, dispatcher)) = &published.dispatcher {
-            let all = async {
-                tokio::join!(
-                    dispatcher.stats(),
-                    dispatcher.capacities(),
-                    dispatcher.fences(),
-                    dispatcher.operations()
-                )
-            };
-            let within = if via == Via::Peer { FIGURES_WITHIN } else { MEMBERS_WITHIN };
-            if let Ok((stats, seen, fences, operations)) = tokio::time::timeout(within, all).await {
-                if let Some((log, tasks)) = stats {
-                    input.log = Some(log);
-                    status.tasks = tasks.into_iter().collect();
-                }
-                for seen in seen {
-                    members::merge_runner(&mut input, seen);
-                }
-                input.fences = fences;
-                if let Ok(operations) = operations {
-                    members::merge_operator_settings(&mut input, operations);
-                }
+        let within = if via == Via::Peer { FIGURES_WITHIN } else { MEMBERS_WITHIN };
+        if let Some(sample) = self.progress.sample(&published, within).await {
+            input.log = Some(sample.log);
+            status.tasks = sample.tasks.into_iter().collect();
+            for seen in sample.runners {
+                members::merge_runner(&mut input, seen);
             }
+            input.fences = sample.fences;
+            members::merge_operator_settings(&mut input, sample.operations);
         }
+        input.stalls = self.progress.stalls(&published, self.stalls.borrow().clone());
         if via == Via::Client {
             if let Some(quorum) = &published.quorum {
                 quorum.refresh();

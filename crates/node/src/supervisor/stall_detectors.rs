@@ -11,6 +11,8 @@ pub(crate) struct StallDetectors {
     pub(crate) dispatcher: StallDetector,
     pub(crate) keeper: StallDetector,
     pub(crate) vip: StallDetector,
+    pub(crate) failsafe: StallDetector,
+    pub(crate) notifier: StallDetector,
     pub(crate) supervisor: StallDetector,
     /// Detector for the listening port and the accepted connections.
     pub(crate) listener: StallDetector,
@@ -26,19 +28,23 @@ impl StallDetectors {
             dispatcher: stalls("dispatcher"),
             keeper: stalls("embedded keeper"),
             vip: stalls("vip"),
+            failsafe: stalls("failsafe"),
+            notifier: stalls("notifier"),
             supervisor: stalls("supervisor"),
             listener: stalls("listener"),
         }
     }
 
     /// Returns the detectors of all components.
-    pub(crate) fn all(&self) -> [&StallDetector; 7] {
+    pub(crate) fn all(&self) -> [&StallDetector; 9] {
         [
             &self.runner,
             &self.quorum,
             &self.dispatcher,
             &self.keeper,
             &self.vip,
+            &self.failsafe,
+            &self.notifier,
             &self.supervisor,
             &self.listener,
         ]

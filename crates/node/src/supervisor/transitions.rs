@@ -113,7 +113,8 @@ impl Supervisor {
             Part::Keeper => &stalls.keeper,
             Part::Runner => &stalls.runner,
             Part::Vips => &stalls.vip,
-            Part::Quorum | Part::Failsafe => &stalls.quorum,
+            Part::Quorum => &stalls.quorum,
+            Part::Failsafe => &stalls.failsafe,
             Part::Dispatcher => &stalls.dispatcher,
             Part::Background => &stalls.supervisor,
         };
@@ -453,7 +454,10 @@ impl Supervisor {
                 let handle = dispatching.handle();
                 self.dispatcher = Slot::Running(dispatching);
                 if self.stopping.is_none() {
-                    self.published.send_modify(|published| published.dispatcher = Some((epoch, handle)));
+                    self.published.send_modify(|published| {
+                        published.dispatcher = Some((epoch, handle));
+                        published.dispatching_since = self.clock.now();
+                    });
                     if let Slot::Running(quorum) = &self.quorum {
                         quorum.handle().serving(epoch);
                     }

@@ -14,6 +14,7 @@ use crate::config::PidNamespace;
 use crate::guard::Mode;
 use crate::links::ToLeader;
 use crate::node_state::StateWatch;
+use crate::progress::Heartbeats;
 use crate::promising::{self, ToRoster};
 use crate::supervisor::follow::MembershipFeed;
 use crate::{archiving, vips};
@@ -35,7 +36,12 @@ impl Resources {
         })
     }
 
-    pub(super) fn archive_options(&self, node_state: &StateWatch, rng_seed: u64) -> Option<archive::Options> {
+    pub(super) fn archive_options(
+        &self,
+        node_state: &StateWatch,
+        heartbeats: &Heartbeats,
+        rng_seed: u64,
+    ) -> Option<archive::Options> {
         let settings = self.archive.as_ref()?;
         Some(archive::Options {
             node: self.config.node.id.clone(),
@@ -51,10 +57,17 @@ impl Resources {
             clock: Arc::clone(&self.clock),
             rng_seed,
             metrics: self.counters.archive.clone(),
+            heartbeat: heartbeats.archive.clone()?,
+            failpoints: self.failpoints.clone(),
         })
     }
 
-    pub(super) fn failsafe_options(&self, peers: Peers, identity: u32) -> failsafe::Options {
+    pub(super) fn failsafe_options(
+        &self,
+        peers: Peers,
+        heartbeats: &Heartbeats,
+        identity: u32,
+    ) -> failsafe::Options {
         failsafe::Options {
             settings: promising::settings(&self.config, self.incarnation),
             address: self.config.node.address(),
@@ -65,7 +78,8 @@ impl Resources {
             decode_revision: self.vips.is_none().then_some(vip::store::config_revision),
             transport: Arc::new(ToRoster(peers)),
             clock: Arc::clone(&self.clock),
-            stalls: self.stalls.quorum.clone(),
+            stalls: self.stalls.failsafe.clone(),
+            heartbeat: heartbeats.failsafe.clone(),
             failpoints: self.failpoints.clone(),
         }
     }

@@ -3,6 +3,8 @@
 //! message that names the component, its phase and how long it has been there. Its session is not closed: that would
 //! release what it fences while it may be alive.
 
+mod auxiliary;
+
 use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};

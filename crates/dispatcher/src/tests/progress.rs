@@ -1,0 +1,71 @@
+//! The measurement of commits.
+
+use clock::Clock;
+use tokio::time::{sleep, timeout};
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[tokio::test(start_paused = true)]
+async fn a_log_that_does_not_commit_is_detected_with_and_without_changes() {
+    let faults: [fn(&MemoryLog, bool); 2] = [MemoryLog::hold, |log, busy| log.state().busy = busy];
+    for (fault, is_idle) in faults.into_iter().flat_map(|fault| [(fault, true), (fault, false)]) {
+        let (log, clock) = (MemoryLog::new(), TokioClock::start());
+        let term = lead(&log, clock, 1, &[]).await;
+        let stalled_for = || clock.now().since(term.handle.progress_at());
+        sleep(SECOND * 60).await;
+        fault(&log, true);
+        if is_idle {
+            term.handle.probe_log(SECOND);
+        } else {
+            assert!(timeout(SECOND, term.handle.submit(vec![task(1, "wait")])).await.is_err());
+        }
+        sleep(SECOND * 6).await;
+        assert!(stalled_for() > SECOND * 5, "idle: {is_idle}");
+        if is_idle {
+            assert!(term.handle.operations().await.is_ok(), "reads do not wait for a probe");
+        }
+        fault(&log, false);
+        sleep(SECOND).await;
+        assert!(stalled_for() < SECOND, "idle: {is_idle}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_that_is_always_behind_but_commits_makes_progress() {
+    let (log, clock) = (MemoryLog::new(), TokioClock::start());
+    let term = lead(&log, clock, 1, &[]).await;
+    log.hold(true);
+    for id in 1..40 {
+        assert!(timeout(SECOND, term.handle.submit(vec![task(id, "wait")])).await.is_err());
+        term.handle.probe_log(SECOND);
+        assert!(clock.now().since(term.handle.progress_at()) < SECOND * 3);
+        log.commit_first(usize::from(id % 2 == 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn probes_write_once_per_interval() {
+    let log = MemoryLog::new();
+    let term = lead(&log, TokioClock::start(), 1, &[]).await;
+    sleep(SECOND * 60).await;
+    let before = log.state().appends;
+    for _ in 0..20 {
+        term.handle.probe_log(SECOND * 5);
+        sleep(SECOND).await;
+    }
+    assert_eq!(log.state().appends - before, 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_log_that_rejects_only_the_probe_is_not_stalled() {
+    let (log, clock) = (MemoryLog::new(), TokioClock::start());
+    let term = lead(&log, clock, 1, &[]).await;
+    sleep(SECOND * 60).await;
+    log.state().room = 0;
+    log.state().busy = true;
+    term.handle.probe_log(SECOND);
+    sleep(SECOND * 6).await;
+    assert!(clock.now().since(term.handle.progress_at()) < SECOND);
+}
