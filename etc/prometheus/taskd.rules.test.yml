@@ -56,6 +56,34 @@ tests:
         runbook: docs/guides/monitoring.md#taskdrollback
   - {eval_time: 60s, alertname: TaskdRollback, exp_alerts: []}
 
+# The dispatcher and the archive stall at 10 s. In the second cluster, TaskdLogStalled reports the cause instead.
+- interval: 5s
+  input_series:
+  - {series: 'taskd_dispatcher_serving{job="taskd",instance="n1"}', values: '1 1 0x20'}
+  - {series: 'taskd_log_stalled_seconds{job="taskd",instance="n1"}', values: '0x22'}
+  - {series: 'taskd_component_stalled_seconds{job="taskd",instance="n1",component="archive"}', values: '0 0 10+5x20'}
+  - {series: 'taskd_dispatcher_serving{job="taskd-b",instance="b1"}', values: '0x22'}
+  - {series: 'taskd_log_stalled_seconds{job="taskd-b",instance="b1"}', values: '5+5x22'}
+  alert_rule_test:
+  - {eval_time: 35s, alertname: TaskdNotServing, exp_alerts: []}
+  - eval_time: 70s
+    alertname: TaskdNotServing
+    exp_alerts:
+    - exp_labels: {job: taskd, severity: critical}
+      exp_annotations:
+        summary: The leader of cluster taskd is not serving requests
+        description: Requests time out, or changes are rejected. Run taskd cluster status to find the cause.
+        runbook: docs/guides/monitoring.md#taskdnotserving
+  - {eval_time: 35s, alertname: TaskdComponentStalled, exp_alerts: []}
+  - eval_time: 70s
+    alertname: TaskdComponentStalled
+    exp_alerts:
+    - exp_labels: {job: taskd, instance: n1, component: archive, severity: warning}
+      exp_annotations:
+        summary: The archive component on n1 is not making progress
+        description: Check the log of the node, and restart it.
+        runbook: docs/guides/monitoring.md#taskdcomponentstalled
+
 # n1 stalls at 10 s and hands over to n2 at 20 s. At 60 s, n2 also stalls and loses contact with a member.
 - interval: 5s
   input_series:

@@ -47,6 +47,26 @@ groups:
         ZooKeeper, and ZooKeeper's disk and load.
       runbook: docs/guides/monitoring.md#taskdlogstalled
 
+  - alert: TaskdNotServing
+    expr: >-
+      min by (job) (taskd_dispatcher_serving) == 0
+      unless on (job) max by (job) (taskd_log_stalled_seconds) > 0
+    for: 30s
+    labels: {severity: critical}
+    annotations:
+      summary: The leader of cluster {{ $labels.job }} is not serving requests
+      description: Requests time out, or changes are rejected. Run taskd cluster status to find the cause.
+      runbook: docs/guides/monitoring.md#taskdnotserving
+
+  - alert: TaskdComponentStalled
+    expr: max by (job, instance, component) (taskd_component_stalled_seconds) > 0
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: The {{ $labels.component }} component on {{ $labels.instance }} is not making progress
+      description: Check the log of the node, and restart it.
+      runbook: docs/guides/monitoring.md#taskdcomponentstalled
+
   - alert: TaskdMemberUnreachable
     expr: max by (job) (taskd_members_unreachable) > 0
     for: 1m
