@@ -78,7 +78,7 @@ fn describe(status: &ClusterStatus) -> String {
                 bytes(log.bytes),
                 log.segments,
                 bytes(log.live_bytes),
-                log.live_bytes.saturating_mul(100) / log.budget_bytes.max(1),
+                proto::status::log_percent(log),
                 bytes(log.budget_bytes)
             ),
         ));

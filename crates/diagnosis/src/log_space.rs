@@ -13,7 +13,7 @@ const BUDGET_ALARM: u64 = 80;
 /// Reports that the task log is full or nearly full, so that new tasks are refused now or soon.
 pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
     let log = input.log.as_ref()?;
-    let percent = log.live_bytes.saturating_mul(100) / log.budget_bytes.max(1);
+    let percent = proto::status::log_percent(log);
     let (service, root) = (name(&input.service), &input.service.root);
     let raise_quota = format!(
         "raise {service}'s quota in zkCli.sh: show it with `listquota {root}` and set it with \
@@ -42,7 +42,6 @@ pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
     }
     if let Some(key_bytes) = proto::status::dominant_key_bytes(log) {
         let keys = key_bytes.saturating_mul(100) / log.budget_bytes.max(1);
-        // Outdated records count too, so submissions fail somewhat before the live records fill the budget.
         return Some(Finding::new(
             format!(
                 "the task log uses {percent}% of {of}, and idempotency keys of finished tasks alone \
@@ -51,7 +50,11 @@ pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
             format!("lower tasks.idempotency_count or tasks.idempotency_retention, or {raise}"),
         ));
     }
-    let next = if percent >= 100 { "new tasks are rejected" } else { "new tasks will be rejected at 100%" };
+    let next = if percent >= 100 {
+        "new tasks are rejected for kinds with a large backlog"
+    } else {
+        "new tasks will be rejected at 100%"
+    };
     Some(Finding::new(
         format!("the task log uses {percent}% of {of}; {next}"),
         Remedy::typed("taskd task list --state queued", |list| {

@@ -4,7 +4,7 @@
 use crate::finding::Finding;
 use crate::input::StatusInput;
 
-/// Reports the schedules whose runs do not start.
+/// Reports the schedules whose runs do not start, and the results that their consumers will not receive.
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let Some(work) = &input.stalled_work else { return Vec::new() };
     let described = work.first_schedules.iter().map(|(name, cause)| Finding {
@@ -18,6 +18,11 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         let words = format!("{others} more {schedules} stalled");
         findings.push(Finding::new(words, "run taskd schedule list to see the cause for each schedule"));
     }
+    findings.extend(
+        work.lost_results
+            .iter()
+            .map(|lost| Finding { words: lost.problem.clone(), remedy: lost.remedy.clone().map(Into::into) }),
+    );
     findings
 }
 

@@ -17,6 +17,7 @@
 mod abandonment;
 mod adoption;
 mod archive;
+mod backpressure;
 mod bulk;
 mod configure;
 mod countdowns;
@@ -72,6 +73,7 @@ use rand::rngs::StdRng;
 use task_store::{Database, Retention, Task};
 use tokio::sync::watch;
 
+use self::backpressure::Backpressure;
 use self::feed::NodesSeen;
 use self::notices::Notices;
 use self::runs::Runs;
@@ -146,6 +148,11 @@ pub(crate) struct Core {
     nodeless: Box<NodelessScan>,
     /// Size of the log at the last measurement, and the retention limits that follow from it. None before the first measurement.
     measured: Option<(LogStatus, Retention)>,
+    /// Bytes beyond the log's budget that accounts share.
+    reserve_bytes: u64,
+    /// Size of the results that unfinished work needs and that have not been written yet.
+    unwritten_result_bytes: u64,
+    backpressure: Box<Backpressure>,
     effects: Vec<Effect>,
     /// News for the feed of changes that the tasks' states do not tell.
     news: Vec<News>,
@@ -188,6 +195,9 @@ impl Core {
             hook_slots: Box::default(),
             nodeless: Box::new(NodelessScan::new(now)),
             measured: None,
+            reserve_bytes: 0,
+            unwritten_result_bytes: 0,
+            backpressure: Box::default(),
             effects: Vec::new(),
             news: Vec::new(),
             nodes_seen: NodesSeen::new(now.at + fresh),
@@ -246,6 +256,10 @@ impl Core {
         for id in consumers {
             progress.step();
             core.db.retain_inputs(id);
+        }
+        for id in core.db.iter().map(Task::id).collect::<Vec<_>>() {
+            progress.step();
+            core.db.charge(id);
         }
         core.recover_operations(now);
         core.recover_rates(now, &rated);
@@ -340,9 +354,13 @@ impl Core {
                 task.not_before_ms = None;
             }
             task.push_attempt(attempt.clone());
-            attempt
+            (attempt, task.step_of().is_some())
         });
-        let Some(attempt) = attempt else { return };
+        let Some((attempt, is_step)) = attempt else { return };
+        if is_step || self.db.is_input(id) {
+            // The next assignment has to see the space that is expected for this result.
+            self.db.charge(id);
+        }
         self.clear_queue_deadline(id);
         self.count_rate(now, id);
         let attempt_id = attempt_id(id, attempt.number);
@@ -402,6 +420,8 @@ impl Core {
 
     /// Returns the changes that have to be appended to the log, in this order, and treats them as written.
     pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+        self.unwritten_result_bytes = 0;
+        self.recheck_few_holds();
         self.db.take_changes()
     }
 

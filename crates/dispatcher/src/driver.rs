@@ -140,8 +140,6 @@ pub(crate) struct Driver {
     /// The reason why ZooKeeper takes no writes at the moment, if that is so. Meanwhile changes are refused, and reads are
     /// answered at once.
     refusing: Option<LogLimit>,
-    /// True while the log rejects changes because even its reserve is used up.
-    is_log_full: bool,
     /// Wall-clock time of the newest changes that were handed to the log, in milliseconds since 1970. `committed_ms` is the same
     /// for the newest committed changes.
     decided_ms: u64,
@@ -164,7 +162,8 @@ impl fmt::Debug for Driver {
 }
 
 impl Driver {
-    pub(crate) fn new(core: Core, parts: Parts) -> Self {
+    pub(crate) fn new(mut core: Core, parts: Parts) -> Self {
+        core.measure(parts.log.status(), parts.log.reserve());
         let log_failure = parts.log.failure();
         // Taken from the log as it is: changes of this term may never commit, and the next term then needs these payloads.
         let referenced = core.db().iter().flat_map(|task| task.bodies().cloned()).collect();
@@ -189,7 +188,6 @@ impl Driver {
             journal,
             failures: FailureLog::default(),
             refusing: None,
-            is_log_full: false,
             decided_ms: 0,
             committed_ms: 0,
             purged_ms: 0,
@@ -379,7 +377,7 @@ impl Driver {
         if self.parts.lease.holds() {
             // Until a purge has committed, the log may still count its bytes, and more tasks would be purged for them.
             if self.committed_ms >= self.purged_ms || self.groups.is_empty() && self.unwritten.is_empty() {
-                self.core.measure(self.parts.log.status());
+                self.core.measure(self.parts.log.status(), self.parts.log.reserve());
             }
             let purges = self.purging.tick();
             if purges {

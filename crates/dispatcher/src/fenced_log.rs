@@ -191,8 +191,8 @@ impl Log for Fenced {
         }
         let failpoints = self.failpoints.clone();
         let commit = self.handle.append(changes).map_err(|error| match error {
-            AppendRefused::Full { .. } => Refused::Full,
-            AppendRefused::QueueFull { .. } => Refused::Busy,
+            // The dispatcher's changes are urgent, so `Full` does not occur.
+            AppendRefused::Full { .. } | AppendRefused::QueueFull { .. } => Refused::Busy,
             AppendRefused::TooLarge { .. } => Refused::TooLarge,
             AppendRefused::Stopped => Refused::Stopped,
         })?;
@@ -210,6 +210,10 @@ impl Log for Fenced {
         self.handle.room()
     }
 
+    fn reserve(&self) -> u64 {
+        self.handle.stats().reserve_bytes
+    }
+
     fn status(&self) -> LogStatus {
         self.handle.stats().into()
     }
@@ -219,7 +223,7 @@ impl Log for Fenced {
         async move { handle.put_body(key, data).await.map_err(body_failure) }.boxed()
     }
 
-    fn put_result(&self, key: u128, data: Bytes) -> BoxFuture<'static, Result<BodyRef, BodyFailure>> {
+    fn put_urgent_body(&self, key: u128, data: Bytes) -> BoxFuture<'static, Result<BodyRef, BodyFailure>> {
         let handle = self.handle.clone();
         async move { handle.put_urgent_body(key, data).await.map_err(body_failure) }.boxed()
     }

@@ -12,6 +12,9 @@ pub(crate) fn why_ended(task: &Task) -> (String, Option<String>) {
         return (note.to_string(), retry);
     }
     match task.state {
+        TaskState::Succeeded if task.has_lost_result() => {
+            ("the task succeeded, but the task log had no room for its result".to_owned(), retry)
+        }
         TaskState::Succeeded if task.run.is_some() => ("the run succeeded".to_owned(), None),
         TaskState::Succeeded => (format!("attempt {} succeeded", task.attempt_count), None),
         TaskState::Cancelled => ("the task was cancelled and is not running".to_owned(), retry),

@@ -17,9 +17,6 @@ pub use crate::standby::StandbyDatabase;
 /// Reason why the log refused changes. Nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// The log has reached its size limit.
-    #[error("the task log budget is exhausted")]
-    Full,
     /// Too many changes wait to be written; try again later.
     #[error("too many pending writes to the task log")]
     Busy,
@@ -65,7 +62,7 @@ pub type Commit = BoxFuture<'static, Result<(), Failure>>;
 /// The log in which the leader stores all changes of tasks, schedules and settings. No method blocks its thread.
 pub trait Log: Debug + Send + Sync {
     /// Queues changes to be written after all earlier ones. Either all changes of one call are written, or none. Commits complete
-    /// in the order of the calls.
+    /// in the order of the calls. The size of the log is never a reason to reject changes.
     ///
     /// # Errors
     /// The changes were not queued.
@@ -74,14 +71,19 @@ pub trait Log: Debug + Send + Sync {
     /// Returns the number of bytes that new tasks may still occupy.
     fn room(&self) -> u64;
 
+    /// Returns the number of bytes beyond the budget within which the dispatcher has to keep accepted work.
+    fn reserve(&self) -> u64 {
+        0
+    }
+
     /// Returns the size and the limits of the log.
     fn status(&self) -> LogStatus;
 
     /// Stores a large payload separately. No payload may have been stored under this key before.
     fn put_body(&self, key: u128, data: Bytes) -> BoxFuture<'static, Result<BodyRef, BodyFailure>>;
 
-    /// Stores a large result like a payload. It may exceed the budget slightly, because a full log drains only if tasks can finish.
-    fn put_result(&self, key: u128, data: Bytes) -> BoxFuture<'static, Result<BodyRef, BodyFailure>> {
+    /// Stores a large payload or result that may exceed the budget.
+    fn put_urgent_body(&self, key: u128, data: Bytes) -> BoxFuture<'static, Result<BodyRef, BodyFailure>> {
         self.put_body(key, data)
     }
 

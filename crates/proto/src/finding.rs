@@ -52,4 +52,7 @@ pub struct StalledWork {
     /// The reason that one of the queued tasks cannot run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_task: Option<Finding>,
+    /// The successful tasks whose results were discarded because the task log had no room.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_results: Option<Finding>,
 }

@@ -544,6 +544,11 @@ pub fn is_serving(log: Option<&LogStatus>, stalls: Option<&Stalls>) -> bool {
         && stalls.is_none_or(|stalls| stalls.commit_ms.is_none() && stalls.requests_ms.is_none())
 }
 
+/// Returns the use of the log's budget in percent. It is rounded, because a log is full as soon as the next task does not fit.
+pub fn log_percent(log: &LogStatus) -> u64 {
+    (log.live_bytes.saturating_mul(200) / log.budget_bytes.max(1)).div_ceil(2)
+}
+
 /// Returns the size of the log's idempotency keys if they are at least half of its live records.
 pub fn dominant_key_bytes(log: &LogStatus) -> Option<u64> {
     log.key_bytes.filter(|bytes| *bytes > 0 && *bytes >= log.live_bytes / 2)

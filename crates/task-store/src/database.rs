@@ -1,5 +1,6 @@
 //! The task database in memory: tasks and schedules with their indices, and the changes that are not yet in the log.
 
+mod accounts;
 mod budget;
 mod entries;
 mod events;
@@ -32,6 +33,7 @@ use proto::schedule::ScheduleName;
 use proto::task::TaskState;
 use proto::{Epoch, TaskId};
 
+use self::accounts::Accounts;
 use self::entries::Entries;
 use self::finished::Finished;
 use self::purged::Purged;
@@ -47,6 +49,7 @@ use crate::record::{Key, Meta, Schedule, Task};
 use crate::shares::EvictionQueue;
 use crate::tally::Tally;
 
+pub use self::accounts::Balance;
 pub use self::holds::{FRESH, READER, WAITER};
 pub use self::listing::Cursor;
 pub use self::settings::Settings;
@@ -116,6 +119,7 @@ pub struct Database {
     tolerances: Tolerances,
     runs: Box<Runs>,
     entries: Box<Entries>,
+    accounts: Box<Accounts>,
     /// The finished tasks that wait for the archive. `None` unless a leader with an archive owns the database.
     unarchived: Option<Box<Unarchived>>,
     meta: Meta,

@@ -37,13 +37,15 @@
 
 mod record;
 pub use record::{
-    Account, Fingerprint, Meta, NEVER_STARTED, Owner, Returned, Revocation, RunRecord, Schedule,
-    ScheduleProgress, Spared, Task, Unreadable, boot_task, hook_key, hook_of, hook_task, node_key,
-    record_bytes, rules_bytes, schedule_key, tick_task, unique_key,
+    Account, Fingerprint, LOST_BY_WORKER, Meta, NEVER_STARTED, Owner, RELEASED_BY_WORKER, Returned,
+    Revocation, RunRecord, Schedule, ScheduleProgress, Spared, Task, Unreadable, boot_task, hook_key,
+    hook_of, hook_task, node_key, record_bytes, rules_bytes, schedule_key, tick_task, unique_key,
 };
 
 mod database;
-pub use database::{Backlog, Cursor, Database, FRESH, INPUTS_MAX, READER, Selection, Settings, Used, WAITER};
+pub use database::{
+    Backlog, Balance, Cursor, Database, FRESH, INPUTS_MAX, READER, Selection, Settings, Used, WAITER,
+};
 
 mod retention;
 pub use retention::Retention;

@@ -1,6 +1,7 @@
 //! Records of the task log and their encoding: the absolute state of each task or schedule, in MessagePack with named fields.
 
 mod account;
+mod charge;
 mod compact;
 mod entry;
 mod final_states;
@@ -18,6 +19,7 @@ mod run;
 mod schedule;
 mod settings;
 mod task;
+mod trimming;
 
 use bytes::{Bytes, BytesMut};
 use proto::TaskId;
@@ -25,6 +27,7 @@ use proto::task::TaskState;
 use serde::{Deserialize, Serialize};
 
 pub use self::account::Account;
+pub(crate) use self::charge::{Charge, Use};
 pub use self::entry::Owner;
 pub(crate) use self::entry::{Part, part_key, part_number};
 pub(crate) use self::final_states::{FinalStates, final_states_key, final_states_page, purged_view};
@@ -42,6 +45,7 @@ pub use self::run::RunRecord;
 pub use self::schedule::{Schedule, ScheduleProgress};
 pub(crate) use self::settings::{Configured, DrainedNode, KindQuota, Pause};
 pub use self::task::{Spared, Task};
+pub use self::trimming::{LOST_BY_WORKER, RELEASED_BY_WORKER};
 
 /// Key of the [`Meta`] record in the log. No task has this id.
 pub(crate) const META_KEY: u128 = 0;

@@ -108,7 +108,7 @@ impl LogHandle {
         self.store_body(key, data, false).await
     }
 
-    /// Like [`put_body`](Self::put_body), but may use a part of the reserve, so that a full log can still be drained.
+    /// Like [`put_body`](Self::put_body), but may exceed the budget, so that a full log can still be drained.
     ///
     /// # Errors
     /// See [`BodyError`].

@@ -15,12 +15,23 @@ const SEGMENTS_IN_QUOTA: u64 = 64;
 /// Lower bound on the size to which segments are reduced. Smaller segments would consist mostly of overhead.
 const SEGMENT_BYTES_LEAST: usize = 4 * 1024;
 
+/// Divisor of the budget for the smallest reserve, so that the reserve grows with a raised budget.
+const RESERVE_MIN: u64 = 16;
+
+/// Divisor of the live records, or of the budget and the reserve if they are larger, for the space of outdated records.
+const GARBAGE: u64 = 4;
+
+/// Divisor of a ZooKeeper quota for the least space that is left for outdated records.
+const GARBAGE_IN_QUOTA: u64 = 16;
+
+/// Ratio of a ZooKeeper quota to the budget and the reserve from which the quota is ignored. The margin covers outdated records
+/// and the records that the writer limits separately.
+const QUOTA_MARGIN: (u64, u64) = (7, 4);
+
 /// Present size of a log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Size {
     pub(super) bytes: u64,
-    /// Bytes of the log records and payloads that are still needed.
-    pub(super) live_bytes: u64,
     pub(super) segments: u64,
 }
 
@@ -29,14 +40,14 @@ pub(super) struct Size {
 pub(super) struct Bounds {
     /// Bytes available for new tasks.
     pub(super) budget_bytes: u64,
-    /// Bytes beyond the budget that only urgent changes may use, such as the outcomes of tasks.
+    /// Bytes beyond the budget within which the writer of urgent changes should stay.
     pub(super) reserve_bytes: u64,
+    /// Bytes that live and outdated records together may occupy under a ZooKeeper quota.
+    pub(super) quota_bytes: Option<u64>,
     /// Size at which a segment is full, in bytes.
     pub(super) segment_bytes: usize,
     /// Upper bound on the number of segments.
     pub(super) segments_max: u64,
-    /// True if these limits are due to a ZooKeeper quota, false if they are the configured ones.
-    pub(super) by_quota: bool,
 }
 
 impl Bounds {
@@ -48,25 +59,29 @@ impl Bounds {
         let segments_max = quota.nodes.and_then(|nodes| nodes.of(size.segments));
         let own = Self {
             budget_bytes: options.budget_bytes,
-            reserve_bytes: options.reserve_bytes,
+            reserve_bytes: options.reserve_bytes.max(options.budget_bytes / RESERVE_MIN),
+            quota_bytes: None,
             segment_bytes: segment_bytes.max(least),
             segments_max: segments_max.map_or(u64::MAX, |most| most / 4 * 3),
-            by_quota: false,
         };
-        let all = options.budget_bytes + options.reserve_bytes;
         let Some(most) = quota.bytes.and_then(|bytes| bytes.of(size.bytes)) else { return own };
-        if most >= all + CLEANING * segment_bytes as u64 {
-            return own;
-        }
         let fair = usize::try_from(most / SEGMENTS_IN_QUOTA).unwrap_or(usize::MAX);
         let segment_bytes = segment_bytes.min(fair).max(least);
         let usable = most.saturating_sub(CLEANING * segment_bytes as u64);
-        let reserve_bytes = options.reserve_bytes.min(usable / 8);
-        let budget_bytes = options.budget_bytes.min(usable - reserve_bytes);
-        // If live data fills the quota, cleaning cannot make room. Urgent changes are then written for as long as the
-        // servers accept them.
-        let reserve_bytes = if size.live_bytes >= usable { all } else { reserve_bytes };
-        Self { budget_bytes, reserve_bytes, segment_bytes, by_quota: true, ..own }
+        if usable / QUOTA_MARGIN.0 * QUOTA_MARGIN.1 >= own.budget_bytes.saturating_add(own.reserve_bytes) {
+            return own;
+        }
+        let reserve_bytes = own.reserve_bytes.min(usable / 8);
+        let budget_bytes = own.budget_bytes.min(usable - reserve_bytes - usable / GARBAGE_IN_QUOTA);
+        Self { budget_bytes, reserve_bytes, segment_bytes, quota_bytes: Some(usable), ..own }
+    }
+
+    /// Returns the size below which compaction keeps a log with `live_bytes`.
+    pub(super) fn ceiling_bytes(&self, live_bytes: u64) -> u64 {
+        let live_max = live_bytes.max(self.budget_bytes.saturating_add(self.reserve_bytes));
+        // If live records fill the quota, compaction cannot make room. Changes are then written while the servers accept them.
+        let quota = self.quota_bytes.filter(|quota| *quota > live_bytes);
+        live_max.saturating_add(live_max / GARBAGE).min(quota.unwrap_or(u64::MAX))
     }
 }
 
@@ -79,24 +94,23 @@ mod tests {
     fn a_quota_below_the_budget_takes_its_place() {
         const MIB: u64 = 1024 * 1024;
         let options = LogOptions::default();
-        let (size, others) = (Size { bytes: MIB, live_bytes: MIB / 2, segments: 40 }, MIB / 2);
+        let (size, others) = (Size { bytes: MIB, segments: 40 }, MIB / 2);
         let bounds = |most, size: Size| {
             let quota = Quota { bytes: Some(Share { most, used: size.bytes + others }), nodes: None };
             Bounds::new(&options, Some(quota), size, options.segment_bytes_max)
         };
         let free = Bounds::new(&options, None, size, options.segment_bytes_max);
-        assert!(!free.by_quota && free.budget_bytes == options.budget_bytes);
+        assert!(free.quota_bytes.is_none() && free.budget_bytes == options.budget_bytes);
         assert_eq!(bounds(1024 * MIB, size), free, "it is far away");
         assert_eq!(bounds(MIB, size), free, "it is not enforced, or the servers refuse by themselves");
         for most in [2, 5, 20, 100, 280].map(|most| most * MIB) {
-            let Bounds { budget_bytes, reserve_bytes, segment_bytes, by_quota, .. } = bounds(most, size);
-            assert!(by_quota, "{most}");
+            let Bounds { budget_bytes, reserve_bytes, segment_bytes, quota_bytes, .. } = bounds(most, size);
+            assert!(quota_bytes.is_some(), "{most}");
             assert!(budget_bytes + reserve_bytes + others + CLEANING * segment_bytes as u64 <= most);
             assert!(budget_bytes >= (most - others) / 4 * 3, "{most} leave {budget_bytes}");
         }
-        let full =
-            bounds(5 * MIB, Size { bytes: 4 * MIB + MIB / 2, live_bytes: 4 * MIB + MIB / 2, segments: 80 });
-        assert!(full.budget_bytes < 4 * MIB && full.reserve_bytes > options.budget_bytes, "{full:?}");
+        let full = bounds(5 * MIB, Size { bytes: 4 * MIB + MIB / 2, segments: 80 });
+        assert!(full.budget_bytes < 4 * MIB && full.ceiling_bytes(5 * MIB) > 5 * MIB, "{full:?}");
     }
 
     #[test]

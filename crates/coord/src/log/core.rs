@@ -10,6 +10,8 @@
 //! **Invariant**: no segment is sent while any is doubtful.
 //!
 //! **Invariant**: an append is confirmed only after all earlier ones.
+//!
+//! **Invariant**: an urgent change is never rejected for lack of space, and waits for a bounded amount of compaction.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -121,6 +123,8 @@ pub(super) struct Core<T> {
     queue_bytes: usize,
     flight: VecDeque<Flight<T>>,
     body_bytes: u64,
+    /// Bytes of old segments that have to be compacted before further appends are written.
+    cleaning_debt: u64,
     state: State,
 }
 
@@ -143,6 +147,7 @@ impl<T> Core<T> {
             queue_bytes: 0,
             flight: VecDeque::new(),
             body_bytes,
+            cleaning_debt: 0,
             state: State::Open,
         }
     }
@@ -169,9 +174,8 @@ impl<T> Core<T> {
             return Err(AppendRefused::QueueFull { queued_bytes: self.queue_bytes });
         }
         let urgent = changes.iter().any(|change| change.urgent);
-        let (used_bytes, budget_bytes) = (self.used_bytes(), self.bounds.budget_bytes);
-        let limit = if urgent { budget_bytes + self.bounds.reserve_bytes } else { budget_bytes };
-        if used_bytes + bytes as u64 > limit {
+        let (used_bytes, budget_bytes) = (self.admitted_bytes(), self.bounds.budget_bytes);
+        if !urgent && used_bytes + bytes as u64 > budget_bytes {
             return Err(AppendRefused::Full { used_bytes, budget_bytes });
         }
         self.queue_bytes += bytes;
@@ -220,8 +224,10 @@ impl<T> Core<T> {
         let mut encoder =
             Encoder::new(if needs_cleaning { payload_max } else { self.queue_bytes.min(payload_max) });
         let mut tickets = Vec::new();
+        let only_cleans =
+            needs_cleaning && self.state == State::Open && self.cleaning_debt >= payload_max as u64;
         self.index.begin_segment();
-        while let Some(next) = self.queue.front() {
+        while !only_cleans && let Some(next) = self.queue.front() {
             if !tickets.is_empty() && encoder.payload_bytes() + next.bytes > payload_max - share {
                 break;
             }
@@ -243,13 +249,16 @@ impl<T> Core<T> {
         let mut deletes = self.index.oldest()..self.index.oldest();
         let unconfirmed = self.flight.front().map_or(sequence, |flight| flight.sealed.sequence);
         if needs_cleaning {
-            deletes = self.index.clean(&mut encoder, payload_max, unconfirmed);
+            deletes = self.clean(&mut encoder, payload_max, unconfirmed);
         } else {
+            self.cleaning_debt = 0;
             self.move_early(&mut encoder, payload_max, unconfirmed);
         }
         if tickets.is_empty() && deletes.is_empty() && encoder.payload_bytes() == 0 {
             self.index.abort_segment();
-            return Take::Nothing;
+            // Appends do not wait for a compaction that cannot proceed.
+            self.cleaning_debt = 0;
+            return if only_cleans { self.seal() } else { Take::Nothing };
         }
         let header = Header { epoch: self.epoch, writer: self.writer, sequence, oldest: self.index.oldest() };
         let bytes = encoder.finish(header);
@@ -388,13 +397,21 @@ impl<T> Core<T> {
         self.index.bytes() + self.queue_bytes as u64 + self.body_bytes
     }
 
-    /// Reserves space for a large payload; an urgent one may use a quarter of the reserve. Fails with the used bytes and the
-    /// budget if there is not enough.
+    fn live_bytes(&self) -> u64 {
+        self.index.live_bytes() + self.body_bytes
+    }
+
+    /// Returns the bytes that count against the budget. Outdated records do not, so freed space is usable immediately.
+    fn admitted_bytes(&self) -> u64 {
+        self.live_bytes() + self.queue_bytes as u64
+    }
+
+    /// Reserves space for a large payload; only a ZooKeeper quota limits an urgent one. Fails with the used bytes and the budget
+    /// if there is not enough.
     pub(super) fn reserve_body(&mut self, bytes: u64, urgent: bool) -> Result<(), (u64, u64)> {
-        let used = self.used_bytes();
-        let extra = if urgent { self.bounds.reserve_bytes / 4 } else { 0 };
-        if used + bytes > self.bounds.budget_bytes + extra {
-            return Err((used, self.bounds.budget_bytes));
+        let exceeds_quota = self.bounds.quota_bytes.is_some_and(|quota| self.used_bytes() + bytes > quota);
+        if exceeds_quota || !urgent && self.admitted_bytes() + bytes > self.bounds.budget_bytes {
+            return Err((self.admitted_bytes(), self.bounds.budget_bytes));
         }
         self.body_bytes += bytes;
         Ok(())
@@ -412,11 +429,7 @@ impl<T> Core<T> {
     }
 
     fn rebound(&mut self) {
-        let size = Size {
-            bytes: self.index.bytes() + self.body_bytes,
-            live_bytes: self.index.live_bytes() + self.body_bytes,
-            segments: self.index.segments(),
-        };
+        let size = Size { bytes: self.index.bytes() + self.body_bytes, segments: self.index.segments() };
         self.bounds = Bounds::new(&self.options, self.quota, size, self.segment_bytes);
     }
 
@@ -431,7 +444,7 @@ impl<T> Core<T> {
         if self.refused.is_some() || self.index.segments() >= self.bounds.segments_max {
             return 0;
         }
-        self.bounds.budget_bytes.saturating_sub(self.used_bytes())
+        self.bounds.budget_bytes.saturating_sub(self.admitted_bytes())
     }
 
     /// Returns the reason why the log may grow less than configured; `None` if the configured limits apply.
@@ -440,7 +453,7 @@ impl<T> Core<T> {
             Some(Limit::RequestBytes { .. }) => Some(LogLimit::RequestBytes),
             Some(Limit::Quota | Limit::LocalSession) => Some(LogLimit::QuotaExceeded),
             None if self.index.segments() >= self.bounds.segments_max => Some(LogLimit::QuotaNodes),
-            None if self.bounds.by_quota => Some(LogLimit::Quota),
+            None if self.bounds.quota_bytes.is_some() => Some(LogLimit::Quota),
             None => None,
         }
     }
@@ -449,8 +462,9 @@ impl<T> Core<T> {
     pub(super) fn stats(&self) -> LogStats {
         LogStats {
             bytes: self.used_bytes() - self.queue_bytes as u64,
-            live_bytes: self.index.live_bytes() + self.body_bytes,
+            live_bytes: self.live_bytes(),
             budget_bytes: self.bounds.budget_bytes,
+            reserve_bytes: self.bounds.reserve_bytes,
             segments: self.index.segments(),
             queued_bytes: self.queue_bytes as u64,
             limit: self.limit(),

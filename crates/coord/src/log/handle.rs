@@ -109,7 +109,7 @@ impl LogHandle {
     /// [`Commit`] resolves when the changes are durable.
     ///
     /// Each change of a key needs a higher revision than the one before; a change with a lower one is skipped. If any
-    /// change is `urgent`, all of them may use the space that is reserved for urgent changes.
+    /// change is `urgent`, all of them may exceed the budget.
     ///
     /// An empty list writes nothing new. Its commit proves that all earlier changes are durable and that this node
     /// still leads.

@@ -85,7 +85,7 @@ pub struct Change {
     pub revision: u64,
     /// The new state, encoded; `None` deletes the key.
     pub body: Option<Bytes>,
-    /// True if the change may exceed the log's budget, up to a reserve. Meant for changes that must not be refused,
+    /// True if the change may exceed the log's budget. Meant for changes that must not be refused,
     /// above all the outcomes of tasks.
     pub urgent: bool,
 }

@@ -29,10 +29,10 @@ pub struct LogOptions {
     pub linger: Duration,
     /// Upper bound on the size of changes that wait to be written, in bytes.
     pub queue_bytes_max: usize,
-    /// Budget in bytes for the log, large payloads and queued changes. Beyond it, only urgent changes are accepted.
+    /// Budget in bytes for live records, large payloads and queued changes. Beyond it, only urgent changes are accepted.
     /// Every ZooKeeper server keeps all of this data in its heap.
     pub budget_bytes: u64,
-    /// Bytes beyond the budget that urgent changes may use.
+    /// Bytes beyond the budget within which the writer of urgent changes should stay; at least a sixteenth of the budget.
     pub reserve_bytes: u64,
 }
 
@@ -83,6 +83,8 @@ pub struct LogStats {
     pub live_bytes: u64,
     /// Budget in bytes: the configured one, or less under a ZooKeeper quota.
     pub budget_bytes: u64,
+    /// Reserve in bytes: the configured one, or less under a ZooKeeper quota.
+    pub reserve_bytes: u64,
     /// Number of segments.
     pub segments: u64,
     /// Size of the changes that wait to be written, in bytes.
@@ -94,13 +96,13 @@ pub struct LogStats {
 impl LogStats {
     /// Returns whether at least 80 % of the budget is used.
     pub fn alarm(&self) -> bool {
-        self.bytes + self.queued_bytes >= self.budget_bytes / ALARM.1 * ALARM.0
+        self.live_bytes + self.queued_bytes >= self.budget_bytes / ALARM.1 * ALARM.0
     }
 }
 
 impl From<LogStats> for LogStatus {
     fn from(stats: LogStats) -> Self {
-        let LogStats { bytes, live_bytes, budget_bytes, segments, queued_bytes: _, limit } = stats;
+        let LogStats { bytes, live_bytes, budget_bytes, segments, limit, .. } = stats;
         Self { bytes, live_bytes, budget_bytes, segments, limit, key_bytes: None }
     }
 }

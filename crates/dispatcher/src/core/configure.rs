@@ -105,7 +105,7 @@ impl Core {
                 examined.notes.push(note);
             }
         }
-        if bytes > room {
+        if bytes > self.definition_room(room) {
             examined.refusals.push(super::requests::full().message);
         }
         examined.refusals.extend(self.too_many(workload));

@@ -108,6 +108,12 @@ impl Core {
         if let Some(limit) = self.kind_exhausted(&need.kind) {
             return self.queue.hold(place, limit);
         }
+        if let Some(limit) = self.hold_for_space(task) {
+            return self.queue.set_aside(place, limit);
+        }
+        if self.await_repeated_input(now, task) {
+            return;
+        }
         let stored = self.db.get(task);
         let rules = stored.map(|task| task.spec.rules());
         if let Some(limit) = rules.and_then(|rules| self.exhausted(&rules.limits)) {

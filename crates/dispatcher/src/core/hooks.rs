@@ -147,10 +147,10 @@ impl Core {
 
         self.check_kind(KIND)?;
         if !self.hook_slots.waiting().admits(hook_slots::account(&spec), 1, WAITING_EXEMPT) {
-            self.check_room(KIND, spec.payload.len() as u64).map_err(|error| error.message)?;
+            self.check_room(&spec).map_err(|error| error.message)?;
         }
         let bytes = record_bytes(&spec) + spec.payload.len() as u64;
-        *room = room.checked_sub(bytes).ok_or("the task log budget is exhausted")?;
+        *room = self.admit_bytes(*room, &spec, bytes).ok_or("the task log budget is exhausted")?;
         self.create(now, hook, spec, None);
         self.db.write_first(hook);
         Ok(Some(hook))

@@ -1,42 +1,176 @@
-//! The thresholds at which the task log has no room for results, tracebacks and new runs.
+//! Shares the space in the task log among [accounts](Account::in_log). ADR 26 has the rationale.
+//!
+//! The log never rejects a change that the dispatcher has decided on, so growth is limited here, before the decision. Below the
+//! budget, any account may use any amount. Above it, an account may use its *allowance*: a quarter of the free reserve. No number
+//! of accounts can therefore exhaust the reserve for a smaller one.
+//!
+//! | growth | limit |
+//! |---|---|
+//! | new tasks | rejected beyond the allowance |
+//! | attempt history and errors | trimmed from three quarters of the budget on |
+//! | first attempts, and results that unfinished work needs | [delayed](super::backpressure) beyond the allowance |
+//! | checkpoints | do not grow beyond the allowance once half of the reserve is used |
+//! | finished tasks, final states, the archive's backlog, notices | limits of their own, which reduce no allowance |
 
-use proto::status::LogStatus;
+use proto::api::{ApiError, ApiErrorKind};
+use proto::status::{LogLimit, LogStatus, dominant_key_bytes};
+use proto::task::TaskSpec;
+use proto::worker::INPUTS_BYTES_MAX;
+use task_store::{Account, Task};
 
-/// Size of a result or an error message that is stored even in a full log, in bytes. It is less than the rest of an attempt's record.
-pub(super) const NEGLIGIBLE_BYTES: usize = 64;
+use super::Core;
 
-/// Divisor of the log's budget for the space that retained results may occupy beyond it. Submissions stop at the budget, so this
-/// lets a full queue drain.
-const OVERDRAFT: u64 = 64;
+/// Size of a result or a checkpoint that is stored even in a full log, in bytes. It is less than the rest of an attempt's record.
+const NEGLIGIBLE_BYTES: usize = 64;
 
-/// Divisor of the log's budget for the space that new runs and the tracebacks of unfinished tasks leave free.
-const HEADROOM: u64 = 8;
+/// Divisor of the free reserve for the allowance of one account.
+const ALLOWANCE: u64 = 4;
 
-/// The capacity of the log for further changes.
+/// Divisor of the reserve for the growth that each account is allowed at any fill level.
+const ALLOWANCE_MIN: u64 = 256;
+
+/// Divisor of `tasks.queue_tasks_max` for the further tasks that the allowances of small accounts are taken from.
+const QUEUE_RESERVE: u64 = 8;
+
+/// Size of the records that one tick rewrites in order to trim them, in bytes. More would delay other commits.
+const TRIMMED_BYTES_MAX: u64 = 256 * 1024;
+
+/// Whether the log commits changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogState {
     Writable,
-    /// The log is nearly full, so the records of unfinished tasks must not grow by more than is necessary.
-    Tight,
-    /// The log is over its budget, so results that retention could not purge have to wait.
-    OverBudget,
     /// Nothing commits. Leases are renewed, and everything else waits.
     Stalled,
 }
 
-impl LogState {
-    /// Returns the state of a log that commits.
-    pub(crate) const fn of(log: &LogStatus) -> Self {
-        match log.budget_bytes {
-            0 => Self::Writable,
-            budget if log.live_bytes > budget + budget / OVERDRAFT => Self::OverBudget,
-            budget if log.live_bytes > budget - headroom(log) => Self::Tight,
-            _ => Self::Writable,
-        }
+/// The limits of the log, and the part of it that retention cannot reclaim, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Space {
+    pub(super) budget: u64,
+    pub(super) reserve: u64,
+    pub(super) used: u64,
+}
+
+impl Space {
+    fn allowance(self) -> u64 {
+        self.reserve.saturating_sub(self.used.saturating_sub(self.budget)) / ALLOWANCE
+    }
+
+    /// Returns true if an account whose tasks have grown by `bytes` since their admission must not grow further.
+    pub(super) fn is_exceeded_by(self, bytes: u64) -> bool {
+        self.used > self.budget && bytes > self.allowance().max(self.reserve / ALLOWANCE_MIN)
+    }
+
+    pub(super) const fn plus(self, bytes: u64) -> Self {
+        Self { used: self.used + bytes, ..self }
+    }
+
+    /// Returns true if more than this many quarters of the reserve are used.
+    const fn is_beyond(self, quarters: u64) -> bool {
+        self.used > self.budget + self.reserve / 4 * quarters
     }
 }
 
-/// Returns the number of bytes that are left free for the work that has already been accepted.
-pub(super) const fn headroom(log: &LogStatus) -> u64 {
-    log.budget_bytes / HEADROOM
+impl Core {
+    /// Adapts retention and trimming to the present size of the log. Call this only if that size reflects all earlier purges.
+    pub(crate) fn measure(&mut self, log: LogStatus, reserve_bytes: u64) {
+        self.measured = Some((self.db.log_status(log), self.db.fit(self.settings.retention, &log)));
+        self.reserve_bytes = reserve_bytes;
+        let Some(space) = self.space() else { return };
+        let is_tight = space.used > space.budget / 4 * 3;
+        self.db.trim_retrying(is_tight.then_some(reserve_bytes / ALLOWANCE_MIN), TRIMMED_BYTES_MAX);
+        self.db.set_archive_has_space(!(log.limit == Some(LogLimit::Quota) && space.is_beyond(2)));
+    }
+
+    /// Returns `None` if the log has no budget, or has not been measured yet.
+    pub(super) fn space(&self) -> Option<Space> {
+        let (log, _) = self.measured.filter(|(log, _)| log.budget_bytes > 0)?;
+        // A quota of ZooKeeper leaves no space for records that have limits of their own.
+        let under_quota = if log.limit == Some(LogLimit::Quota) { log.live_bytes } else { 0 };
+        let used = self.db.required_bytes().max(under_quota) + self.unwritten_result_bytes;
+        Some(Space { budget: log.budget_bytes, reserve: self.reserve_bytes, used })
+    }
+
+    /// Returns the room that is left in the budget after a new task of `bytes`. Returns `None` if the task fits neither into the
+    /// budget nor into its account's allowance.
+    pub(super) fn admit_bytes(&self, room: u64, spec: &TaskSpec, bytes: u64) -> Option<u64> {
+        room.checked_sub(bytes).or_else(|| self.fits_allowance(spec, bytes).then_some(0))
+    }
+
+    /// Returns true if the account of `spec` may add tasks of `bytes` to a full log.
+    pub(crate) fn fits_allowance(&self, spec: &TaskSpec, bytes: u64) -> bool {
+        let (Some((log, _)), Some(space)) = (self.measured, self.space()) else { return false };
+        // An idempotency key outlives its task, and is then charged to no account.
+        let adds_key = spec.idempotency_key.is_some() && proto::hook::key(spec).is_none();
+        if log.limit.is_some_and(|it| it != LogLimit::Quota) || adds_key && dominant_key_bytes(&log).is_some()
+        {
+            return false;
+        }
+        let account = self.db.balance(Account::in_log(spec));
+        // The numbers of schedules and jobs are limited, so each can always have one task.
+        let is_first = account.open == 0 && (spec.origin.is_some() || spec.rules().step.is_some());
+        is_first || account.open_bytes + bytes <= space.allowance()
+    }
+
+    /// Returns the room for the definitions of schedules and jobs, so that a deployment succeeds while the log is full.
+    pub(super) fn definition_room(&self, room: u64) -> u64 {
+        let log = self.measured.filter(|(log, _)| log.limit.is_none_or(|it| it == LogLimit::Quota));
+        let space = self.space().zip(log).map(|(space, (log, _))| Space { used: log.live_bytes, ..space });
+        room.max(space.map_or(0, Space::allowance))
+    }
+
+    /// Takes `bytes` from the [room for definitions](Self::definition_room). Returns false if they do not fit.
+    pub(super) fn admit_definition(&mut self, room: &mut u64, bytes: u64) -> bool {
+        let fits = bytes <= self.definition_room(*room);
+        if fits {
+            *room = room.saturating_sub(bytes);
+            self.measured.iter_mut().for_each(|(log, _)| log.live_bytes += bytes);
+        }
+        fits
+    }
+
+    /// Checks whether the limit for unfinished tasks allows another one. Like the budget, the limit has a reserve for small accounts.
+    ///
+    /// # Errors
+    /// The queue is full.
+    pub(super) fn check_queue(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        let (open, max) = (self.db.open_len() as u64, self.settings.queue_tasks_max as u64);
+        let allowance = || (max / QUEUE_RESERVE).saturating_sub(open - max) / ALLOWANCE;
+        if open < max || self.db.balance(Account::in_log(spec)).open < allowance() {
+            return Ok(());
+        }
+        let message = format!(
+            "the queue is full (limit: {max} waiting or running tasks); nothing was queued. Try again later"
+        );
+        Err(ApiError::new(ApiErrorKind::Full, message))
+    }
+
+    /// Returns true if a result of `bytes` can be stored. Backpressure ensures this unless results are much larger than expected.
+    pub(super) fn has_room_for_result(&self, task: &Task, bytes: usize) -> bool {
+        // Retention bounds all results except those that unfinished work needs.
+        let is_counted = bytes > NEGLIGIBLE_BYTES && self.db.consumer_of(task).is_some();
+        let Some(space) = self.space().filter(|_| is_counted) else { return true };
+        let pinned = |account: task_store::Balance| account.pinned_bytes + self.unwritten_result_bytes;
+        !space.plus(bytes as u64).is_beyond(3)
+            || !space.is_exceeded_by(pinned(self.db.balance(Account::in_log(&task.spec))))
+            // The log may be far beyond its budget for other reasons, for example because the budget was lowered.
+            || pinned(self.db.total_balance()) <= (space.reserve / 2).max(INPUTS_BYTES_MAX as u64)
+    }
+
+    /// Counts a result until it is written, so that later results of the same turn see it. Returns false if it does not fit.
+    pub(super) fn admit_result_bytes(&mut self, id: proto::TaskId, bytes: usize) -> bool {
+        let Some(task) = self.db.get(id).filter(|task| self.has_room_for_result(task, bytes)) else {
+            return false;
+        };
+        self.unwritten_result_bytes += self.db.consumer_of(task).map_or(0, |_| bytes as u64);
+        true
+    }
+
+    /// Returns true if the task's checkpoint can be replaced by one of `bytes`.
+    pub(super) fn has_room_for_checkpoint(&self, task: &Task, bytes: usize) -> bool {
+        let Some(space) = self.space().filter(|space| space.is_beyond(2)) else { return true };
+        let stored = task.checkpoint.as_deref().map_or(1, |it| it.as_bytes().len());
+        bytes <= stored.next_multiple_of(NEGLIGIBLE_BYTES)
+            || !space.is_exceeded_by(self.db.balance(Account::in_log(&task.spec)).retrying_bytes)
+    }
 }

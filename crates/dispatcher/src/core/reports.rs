@@ -72,10 +72,10 @@ impl Core {
     }
 
     fn save_checkpoint(&mut self, attempt: AttemptId, checkpoint: Checkpoint) {
-        let known = self.db.get(attempt.task).is_none_or(|task| {
-            task.checkpoint.as_deref().map_or(checkpoint.as_bytes().is_empty(), |kept| *kept == checkpoint)
-        });
-        if !known {
+        let Some(task) = self.db.get(attempt.task) else { return };
+        let bytes = checkpoint.as_bytes().len();
+        let known = task.checkpoint.as_deref().map_or(bytes == 0, |kept| *kept == checkpoint);
+        if !known && self.has_room_for_checkpoint(task, bytes) {
             let checkpoint = (!checkpoint.as_bytes().is_empty()).then(|| Box::new(checkpoint));
             self.db.change(attempt.task, |task| task.checkpoint = checkpoint);
         }

@@ -92,7 +92,7 @@ impl Core {
         }
         let room = || match self.db.waiting_duplicate(spec) {
             Some(waiting) => self.check_merge(waiting, spec),
-            None => self.check_room(&spec.kind, spec.payload.len() as u64),
+            None => self.check_room(spec),
         };
         self.check_hook(spec)
             .and_then(|()| self.check_abilities(spec))
@@ -148,29 +148,13 @@ impl Core {
         ))
     }
 
-    /// Checks whether the queue is full, and whether the quota of a kind allows another waiting task with a payload of this size.
+    /// Checks whether the queue is full, and whether the quota of the task's kind allows it to wait.
     ///
     /// # Errors
     /// The queue is full, or the quota is used up.
-    pub(super) fn check_room(&self, kind: &str, payload_bytes: u64) -> Result<(), ApiError> {
-        self.check_queue()?;
-        self.check_quota(kind, payload_bytes)
-    }
-
-    /// Checks whether the limit for tasks that wait or run allows another one.
-    ///
-    /// # Errors
-    /// The queue is full.
-    fn check_queue(&self) -> Result<(), ApiError> {
-        let max = self.settings.queue_tasks_max;
-        if self.db.open_len() < max {
-            return Ok(());
-        }
-        let message = format!(
-            "the queue is full (limit: {max} waiting or running tasks); nothing was queued. Try again \
-                 later"
-        );
-        Err(ApiError::new(ApiErrorKind::Full, message))
+    pub(super) fn check_room(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        self.check_queue(spec)?;
+        self.check_quota(&spec.kind, spec.payload.len() as u64)
     }
 
     /// Creates a task for each submission, or refuses it. Large payloads have already been stored separately. `room` is the
@@ -219,7 +203,7 @@ impl Core {
     /// Returns the reason why a task was just refused.
     fn refusal(&self, error: &ApiError, spec: &TaskSpec) -> Refusal {
         match error.kind {
-            ApiErrorKind::Full if self.check_queue().is_err() => Refusal::Queue,
+            ApiErrorKind::Full if self.check_queue(spec).is_err() => Refusal::Queue,
             ApiErrorKind::Full if self.check_quota(&spec.kind, spec.payload.len() as u64).is_err() => {
                 Refusal::Quota
             }
@@ -245,7 +229,7 @@ impl Core {
             }
             let inline = if body.is_some() { 0 } else { spec.payload.len() };
             let left = match self.db.waiting_duplicate(spec) {
-                Some(waiting) => room.checked_sub(record_growth(waiting, spec, body.is_some())),
+                Some(waiting) => self.admit_bytes(*room, spec, record_growth(waiting, spec, body.is_some())),
                 None => self.room_after(*room, spec, inline),
             };
             match left {

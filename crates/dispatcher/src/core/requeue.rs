@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use coord::log::BodyRef;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
-use proto::task::{Condition, Dependency, TaskState, TaskView};
+use proto::task::{AttemptEnd, Condition, Dependency, TaskState, TaskView};
 use task_store::{Owner, Spared, Task};
 
 use super::Core;
@@ -72,18 +72,25 @@ impl Core {
         if let Some(dependency) = self.unmet_dependency(task).filter(|_| unmet == Unmet::Reject) {
             return Err(self.rejection(task, dependency));
         }
-        let max = self.settings.queue_tasks_max;
-        if self.db.open_len() >= max {
-            return Err(ApiError::new(
-                ApiErrorKind::Full,
-                format!("the queue is full (limit: {max} waiting or running tasks); try again later"),
-            ));
+        if let Some(input) = self.purged_input(task).filter(|_| unmet == Unmet::Reject) {
+            let message = format!(
+                "cannot repeat task {id}: the result of its dependency {input} is no longer retained. Submit both \
+                 again, or use --ignore-dependencies"
+            );
+            return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
+        self.check_queue(&task.spec)?;
         let payload_bytes = task.body.as_ref().map_or(task.spec.payload.len() as u64, BodyRef::bytes);
         self.check_quota(&task.spec.kind, payload_bytes)?;
         // A retried task does not wait for its start time again.
         self.reopen(now, id, None);
         Ok(())
+    }
+
+    /// Returns a purged input of a task that has lost its result. Repeating the task would turn its success into a failure.
+    fn purged_input(&self, task: &Task) -> Option<TaskId> {
+        let inputs = task.has_lost_result().then(|| self.db.inputs(task))??;
+        inputs.into_iter().find(|input| self.db.get(*input).is_none())
     }
 
     /// Retries a task, and with `with_dependents` also the tasks that were cancelled because they depend on it, directly or through
@@ -176,6 +183,9 @@ impl Core {
         let mut found = Dependents::default();
         let mut reached = BTreeSet::from([root.id()]);
         let mut reopened: BTreeSet<_> = root.can_be_retried().then_some(root.id()).into_iter().collect();
+        found.restorable = self.failed_consumers(root);
+        reached.extend(&found.restorable);
+        reopened.extend(&found.restorable);
         let mut cancelled = self.db.cancelled_after(root.order());
         for task in cancelled.by_ref().take(VISITS_MAX).filter(|task| task.was_cancelled_by_dependency()) {
             let after = &task.spec.rules().after;
@@ -191,6 +201,15 @@ impl Core {
         }
         found.incomplete = cancelled.next().is_some();
         found
+    }
+
+    /// Returns the worker tasks that have failed without the lost result of `root`.
+    fn failed_consumers(&self, root: &Task) -> Vec<TaskId> {
+        let visits = if root.has_lost_result() { VISITS_MAX } else { 0 };
+        let failed = self.db.in_state_after(TaskState::Failed, root.order()).take(visits);
+        let needs_root = |task: &&Task| self.db.inputs(task).is_some_and(|it| it.contains(&root.id()));
+        let can_run = |task: &&Task| task.is_for_worker() && self.unmet_dependency(task).is_none();
+        failed.filter(can_run).filter(needs_root).map(Task::id).collect()
     }
 
     /// Returns the first dependency whose result does not allow the finished `task` to run again.
@@ -255,6 +274,11 @@ impl Core {
             };
             task.waits_for = waits_for;
             task.acknowledged = None;
+            if task.has_lost_result() {
+                // The first recorded success decides a task, so it must not remain.
+                task.attempts.retain(|attempt| !attempt.end.as_ref().is_some_and(AttemptEnd::is_success));
+                task.returned = None;
+            }
             // The queue timeout counts from here, not from the submission.
             (task.finished_ms, task.not_before_ms, task.note) = (None, later.or(Some(now.wall_ms)), None);
             (task.failed, task.lost, task.spared) = (0, 0, Spared::default());

@@ -97,6 +97,7 @@ impl Core {
             let (reason, remedy) = self.why_no_node(now, &task.spec);
             finding(format!("task {}: {reason}", task.id()), Some(remedy), None)
         });
+        work.lost_results = self.lost_results();
         (work != StalledWork::default()).then_some(work)
     }
 

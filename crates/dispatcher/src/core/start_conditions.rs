@@ -101,6 +101,23 @@ impl Core {
         task.spec.rules().after.iter().any(outdated) && task.attempt_count == 0 && !task.was_retried()
     }
 
+    /// Blocks a queued worker task if one of its inputs is being repeated because its result was lost. Returns true if so.
+    pub(super) fn await_repeated_input(&mut self, now: Now, id: TaskId) -> bool {
+        let task = self.db.get(id).filter(|task| task.is_for_worker());
+        let inputs = task.and_then(|task| self.db.inputs(task)).unwrap_or_default();
+        let is_repeated = |it: &Task| !it.state.is_final() && it.has_left_success();
+        let Some(input) = inputs.into_iter().find(|it| self.db.get(*it).is_some_and(is_repeated)) else {
+            return false;
+        };
+        self.stop_waiting(id);
+        self.db.change(id, |task| {
+            task.state = TaskState::Blocked;
+            task.waits_for = vec![Dependency { task: input, on: Condition::Always }];
+        });
+        self.await_start(now, id);
+        true
+    }
+
     /// Takes a queued task out of the queue, and makes it wait for its dependencies again, or cancels it.
     pub(super) fn check_dependencies_again(&mut self, now: Now, id: TaskId) {
         let Some(task) = self.db.get(id) else { return };

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use clock::Instant;
-use proto::status::LogStatus;
 use proto::task::TaskState;
 use proto::{AttemptId, TaskId, level};
 
@@ -113,6 +112,7 @@ impl Core {
         self.fence_silent(now);
         self.end_unplaceable(now);
         self.hook_slots.recheck();
+        self.review_holds(now);
         self.scan_schedules(now);
         self.scan_queue(now);
         self.notice_deadlines(now);
@@ -123,11 +123,6 @@ impl Core {
         self.expire_sessions(now);
         let news = self.news_of_nodes(now);
         self.news.extend(news);
-    }
-
-    /// Adapts the retention limits to the present size of the log. Call this only if that size reflects all earlier purges.
-    pub(crate) fn measure(&mut self, log: LogStatus) {
-        self.measured = Some((self.db.log_status(log), self.db.fit(self.settings.retention, &log)));
     }
 
     /// Purges finished tasks that need not be kept any longer, and has their payloads and output deleted.

@@ -219,7 +219,7 @@ impl Core {
 
     /// Explains why a queued task cannot start even with a free slot. `None` if it can.
     pub(super) fn why_held(&self, now: Now, need: &Need, task: &Task) -> Option<Reason> {
-        if let Some(reason) = self.why_quota(need) {
+        if let Some(reason) = self.why_quota(need).or_else(|| self.why_no_space(task)) {
             return Some(reason);
         }
         if let Some(limit) = self.exhausted(&task.spec.rules().limits) {

@@ -62,9 +62,7 @@ impl Driver {
             }
             let Some(changes) = self.unwritten.front() else { break };
             // A refused append drops its changes, so it gets a copy. The records' bytes are shared.
-            let appended = self.parts.log.append(changes.clone());
-            self.is_log_full = matches!(appended, Err(Refused::Full));
-            match appended {
+            match self.parts.log.append(changes.clone()) {
                 Ok(commit) => {
                     self.unwritten.pop_front();
                     self.groups.push_back(Group {
@@ -75,10 +73,6 @@ impl Driver {
                     });
                 }
                 Err(Refused::Busy) => return,
-                Err(error @ Refused::Full) => {
-                    tracing::error!(%error, "results and assignments are delayed until compaction frees space in the task log");
-                    return;
-                }
                 Err(error) => return self.fail(error.to_string()),
             }
         }

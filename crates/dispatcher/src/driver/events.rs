@@ -304,11 +304,17 @@ impl Driver {
         }
         self.body_batches += 1;
         let mut tasks: Submissions = tasks.into_iter().map(|task| (task, None)).collect();
-        let mut writes = Vec::new();
+        let (mut writes, mut bytes) = (Vec::new(), 0);
         for (index, (task, _)) in tasks.iter().enumerate() {
             if self.core.needs_body(task) {
                 let (key, payload) = (self.next_body_key(), Bytes::copy_from_slice(&task.spec.payload));
-                writes.push(self.parts.log.put_body(key, payload).map(move |body| (index, body)).boxed());
+                bytes += payload.len() as u64;
+                let write = if self.core.fits_allowance(&task.spec, bytes) {
+                    self.parts.log.put_urgent_body(key, payload)
+                } else {
+                    self.parts.log.put_body(key, payload)
+                };
+                writes.push(write.map(move |body| (index, body)).boxed());
             }
         }
         self.spawn("a payload write", async move {

@@ -56,7 +56,7 @@ impl Driver {
         let mut writes = Vec::new();
         for (attempt, result) in results {
             let key = self.next_body_key();
-            writes.push(self.parts.log.put_result(key, result).map(move |body| (attempt, body)).boxed());
+            writes.push(self.parts.log.put_urgent_body(key, result).map(move |body| (attempt, body)).boxed());
         }
         self.body_batches += 1;
         self.spawn("a result write", async move {
@@ -136,11 +136,11 @@ impl Driver {
 
     fn is_stalled(&self, now: Now) -> bool {
         let is_slow = self.groups.front().is_some_and(|group| now.at.since(group.since) >= COMMIT_SLOW);
-        self.refusing.is_some() || self.is_log_full || is_slow
+        self.refusing.is_some() || is_slow
     }
 
     fn log_state(&self, now: Now) -> LogState {
-        if self.is_stalled(now) { LogState::Stalled } else { LogState::of(&self.parts.log.status()) }
+        if self.is_stalled(now) { LogState::Stalled } else { LogState::Writable }
     }
 
     /// Returns false if the task has finished, but that cannot be committed at the moment.

@@ -5,6 +5,7 @@ use proto::TaskId;
 use proto::task::TaskState;
 
 use super::Database;
+use super::accounts::narrow;
 use crate::record::{self, Account, Record, Task, Unreadable};
 
 /// Change of one record in the log: its key, and its new content with the number of bytes. None means that the record was
@@ -54,7 +55,8 @@ impl Database {
             };
             match record {
                 Record::Meta(meta) => self.meta = meta,
-                Record::Task(task) => {
+                Record::Task(mut task) => {
+                    task.charge.record_bytes = narrow(bytes);
                     let id = task.id;
                     if self.take_out(id).is_none() {
                         self.purged.reused(id);
@@ -125,7 +127,8 @@ impl Database {
 
     /// Removes a task from the indices, but not its idempotency key. Returns none if the task does not exist.
     pub(super) fn take_out(&mut self, id: TaskId) -> Option<Box<Task>> {
-        let task = self.tasks.remove(id.as_u128())?;
+        let mut task = self.tasks.remove(id.as_u128())?;
+        self.accounts.remove(&mut task);
         self.all.remove(&task.order);
         self.runs.remove(&task);
         self.unfinished_runs.remove(&task);

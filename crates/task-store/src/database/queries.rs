@@ -82,8 +82,13 @@ impl Database {
 
     /// Returns the cancelled tasks that were submitted after the task with this `order`, oldest first.
     pub fn cancelled_after(&self, order: u64) -> impl Iterator<Item = &Task> {
-        let cancelled = self.by_state.get(&TaskState::Cancelled).into_iter();
-        cancelled.flat_map(move |ids| ids.range(order + 1..)).filter_map(|(_, id)| self.get(*id))
+        self.in_state_after(TaskState::Cancelled, order)
+    }
+
+    /// Returns the tasks in `state` that were submitted after the task with this `order`, oldest first.
+    pub fn in_state_after(&self, state: TaskState, order: u64) -> impl Iterator<Item = &Task> {
+        let ids = self.by_state.get(&state).into_iter().flat_map(move |ids| ids.range(order + 1..));
+        ids.filter_map(|(_, id)| self.get(*id))
     }
 
     /// Returns the tasks that ended last, oldest first: at most `count` that failed and `count` others.

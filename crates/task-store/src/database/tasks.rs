@@ -4,9 +4,10 @@ use proto::progress::Progress;
 use proto::task::TaskState;
 use proto::{AttemptId, TaskId};
 
+use super::accounts::narrow;
 use super::{Database, Used, retention};
 use crate::moved::Moved;
-use crate::record::{self, Returned, Task};
+use crate::record::{self, Charge, Returned, Task};
 
 impl Database {
     /// Adds a new task behind all others in the order of submission.
@@ -24,8 +25,12 @@ impl Database {
         self.tally.count_accepted(&task);
         self.moved.push((self.wall_ms(), Moved::of(&task, None)));
         let id = task.id;
+        let record_bytes = narrow(record::record_bytes(&task.spec) + task.spec.payload.len() as u64);
+        task.charge = Charge { record_bytes, ..Charge::default() };
         self.index(Box::new(task));
         self.retain_inputs(id);
+        self.charge(id);
+        self.charge_inputs(id);
     }
 
     /// Updates `newest_ms` and `disorder_ms` with the submission time of another task.
@@ -89,6 +94,8 @@ impl Database {
             self.tolerances.moved(task, Some(state), Some(task.state));
             if task.state == TaskState::Succeeded {
                 self.purged.release(task);
+            } else if state == TaskState::Succeeded {
+                self.purged.protect(task);
             }
             if let Some(ids) = self.by_state.get_mut(&state) {
                 ids.remove(&task.order);
@@ -118,8 +125,12 @@ impl Database {
         }
         self.unarchived.iter_mut().for_each(|backlog| backlog.add(task));
         self.dirty.insert(id);
-        if state.is_final() && !task.state.is_final() {
-            self.retain_inputs(id);
+        if state.is_final() != task.state.is_final() {
+            if state.is_final() {
+                self.retain_inputs(id);
+                self.charge(id);
+            }
+            self.charge_inputs(id);
         }
         Some(result)
     }

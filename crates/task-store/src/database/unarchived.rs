@@ -85,6 +85,8 @@ pub(super) struct Unarchived {
     /// Whether retention has held a task since the latest batch was formed.
     is_holding: bool,
     is_gap_unsaved: bool,
+    /// False while the log has no space for a larger backlog.
+    has_space: bool,
 }
 
 impl Unarchived {
@@ -124,7 +126,7 @@ impl Unarchived {
             (self.bytes_max / HEADROOM_SHARE).saturating_sub(held_bytes.saturating_sub(self.bytes_max));
         let has_room =
             self.bytes() <= self.bytes_max || self.bytes.used(Account::of(task)) as u64 <= headroom;
-        let holds = has_room && self.tasks.contains_key(&(task.archive, task.id));
+        let holds = self.has_space && has_room && self.tasks.contains_key(&(task.archive, task.id));
         self.is_holding |= holds;
         holds
     }
@@ -186,10 +188,16 @@ impl Database {
             batch_ms: 0,
             is_holding: false,
             is_gap_unsaved: false,
+            has_space: true,
         }));
         if previous != Some(cluster) {
             self.save_progress();
         }
+    }
+
+    /// Sets whether the log has space for a larger backlog. If it has none, retention does not wait for the archive.
+    pub fn set_archive_has_space(&mut self, has_space: bool) {
+        self.unarchived.iter_mut().for_each(|backlog| backlog.has_space = has_space);
     }
 
     /// Returns the backlog, or `None` if the archive is not enabled.

@@ -131,7 +131,7 @@ impl Database {
     }
 
     /// Returns the dependencies of a task in order, each join followed by its own dependencies.
-    fn with_joins(&self, task: &Task) -> Option<Vec<TaskId>> {
+    pub(super) fn with_joins(&self, task: &Task) -> Option<Vec<TaskId>> {
         let push = |stack: &mut Vec<TaskId>, task: &Task| {
             stack.extend(task.spec.rules().after.iter().rev().map(|dependency| dependency.task));
         };

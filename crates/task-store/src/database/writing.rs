@@ -4,6 +4,7 @@ use coord::log::Change;
 use proto::TaskId;
 
 use super::Database;
+use super::accounts::narrow;
 use crate::record::{self, META_KEY, TaskEncoder};
 
 impl Database {
@@ -48,10 +49,15 @@ impl Database {
         let mut encoder = TaskEncoder::new(self.dirty.len());
         let others = std::mem::take(&mut self.dirty).into_iter().filter(|id| !first.contains(id));
         for id in first.iter().copied().chain(others) {
-            if let Some(task) = self.tasks.get(id.as_u128()) {
+            if let Some(task) = self.tasks.get_mut(id.as_u128()) {
+                if self.accounts.trims(task) {
+                    task.trim();
+                }
                 let body = encoder.encode(task);
                 let (bytes, is_final) = (body.len() as u64, task.finished_ms.is_some());
                 changes.push(change(id.as_u128(), task.revision, Some(body)));
+                task.charge.record_bytes = narrow(bytes);
+                self.charge(id);
                 if is_final {
                     self.weigh(id, bytes);
                 }

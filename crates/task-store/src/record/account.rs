@@ -1,5 +1,8 @@
 //! The groups of tasks among which shared limits are divided.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use proto::task::TaskSpec;
 use serde::{Deserialize, Serialize};
 
 use super::{Task, hook_of};
@@ -24,6 +27,21 @@ impl Account {
         hasher.update(task.spec.kind.as_bytes());
         hasher.update(&flags.map(u8::from));
         Self(hasher.finalize())
+    }
+
+    /// Returns the account for a task's space in the log, which is never stored. A held account starts no tasks, so it is narrower
+    /// than a kind: one schedule, the runs or the steps of one job, the hooks of one source, or one owner's tasks of one kind.
+    pub fn in_log(spec: &TaskSpec) -> Self {
+        let (rules, mut hasher) = (spec.rules(), DefaultHasher::new());
+        let job = rules.job.as_ref().or_else(|| rules.step.as_ref()?.job.as_ref());
+        match (&spec.origin, job) {
+            (Some(origin), _) => (0_u8, origin.schedule.as_str()).hash(&mut hasher),
+            (None, Some(job)) => (1_u8, job.as_str()).hash(&mut hasher),
+            (None, None) => (2_u8, &spec.kind, &spec.owner).hash(&mut hasher),
+        }
+        let hook_source = proto::hook::key(spec).map(|_| rules.keys.as_ref().map(|keys| &keys.fair));
+        (rules.step.is_some(), hook_source).hash(&mut hasher);
+        Self(hasher.finish() as u32)
     }
 
     /// Returns the account of any other group.

@@ -53,14 +53,20 @@ impl Task {
     }
 
     /// Returns the times at which attempts that may have started were assigned, in Unix milliseconds, each with a number of
-    /// attempts. Attempts that the record has dropped are counted at the time of the oldest retained one.
+    /// attempts. Attempts that the record has dropped are counted at the time of the next retained one.
     pub fn starts(&self) -> impl Iterator<Item = (u64, u32)> {
-        // A record that is not nearly full has dropped only attempts that never started.
-        let dropped = self.attempts.first().filter(|_| self.attempts.len() + 1 >= ATTEMPTS_KEPT);
-        let dropped = dropped.filter(|_| self.attempt_count as usize > ATTEMPTS_KEPT);
-        let dropped = dropped.filter(|oldest| oldest.number > 1).map(|it| (it.assigned_ms, it.number - 1));
+        // A record that is neither nearly full nor trimmed has dropped only attempts that never started.
+        let is_full = self.attempts.len() + 1 >= ATTEMPTS_KEPT && self.attempt_count as usize > ATTEMPTS_KEPT;
+        let ended = self.attempts.iter().filter(|it| it.end.as_ref().is_some_and(|end| !end.is_success()));
+        let counted = self.failed.saturating_add(self.lost).saturating_add(self.spared.stops);
+        let is_trimmed = counted as usize > ended.count();
+        let gaps = self.attempts.iter().scan(0, |previous, it| {
+            Some((it.assigned_ms, it.number.saturating_sub(std::mem::replace(previous, it.number) + 1)))
+        });
+        let count = if is_trimmed { usize::MAX } else { usize::from(is_full) };
+        let dropped = gaps.take(count).filter(|(_, count)| *count > 0);
         let started = self.attempts.iter().filter(|attempt| !self.never_started(attempt.number));
-        dropped.into_iter().chain(started.map(|attempt| (attempt.assigned_ms, 1)))
+        dropped.chain(started.map(|attempt| (attempt.assigned_ms, 1)))
     }
 
     /// Returns the number of slots that the task occupies on its node.
@@ -106,15 +112,20 @@ impl Task {
         self.progress.as_deref()
     }
 
-    /// Returns true if the task has finished without success.
+    /// Returns true if the task has finished without success, or without its result.
     pub fn can_be_retried(&self) -> bool {
-        self.state.is_final() && self.state != TaskState::Succeeded
+        self.state.is_final() && (self.state != TaskState::Succeeded || self.has_lost_result())
     }
 
     /// Returns true if the task may have left a final state: by a manual retry, or by a late report of its success.
     pub fn was_retried(&self) -> bool {
         let history = self.history.as_deref();
         history.is_some_and(|it| it.forgotten > 0 || it.steps.iter().any(|step| step.state.is_final()))
+    }
+
+    /// Returns true if the task was retried after a success, which is possible only if its result was lost.
+    pub fn has_left_success(&self) -> bool {
+        self.history.iter().flat_map(|it| &it.steps).any(|step| step.state == TaskState::Succeeded)
     }
 
     /// Returns true if the task was cancelled because the condition of a dependency was not met, and not by an operator.
@@ -133,7 +144,7 @@ impl Task {
         match self.attempt(number).map(|attempt| &attempt.end) {
             Some(Some(AttemptEnd::Lost { reason })) => reason.starts_with(NEVER_STARTED),
             Some(_) => false,
-            // A record that was never full drops only attempts that never started.
+            // A record that was never full drops only attempts that never started, and those whose ends were reported.
             None => number > self.attempt_count || self.attempt_count as usize <= ATTEMPTS_KEPT,
         }
     }

@@ -69,6 +69,11 @@ impl Task {
         self.spec.rules().worker
     }
 
+    /// Returns true if an attempt has succeeded, but the log had no room for its result.
+    pub fn has_lost_result(&self) -> bool {
+        self.run.is_none() && matches!(self.returned.as_deref(), Some(Returned::Discarded))
+    }
+
     /// Returns the location of the result, if it is stored separately.
     pub fn result_body(&self) -> Option<&BodyRef> {
         match self.returned.as_deref() {

@@ -8,7 +8,7 @@ use proto::progress::{self, Checkpoint};
 use proto::task::{Attempt, AttemptEnd, Dependency, TaskSpec, TaskState, TaskView};
 use serde::{Deserialize, Serialize};
 
-use super::{Returned, RunRecord, compact};
+use super::{Charge, Returned, RunRecord, compact};
 
 /// Number of attempts that a task's record keeps, so that it fits into a segment of the log.
 pub(super) const ATTEMPTS_KEPT: usize = 8;
@@ -93,6 +93,9 @@ pub struct Task {
     /// Time until which retention spares the task because a client uses it, in milliseconds since 1970. It is kept in memory only.
     #[serde(skip)]
     pub(crate) held_until_ms: u64,
+    /// The space that the task occupies in the log. It is kept in memory only.
+    #[serde(skip)]
+    pub(crate) charge: Charge,
     /// Changes of the task's state that cannot be seen from the other fields.
     #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "compact::steps")]
     pub(crate) history: Option<Box<Steps>>,
@@ -128,6 +131,7 @@ impl Task {
             archive: 0,
             progress: None,
             held_until_ms: 0,
+            charge: Charge::default(),
             history: None,
         }
     }

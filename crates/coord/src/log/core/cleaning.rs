@@ -1,7 +1,9 @@
-//! Decides when the log is compacted.
+//! Decides when the log is compacted, and how fast.
+
+use std::ops::Range;
 
 use super::Core;
-use crate::log::codec::Encoder;
+use crate::log::codec::{Encoder, HEADER_BYTES};
 
 /// Number of segments up to which the log is not compacted for having too many, even if they are nearly empty.
 const SEGMENTS_FLOOR: u64 = 1024;
@@ -22,6 +24,9 @@ const EARLY_APPENDS_BYTES_MAX: usize = 4 * 1024;
 /// Size of the records that one segment moves ahead of time, in bytes. Larger steps would delay its commit noticeably.
 const EARLY_MOVED_BYTES_MAX: usize = 8 * 1024;
 
+/// Upper bound on the bytes that are compacted for each appended byte, so that appends always proceed.
+const PACE_MAX: u64 = 64;
+
 impl<T> Core<T> {
     /// Returns whether old segments should be compacted, because outdated records take up too much space or there are
     /// too many segments.
@@ -30,9 +35,33 @@ impl<T> Core<T> {
         let segment = self.bounds.segment_bytes as u64;
         let garbage = bytes.saturating_sub(live);
         let slack = (SLACK_SEGMENTS * segment).min(self.bounds.budget_bytes / 8).max(4 * segment);
+        let reclaimable = garbage.saturating_sub(self.index.segments() * HEADER_BYTES as u64);
         self.index.segments() > self.segments_max()
+            || reclaimable > self.bytes_below_ceiling().max(4 * segment)
             || garbage > live + slack
             || (self.is_crowded() && garbage > (bytes / 8).max(4 * segment))
+    }
+
+    fn bytes_below_ceiling(&self) -> u64 {
+        self.bounds.ceiling_bytes(self.live_bytes()).saturating_sub(self.index.bytes() + self.body_bytes)
+    }
+
+    /// Fills a segment with the live records of the oldest ones, and returns the positions of those that can be deleted.
+    ///
+    /// Outdated records may be behind all live ones, so a whole pass over the log has to finish before the log reaches its
+    /// ceiling. The closer it is, the more compaction each appended byte requires.
+    pub(super) fn clean(
+        &mut self,
+        encoder: &mut Encoder,
+        payload_max: usize,
+        unconfirmed: u64,
+    ) -> Range<u64> {
+        let (appended, before) = (encoder.payload_bytes() as u64, self.index.bytes());
+        let pace = (before / self.bytes_below_ceiling().max(1) / 2).min(PACE_MAX);
+        let deletes = self.index.clean(encoder, payload_max, unconfirmed);
+        let compacted = (encoder.payload_bytes() as u64 - appended).max(before - self.index.bytes());
+        self.cleaning_debt = (self.cleaning_debt + appended * pace).saturating_sub(compacted);
+        deletes
     }
 
     /// Returns the number of segments above which the log is compacted.

@@ -155,6 +155,38 @@ async fn segments_that_are_too_large_are_written_as_smaller_ones() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn urgent_changes_commit_at_any_fill_level_and_garbage_stays_bounded() {
+    let options = LogOptions { segment_bytes_max: 4_096, budget_bytes: 512 << 10, ..options() };
+    let urgent =
+        |key, revision| vec![Change { key, revision, body: Some(Bytes::from(vec![7; 1_000])), urgent: true }];
+    for keys in [540, 1_500] {
+        let service = MemoryService::new();
+        let (_, log, _) = term_with(&service, options.clone()).await;
+        let handle = log.handle();
+        for key in 0..keys {
+            handle.append(urgent(key, 1)).unwrap().await.unwrap();
+        }
+        // Only the newest records change, and the queue is never empty.
+        let mut commits = std::collections::VecDeque::new();
+        for revision in 2..1_000 {
+            let changes = (1..=3).flat_map(|back| urgent(keys - back, revision));
+            commits.push_back(handle.append(changes.collect()).unwrap());
+            if commits.len() > 12 {
+                commits.pop_front().unwrap().await.unwrap();
+            }
+            let stats = handle.stats();
+            assert!(stats.bytes < stats.live_bytes / 100 * 130, "{stats:?}");
+        }
+        settle().await;
+        assert_eq!(handle.room(), 0);
+        for key in 400..keys {
+            handle.append(gone(key, 1_000)).unwrap().await.unwrap();
+        }
+        assert_eq!(handle.room(), options.budget_bytes - handle.stats().live_bytes);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_does_not_fit_is_refused() {
     let service = MemoryService::new();
     let (session, log, _) = term(&service).await;

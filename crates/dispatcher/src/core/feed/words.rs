@@ -6,12 +6,11 @@ use proto::NodeId;
 use proto::change::{Change, Subject};
 use proto::operate::Said;
 use proto::task::{AttemptEnd, ExecPayload, TaskState};
-use task_store::{Moved, Task};
+use task_store::{LOST_BY_WORKER, Moved, Task};
 use text::count;
 
 use crate::changes::{Entry, News};
 use crate::core::Core;
-use crate::core::workers::LOST_BY_WORKER;
 
 /// Maximum length of a task's name in a sentence, in bytes.
 const NAME_BYTES_MAX: usize = 80;

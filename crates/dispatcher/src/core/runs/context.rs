@@ -12,7 +12,6 @@ use serde_json::Value;
 use task_store::{Owner, Returned, Task};
 
 use crate::core::Core;
-use crate::core::log_space::{LogState, NEGLIGIBLE_BYTES};
 
 /// The name of a task's entry that contains its result, if that is too large for the record.
 const RESULT: &str = "result";
@@ -104,24 +103,18 @@ impl Core {
         }
     }
 
-    /// Stores the result of a step or a run. It is committed with the task's success. `None` is a result that is not available.
+    /// Stores a result in the task's record or in an entry. It is committed with the task's success. `None` is a result that is not available.
     pub(in crate::core) fn store_result(&mut self, id: TaskId, result: Option<String>) {
-        let limit = if self.is_over_budget() { NEGLIGIBLE_BYTES } else { RESULT_BYTES_MAX };
-        let returned = match result.filter(|text| text.len() <= limit) {
+        let result = result.filter(|text| text.len() <= RESULT_BYTES_MAX);
+        let returned = match result.filter(|text| self.admit_result_bytes(id, text.len())) {
             None => Returned::Discarded,
             Some(text) if text.len() <= self.settings.payload_inline_max => Returned::Result(text.into()),
             Some(text) => {
                 self.db.put_entry(Owner::Task(id), RESULT, &text);
-                // The next results of this turn must see these bytes.
-                self.measured.iter_mut().for_each(|(log, _)| log.live_bytes += text.len() as u64);
                 Returned::Entry
             }
         };
         self.db.note_returned(id, Some(returned));
-    }
-
-    fn is_over_budget(&self) -> bool {
-        self.measured.is_some_and(|(log, _)| LogState::of(&log) == LogState::OverBudget)
     }
 
     /// Handles the end of the output of the attempt that has just finished a task.
@@ -129,12 +122,13 @@ impl Core {
         let tail = &tail[tail.ceil_char_boundary(tail.len().saturating_sub(TAIL_BYTES_MAX))..];
         // A step is cancelled when its run times out, and its output then explains that.
         let is_step = self.db.get(id).is_some_and(|task| task.step_of().is_some() && task.state.is_final());
+        let has_level = self.settings.levels.borrow().cluster >= level::THIRD;
         match self.db.state_of(id) {
             Some(TaskState::Succeeded) => self.notice_output(id, tail),
             Some(state)
                 if (state.is_failure() || is_step)
-                    && self.settings.levels.borrow().cluster >= level::THIRD
-                    && !self.is_over_budget() =>
+                    && has_level
+                    && self.admit_result_bytes(id, tail.len()) =>
             {
                 self.db.put_entry(Owner::Task(id), TAIL, tail);
             }

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use task_store::{Database, Owner, record_bytes};
 
 use super::concurrency_key;
+use crate::core::Core;
 use crate::core::requests::check_record_size;
 use crate::core::schedules::invalid;
-use crate::core::{Core, log_space};
 
 /// The name of a run's entry that contains its [`Definition`].
 pub(super) const DEFINITION: &str = "definition";
@@ -83,11 +83,10 @@ impl Core {
                 continue;
             }
             let bytes = Database::entry_bytes(&job);
-            let Some(left) = room.checked_sub(bytes) else {
+            if !self.admit_definition(room, bytes) {
                 problems.push(format!("job {name}: the task log budget is exhausted"));
                 continue;
-            };
-            *room = left;
+            }
             self.db.put_entry(Owner::Jobs, name.as_str(), &job);
             self.runs.release(&concurrency_key(&name));
             self.runs.jobs.insert(name, (job, bytes));
@@ -127,6 +126,7 @@ impl Core {
         if let Some((job, params)) = resolved.flatten() {
             let definition = Definition { job: job.clone(), params };
             self.db.put_entry(Owner::Task(id), DEFINITION, &definition);
+            self.db.charge(id);
         }
         Ok(())
     }
@@ -138,13 +138,8 @@ impl Core {
         spec: &TaskSpec,
         payload_bytes: usize,
     ) -> Option<u64> {
-        let left = room.checked_sub(record_bytes(spec) + payload_bytes as u64)?;
-        if !job::is_run(spec) {
-            return Some(left);
-        }
         let job = spec.rules().job.as_ref().and_then(|name| self.runs.jobs.get(name));
-        let headroom = self.measured.map_or(0, |(log, _)| log_space::headroom(&log));
-        left.checked_sub(job.map_or(0, |(_, bytes)| bytes + payload_bytes as u64))
-            .filter(|left| *left >= headroom)
+        let definition_bytes = job.map_or(0, |(_, bytes)| bytes + payload_bytes as u64);
+        self.admit_bytes(room, spec, record_bytes(spec) + payload_bytes as u64 + definition_bytes)
     }
 }

@@ -28,7 +28,7 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::job::{Job, JobName};
 use proto::task::{Limit, TaskState};
 use proto::{AttemptId, TaskId};
-use task_store::{Owner, Returned, Task};
+use task_store::{Owner, Task};
 
 pub(super) use self::context::TAIL;
 use self::definitions::{DEFINITION, Definition};
@@ -97,6 +97,11 @@ impl Runs {
     /// Makes the next turn examine a run.
     pub(super) fn wake(&mut self, run: &Task) {
         self.due.insert((run.order(), run.id()));
+    }
+
+    /// Returns the unfinished tasks of an active run.
+    pub(super) fn open_tasks(&self, run: TaskId) -> impl Iterator<Item = TaskId> {
+        self.active.get(&run).into_iter().flat_map(|active| active.run.open()).map(|(id, _)| id)
     }
 
     /// Returns true if a job with this name exists.
@@ -211,7 +216,7 @@ impl Core {
     }
 
     /// Returns the first lock or limit that keeps a queued run from starting.
-    fn run_lock(&self, task: &Task) -> Option<Limit> {
+    pub(super) fn run_lock(&self, task: &Task) -> Option<Limit> {
         self.exhausted(&self.run_limits(task)).cloned().or_else(|| self.overlap_lock(task))
     }
 
@@ -293,7 +298,7 @@ impl Core {
             let failed = self
                 .db
                 .steps_of(task)
-                .filter(|step| step.first_outcome() != TaskState::Succeeded || lacks_result(step));
+                .filter(|step| step.first_outcome() != TaskState::Succeeded || step.has_lost_result());
             let failed = failed.filter_map(Task::step_of).filter(|step| step.round == record.round);
             let names: BTreeSet<&str> = failed.map(|step| step.step.as_str()).collect();
             let failed = (0..)
@@ -318,11 +323,6 @@ impl Core {
             None => format!("run {}", holder.task),
         }
     }
-}
-
-/// Returns true if the log had no room for the result of a step's task. A retry repeats the task if another step depends on it.
-fn lacks_result(task: &Task) -> bool {
-    task.returned.as_deref() == Some(&Returned::Discarded)
 }
 
 /// Returns the key under which the runs of a job are counted. It contains a control character, so no lock has it.

@@ -13,7 +13,7 @@ use task_store::{Owner, RunRecord, Task, record_bytes};
 
 use super::definitions::{DEFINITION, Definition};
 use super::nodes::nodes_entry;
-use super::{Active, Position, TAIL, lacks_result, timeout_ms};
+use super::{Active, Position, TAIL, timeout_ms};
 use crate::core::Core;
 use crate::effect::Now;
 use crate::outcome::why_ended;
@@ -24,8 +24,15 @@ pub(super) const NOTE_BYTES_MAX: usize = 600;
 /// Number of unfinished tasks of one run. It bounds the work of cancelling the run.
 const OPEN_MAX: usize = ITEMS_MAX;
 
-/// Time after which a run without unfinished tasks fails if it cannot create the next one. The log may be full of its own results.
+/// Time after which a run without unfinished tasks fails if it cannot create the next one.
 const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The reason why a run cannot create its next task.
+enum Obstacle {
+    /// Other steps of the job occupy its allowance in the log. They will free it, so the run waits without a timeout.
+    LogFull,
+    Other(String),
+}
 
 /// The parts of a run's own task that its steps derive from.
 struct Parent {
@@ -57,7 +64,7 @@ impl Core {
             let state = if of.round == record.round { child.first_outcome() } else { child.state };
             let is_kept = state == TaskState::Succeeded
                 && of.round >= record.valid_from(step)
-                && !(lacks_result(child) && needed.contains(&of.step));
+                && !(child.has_lost_result() && needed.contains(&of.step));
             // Nodes may have been removed from the list since an earlier round.
             let index = match &of.node {
                 Some(node) => Some(lists[step].as_ref()?.iter().position(|it| it == node)? as u32),
@@ -149,9 +156,13 @@ impl Core {
             is_running.then(|| self.create_steps(now, &parent, &mut active.run, room, work).err()).flatten();
         let is_idle = active.run.open().len() == 0;
         let since = active.obstacle.take().filter(|_| is_idle).map_or(now.at, |(_, since)| since);
-        active.obstacle = obstacle.map(|obstacle| (obstacle, since));
+        active.obstacle = obstacle.map(|obstacle| match obstacle {
+            Obstacle::LogFull => ("the task log budget is exhausted".to_owned(), now.at),
+            Obstacle::Other(reason) => (reason, since),
+        });
 
-        let is_hopeless = active.obstacle.is_some() && now.at.since(since) >= OBSTACLE_TIMEOUT;
+        let is_hopeless =
+            active.obstacle.as_ref().is_some_and(|(_, since)| now.at.since(*since) >= OBSTACLE_TIMEOUT);
         if is_idle && (!is_running || is_hopeless || active.run.outcome().is_some()) {
             return self.finish_run(now, id, &active);
         }
@@ -173,7 +184,7 @@ impl Core {
         run: &mut Run,
         room: &mut u64,
         work: &mut usize,
-    ) -> Result<(), String> {
+    ) -> Result<(), Obstacle> {
         let (mut from, mut awaited) = (0, None);
         while *work > 0 && run.open().len() < OPEN_MAX {
             let own = (parent.id, &parent.spec);
@@ -222,17 +233,24 @@ impl Core {
             let admitted = if run.open().len() == 0 {
                 self.check_quota(&spec.kind, bytes)
             } else {
-                self.check_room(&spec.kind, bytes)
+                self.check_room(&spec)
             };
             admitted.map_err(|_| {
-                format!("the queue is full, or the quota for kind {:?} is exhausted", spec.kind)
+                Obstacle::Other(format!(
+                    "the queue is full, or the quota for kind {:?} is exhausted",
+                    spec.kind
+                ))
             })?;
-            *room =
-                room.checked_sub(record_bytes(&spec) + bytes).ok_or("the task log budget is exhausted")?;
+            // The space of a run's finished steps is freed only if the run continues.
+            let has_steps = || self.db.get(parent.id).is_some_and(|it| self.db.steps_of(it).next().is_some());
+            let left = self.admit_bytes(*room, &spec, record_bytes(&spec) + bytes);
+            *room = left
+                .or_else(|| (run.open().len() == 0 && has_steps()).then_some(0))
+                .ok_or(Obstacle::LogFull)?;
             *work -= 1;
             self.create_step(now, run, (step, index), spec, problem);
         }
-        awaited.map_or(Ok(()), Err)
+        awaited.map(Obstacle::Other).map_or(Ok(()), Err)
     }
 
     fn create_step(

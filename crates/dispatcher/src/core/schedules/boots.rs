@@ -39,9 +39,7 @@ impl Core {
             spec.labels.insert(NODE_LABEL.to_owned(), node.to_string());
             spec.rules.iter_mut().for_each(|rules| rules.fan_out = None);
             let left = self.room_after(*room, &spec, spec.payload.len());
-            if let Some(left) =
-                left.filter(|_| self.check_room(&spec.kind, spec.payload.len() as u64).is_ok())
-            {
+            if let Some(left) = left.filter(|_| self.check_room(&spec).is_ok()) {
                 *room = left;
                 self.create(now, id, spec, None);
                 self.db.change_schedule(key, |schedule| {

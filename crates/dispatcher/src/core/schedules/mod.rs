@@ -208,7 +208,9 @@ impl Core {
                 "the storage key for this schedule name conflicts with a task ID; use another name",
             ));
         }
-        *room = room.checked_sub(schedule_bytes(&spec)).ok_or_else(full)?;
+        if !self.admit_definition(room, schedule_bytes(&spec)) {
+            return Err(full());
+        }
         if before {
             // Ticks until now become tasks, as far as there is room.
             self.decide_now(now, key, room);
@@ -303,7 +305,7 @@ impl Core {
         if let Some(waiting) = self.db.waiting_duplicate(&spec) {
             return self.done(now, name, false, Some(waiting.id()));
         }
-        self.check_room(&spec.kind, spec.payload.len() as u64)?;
+        self.check_room(&spec)?;
         *room = self.room_after(*room, &spec, spec.payload.len()).ok_or_else(full)?;
         self.create(now, id, spec, None);
         self.done(now, name, true, Some(id))

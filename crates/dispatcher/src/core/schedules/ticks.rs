@@ -328,7 +328,7 @@ impl Core {
             if let Some(waiting) = self.db.waiting_duplicate(&spec) {
                 return Some(TickEnd::Overlapped(waiting.id()));
             }
-            self.check_room(&spec.kind, spec.payload.len() as u64).ok()?;
+            self.check_room(&spec).ok()?;
             *room = self.room_after(*room, &spec, spec.payload.len())?;
             budget.tasks = budget.tasks.saturating_sub(1);
             self.create(now, id, spec, None);

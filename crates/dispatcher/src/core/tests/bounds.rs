@@ -109,6 +109,20 @@ impl Lone {
     }
 }
 
+/// Gives the core a log of this size, with the default proportion of reserve.
+pub(super) fn set_budget(core: &mut Core, budget_bytes: u64) {
+    let bytes = core.db.required_bytes() + core.db.finished_bytes();
+    let log = proto::status::LogStatus {
+        bytes,
+        live_bytes: bytes,
+        budget_bytes,
+        segments: 1,
+        limit: None,
+        key_bytes: None,
+    };
+    core.measure(log, budget_bytes / 8);
+}
+
 #[test]
 fn many_heads_that_fit_nowhere_do_not_starve_what_is_behind_them() {
     let mut lone = Lone::new(1);

@@ -94,7 +94,7 @@ impl Cluster {
         let bytes = self.live_bytes();
         let log =
             LogStatus { bytes, live_bytes: bytes, budget_bytes, segments: 1, limit: None, key_bytes: None };
-        self.core.measure(log);
+        self.core.measure(log, 0);
     }
 
     /// Lets time pass, and does the work that is due.

@@ -6,12 +6,11 @@ use proto::AttemptId;
 use proto::progress::Checkpoint;
 use proto::task::{AttemptEnd, Rules};
 use proto::worker::{RESULT_BYTES_MAX, TaskError, WorkerEnd, WorkerOutcome};
-use task_store::{Returned, Task};
+use task_store::{LOST_BY_WORKER, RELEASED_BY_WORKER, Returned, Task};
 
-use super::{LOST_BY_WORKER, LogState, WorkerSync};
+use super::WorkerSync;
 use crate::attempt::{Budget, Sent};
 use crate::core::Core;
-use crate::core::log_space::NEGLIGIBLE_BYTES;
 use crate::effect::Now;
 use crate::sessions::WorkerId;
 
@@ -28,7 +27,9 @@ impl Core {
         let bytes = end.result.as_ref().map_or(0, String::len);
         (self.settings.payload_inline_max + 1..=RESULT_BYTES_MAX).contains(&bytes)
             && end.outcome == WorkerOutcome::Succeeded
-            && self.task_of_end(id, end).is_some_and(|task| !task.has_succeeded() && task.step_of().is_none())
+            && self.task_of_end(id, end).is_some_and(|task| {
+                !task.has_succeeded() && task.step_of().is_none() && self.has_room_for_result(task, bytes)
+            })
     }
 
     /// Returns the task of an end, unless the end is irrelevant: repeated, or not from the session that was given the attempt.
@@ -49,38 +50,22 @@ impl Core {
     }
 
     /// Handles the end of an attempt. Returns false if its result has to wait for room in the log.
-    pub(super) fn worker_end(
-        &mut self,
-        now: Now,
-        sync: &mut WorkerSync,
-        mut end: WorkerEnd,
-        log: LogState,
-    ) -> bool {
+    pub(super) fn worker_end(&mut self, now: Now, sync: &mut WorkerSync, mut end: WorkerEnd) -> bool {
         let id = &sync.id.clone();
         let Some(task) = self.task_of_end(id, &end) else { return true };
         let (attempt, is_decided) = (end.attempt, task.has_succeeded());
-        let is_step = task.step_of().is_some();
         let progress_timeout_ms = task.spec.rules().progress_timeout_ms.unwrap_or(0);
-        let has_retries = task.failed.saturating_add(task.lost) < task.spec.retries.max;
         fail_if_too_large(&mut end);
-        let continues = end.outcome == WorkerOutcome::Lost || has_retries && !end.permanent;
-        if let Some(error) = end.error.as_mut().filter(|_| continues && log != LogState::Writable) {
-            // Retention cannot purge an unfinished task, and a whole backlog may fail at once.
-            error.traceback = None;
-            error.message.truncate(error.message.floor_char_boundary(NEGLIGIBLE_BYTES));
-        }
         let returned = match end.outcome {
             // The first success wins.
             _ if is_decided => None,
             WorkerOutcome::Succeeded => match end.result.take() {
-                Some(text) if is_step => {
-                    self.store_result(attempt.task, Some(text));
+                Some(text) => {
+                    if !self.admit_result(now, sync, attempt, text) {
+                        return false;
+                    }
                     None
                 }
-                Some(text) => match self.admit_result(now, sync, attempt, text, log) {
-                    Some(result) => Some(Some(result)),
-                    None => return false,
-                },
                 None => Some(None),
             },
             WorkerOutcome::Failed | WorkerOutcome::TimedOut | WorkerOutcome::NoProgress => {
@@ -116,7 +101,7 @@ impl Core {
             }
             WorkerOutcome::Cancelled => (AttemptEnd::Cancelled, Budget::Counts),
             WorkerOutcome::Lost => (lost(format!("{LOST_BY_WORKER}: {}", message())), Budget::Counts),
-            WorkerOutcome::Released => (lost("the worker released the attempt".to_owned()), Budget::Moved),
+            WorkerOutcome::Released => (lost(RELEASED_BY_WORKER.to_owned()), Budget::Moved),
             WorkerOutcome::Declined => {
                 self.fleet.hold(&id.name, now.at + DECLINED_PAUSE, now.at);
                 self.never_started(now, attempt, "the worker declined the attempt");
@@ -127,33 +112,26 @@ impl Core {
         true
     }
 
-    /// Returns the form in which a result is stored. `None` if it has to wait.
-    fn admit_result(
-        &mut self,
-        now: Now,
-        sync: &mut WorkerSync,
-        attempt: AttemptId,
-        text: String,
-        log: LogState,
-    ) -> Option<Returned> {
-        if let Some(body) = sync.bodies.remove(&attempt) {
-            return Some(Returned::Body(body));
-        }
-        if text.len() > self.settings.payload_inline_max {
+    /// Stores a result, or discards it after [`DEFERRAL_MAX`]. Returns false if it has to wait.
+    fn admit_result(&mut self, now: Now, sync: &mut WorkerSync, attempt: AttemptId, text: String) -> bool {
+        let Some(task) = self.db.get(attempt.task) else { return true };
+        let fits = self.has_room_for_result(task, text.len()) && !sync.rejected.contains(&attempt);
+        if fits && (task.step_of().is_some() || text.len() <= self.settings.payload_inline_max) {
+            self.store_result(attempt.task, Some(text));
+        } else if fits {
             // Any other failure to store the result is temporary.
-            sync.rejected.get(&attempt)?;
-        } else if log != LogState::OverBudget
-            || text.len() <= NEGLIGIBLE_BYTES
-            || !self.db.is_input(attempt.task)
-        {
-            // Retention bounds all results except those that dependents need.
-            return Some(Returned::Result(text.into()));
-        }
-        let since = *self.sessions.get_mut(&sync.id.name)?.deferred.entry(attempt).or_insert(now.at);
-        (now.at.since(since) >= DEFERRAL_MAX).then(|| {
+            let Some(body) = sync.bodies.remove(&attempt) else { return false };
+            self.admit_result_bytes(attempt.task, text.len());
+            self.db.note_returned(attempt.task, Some(Returned::Body(body)));
+        } else {
+            let Some(worker) = self.sessions.get_mut(&sync.id.name) else { return false };
+            if now.at.since(*worker.deferred.entry(attempt).or_insert(now.at)) < DEFERRAL_MAX {
+                return false;
+            }
             tracing::warn!(target: "dispatcher::workers", %attempt, "result discarded: the task log has no room; raise tasks.log_bytes_budget");
-            Returned::Discarded
-        })
+            self.store_result(attempt.task, None);
+        }
+        true
     }
 
     /// Permanently fails an attempt that cannot be sent to its worker.

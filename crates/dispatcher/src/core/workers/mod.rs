@@ -36,9 +36,6 @@ use crate::effect::{Effect, Now};
 use crate::fleet::Seat;
 use crate::sessions::{OpenSync, WorkerId};
 
-/// The beginning of the reason for a loss that a worker reports. The rest is the worker's text, which is not for every reader.
-pub(super) const LOST_BY_WORKER: &str = "the worker lost the attempt";
-
 /// Divisor of the lease for the longest wait, so that a worker can retry several times before its lease expires.
 const WAITS_PER_LEASE: u32 = 4;
 
@@ -155,7 +152,7 @@ impl Core {
         };
         for end in ends {
             let attempt = end.attempt;
-            if log != LogState::Stalled && self.worker_end(now, sync, end, log) {
+            if log != LogState::Stalled && self.worker_end(now, sync, end) {
                 open.acknowledged.push(attempt);
             } else {
                 open.holding.insert(attempt);
@@ -171,7 +168,7 @@ impl Core {
         let seat = match log {
             _ if is_leaving => Seat::Absent,
             LogState::Stalled => Seat::Connected,
-            LogState::Writable | LogState::Tight | LogState::OverBudget => Seat::Waiting,
+            LogState::Writable => Seat::Waiting,
         };
         self.fleet.set_seat(&id.name, seat, now.at);
     }

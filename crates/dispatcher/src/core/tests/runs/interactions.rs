@@ -6,11 +6,11 @@ use proto::config::PlannedSchedule;
 use proto::job::{Job, JobStep};
 use proto::operate::{OperateOrder, Said};
 use proto::schedule::{Overlap, ScheduleSpec};
-use proto::status::LogStatus;
 use proto::task::Condition::{Failure, Success};
 use proto::task::{TaskSpec, TaskState};
 
 use super::fixture::{Leader, call, step, workload};
+use crate::core::tests::bounds::set_budget;
 use crate::core::{Bulk, Unmet};
 
 #[test]
@@ -63,17 +63,19 @@ fn a_schedule_is_stalled_if_no_node_can_run_a_step_of_its_job() {
 
 #[test]
 fn a_retry_repeats_a_step_whose_result_found_no_room() {
-    let mut leader = Leader::with_steps(vec![step("a", &[]), step("b", &[("a", Success)])]);
-    let (run, result) = (leader.submit(call()), "1".repeat(100));
-    let log = |live_bytes: u64| -> LogStatus {
-        let log = serde_json::json!({"bytes": live_bytes, "live_bytes": live_bytes, "budget_bytes": 1_000_000, "segments": 1});
-        serde_json::from_value(log).unwrap()
-    };
-    leader.core().measure(log(2_000_000));
+    let mut steps = Vec::from_iter((0..9).map(|n| step(&format!("large{n}"), &[])));
+    steps.extend([step("a", &[]), step("b", &[("a", Success)])]);
+    let mut leader = Leader::with_steps(steps);
+    let (run, result) = (leader.submit(call()), format!("{:?}", "x".repeat(250_000)));
+    for n in 0..9 {
+        leader.exit(&format!("large{n}"), 0, Some(&result));
+    }
+    set_budget(leader.core(), 1 << 20);
     leader.exit("a", 0, Some(&result));
-    assert_eq!(leader.states(run), (TaskState::Failed, "succeeded failed".to_owned()));
-    leader.core().measure(log(0));
+    assert_eq!(leader.states(run), (TaskState::Failed, "succeeded ".repeat(10) + "failed"));
+    assert!(leader.core().lost_results().is_some_and(|it| it.remedy.unwrap().contains(&run.to_string())));
+    set_budget(leader.core(), 1 << 30);
     leader.retry(run);
     leader.exit("a", 0, Some(&result));
-    assert_eq!(leader.names(), "b");
+    assert_eq!((leader.names().as_str(), leader.core().lost_results()), ("b", None));
 }

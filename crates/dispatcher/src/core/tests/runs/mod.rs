@@ -172,17 +172,17 @@ fn steps_are_retained_as_long_as_their_run_and_nothing_remains_afterward() {
 }
 
 #[test]
-fn a_run_waits_for_room_and_fails_rather_than_wait_forever() {
+fn a_run_waits_for_room_to_begin_and_then_always_continues() {
     let mut leader = Leader::with_steps(pipeline());
-    let run = leader.submit(call());
     leader.room = 0;
-    leader.exit("list", 0, Some("[1]"));
+    let run = leader.submit(call());
     let why = leader.cluster.core.why(leader.cluster.now(), leader.task(run), false).reason;
     assert!(why.contains("log budget is exhausted"), "{why}");
     leader.pass(602_000);
-    assert_eq!(leader.task(run).state, TaskState::Failed);
     leader.room = u64::MAX;
-    leader.retry(run);
+    leader.pass(1_000);
+    leader.room = 0;
+    leader.exit("list", 0, Some("[1, 2]"));
     assert_eq!(leader.names(), "copy[0]");
 }
 

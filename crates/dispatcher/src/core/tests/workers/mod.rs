@@ -1,6 +1,7 @@
 //! Worker sessions: lost and delayed messages, leases, leader changes and cancellation.
 
 mod fixture;
+mod full_log;
 mod results;
 
 use proto::api::{ApiErrorKind, Submitted};

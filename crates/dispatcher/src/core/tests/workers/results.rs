@@ -7,7 +7,6 @@ use proto::worker::{
 
 use super::fixture::{FENCE_MS, Leader, Worker, task};
 use crate::attempt::attempt_id;
-use crate::core::LogState;
 
 fn texts(inputs: &[TaskResult]) -> Vec<Option<&str>> {
     inputs.iter().map(|input| input.result.as_deref()).collect()
@@ -114,24 +113,6 @@ fn results_are_bounded_by_bytes_and_spare_other_tasks() {
 }
 
 #[test]
-fn a_result_without_room_waits_but_does_not_block_its_slot_forever() {
-    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 2));
-    let [input, plain] = [(); 2].map(|()| attempt_id(leader.submit(task(&[])), 1));
-    leader.submit(task(&[input.task]));
-    leader.sync(&mut worker);
-    worker.succeed(input, &"x".repeat(1_000));
-    worker.succeed(plain, &"x".repeat(1_000));
-    leader.log_state = LogState::OverBudget;
-    assert_eq!(leader.sync(&mut worker).acknowledged, [plain]);
-    leader.pass(20_000);
-    assert_eq!(leader.sync(&mut worker).acknowledged, []);
-    leader.pass(10_000);
-    let response = leader.sync(&mut worker);
-    assert_eq!((response.acknowledged, leader.state(input.task)), (vec![input], TaskState::Succeeded));
-    assert_eq!(response.starts[0].inputs[0].unavailable, Some(Unavailable::Expired));
-}
-
-#[test]
 fn oversized_results_and_inputs_fail_permanently() {
     let mut leader = Leader::with(|settings| settings.payload_inline_max = RESULT_BYTES_MAX);
     let mut worker = Worker::new("w", 16);
@@ -178,27 +159,6 @@ fn a_large_result_is_not_discarded_for_a_temporary_failure() {
     for _ in 0..4 {
         assert_eq!(leader.sync(&mut worker).acknowledged, []);
         leader.pass(20_000);
-    }
-}
-
-#[test]
-fn a_nearly_full_log_stores_only_the_traceback_of_a_final_failure() {
-    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
-    let mut spec = task(&[]);
-    spec.retries.max = 1;
-    let id = leader.submit(spec);
-    let mut error = TaskError::default();
-    (error.message, error.traceback) = ("m".repeat(500), Some("t".repeat(4_000)));
-    leader.log_state = LogState::Tight;
-    for bytes in [64, 4_500] {
-        let attempt = leader.starts(&mut worker)[0];
-        worker.end(attempt, WorkerOutcome::Failed).error = Some(error.clone());
-        leader.sync(&mut worker);
-        assert_eq!(
-            leader.core.db.get(id).and_then(|task| Some(task.returned.as_ref()?.bytes())),
-            Some(bytes)
-        );
-        leader.pass(1_000);
     }
 }
 

@@ -1,0 +1,158 @@
+//! Admission, trimming and backpressure in a full log.
+
+use proto::TaskId;
+use proto::api::{Submission, Submitted};
+use proto::task::{TaskSpec, TaskState};
+use proto::worker::{RESULT_BYTES_MAX, TaskError, Unavailable, WorkerOutcome};
+
+use super::fixture::{FENCE_MS, Leader, Worker, task};
+use crate::attempt::attempt_id;
+use crate::core::Unmet;
+use crate::core::tests::bounds::set_budget;
+
+fn retried() -> TaskSpec {
+    let mut spec = task(&[]);
+    (spec.retries.max, spec.retries.backoff_ms_max) = (20, 1_000);
+    spec
+}
+
+fn fail_all(leader: &mut Leader, worker: &mut Worker) {
+    let mut error = TaskError::default();
+    (error.message, error.traceback) = ("m".repeat(500), Some("t".repeat(4_000)));
+    leader.sync(worker);
+    for attempt in worker.request.holding.clone() {
+        worker.end(attempt, WorkerOutcome::Failed).error = Some(error.clone());
+    }
+    leader.sync(worker);
+}
+
+fn with_large_results() -> Leader {
+    Leader::with(|settings| settings.payload_inline_max = RESULT_BYTES_MAX)
+}
+
+#[test]
+fn each_further_kind_gets_a_part_of_the_remaining_reserve() {
+    for limits_bytes in [true, false] {
+        let mut leader = Leader::with(|it| it.queue_tasks_max = if limits_bytes { 100_000 } else { 1_000 });
+        let (budget, mut id): (u64, _) = (if limits_bytes { 300_000 } else { 1 << 30 }, 0);
+        set_budget(&mut leader.core, budget);
+        let accepted = ["a", "b", "c", "a"].map(|kind| {
+            let mut submit = || {
+                id += 1;
+                let spec = TaskSpec { kind: kind.to_owned(), ..task(&[]) };
+                let tasks = vec![(Submission { id: TaskId::from_u128(id << 64), spec }, None)];
+                let mut room = budget.saturating_sub(leader.core.db.required_bytes());
+                let response = leader.core.submit(leader.now(), tasks, &mut room);
+                leader.commit(usize::MAX);
+                matches!(response[0], Submitted::Accepted { .. })
+            };
+            (0..5_000).take_while(|_| submit()).count()
+        });
+        let [first, second, third, again] = accepted;
+        assert!(first >= 1_000 && second < 50 && third < second && third > 10 && again == 0, "{accepted:?}");
+    }
+}
+
+#[test]
+fn a_tight_log_trims_retrying_tasks_but_still_accepts_a_late_success() {
+    let (mut leader, mut slow, mut worker) = (Leader::new(), Worker::new("slow", 1), Worker::new("w", 1));
+    let id = leader.submit(retried());
+    leader.sync(&mut slow);
+    leader.pass(FENCE_MS + 100);
+    for _ in 0..4 {
+        fail_all(&mut leader, &mut worker);
+        leader.pass(1_500);
+    }
+    for (budget, attempts, error_bytes) in [(1 << 20, &[1, 2, 3, 4, 5][..], 4_500), (4_000, &[1, 5], 64)] {
+        set_budget(&mut leader.core, budget);
+        leader.commit(usize::MAX);
+        leader.fail_over();
+        let task = leader.core.db.get(id).unwrap();
+        assert_eq!(Vec::from_iter(task.attempts.iter().map(|it| it.number)), attempts);
+        assert_eq!(
+            (task.returned.as_ref().unwrap().bytes(), task.failed, task.was_retried()),
+            (error_bytes, 4, false)
+        );
+        assert_eq!(task.starts().map(|(_, count)| count).sum::<u32>(), 5, "rate limits count every start");
+    }
+    slow.succeed(attempt_id(id, 1), "late");
+    leader.sync(&mut slow);
+    assert_eq!(leader.result(id).result.as_deref(), Some("late"));
+}
+
+#[test]
+fn retries_hold_back_only_the_first_attempts_of_their_own_account() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 4));
+    let ids = [(); 200].map(|()| leader.submit(retried()));
+    leader.commit(usize::MAX);
+    let budget = leader.core.db.required_bytes();
+    set_budget(&mut leader.core, budget);
+    for _ in 0..20 {
+        fail_all(&mut leader, &mut worker);
+        set_budget(&mut leader.core, budget);
+    }
+    assert!(leader.core.db.required_bytes() < budget + budget / 8);
+    assert!(leader.why(ids[199]).contains("fewer similar tasks are retrying"), "{}", leader.why(ids[199]));
+    let other = leader.submit(TaskSpec { owner: Some("user:ada".into()), ..task(&[]) });
+    assert_eq!(leader.starts(&mut worker), [attempt_id(other, 1)]);
+}
+
+#[test]
+fn groups_finish_even_if_their_first_members_fill_the_log() {
+    let (mut leader, mut worker) = (with_large_results(), Worker::new("w", 32));
+    set_budget(&mut leader.core, 4 << 20);
+    let members = [(); 3].map(|()| [(); 60].map(|()| leader.submit(task(&[]))));
+    let consumers = Vec::from_iter((0..60).map(|group| leader.submit(task(&members.map(|it| it[group])))));
+    for _ in 0..400 {
+        for start in leader.sync(&mut worker).starts {
+            assert!(start.inputs.iter().all(|input| input.result.is_some()));
+            worker.succeed(start.attempt, &"x".repeat(if start.inputs.is_empty() { 100_000 } else { 1 }));
+        }
+        leader.pass(100);
+        assert!(leader.core.db.required_bytes() < (4 << 20) + (512 << 10));
+    }
+    assert!(consumers.iter().all(|id| leader.state(*id) == TaskState::Succeeded));
+    assert_eq!((leader.core.db.required_bytes(), leader.core.db.total_balance()), Default::default());
+}
+
+#[test]
+fn a_lost_result_is_reported_and_only_an_explicit_retry_repeats_its_task() {
+    let (mut leader, mut worker) = (with_large_results(), Worker::new("w", 16));
+    let mut delayed = task(&[(); 9].map(|()| leader.submit(task(&[]))));
+    delayed.rules.as_mut().unwrap().delay_ms = Some(3_600_000);
+    leader.submit(delayed);
+    let [producer, plain] = [(); 2].map(|()| leader.submit(retried()));
+    let consumer = leader.submit(task(&[producer]));
+    let last = leader.submit(task(&[consumer]));
+    let mut later = task(&[producer]);
+    later.rules.as_mut().unwrap().delay_ms = Some(40_000);
+    leader.submit(later);
+    let mut started = leader.starts(&mut worker);
+    started.sort_by_key(|attempt| attempt.task == producer);
+    for attempt in started {
+        worker.succeed(attempt, &"x".repeat(250_000));
+    }
+    set_budget(&mut leader.core, 1 << 20);
+    leader.sync(&mut worker);
+    assert!(leader.result(plain).result.is_some());
+    leader.pass(20_000);
+    assert_eq!(leader.sync(&mut worker).acknowledged, []);
+    leader.pass(10_000);
+    let start = leader.sync(&mut worker).starts.remove(0);
+    assert_eq!(start.inputs[0].unavailable, Some(Unavailable::Expired));
+    worker.end(start.attempt, WorkerOutcome::Failed).permanent = true;
+    leader.sync(&mut worker);
+    leader.fail_over();
+    assert_eq!((leader.starts(&mut worker), leader.state(producer)), (vec![], TaskState::Succeeded));
+    let report = leader.core.stalled_work(leader.now()).and_then(|it| it.lost_results).unwrap();
+    assert!(report.problem.contains(&producer.to_string()));
+
+    let repeated = leader.core.requeue(leader.now(), &producer.to_string(), true, Unmet::Reject);
+    assert_eq!(repeated, Ok(vec![producer, consumer, last]));
+    leader.pass(15_000);
+    assert_eq!(leader.starts(&mut worker), [attempt_id(producer, 2)]);
+    worker.succeed(attempt_id(producer, 2), "again");
+    let starts = leader.sync(&mut worker).starts;
+    assert_eq!(Vec::from_iter(starts.iter().map(|it| it.inputs[0].result.as_deref())), [Some("again"); 2]);
+    assert_eq!(leader.core.lost_results(), None);
+}

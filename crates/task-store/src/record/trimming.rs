@@ -1,0 +1,60 @@
+//! Reduces the record of a task that waits for another attempt to the parts on which decisions depend.
+
+use proto::task::{Attempt, AttemptEnd};
+
+use super::{NEVER_STARTED, Returned, Task};
+
+/// Prefix of the reason for a loss that a worker reports. The rest is the worker's text, which is not for every reader.
+pub const LOST_BY_WORKER: &str = "the worker lost the attempt";
+
+/// Prefix of the reason for an attempt that its worker has returned unfinished.
+pub const RELEASED_BY_WORKER: &str = "the worker released the attempt";
+
+/// Length of an error message in a trimmed record, in bytes. It is enough to tell errors apart.
+const MESSAGE_BYTES_MAX: usize = 64;
+
+impl Task {
+    /// Drops the traceback, the end of the error message, and earlier attempts and state changes.
+    ///
+    /// The newest attempt and the newest started one remain. So does every attempt that has succeeded or may still report a
+    /// success.
+    pub(crate) fn trim(&mut self) {
+        let started = self.attempts.iter().map(|it| it.number).rfind(|number| !self.never_started(*number));
+        let newest = self.attempt_count;
+        self.attempts.retain(|it| it.number == newest || Some(it.number) == started || may_succeed(it));
+        self.attempts.shrink_to_fit();
+        for end in self.attempts.iter_mut().filter_map(|attempt| attempt.end.as_mut()) {
+            if let AttemptEnd::Lost { reason: text }
+            | AttemptEnd::Failed { message: text }
+            | AttemptEnd::Refused { message: text } = end
+            {
+                shorten(text);
+            }
+        }
+        if let Some(Returned::Error(error)) = self.returned.as_deref_mut() {
+            error.traceback = None;
+            shorten(&mut error.message);
+        }
+        // `forgotten` is not increased, because it means that a final state may have been dropped.
+        if let Some(history) = self.history.as_deref_mut() {
+            let last = history.steps.pop();
+            let outcome = history.steps.drain(..).find(|step| step.state.is_final());
+            history.steps = outcome.into_iter().chain(last).collect();
+        }
+    }
+}
+
+fn may_succeed(attempt: &Attempt) -> bool {
+    match &attempt.end {
+        None => true,
+        Some(AttemptEnd::Lost { reason }) => {
+            ![NEVER_STARTED, LOST_BY_WORKER, RELEASED_BY_WORKER].iter().any(|it| reason.starts_with(it))
+        }
+        Some(end) => end.is_success(),
+    }
+}
+
+fn shorten(text: &mut String) {
+    text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX));
+    text.shrink_to_fit();
+}
