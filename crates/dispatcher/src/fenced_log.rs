@@ -131,8 +131,7 @@ impl FencedLog {
             tell.closed().await;
         };
         self.relay.spawn(self.coord.stalls.watch("the task log monitor", relay));
-        let failpoints = self.coord.failpoints.clone();
-        let log = Fenced { handle, failure, failpoints, rejects_appends: AtomicBool::new(false) };
+        let log = Fenced::new(handle, failure, self.coord.failpoints.clone());
         Ok(Opened { log: Arc::new(log), live, standby, session_timeout })
     }
 }
@@ -175,12 +174,22 @@ impl Storage for FencedLog {
 }
 
 #[derive(Debug)]
-struct Fenced {
+pub(crate) struct Fenced {
     handle: LogHandle,
     failure: watch::Receiver<Option<Failure>>,
     failpoints: Failpoints,
     /// True once the failpoint `dispatcher.append` has been triggered.
     rejects_appends: AtomicBool,
+}
+
+impl Fenced {
+    pub(crate) const fn new(
+        handle: LogHandle,
+        failure: watch::Receiver<Option<Failure>>,
+        failpoints: Failpoints,
+    ) -> Self {
+        Self { handle, failure, failpoints, rejects_appends: AtomicBool::new(false) }
+    }
 }
 
 impl Log for Fenced {

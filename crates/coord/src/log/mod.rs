@@ -56,8 +56,14 @@ mod store;
 
 mod link;
 
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
+#[cfg_attr(
+    not(test),
+    expect(dead_code, clippy::unwrap_used, reason = "test code, of which other crates use a part")
+)]
 mod memory;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::memory::{MemoryService, Session};
-use super::names::Names;
+use super::testing::names;
 use super::{
     Change, Changed, Commit, CommitError, Live, LogFollower, LogOptions, OpenError, Replayed, TaskLog,
 };
@@ -25,19 +25,6 @@ fn options() -> LogOptions {
         queue_bytes_max: 64 * 1024,
         budget_bytes: 64 * 1024,
         reserve_bytes: 8 * 1024,
-    }
-}
-
-fn names(epoch: i32) -> Names {
-    Names {
-        log: "/tasks".into(),
-        bodies: "/tasks/bodies".into(),
-        epoch_path: "/epoch".into(),
-        epoch,
-        lease: None,
-        failpoints: failpoints::Failpoints::none(),
-        stalls: lifecycle::StallDetector::default(),
-        progress: lifecycle::Progress::default(),
     }
 }
 

@@ -12,6 +12,7 @@ mod fences;
 mod memory;
 mod operations;
 mod overlaps;
+mod overload;
 mod progress;
 mod rates;
 mod requeue;
@@ -79,6 +80,16 @@ async fn lead_with(
     runners: &[FakeRunner],
     change: impl FnOnce(&mut Config),
 ) -> Term {
+    lead_on(Box::new(log.clone()), clock, epoch, runners, change).await
+}
+
+async fn lead_on(
+    storage: Box<dyn crate::storage::Storage>,
+    clock: impl clock::Clock + 'static,
+    epoch: u64,
+    runners: &[FakeRunner],
+    change: impl FnOnce(&mut Config),
+) -> Term {
     let mut config = Config {
         node: "leader".parse().expect("valid"),
         fence_after: FENCE,
@@ -106,7 +117,7 @@ async fn lead_with(
     let lease = Arc::new(TestLease(AtomicBool::new(true)));
     let (members, seen) = watch::channel(members_of(runners));
     let network = Network::of(runners);
-    let dispatcher = Dispatcher::assemble(config, token, lease.clone(), Box::new(log.clone()), seen, network);
+    let dispatcher = Dispatcher::assemble(config, token, lease.clone(), storage, seen, network);
     let dispatcher = dispatcher.recover(CancellationToken::new()).await.expect("recovers");
     let handle = dispatcher.handle();
     Term { dispatcher, handle, lease, members }
