@@ -124,7 +124,7 @@ pub struct Tasks {
     pub output_retention_bytes: u64,
     /// Maximum number of finished attempts whose output a node retains.
     pub output_retention_count: usize,
-    /// Maximum number of waiting and running tasks.
+    /// Maximum number of waiting and running tasks. Kinds with a small backlog can together exceed it by one eighth.
     pub queue_tasks_max: usize,
     /// Waiting time that raises a task's effective priority by one point, to prevent starvation. Zero disables aging.
     #[serde(with = "crate::duration")]
@@ -176,7 +176,7 @@ pub struct Tasks {
     /// Maximum size of the task log in the coordination service, in bytes, excluding obsolete entries. New tasks are rejected
     /// when the log is full.
     pub log_bytes_budget: u64,
-    /// Space beyond `log_bytes_budget`, in bytes, that is reserved for recording task results.
+    /// Space beyond `log_bytes_budget` for accepted tasks and for kinds with a small backlog, in bytes.
     pub log_bytes_reserve: u64,
 }
 
