@@ -57,10 +57,8 @@ mod store;
 mod link;
 
 #[cfg(any(test, feature = "testing"))]
-#[cfg_attr(
-    not(test),
-    expect(dead_code, clippy::unwrap_used, reason = "test code, of which other crates use a part")
-)]
+#[cfg_attr(not(test), expect(dead_code, reason = "other crates inject no faults"))]
+#[expect(clippy::unwrap_used, reason = "used only by tests")]
 mod memory;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -61,7 +61,7 @@ pub(super) async fn take_over(service: &Service, clock: TokioClock, epoch: u64) 
         config.levels = watch::channel(Arc::new(Levels { cluster: level::THIRD, members: Vec::new() })).1;
         config.retention = Retention { bytes: BUDGET / 4, ..Retention::default() };
         config.archive_backlog_bytes = Some(ARCHIVE_BACKLOG);
-        (config.queue_tasks_max, config.rng_seed) = (1_000_000, epoch);
+        (config.queue_tasks_max, config.rng_seed) = (1_000_000, 1 << 32);
         (config.payload_inline_max, config.append_bytes_max) = (2_048, 12 * 1024);
     })
     .await

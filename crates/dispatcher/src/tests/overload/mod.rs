@@ -70,7 +70,8 @@ impl World {
                 self.rejected += 1;
                 None
             }
-            Ok(_) => {
+            Ok(response) => {
+                assert_eq!(response, Submitted::Accepted { id });
                 self.accepted.extend(is_for_worker.then_some(id));
                 Some(id)
             }
@@ -154,6 +155,8 @@ async fn simulate(seed: u64) {
         assert!(seconds < 300, "unfinished: {:?}", world.term.handle.stats().await);
     }
     assert!(world.accepted.iter().all(|id| world.worker.finished.contains_key(id)));
+    let notices = world.term.handle.notices("ops".to_owned()).await.unwrap();
+    assert_eq!(notices.iter().find(|notice| notice.subject.contains("heavy")), None, "a run has failed");
     assert_eq!(world.worker.count(CONSUMER), world.consumers + world.heavy_runs);
     println!(
         "{} tasks, {} rejected, {} leaders, drained in {seconds} s",

@@ -60,6 +60,7 @@ fn stuffed(n: u64) -> Task {
         archive: u64::MAX,
         hook_due: true,
         progress: None,
+        charge: Default::default(),
         held_until_ms: 0,
         history: Some(Box::new(proto::history::Steps {
             steps: vec![

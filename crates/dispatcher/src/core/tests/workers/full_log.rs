@@ -83,7 +83,7 @@ fn a_tight_log_trims_retrying_tasks_but_still_accepts_a_late_success() {
 #[test]
 fn retries_hold_back_only_the_first_attempts_of_their_own_account() {
     let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 4));
-    let ids = [(); 200].map(|()| leader.submit(retried()));
+    let ids = [(); 1_000].map(|()| leader.submit(retried()));
     leader.commit(usize::MAX);
     let budget = leader.core.db.required_bytes();
     set_budget(&mut leader.core, budget);
@@ -92,7 +92,7 @@ fn retries_hold_back_only_the_first_attempts_of_their_own_account() {
         set_budget(&mut leader.core, budget);
     }
     assert!(leader.core.db.required_bytes() < budget + budget / 8);
-    assert!(leader.why(ids[199]).contains("fewer similar tasks are retrying"), "{}", leader.why(ids[199]));
+    assert!(leader.why(ids[999]).contains("fewer similar tasks are retrying"), "{}", leader.why(ids[999]));
     let other = leader.submit(TaskSpec { owner: Some("user:ada".into()), ..task(&[]) });
     assert_eq!(leader.starts(&mut worker), [attempt_id(other, 1)]);
 }
@@ -138,6 +138,9 @@ fn a_lost_result_is_reported_and_only_an_explicit_retry_repeats_its_task() {
     leader.pass(20_000);
     assert_eq!(leader.sync(&mut worker).acknowledged, []);
     leader.pass(10_000);
+    assert_eq!(leader.sync(&mut worker).acknowledged, [attempt_id(producer, 1)]);
+    set_budget(&mut leader.core, 1 << 30);
+    leader.pass(100);
     let start = leader.sync(&mut worker).starts.remove(0);
     assert_eq!(start.inputs[0].unavailable, Some(Unavailable::Expired));
     worker.end(start.attempt, WorkerOutcome::Failed).permanent = true;
