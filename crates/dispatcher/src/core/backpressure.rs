@@ -14,6 +14,7 @@ use proto::task::{Limit, TaskState};
 use task_store::{Account, Task};
 
 use super::Core;
+use super::log_space::Space;
 use super::why::Reason;
 use crate::effect::Now;
 
@@ -29,7 +30,7 @@ const BLOCKERS_MAX: usize = 256;
 /// Pause after a search for each task that it has examined. It limits searches to a few percent of the leader's time.
 const PAUSE_PER_VISIT: Duration = Duration::from_micros(20);
 
-/// Divisor of the reserve for the results that exempted tasks may add to an account before consumers have freed any.
+/// Divisor of the reserve for the results that are expected from an account's exempted tasks at one time.
 const EXEMPT_SHARE: u64 = 8;
 
 /// The tasks that a held task waits for.
@@ -109,7 +110,7 @@ impl Core {
             }
         }
         self.backpressure.next_search = now.at + PAUSE_PER_VISIT * visits;
-        let exempt = self.choose_exempt(&demands, space.reserve / EXEMPT_SHARE);
+        let exempt = self.choose_exempt(&demands, space);
         let before = std::mem::replace(&mut self.backpressure.exempt, exempt.clone());
         for id in exempt.difference(&before) {
             // The task has to leave the lane in which it waits behind other held tasks.
@@ -167,9 +168,11 @@ impl Core {
         blockers
     }
 
-    /// Chooses blockers whose results are expected to add at most `bytes_max` to each account, and at least one.
-    fn choose_exempt(&self, demands: &BTreeMap<Account, Vec<Demand>>, bytes_max: u64) -> BTreeSet<TaskId> {
-        let draining = draining(demands, bytes_max);
+    /// Chooses blockers whose results are expected to add about [`EXEMPT_SHARE`] to each account, and at least one.
+    fn choose_exempt(&self, demands: &BTreeMap<Account, Vec<Demand>>, space: Space) -> BTreeSet<TaskId> {
+        let bytes_max = space.reserve / EXEMPT_SHARE;
+        // The consumers that need no exemption may be due only next week, so others wait for them only as a last resort.
+        let draining = if space.is_beyond(2) { draining(demands, bytes_max) } else { BTreeSet::new() };
         let stuck = demands.iter().filter(|(account, _)| !draining.contains(account));
         let blockers = stuck.flat_map(|(_, demands)| demands).flat_map(|demand| &demand.blockers);
         let (mut exempt, mut added) = (BTreeSet::new(), BTreeMap::new());
@@ -211,16 +214,19 @@ impl Core {
     pub(super) fn lost_results(&self) -> Option<Finding> {
         let mut lost = self.db.lost_results();
         let first = lost.next()?;
-        let (id, retried) = (first.id(), first.step_of().map_or(first.id(), |step| step.run));
+        let (id, retried) = (first.id(), self.db.run_of(first).unwrap_or(first));
         let problem = match lost.count() {
             0 => format!("task {id} succeeded, but the task log had no room for its result"),
             more => {
                 format!("task {id} and {more} more succeeded, but the task log had no room for their results")
             }
         };
-        let hint = format!(
-            "run the task again with taskd task retry --with-dependents {retried}, or accept the loss with taskd task ack {id}"
-        );
+        let repeat = if retried.can_be_retried() {
+            format!("repeat it with taskd task retry --with-dependents {}, or ", retried.id())
+        } else {
+            String::new()
+        };
+        let hint = format!("{repeat}accept the loss with taskd task ack {id}");
         Some(finding(problem, Some(hint), None))
     }
 }

@@ -16,7 +16,7 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::status::{LogLimit, LogStatus, dominant_key_bytes};
 use proto::task::TaskSpec;
 use proto::worker::INPUTS_BYTES_MAX;
-use task_store::{Account, Task};
+use task_store::{Account, Balance, Task};
 
 use super::Core;
 
@@ -66,8 +66,12 @@ impl Space {
     }
 
     /// Returns true if more than this many quarters of the reserve are used.
-    const fn is_beyond(self, quarters: u64) -> bool {
-        self.used > self.budget + self.reserve / 4 * quarters
+    pub(super) const fn is_beyond(self, quarters: u64) -> bool {
+        self.excess(quarters) > 0
+    }
+
+    const fn excess(self, quarters: u64) -> u64 {
+        self.used.saturating_sub(self.budget + self.reserve / 4 * quarters)
     }
 }
 
@@ -109,7 +113,13 @@ impl Core {
         let account = self.db.balance(Account::in_log(spec));
         // The numbers of schedules and jobs are limited, so each can always have one task.
         let is_first = account.open == 0 && (spec.origin.is_some() || spec.rules().step.is_some());
-        is_first || account.open_bytes + bytes <= space.allowance()
+        // A consumer that is submitted after its producer has started escapes the backpressure, so results count here too.
+        let pinned = if spec.rules().step.is_some() { 0 } else { account.pinned_bytes };
+        // Results that were expected can exceed the reserve, but must not take its last quarter from other accounts.
+        let excess =
+            if log.limit.is_none() { space.excess(3).min(self.db.total_balance().pinned_bytes) } else { 0 };
+        is_first
+            || account.open_bytes + pinned + bytes <= Space { used: space.used - excess, ..space }.allowance()
     }
 
     /// Returns the room for the definitions of schedules and jobs, so that a deployment succeeds while the log is full.
@@ -129,14 +139,16 @@ impl Core {
         fits
     }
 
-    /// Checks whether the limit for unfinished tasks allows another one. Like the budget, the limit has a reserve for small accounts.
+    /// Checks whether the limit for unfinished tasks allows `count` more. Like the budget, the limit has a reserve for small accounts.
     ///
     /// # Errors
     /// The queue is full.
-    pub(super) fn check_queue(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+    pub(super) fn check_queue(&self, spec: &TaskSpec, count: usize) -> Result<(), ApiError> {
         let (open, max) = (self.db.open_len() as u64, self.settings.queue_tasks_max as u64);
-        let allowance = || (max / QUEUE_RESERVE).saturating_sub(open - max) / ALLOWANCE;
-        if open < max || self.db.balance(Account::in_log(spec)).open < allowance() {
+        let allowance = || (max / QUEUE_RESERVE).saturating_sub(open.saturating_sub(max)) / ALLOWANCE;
+        if open + count as u64 <= max
+            || self.db.balance(Account::in_log(spec)).open + count as u64 <= allowance()
+        {
             return Ok(());
         }
         let message = format!(
@@ -150,8 +162,12 @@ impl Core {
         // Retention bounds all results except those that unfinished work needs.
         let is_counted = bytes > NEGLIGIBLE_BYTES && self.db.consumer_of(task).is_some();
         let Some(space) = self.space().filter(|_| is_counted) else { return true };
-        let pinned = |account: task_store::Balance| account.pinned_bytes + self.unwritten_result_bytes;
-        !space.plus(bytes as u64).is_beyond(3)
+        let pinned = |account: Balance| account.pinned_bytes + self.unwritten_result_bytes;
+        // Submissions may have taken the space since the attempt started.
+        let is_expected = task.expects_result_of(bytes)
+            && space.used <= space.budget.saturating_mul(2)
+            && self.measured.is_some_and(|(log, _)| log.limit.is_none());
+        is_expected || !space.plus(bytes as u64).is_beyond(3)
             || !space.is_exceeded_by(pinned(self.db.balance(Account::in_log(&task.spec))))
             // The log may be far beyond its budget for other reasons, for example because the budget was lowered.
             || pinned(self.db.total_balance()) <= (space.reserve / 2).max(INPUTS_BYTES_MAX as u64)

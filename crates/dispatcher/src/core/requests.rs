@@ -153,7 +153,7 @@ impl Core {
     /// # Errors
     /// The queue is full, or the quota is used up.
     pub(super) fn check_room(&self, spec: &TaskSpec) -> Result<(), ApiError> {
-        self.check_queue(spec)?;
+        self.check_queue(spec, 1)?;
         self.check_quota(&spec.kind, spec.payload.len() as u64)
     }
 
@@ -203,7 +203,7 @@ impl Core {
     /// Returns the reason why a task was just refused.
     fn refusal(&self, error: &ApiError, spec: &TaskSpec) -> Refusal {
         match error.kind {
-            ApiErrorKind::Full if self.check_queue(spec).is_err() => Refusal::Queue,
+            ApiErrorKind::Full if self.check_queue(spec, 1).is_err() => Refusal::Queue,
             ApiErrorKind::Full if self.check_quota(&spec.kind, spec.payload.len() as u64).is_err() => {
                 Refusal::Quota
             }

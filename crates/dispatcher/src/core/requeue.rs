@@ -79,7 +79,7 @@ impl Core {
             );
             return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
-        self.check_queue(&task.spec)?;
+        self.check_queue(&task.spec, 1)?;
         let payload_bytes = task.body.as_ref().map_or(task.spec.payload.len() as u64, BodyRef::bytes);
         self.check_quota(&task.spec.kind, payload_bytes)?;
         // A retried task does not wait for its start time again.
@@ -134,7 +134,7 @@ impl Core {
                  {DEPENDENTS_MAX}"
             ));
         }
-        if self.db.open_len() + count >= max {
+        if self.check_queue(&task.spec, count + 1).is_err() {
             return full(format!(
                 "cannot requeue {} tasks: the queue is limited to {max} waiting or running tasks",
                 count + 1
@@ -205,10 +205,16 @@ impl Core {
 
     /// Returns the worker tasks that have failed without the lost result of `root`.
     fn failed_consumers(&self, root: &Task) -> Vec<TaskId> {
-        let visits = if root.has_lost_result() { VISITS_MAX } else { 0 };
+        // The guards of older nodes authorize only cancelled dependents.
+        let has_level = self.settings.levels.borrow().cluster >= proto::level::FOURTH;
+        let visits = if has_level && root.has_lost_result() { VISITS_MAX } else { 0 };
         let failed = self.db.in_state_after(TaskState::Failed, root.order()).take(visits);
         let needs_root = |task: &&Task| self.db.inputs(task).is_some_and(|it| it.contains(&root.id()));
-        let can_run = |task: &&Task| task.is_for_worker() && self.unmet_dependency(task).is_none();
+        let can_run = |task: &&Task| {
+            task.is_for_worker()
+                && task.spec.owner == root.spec.owner
+                && self.unmet_dependency(task).is_none()
+        };
         failed.filter(can_run).filter(needs_root).map(Task::id).collect()
     }
 

@@ -112,7 +112,8 @@ impl Core {
         self.stop_waiting(id);
         self.db.change(id, |task| {
             task.state = TaskState::Blocked;
-            task.waits_for = vec![Dependency { task: input, on: Condition::Always }];
+            let declared = task.spec.rules().after.iter().find(|it| it.task == input).copied();
+            task.waits_for = vec![declared.unwrap_or(Dependency { task: input, on: Condition::Success })];
         });
         self.await_start(now, id);
         true

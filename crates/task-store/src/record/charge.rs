@@ -1,5 +1,7 @@
 //! The space that one task occupies in the log.
 
+use super::Task;
+
 /// The reason why a task occupies space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Use {
@@ -36,5 +38,12 @@ pub(crate) struct Charge {
 impl PartialEq for Charge {
     fn eq(&self, _: &Self) -> bool {
         true
+    }
+}
+
+impl Task {
+    /// Returns true if the running attempt was charged for a result of at least `bytes`.
+    pub const fn expects_result_of(&self, bytes: usize) -> bool {
+        matches!(self.charge.usage, Use::Producing(expected) if expected as usize >= bytes)
     }
 }

@@ -1,7 +1,10 @@
 //! Admission, trimming and backpressure in a full log.
 
+use std::sync::Arc;
+
 use proto::TaskId;
 use proto::api::{Submission, Submitted};
+use proto::level::{self, Levels};
 use proto::task::{TaskSpec, TaskState};
 use proto::worker::{RESULT_BYTES_MAX, TaskError, Unavailable, WorkerOutcome};
 
@@ -101,23 +104,52 @@ fn retries_hold_back_only_the_first_attempts_of_their_own_account() {
 fn groups_finish_even_if_their_first_members_fill_the_log() {
     let (mut leader, mut worker) = (with_large_results(), Worker::new("w", 32));
     set_budget(&mut leader.core, 4 << 20);
-    let members = [(); 3].map(|()| [(); 60].map(|()| leader.submit(task(&[]))));
-    let consumers = Vec::from_iter((0..60).map(|group| leader.submit(task(&members.map(|it| it[group])))));
-    for _ in 0..400 {
+    // The consumer of the largest result never runs.
+    let unused = leader.submit(task(&[]));
+    let idle = leader.submit(TaskSpec { kind: "idle".to_owned(), ..task(&[unused]) });
+    leader.sync(&mut worker);
+    worker.succeed(attempt_id(unused, 1), &"x".repeat(70_000));
+    let members = [(); 3].map(|()| [(); 150].map(|()| leader.submit(task(&[]))));
+    let consumers = Vec::from_iter((0..150).map(|group| leader.submit(task(&members.map(|it| it[group])))));
+    for _ in 0..800 {
         for start in leader.sync(&mut worker).starts {
             assert!(start.inputs.iter().all(|input| input.result.is_some()));
-            worker.succeed(start.attempt, &"x".repeat(if start.inputs.is_empty() { 100_000 } else { 1 }));
+            worker.succeed(start.attempt, &"x".repeat(if start.inputs.is_empty() { 30_000 } else { 1 }));
         }
         leader.pass(100);
         assert!(leader.core.db.required_bytes() < (4 << 20) + (512 << 10));
     }
     assert!(consumers.iter().all(|id| leader.state(*id) == TaskState::Succeeded));
+    leader.core.cancel_task(leader.now(), idle).unwrap();
+    leader.commit(usize::MAX);
     assert_eq!((leader.core.db.required_bytes(), leader.core.db.total_balance()), Default::default());
+}
+
+#[test]
+fn expected_results_are_stored_although_their_space_was_taken_and_block_only_their_own_account() {
+    let (mut leader, mut worker) = (with_large_results(), Worker::new("w", 32));
+    let idle = |after: &[TaskId]| TaskSpec { kind: "idle".to_owned(), ..task(after) };
+    let producers = [(); 24].map(|()| leader.submit(task(&[])));
+    leader.submit(idle(&producers));
+    for attempt in leader.starts(&mut worker) {
+        worker.succeed(attempt, &"x".repeat(250_000));
+    }
+    set_budget(&mut leader.core, 4 << 20);
+    assert_eq!(leader.sync(&mut worker).acknowledged.len(), 24);
+    assert_eq!([task(&[]), idle(&[])].map(|spec| leader.core.fits_allowance(&spec, 1_000)), [false, true]);
 }
 
 #[test]
 fn a_lost_result_is_reported_and_only_an_explicit_retry_repeats_its_task() {
     let (mut leader, mut worker) = (with_large_results(), Worker::new("w", 16));
+    let levels = Arc::new(Levels { cluster: level::FOURTH, members: Vec::new() });
+    leader.core.settings.levels = tokio::sync::watch::channel(levels).1;
+    // The first result makes the leader expect small ones.
+    let small = leader.submit(task(&[]));
+    leader.submit(TaskSpec { kind: "idle".to_owned(), ..task(&[small]) });
+    leader.sync(&mut worker);
+    worker.succeed(attempt_id(small, 1), "1");
+    leader.sync(&mut worker);
     let mut delayed = task(&[(); 9].map(|()| leader.submit(task(&[]))));
     delayed.rules.as_mut().unwrap().delay_ms = Some(3_600_000);
     leader.submit(delayed);
