@@ -173,7 +173,7 @@ impl<T> Core<T> {
         if self.queue_bytes + bytes > self.options.queue_bytes_max {
             return Err(AppendRefused::QueueFull { queued_bytes: self.queue_bytes });
         }
-        let urgent = changes.iter().any(|change| change.urgent);
+        let urgent = changes.is_empty() || changes.iter().any(|change| change.urgent);
         let (used_bytes, budget_bytes) = (self.admitted_bytes(), self.bounds.budget_bytes);
         if !urgent && used_bytes + bytes as u64 > budget_bytes {
             return Err(AppendRefused::Full { used_bytes, budget_bytes });

@@ -57,8 +57,6 @@ impl Driver {
             EmptyCommit::Idle => EmptyCommit::Idle,
             EmptyCommit::Due => match self.parts.log.append(Vec::new()) {
                 Ok(commit) => EmptyCommit::Pending(commit),
-                // A full log is not a stall unless it also rejects changes.
-                Err(_) if self.parts.log.room() == 0 => EmptyCommit::Idle,
                 Err(_) => EmptyCommit::Due,
             },
             EmptyCommit::Pending(mut commit) => match (&mut commit).now_or_never() {

@@ -57,15 +57,3 @@ async fn probes_write_once_per_interval() {
     }
     assert_eq!(log.state().appends - before, 4);
 }
-
-#[tokio::test(start_paused = true)]
-async fn a_full_log_that_rejects_only_the_probe_is_not_stalled() {
-    let (log, clock) = (MemoryLog::new(), TokioClock::start());
-    let term = lead(&log, clock, 1, &[]).await;
-    sleep(SECOND * 60).await;
-    log.state().room = 0;
-    log.state().busy = true;
-    term.handle.probe_log(SECOND);
-    sleep(SECOND * 6).await;
-    assert!(clock.now().since(term.handle.progress_at()) < SECOND);
-}

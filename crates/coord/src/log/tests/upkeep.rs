@@ -179,6 +179,7 @@ async fn urgent_changes_commit_at_any_fill_level_and_garbage_stays_bounded() {
         }
         settle().await;
         assert_eq!(handle.room(), 0);
+        handle.append(Vec::new()).unwrap().await.unwrap();
         for key in 400..keys {
             handle.append(gone(key, 1_000)).unwrap().await.unwrap();
         }
