@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import NoReturn
 
 import pytest
+from harness.cluster import ZOOKEEPER_JAR
 from harness.processes import find_program
 from harness.sdks import NPM_PACKAGE
 
@@ -18,6 +19,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--seed", type=int, help="seed of the fault tests (default: random)")
     parser.addoption("--sessions", type=int, default=1_000, help="number of workers in the scale test")
     parser.addoption("--backlog", type=int, default=100_000, help="number of tasks in the fairness test")
+    parser.addoption("--log-mib", type=int, help="log budget in the overload test (default: the node's)")
+    parser.addoption("--outage", type=int, default=600, help="seconds of failures in the overload test")
 
 
 def pytest_configure() -> None:
@@ -40,6 +43,11 @@ def taskd() -> Path:
 @pytest.fixture(scope="session")
 def haproxy() -> Path:
     return find_program("TASKD_HAPROXY", "haproxy") or missing("HAProxy is not installed")
+
+
+@pytest.fixture(scope="session")
+def zookeeper() -> Path:
+    return ZOOKEEPER_JAR if ZOOKEEPER_JAR.exists() else missing("ZooKeeper is not installed")
 
 
 @pytest.fixture(scope="session")

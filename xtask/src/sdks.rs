@@ -23,7 +23,7 @@ const DEFAULT_SUITES: &[(&str, &str, &str)] = &[
     ("TypeScript SDK", TYPESCRIPT, "npm test"),
     ("npm package and quick start", TYPESCRIPT, "npm run test:package"),
     ("SDK conformance", SUITES, "pytest test_conformance.py"),
-    ("workers under faults", SUITES, "pytest --ignore test_conformance.py"),
+    ("workers under faults, and released SDKs", SUITES, "pytest --ignore test_conformance.py"),
 ];
 
 /// The time limit for a default suite. Each takes less than a minute on an idle machine.
@@ -93,6 +93,9 @@ impl Suites {
         };
         if !long && args.is_empty() {
             return self.run_default(workspace, &taskd);
+        }
+        if long {
+            install::zookeeper()?;
         }
         let line = if long { "pytest -m long --capture no" } else { "pytest" };
         shell::run("pytest", self.command(workspace, &taskd, SUITES, line).args(args))

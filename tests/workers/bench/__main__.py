@@ -14,7 +14,7 @@ from pathlib import Path
 
 from harness.cluster import single_node
 from harness.processes import ROOT, Process, find_program, free_port, is_listening, run
-from harness.sdks import PYTHON_PACKAGE
+from harness.sdks import CLIENTS
 
 from . import report
 from .setups import SYSTEMS, Setup, setups
@@ -75,7 +75,7 @@ def measure(setup: Setup, options: argparse.Namespace) -> dict[str, float]:
         env = {
             "BENCH_PORT": str(start_server(stack, setup, directory, options)),
             "BENCH_VARIANT": setup.variant,
-            "PYTHONPATH": f"{ROOT / 'tests/workers'}{os.pathsep}{PYTHON_PACKAGE / 'src'}",
+            "PYTHONPATH": f"{ROOT / 'tests/workers'}{os.pathsep}{CLIENTS / 'python/src'}",
             **setup.env,
         }
         log = directory / "python.log"

@@ -1,9 +1,10 @@
-"""taskd nodes, a keeper and HAProxy."""
+"""taskd nodes, a keeper or ZooKeeper, and HAProxy."""
 
 import contextlib
 import http.client
 import json
 import os
+import shutil
 import signal
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -13,6 +14,8 @@ from .processes import DEADLINE_S, Process, free_port, is_listening, poll, run
 
 # Node configuration keys, such as `tasks.fence_after`, and their values.
 Settings = Mapping[str, object]
+
+ZOOKEEPER_JAR = Path("/usr/share/java/zookeeper.jar")
 
 
 def short_fence(seconds: int) -> Settings:
@@ -71,11 +74,15 @@ class Node:
             return False
 
     @contextlib.contextmanager
-    def open(self, path: str) -> Iterator[http.client.HTTPResponse]:
-        """Sends a GET request as an operator."""
+    def open(self, path: str, body: object = None) -> Iterator[http.client.HTTPResponse]:
+        """Sends a GET request as an operator, or a POST request if there is a JSON body."""
         headers = {"Authorization": f"Bearer {self._token}"} if self._token else {}
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.port, DEADLINE_S)) as connection:
-            connection.request("GET", path, headers=headers)
+            if body is None:
+                connection.request("GET", path, headers=headers)
+            else:
+                headers["Content-Type"] = "application/json"
+                connection.request("POST", path, json.dumps(body).encode(), headers)
             with connection.getresponse() as response:
                 yield response
 
@@ -90,6 +97,13 @@ class Node:
             return body if response.status == 200 else None
 
         return json.loads(poll(f"a leader to respond to GET {path}", request))
+
+    def post(self, path: str, body: object) -> Any:
+        """Returns a JSON response. Sends the request only once."""
+        with self.open(path, body) as response:
+            if response.status >= 300:
+                raise RuntimeError(f"POST {path} returned {response.status}: {response.read()!r}")
+            return json.load(response)
 
     def cli(self, *args: str) -> str:
         return run([self._taskd, *args], env={"TASKD_ADDR": self.address})
@@ -107,7 +121,10 @@ def single_node(taskd: Path, directory: Path, settings: Settings) -> Node:
 
 
 class Cluster:
-    """Three nodes on a keeper. `work_token` and `submit_token` each have one grant for `app`."""
+    """Three nodes. `work_token` and `submit_token` each have one grant for `app`.
+
+    The nodes use a new keeper, unless `settings` contains `coordination.hosts`.
+    """
 
     def __init__(
         self, stack: contextlib.ExitStack, taskd: Path, directory: Path, app: str, settings: Settings
@@ -125,13 +142,7 @@ class Cluster:
         access.write_text(rules)
         access.chmod(0o644)
 
-        port = free_port()
-        hosts, tick = f"127.0.0.1:{port}", str(settings.get("coordination.tick", "2s"))
-        options = ["--listen", hosts, "--tick", tick, "--data-dir", str(directory / "keeper")]
-        keeper = Process([taskd, "keeper", *options], directory / "keeper.log")
-        stack.callback(keeper.close)
-        keeper.until("the keeper listens", lambda: is_listening(port))
-
+        hosts = settings.get("coordination.hosts") or start_keeper(stack, taskd, directory, settings)
         settings = {"coordination.hosts": hosts, "access.file": str(access), **settings}
         self.nodes: list[Node] = []
         for name in ("n1", "n2", "n3"):
@@ -147,6 +158,34 @@ class Cluster:
     def followers(self) -> list[Node]:
         leader = self.leader()
         return [node for node in self.nodes if node is not leader]
+
+
+def start_keeper(stack: contextlib.ExitStack, taskd: Path, directory: Path, settings: Settings) -> str:
+    """Starts a keeper for nodes with the given settings, and returns its address."""
+    port = free_port()
+    hosts, tick = f"127.0.0.1:{port}", str(settings.get("coordination.tick", "2s"))
+    options = ["--listen", hosts, "--tick", tick, "--data-dir", str(directory / "keeper")]
+    keeper = Process([taskd, "keeper", *options], directory / "keeper.log")
+    stack.callback(keeper.close)
+    keeper.until("the keeper listens", lambda: is_listening(port))
+    return hosts
+
+
+def start_zookeeper(stack: contextlib.ExitStack, jar: Path, directory: Path) -> str:
+    """Starts one server with the heap that the manual recommends, and returns its address."""
+    port, data, config = free_port(), directory / "zookeeper", directory / "zoo.cfg"
+    config.write_text(
+        f"tickTime=2000\ndataDir={data}\nclientPort={port}\nclientPortAddress=127.0.0.1\n"
+        "admin.enableServer=false\n4lw.commands.whitelist=*\n"
+    )
+    # The transaction logs grow to gigabytes, and pytest retains its directories.
+    stack.callback(shutil.rmtree, data, ignore_errors=True)
+    options = ["-Xmx1024m", "-XX:+ExitOnOutOfMemoryError", "-cp", f"{jar}:{jar.parent}/slf4j-simple.jar"]
+    main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+    server = Process(["java", *options, main, config], directory / "zookeeper.log")
+    stack.callback(server.close)
+    server.until("ZooKeeper listens", lambda: is_listening(port))
+    return f"127.0.0.1:{port}"
 
 
 def start_haproxy(stack: contextlib.ExitStack, program: Path, directory: Path, nodes: list[Node]) -> int:

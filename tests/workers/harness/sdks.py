@@ -13,20 +13,24 @@ from pathlib import Path
 from typing import Any
 
 from .cluster import Node
-from .processes import DEADLINE_S, ROOT, Process, poll
+from .processes import DEADLINE_S, ROOT, Process, poll, run
 from .records import Execution, Records
 
-PYTHON_PACKAGE = ROOT / "clients/python"
-NPM_PACKAGE = ROOT / "clients/typescript"
+CLIENTS = ROOT / "clients"
+NPM_PACKAGE = CLIENTS / "typescript"
+# The fixtures of each release that has SDKs.
+RELEASES = sorted(path.parent for path in ROOT.glob("tests/released/*/sdks.tar.gz"))
 
 SDKS = ("python", "typescript")
-WORKER_COMMANDS = {
-    "python": [sys.executable, "-m", "taskd_worker", "run", "handlers:app"],
-    "typescript": ["node", str(NPM_PACKAGE / "dist/cli.js"), "run", "handlers.mjs"],
-}
 CLIENT_COMMANDS = {"python": [sys.executable, "client.py"], "typescript": ["node", "client.mjs"]}
 
 Plan = dict[str, Any]
+
+
+def unpack(archive: Path, directory: Path) -> Path:
+    directory.mkdir(exist_ok=True)
+    run(["tar", "-xzf", archive, "--no-same-owner", "-C", directory])
+    return directory
 
 
 def step(task: str, *args: object, **options: object) -> Plan:
@@ -136,30 +140,43 @@ class Client:
 class Project:
     """A copy of `apps` in which both SDKs can be imported. Its processes are killed when `stack` closes."""
 
-    def __init__(self, stack: contextlib.ExitStack, directory: Path) -> None:
+    def __init__(self, stack: contextlib.ExitStack, directory: Path, clients: Path = CLIENTS) -> None:
+        """`clients` contains the SDKs to use."""
         self.stack = stack
-        self._directory = directory / "apps"
-        shutil.copytree(ROOT / "tests/workers/apps", self._directory)
-        (self._directory / "node_modules").mkdir()
-        (self._directory / "node_modules/taskd-worker").symlink_to(NPM_PACKAGE)
-        self.records = Records(self._directory / "records")
+        self._clients = clients
+        self.directory = directory / "apps"
+        shutil.copytree(ROOT / "tests/workers/apps", self.directory)
+        (self.directory / "node_modules").mkdir()
+        (self.directory / "node_modules/taskd-worker").symlink_to(clients / "typescript")
+        self.records = Records(self.directory / "records")
         self._numbers = itertools.count(1)
 
     def client(self, sdk: str, url: str, token: str = "") -> ClientProcess:
-        log = self._directory / f"{sdk}-client-{next(self._numbers)}.log"
+        log = self.directory / f"{sdk}-client-{next(self._numbers)}.log"
         client = ClientProcess(
             Process(CLIENT_COMMANDS[sdk], log, env=self._environment(url, token), piped=True)
         )
         self.stack.callback(client.close)
         return client
 
-    def worker(self, sdk: str, app: str, url: str, *flags: str, token: str = "") -> "Worker":
+    def worker(
+        self, sdk: str, app: str, url: str, *flags: str, token: str = "", module: str = "handlers"
+    ) -> "Worker":
         name = f"{sdk}-{next(self._numbers)}"
         env = self._environment(url, token) | {"SUITE_APP": app, "SUITE_WORKER": name}
-        command = [*WORKER_COMMANDS[sdk], "--name", name, *flags]
-        worker = Worker(name, Process(command, self._directory / f"{app}-{name}.log", env=env))
+        commands = {
+            "python": [sys.executable, "-m", "taskd_worker", "run", f"{module}:app"],
+            "typescript": ["node", str(self._clients / "typescript/dist/cli.js"), "run", f"{module}.mjs"],
+        }
+        command = [*commands[sdk], "--name", name, *flags]
+        worker = Worker(name, Process(command, self.directory / f"{app}-{name}.log", env=env))
         self.stack.callback(worker.process.close)
         return worker
+
+    def script(self, file: str, url: str) -> str:
+        """Runs a Python or JavaScript file in the project's directory, and returns its output."""
+        interpreter = sys.executable if file.endswith(".py") else "node"
+        return run([interpreter, file], self.directory, self._environment(url, ""))
 
     def started(self, task: str, count: int = 1) -> Execution:
         """Waits until a task's handler has been called `count` times, and returns that call."""
@@ -169,7 +186,7 @@ class Project:
         return {
             "TASKD_URL": url,
             "SUITE_RECORDS": str(self.records.path),
-            "PYTHONPATH": str(PYTHON_PACKAGE / "src"),
+            "PYTHONPATH": str(self._clients / "python/src"),
             **({"TASKD_BEARER": token} if token else {}),
         }
 
