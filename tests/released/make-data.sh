@@ -1,6 +1,6 @@
 #!/bin/sh
-# Makes the folder of a release: what a user of it has stored, its program, and its commented configuration.
-# Usage: make-data.sh TASKD FOLDER, at the root of the project, with the ports 14001 and 14002 free.
+# Records a release's sample data, binary, SDKs and configuration template.
+# Usage: make-data.sh TASKD FOLDER, at the root of the release's checkout, with the ports 14001 and 14002 free.
 set -eu
 program=$(realpath "$1")
 mkdir -p "$2"
@@ -9,11 +9,27 @@ work=$(mktemp -d)
 export TASKD_ADDR=127.0.0.1:14001 TASKD_COORDINATION__EMBEDDED_LISTEN=127.0.0.1:14002 TASKD_VIP__BACKEND=dry-run
 taskd() { "$program" "$@"; }
 submit() { taskd task submit "$@"; }
+eventually() { for _ in $(seq 1200); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; return 1; }
+shows() { taskd $1 -o json | grep -q "$2"; }
+start() {
+  env TASKD_ARCHIVE__FLUSH_INTERVAL=100ms "$@" \
+    "$program" serve --embedded --allow-exec --node-id n1 --listen $TASKD_ADDR --data-dir "$work/data" 2>>"$work/log" &
+  node=$!
+  eventually taskd cluster status
+}
+stop() { kill $node && wait $node; }
+trap 'kill $node 2>/dev/null || true; rm -rf "$work"' EXIT
 
-"$program" serve --embedded --allow-exec --node-id n1 --listen $TASKD_ADDR --data-dir "$work/data" 2>"$work/log" &
-node=$!
-trap 'kill $node 2>/dev/null; rm -rf "$work"' EXIT
-for _ in $(seq 100); do taskd cluster status >/dev/null 2>&1 && break; sleep 0.1; done
+# Tasks that are only in the archive.
+start
+submit --name archived --idempotency-key key-0 --wait -- echo from-the-archive
+submit --name archived-failure --wait -- sh -c 'echo failing; exit 4' || true
+submit --name archived-worker --worker --kind shop.echo --payload '{"args": ["late"]}' --queue-timeout 100ms --wait || true
+stop
+start TASKD_TASKS__RETENTION_AGE=1s TASKD_TASKS__FAILED_RETENTION_AGE=1s
+eventually shows 'task list' '"tasks": \[\]'
+stop
+start
 
 # Tasks in every state that lasts.
 submit --name ok --prefer node=n1 --wait -- sh -c 'echo out-of-the-past; echo err >&2'
@@ -37,15 +53,37 @@ submit --name with-hook --delay 80000h --on-failure 'echo failed' --secret PASSW
 {
   cat "$folder/vips.toml"
   printf '[schedule.from-file]\ncron = "0 4 1 1 *"\ncommand = ["true"]\nretries = 2\n[quota.sleep]\nrunning = 3\n'
+  cat <<'END'
+[job.report]
+params = { month = "2026-12" }
+step.list = { command = ["sh", "-c", 'printf "a\nb\n" > "$TASKD_RESULT_FILE"'] }
+step.each = { command = ["echo", "{month}", "{item}"], for_each = "{steps.list}" }
+[job.invoice]
+step.first = { command = ["true"] }
+step.charge = { kind = "shop.charge", payload = { args = ["acme", 7] }, retries = 2, after = ["first"] }
+[notify.ops]
+webhook = { secret = "ops-webhook" }
+events = ["failed"]
+jobs = ["report"]
+END
 } >"$work/cluster.toml"
 taskd config apply "$work/cluster.toml"
 
+# A finished run. Another run and a task wait for a worker of shop.py.
+taskd job run report --wait
+taskd job run invoice --name unfinished-run
+submit --name for-worker --worker --kind shop.echo --payload '{"args": ["kept"]}' --unique u --fair acme --rate 10/s
+eventually shows 'task list --steps' shop.charge
+# Several flush intervals, so that the archive has every finished task.
+sleep 5
+
 rm -f "$folder/snapshot"
 taskd snapshot save "$folder/snapshot" --coordination $TASKD_COORDINATION__EMBEDDED_LISTEN/taskd
-kill $node
-wait $node
+stop
 tar -czf "$folder/data.tar.gz" -C "$work" data
 xz --format=lzma -9e <"$program" >"$folder/taskd.lzma"
 cp etc/taskd.toml "$folder/taskd.toml"
 cp etc/taskd-node.service "$folder/taskd.service"
 cp docs/openapi.json "$folder/openapi.json"
+(cd clients/typescript && npm ci --silent && npx tsc)
+tar -czf "$folder/sdks.tar.gz" -C clients --exclude __pycache__ python/src typescript/dist typescript/package.json

@@ -32,6 +32,7 @@ const JAVASCRIPT: &[&str] = &[
     "tests/conformance/interop/typescript",
     "tests/page",
     "tests/workers/apps",
+    "tests/workers/names",
     LINTERS,
 ];
 /// The type declarations of the web UI. Its `tsconfig.json` lists the files that tsc and ESLint skip.

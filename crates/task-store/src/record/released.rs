@@ -7,7 +7,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::record::{Configured, DrainedNode, Key, KindQuota, Meta, Pause, Schedule, Task};
+use crate::record::{
+    Configured, DrainedNode, FinalStates, Key, KindQuota, Meta, Part, Pause, Schedule, Task,
+};
 
 /// As this release writes what it reads of `record`.
 fn again<T: DeserializeOwned + Serialize>(record: &Value) -> Result<Value, serde_json::Error> {
@@ -54,6 +56,8 @@ fn every_field_that_a_release_stored_is_read_and_written() {
                 "pause" => again::<Pause>(was),
                 "quota" => again::<KindQuota>(was),
                 "configuration" => again::<Configured>(was),
+                "final-states" => again::<FinalStates>(was),
+                "entry" => again::<Part>(was),
                 other => panic!("there is no record of the kind {other}"),
             };
             let mut found = Vec::new();

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use proto::level::{FOURTH, THIRD};
+
 use super::release::Release;
 use crate::support::node::TASKD;
 use crate::support::{Cluster, SOON, free_addresses, run_at};
@@ -28,6 +30,7 @@ async fn nodes_are_upgraded_one_by_one_and_go_back_until_it_is_finished() {
 
 async fn upgrade_and_finish(release: &Release) {
     let (was, now) = (release.version(), env!("CARGO_PKG_VERSION"));
+    let level = release.level();
     let mut cluster = Cluster::prepare(3, |config| {
         super::named(config);
         config.set("tasks.on_stop", "\"leave\"");
@@ -60,9 +63,13 @@ async fn upgrade_and_finish(release: &Release) {
     let asked = finish(&cluster, "n3", &[]).await;
     asked.refused(1, &[&was, "upgrade"]);
     assert!(asked.took < Duration::from_secs(5), "{asked:?}");
-    let worker_task = ["task", "submit", "--worker", "--kind", "shop.charge"];
-    run_at(&cluster.node("n1").address, &worker_task).await.refused(1, &["workers require feature level 3"]);
-    run_at(&cluster.node("n3").address, &worker_task).await.refused(1, &["the request was not sent"]);
+    if level < THIRD {
+        let worker_task = ["task", "submit", "--worker", "--kind", "shop.charge"];
+        run_at(&cluster.node("n1").address, &worker_task)
+            .await
+            .refused(1, &["workers require feature level 3"]);
+        run_at(&cluster.node("n3").address, &worker_task).await.refused(1, &["the request was not sent"]);
+    }
 
     // One goes back, and comes again. While the last one is away, it is not forgotten.
     replace(&mut cluster, "n2", &old).await;
@@ -81,15 +88,17 @@ async fn upgrade_and_finish(release: &Release) {
     assert!(still.contains(&format!("all nodes run {now}: run `taskd cluster finish-upgrade`")), "{still}");
     let sync = r#"{"seq": 1, "name": "web", "kinds": [], "slots": 1}"#;
     let path = "POST /v1/workers/00112233445566778899aabbccddeeff/sync";
-    let rejected = crate::http::ask_with(&http, path, &[], sync).await.body;
-    assert!(rejected.contains("workers require feature level 3"), "{rejected}");
+    let response = crate::http::ask_with(&http, path, &[], sync).await.body;
+    assert_eq!(response.contains("workers require feature level 3"), level < THIRD, "{response}");
 
     let finished = finish(&cluster, "n2", &["-o", "json"]).await.json();
     let away = "n9 is offline; start it with this release, because older releases can no longer join";
-    let level: u32 = release.name().parse().unwrap();
-    assert_eq!(finished, serde_json::json!({ "was": level, "level": 3, "notes": [away] }));
+    assert_eq!(finished, serde_json::json!({ "was": level, "level": FOURTH, "notes": [away] }));
     let again = finish(&cluster, "n3", &[]).await;
-    assert!(again.code == 0 && again.stdout.contains("already at feature level 3"), "{again:?}");
+    assert!(
+        again.code == 0 && again.stdout.contains(&format!("already at feature level {FOURTH}")),
+        "{again:?}"
+    );
     assert!(!notes(&cluster).await.contains(now), "nothing is left to do");
 
     // The way back is closed, with words; and what was there is there.

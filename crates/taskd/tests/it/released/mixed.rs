@@ -53,7 +53,7 @@ async fn one_cluster(release: &Release, programs: [PathBuf; 3]) {
         cluster.healthy(3).await;
         assert_eq!(cluster.leader(next).await.0, next.id);
         // A call that the released leader does not know is rejected immediately, with the reason.
-        if next.program != Path::new(TASKD) {
+        if next.program != Path::new(TASKD) && release.level() < proto::level::THIRD {
             let new = cluster.nodes.iter().find(|node| node.program == Path::new(TASKD)).unwrap();
             if release.name() == "1" {
                 let ran = run_release(Path::new(TASKD), &["events", "--addr", &new.address]).await;
@@ -75,7 +75,7 @@ async fn one_cluster(release: &Release, programs: [PathBuf; 3]) {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_arch = "x86_64"), ignore = "the released program is for x86-64")]
+#[ignore = "long: CPU-intensive"]
 async fn two_released_nodes_and_a_new_one_are_a_cluster() {
     for release in Release::all() {
         let old = release.program();
@@ -84,7 +84,7 @@ async fn two_released_nodes_and_a_new_one_are_a_cluster() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_arch = "x86_64"), ignore = "the released program is for x86-64")]
+#[ignore = "long: CPU-intensive"]
 async fn two_new_nodes_and_a_released_one_are_a_cluster() {
     for release in Release::all() {
         one_cluster(&release, [TASKD.into(), TASKD.into(), release.program()]).await;

@@ -4,6 +4,7 @@
 //! | module | proves |
 //! |---|---|
 //! | `stored` | a data directory and a snapshot open, and everything in them is as it was |
+//! | `archive` | archived tasks and their output are readable, also after a rollback |
 //! | `flags` | every command and flag is there, and means the same |
 //! | `configuration` | every key is accepted, from a file and from the environment |
 //! | `http` | every route, parameter, status and JSON field of the HTTP API is there, and no request needs more |
@@ -12,6 +13,7 @@
 //! | `mixed` | nodes of both releases are one cluster, whoever leads |
 //! | `upgrade` | a cluster goes to this state and back under load, and loses, doubles and skips nothing |
 //! | `finish` | an upgrade is finished when every node can, and only then is the way back closed |
+//! | `frozen` | a cluster whose full log froze release 0.3.0 recovers when it is upgraded |
 //! | `record` | nothing: it writes down what a release does, for the tests above |
 //!
 //! `TASKD_UPGRADE_FULL=1`: the upgrade takes 1,000 tasks instead of 100.
@@ -22,9 +24,11 @@ fn named(config: &mut crate::support::NodeConfig) {
 }
 
 mod answers;
+mod archive;
 mod configuration;
 mod finish;
 mod flags;
+mod frozen;
 mod http;
 mod metrics;
 mod mixed;

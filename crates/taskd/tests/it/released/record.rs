@@ -5,7 +5,7 @@ use std::fs;
 use super::release::Release;
 use super::session::play;
 use super::stored::{Seen, Stored, outputs};
-use super::{answers, flags, metrics};
+use super::{answers, archive, flags, metrics};
 
 /// The release whose folder is written.
 const RECORD: &str = "TASKD_RECORD";
@@ -30,6 +30,7 @@ async fn record() {
     let mut seen = Seen::of(&program, &stored.address, &stored.coordination).await;
     seen.outputs = outputs(&program, &stored.address, &seen).await;
     write("seen.json", format!("{}\n", serde_json::to_string_pretty(&seen).unwrap()));
+    write("history.json", format!("{:#}\n", archive::history(&program, &stored).await));
 
     let mut sessions = Vec::new();
     for _ in 0..SESSIONS {

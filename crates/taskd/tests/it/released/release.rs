@@ -33,6 +33,15 @@ impl Release {
         &self.name
     }
 
+    /// The highest feature level that the release supports.
+    pub(crate) fn level(&self) -> u32 {
+        self.name.parse().unwrap()
+    }
+
+    pub(crate) fn has_archive(&self) -> bool {
+        self.level() >= proto::level::THIRD
+    }
+
     /// The release's version, such as `0.2.0`.
     pub(crate) fn version(&self) -> String {
         format!("0.{}.0", self.name)
@@ -57,6 +66,8 @@ impl Release {
         let etc = dir.join("etc");
         fs::DirBuilder::new().recursive(true).mode(0o700).create(etc.join("secrets")).unwrap();
         fs::write(etc.join("access.toml"), "operator = [\"user:root\"]\n").unwrap();
+        fs::write(etc.join("archive.credentials"), "AWS_ACCESS_KEY_ID = id\nAWS_SECRET_ACCESS_KEY = key\n")
+            .unwrap();
         for args in [&["cert", "ca"][..], &["cert", "node", "n1", "--out", "."]] {
             let made = taskd(args).args(["--dir", "ca"]).current_dir(&etc).output().unwrap();
             assert!(made.status.success(), "{made:?}");

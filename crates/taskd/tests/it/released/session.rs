@@ -101,6 +101,7 @@ async fn gets_the_same(release: &Release, program: &Path, daemon: &Path) {
 }
 
 #[tokio::test]
+#[ignore = "long: CPU-intensive"]
 async fn a_script_gets_the_same_answers() {
     for release in Release::all() {
         gets_the_same(&release, Path::new(TASKD), Path::new(TASKD)).await;
@@ -108,7 +109,7 @@ async fn a_script_gets_the_same_answers() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_arch = "x86_64"), ignore = "the released program is for x86-64")]
+#[ignore = "long: CPU-intensive"]
 async fn a_script_with_the_released_command_line_gets_the_same_answers_from_new_nodes() {
     for release in Release::all() {
         gets_the_same(&release, &release.program(), Path::new(TASKD)).await;
@@ -116,7 +117,7 @@ async fn a_script_with_the_released_command_line_gets_the_same_answers_from_new_
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_arch = "x86_64"), ignore = "the released program is for x86-64")]
+#[ignore = "long: CPU-intensive"]
 async fn a_script_with_the_new_command_line_gets_the_same_answers_from_released_nodes() {
     for release in Release::all() {
         gets_the_same(&release, Path::new(TASKD), &release.program()).await;

@@ -22,6 +22,19 @@ use crate::support::{Cluster, SOON, free_addresses, run_release};
 /// Longer than any release is tested.
 const CENTURY: &str = "100years";
 
+/// Returns the release's configuration keys that delete data by age.
+fn retention_keys(release: &Release) -> impl Iterator<Item = &'static str> {
+    let keys = [
+        (1, "tasks.retention_age"),
+        (1, "tasks.output_retention_age"),
+        (1, "tasks.idempotency_retention"),
+        (2, "tasks.failed_retention_age"),
+        (3, "tasks.state_retention_age"),
+        (3, "archive.retention_age"),
+    ];
+    keys.into_iter().filter(|(since, _)| *since <= release.level()).map(|(_, key)| key)
+}
+
 /// A list that `-o json` prints, and how its entries are compared.
 struct View {
     command: &'static [&'static str],
@@ -142,7 +155,9 @@ impl Seen {
         let dump = ask(&["db", "dump", "--live", "--coordination", coordination]).await;
         for line in dump.stdout.lines() {
             let mut line: Value = serde_json::from_str(line).unwrap();
-            if let Some(key) = line["key"].as_str() {
+            // Each leader replaces the entries that describe its nodes and its progress in archiving.
+            let is_live = matches!(line["record"]["owner"].as_str(), Some("nodes" | "archive"));
+            if let Some(key) = line["key"].as_str().filter(|_| !is_live) {
                 let key = format!("{} {key}", line["kind"].as_str().unwrap());
                 seen.records.insert(key, line["record"].take());
             }
@@ -212,7 +227,14 @@ fn now() -> Duration {
 }
 
 /// Adds a sentence for each field of `was` that `now` does not have, or has with another value.
-fn differences(was: &Value, now: &Value, what: &str, path: &str, live: &[&str], missed: &mut Vec<String>) {
+pub(super) fn differences(
+    was: &Value,
+    now: &Value,
+    what: &str,
+    path: &str,
+    live: &[&str],
+    missed: &mut Vec<String>,
+) {
     match (was, now) {
         (Value::Object(was), Value::Object(now)) => {
             let dot = if path.is_empty() { "" } else { "." };
@@ -246,8 +268,14 @@ pub(crate) fn coordination(cluster: &Cluster) -> String {
 pub(crate) async fn restore(release: &Release, program: &Path, nodes: usize) -> Cluster {
     let cluster = Cluster::prepare(nodes, |config| {
         super::named(config);
-        config.set("tasks.retention_age", &format!("{CENTURY:?}"));
-        config.set("tasks.idempotency_retention", &format!("{CENTURY:?}"));
+        for key in retention_keys(release) {
+            config.set_quoted(key, CENTURY);
+        }
+        if release.has_archive() {
+            let shared = config.data_dir.with_file_name("archive");
+            config.set_quoted("archive.url", shared.to_str().unwrap());
+            config.set_quoted("archive.flush_interval", "100ms");
+        }
         // What a leader knows in its memory alone, a busy machine is not to take from it.
         config.set("coordination.session_timeout", "\"6s\"");
     });
@@ -307,8 +335,8 @@ impl Stored {
     /// Starts the node. With `remember` it forgets nothing for its age.
     pub(crate) async fn start(&mut self, release: &Release, remember: bool) {
         let node = &mut self.cluster.nodes[0];
-        for key in ["RETENTION_AGE", "OUTPUT_RETENTION_AGE", "IDEMPOTENCY_RETENTION"] {
-            let name = format!("TASKD_TASKS__{key}");
+        for key in retention_keys(release) {
+            let name = format!("TASKD_{}", key.replace('.', "__").to_uppercase());
             if remember {
                 node.environment.insert(name, CENTURY.to_owned());
             } else {

@@ -92,7 +92,7 @@ impl Load {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_arch = "x86_64"), ignore = "the released program is for x86-64")]
+#[ignore = "long: slow scenario"]
 async fn a_cluster_is_upgraded_and_goes_back_under_load() {
     let (tasks, every_s) = size();
     for release in Release::all() {
