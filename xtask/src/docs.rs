@@ -1,6 +1,7 @@
 //! Documents that name tests: each of them exists. A page that proves something by a test which was renamed proves
 //! nothing, and nobody would notice.
 
+mod guarantees;
 mod links;
 
 use std::path::Path;
@@ -17,19 +18,18 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the fault of `reference`, if it is one and has one.
 fn problem(root: &Path, reference: &str) -> Option<String> {
-    let (path, function) = match reference.split_once(".rs::") {
-        Some((path, function)) => (format!("{path}.rs"), Some(function)),
-        None => (reference.to_owned(), None),
+    let Some((path, function)) = reference.split_once("::") else {
+        return (!root.join(reference).exists()).then(|| format!("there is no {reference}"));
     };
-    let Some(function) = function else {
-        return (!root.join(&path).exists()).then(|| format!("there is no {path}"));
-    };
-    let Ok(text) = std::fs::read_to_string(root.join(&path)) else {
+    let Ok(text) = std::fs::read_to_string(root.join(path)) else {
         return Some(format!("there is no file {path}"));
     };
+    if text.contains(&format!("\ndef {function}(")) {
+        return None;
+    }
     let mut is_test = false;
     for line in text.lines().map(str::trim_start) {
-        if line.contains(&format!("fn {function}()")) {
+        if line.contains(&format!("fn {function}(")) {
             return (!is_test).then(|| format!("{function} in {path} is no test"));
         }
         // Attributes and comments may stand between.

@@ -1,6 +1,6 @@
-//! `cargo xtask test`: installs the tests' tools and runs the tests. `.config/nextest.toml` defines which tests are long.
+//! `cargo xtask test`: installs the tests' tools and runs the tests. Long tests are marked `#[ignore = "long: REASON"]`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::thread;
 
@@ -10,8 +10,8 @@ use clap::Args;
 use crate::workspace::Workspace;
 use crate::{install, sdks, shell};
 
-/// The tests that are left out by default, and the packages whose simulations grow with `TASKD_LONG`.
-const LONG: &str = "not default() | package(dispatcher) | package(task-store) | package(vip)";
+/// The packages whose simulations grow with `TASKD_LONG`.
+const SIMULATIONS: &str = "package(dispatcher) | package(task-store) | package(vip)";
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
@@ -21,7 +21,7 @@ pub(crate) struct Options {
     /// Run the tests that need a coordination service on real ZooKeeper ensembles instead of the keeper
     #[arg(long)]
     zookeeper: bool,
-    /// Run only the tests of the Python and TypeScript SDKs; with --long, their fault and scale tests
+    /// Run only the tests of the Python and TypeScript SDKs; with --long, their fault, scale and overload tests
     #[arg(long, conflicts_with = "zookeeper")]
     workers: bool,
     /// Arguments for `cargo nextest run`, such as the name of a test; with --workers, for pytest in tests/workers
@@ -55,22 +55,46 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     })?;
     // While the kernel writes a fresh build to disk, a node's fsync can take longer than its session timeout.
     shell::run("sync", Command::new("sync").arg("--file-system").arg(&workspace.target))?;
-    let mut command = match nextest {
+    let commands = match nextest {
         None if !options.long && !options.zookeeper => {
             println!("using cargo test, without time limits; {}", install::NEXTEST.remedy());
-            workspace.cargo(&["test", "--workspace", "--lib", "--bins", "--tests"])
+            vec![workspace.cargo(&["test", "--workspace", "--lib", "--bins", "--tests"])]
         }
         nextest => {
-            with_nextest(workspace, &binaries, &nextest.context("these tests need cargo-nextest")?, options)
+            let nextest = nextest.context("these tests need cargo-nextest")?;
+            let command = |selection| with_nextest(workspace, &binaries, &nextest, options, selection);
+            selections(options).iter().copied().map(command).collect()
         }
     };
-    command.envs(promtool.map(|path: PathBuf| ("TASKD_PROMTOOL", path)));
-    let rust = shell::run("the tests", command.args(&options.args));
+    let mut rust = Ok(());
+    for mut command in commands {
+        command.envs(promtool.as_ref().map(|path| ("TASKD_PROMTOOL", path)));
+        rust = rust.and(shell::run("the tests", command.args(&options.args)));
+    }
     // Not concurrently, because some of the Rust tests have tight deadlines.
     rust.and(suites.map_or(Ok(()), |suites| suites.run_default(workspace, &binaries.join("taskd"))))
 }
 
-fn with_nextest(workspace: &Workspace, binaries: &Path, nextest: &Path, options: &Options) -> Command {
+/// Returns the arguments that select the tests, for each run of nextest.
+fn selections(options: &Options) -> &'static [&'static [&'static str]] {
+    match (options.zookeeper, options.long, options.args.is_empty()) {
+        (true, ..) => &[&["--profile=zookeeper", "--run-ignored=all"]],
+        // A filterset cannot select ignored tests, so this takes two runs.
+        (_, true, true) => &[&["--filterset", SIMULATIONS], &["--profile=long", "--run-ignored=only"]],
+        (_, true, false) => &[&["--profile=long", "--run-ignored=all"]],
+        // A test that is requested by name runs even if it is long.
+        (_, false, false) => &[&["--run-ignored=all"]],
+        (_, false, true) => &[&[]],
+    }
+}
+
+fn with_nextest(
+    workspace: &Workspace,
+    binaries: &Path,
+    nextest: &Path,
+    options: &Options,
+    selection: &[&str],
+) -> Command {
     let mut command = shell::command(nextest);
     if options.zookeeper {
         // The example starts one ensemble for all tests that do not need their own.
@@ -78,15 +102,8 @@ fn with_nextest(workspace: &Workspace, binaries: &Path, nextest: &Path, options:
         command.arg(nextest);
     }
     // Always the whole workspace: a selection of packages has other features, and would be compiled again.
-    command.current_dir(&workspace.root).args(["nextest", "run", "--workspace"]);
-    if options.zookeeper {
-        command.args(["--profile", "zookeeper"]);
-    } else if options.long {
-        command.args(["--ignore-default-filter", "--filterset", LONG]).env("TASKD_LONG", "1");
-    } else if !options.args.is_empty() {
-        // A test that is asked for by name runs even if it is long.
-        command.arg("--ignore-default-filter");
-    }
+    command.current_dir(&workspace.root).args(["nextest", "run", "--workspace"]).args(selection);
+    command.envs(options.long.then_some(("TASKD_LONG", "1")));
     command
 }
 

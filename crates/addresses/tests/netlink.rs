@@ -367,6 +367,7 @@ fn exotic_interfaces_hide_nothing() {
 }
 
 #[test]
+#[ignore = "long: slow scenario"]
 fn more_than_fits_is_one_overrun_and_what_comes_later_is_seen() {
     let Some(space) = Space::create(CABLE) else { return };
     space.enter(async || {

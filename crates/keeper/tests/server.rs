@@ -139,6 +139,7 @@ async fn sessions_expire_with_their_ephemerals_and_are_refused_afterwards() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn replies_come_in_order_under_any_limits() {
     let cases: [fn(&mut Options); 6] = [
         |_| {},
@@ -298,6 +299,7 @@ async fn sessions_survive_a_pause() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn slow_requests_do_not_delay_other_connections() {
     let (_dir, server) = serve(|_| {}).await;
     let (mut slow, mut other) =

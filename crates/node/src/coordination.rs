@@ -151,6 +151,7 @@ mod tests {
 
     /// It goes on answering `srvr`, and reads of clients that put up with it.
     #[tokio::test]
+    #[ignore = "long: starts ZooKeeper"]
     async fn a_server_without_a_quorum_that_answers_reads_does_not_serve() {
         if let Some(reason) = harness::missing() {
             return harness::skip(&reason);

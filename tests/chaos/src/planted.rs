@@ -38,7 +38,8 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     command.args(["--status-level", "pass", "--final-status-level", "none", "--failure-output", "final"]);
     command.arg("--workspace");
     command.args([
-        "--ignore-default-filter",
+        "--profile=long",
+        "--run-ignored=all",
         "-E",
         &format!("test({PREFIX}) | (package(chaos) & binary(planted))"),
     ]);

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 #[test]
+#[ignore = "long: starts ZooKeeper"]
 fn curators_recipes_work() {
     if let Some(reason) = harness::curator_missing() {
         return harness::skip(&reason);

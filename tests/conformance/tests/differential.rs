@@ -45,6 +45,7 @@ fn a_recorded_answer_that_is_wrong_is_noticed() {
 }
 
 #[test]
+#[ignore = "long: starts ZooKeeper"]
 fn a_few_thousand_random_operations_come_to_the_same() {
     if let Some(reason) = harness::missing() {
         return harness::skip(&reason);

@@ -15,6 +15,7 @@ fn shortest(bug: Bug, bounds: Bounds, property: &'static str) -> String {
 }
 
 #[test]
+#[ignore = "long: CPU-intensive"]
 fn any_one_fault() {
     for bounds in Bounds::small() {
         let mut report = explore("ours", bounds.to_string(), Ours::new(bounds), 1, None);
@@ -27,24 +28,28 @@ fn any_one_fault() {
 }
 
 #[test]
+#[ignore = "long: checks the tests with a planted bug"]
 fn finds_planted_implied_leadership() {
     let bounds = Bounds::new(Start::Cold, 0);
     insta::assert_snapshot!("implied-leadership", shortest(Bug::ImpliedLeadership, bounds, ours::ONE_OWNER));
 }
 
 #[test]
+#[ignore = "long: checks the tests with a planted bug"]
 fn finds_planted_early_delete() {
     let bounds = Bounds::new(Start::Warm, 2).kinds(&[Kind::SlowEnd, Kind::Resign]);
     insta::assert_snapshot!("early-delete", shortest(Bug::EarlyDelete, bounds, ours::FENCE_LAST));
 }
 
 #[test]
+#[ignore = "long: checks the tests with a planted bug"]
 fn finds_planted_ignore_unreachable() {
     let bounds = Bounds::new(Start::Warm, 1).kinds(&[Kind::Isolate, Kind::Sever]);
     assert!(shortest(Bug::IgnoreUnreachable, bounds, ours::BEST_LEADS).contains("FAULT: n"));
 }
 
 #[test]
+#[ignore = "long: checks the tests with a planted bug"]
 fn finds_planted_ignore_stall() {
     let bounds = Bounds::new(Start::Warm, 1).kinds(&[Kind::Choke]);
     assert!(shortest(Bug::IgnoreStall, bounds, ours::BEST_LEADS).contains("n1 cannot send large requests"));

@@ -21,6 +21,7 @@ macro_rules! on_both {
 
         mod on_zookeeper {
             $(#[tokio::test]
+            #[ignore = "long: starts ZooKeeper"]
             async fn $canary() {
                 let Some(zookeeper) = harness::zookeeper_or_skip().await else { return };
                 super::$canary(&zookeeper.hosts()).await;

@@ -8,6 +8,7 @@ use coord::{ClientRuntime, Lease, LeaseTiming, Op, Session};
 use proto::Epoch;
 
 #[tokio::test]
+#[ignore = "long: starts ZooKeeper"]
 async fn a_server_without_members_knows_of_none() {
     if let Some(reason) = harness::missing() {
         return harness::skip(&reason);
@@ -19,6 +20,7 @@ async fn a_server_without_members_knows_of_none() {
 }
 
 #[tokio::test]
+#[ignore = "long: starts ZooKeeper"]
 async fn a_session_and_its_writes_survive_the_leading_server() {
     let Some(mut ensemble) = harness::ensemble_or_skip(3).await else { return };
     // On a busy machine an election takes a while.

@@ -224,6 +224,7 @@ async fn bodies_are_kept_while_they_are_referred_to() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: starts ZooKeeper"]
 async fn the_loss_of_the_leading_server_leaves_no_hole() {
     let Some(mut ensemble) = harness::ensemble_or_skip(3).await else { return };
     let before = session(ensemble.hosts()).await;

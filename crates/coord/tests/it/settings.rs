@@ -181,6 +181,7 @@ async fn a_longer_tick_shortens_the_lease(hosts: &str) {
 const TICK: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: starts ZooKeeper"]
 async fn quotas_small_requests_long_ticks_and_shared_parents() {
     if let Some(reason) = harness::missing() {
         return harness::skip(&reason);
@@ -197,6 +198,7 @@ async fn quotas_small_requests_long_ticks_and_shared_parents() {
 }
 
 #[tokio::test]
+#[ignore = "long: starts ZooKeeper"]
 async fn a_local_session_is_told_apart() {
     if let Some(reason) = harness::missing() {
         return harness::skip(&reason);

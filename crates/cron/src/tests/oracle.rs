@@ -189,6 +189,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "long: CPU-intensive"]
     fn ticks_are_the_runs_of_cron(job in job(), clock in 0..ZONES.len()) {
         let clock = &CLOCKS[clock];
         let Job { minute, hour, day, month, weekday } = &job;

@@ -196,6 +196,7 @@ async fn connecting_can_be_given_up_at_every_await_point() {
 }
 
 #[tokio::test]
+#[ignore = "long: CPU-intensive"]
 async fn joining_can_be_given_up_at_every_await_point() {
     give_up_all(Step::Join, 40).await;
 }

@@ -113,6 +113,7 @@ async fn output_and_exit_code_of_an_adopted_task_are_whole() {
 
 /// Only answers to the successor extend the right to run. Without any, the shim and the daemon both end it in time.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn what_no_leader_has_answered_ends_by_the_deadline_it_was_adopted_with() {
     let cases = MODES.into_iter().flat_map(|mode| [(mode, false), (mode, true)]);
     for (salt, (mode, shim_stops)) in (411..).zip(cases) {
@@ -160,6 +161,7 @@ async fn what_cannot_be_adopted_is_ended() {
 
 /// Every moment of a start: what is not under its shim yet is called off, what is goes on, and nothing is in between.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_daemon_killed_at_any_moment_of_a_start_leaves_something_whole_or_nothing() {
     let mut adopted = 0;
     for (salt, (mode, moment)) in

@@ -274,6 +274,7 @@ fn resident_kib() -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: slow scenario"]
 async fn many_small_tasks_of_both_sorts() {
     let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
     let mut options = options(dir.path(), &link, 1);

@@ -116,11 +116,13 @@ async fn a_boot_given_up_at_every_await_point_leaves_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_boot_cancelled_while_it_ends_a_predecessor_leaves_that_to_the_next() {
     give_up_boots(Left::Process, Way::Cancel).await;
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_boot_dropped_while_it_ends_a_predecessor_leaves_that_to_the_next() {
     give_up_boots(Left::Process, Way::Drop).await;
 }

@@ -53,6 +53,7 @@ async fn a_node_that_cannot_start_says_why() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_running_cluster_refuses_nonsense_and_goes_on() {
     let cluster = Cluster::start(2).await;
     requests_out_of_bounds(&cluster).await;

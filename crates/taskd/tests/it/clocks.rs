@@ -51,6 +51,7 @@ fn summary(status: &Value) -> &str {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_node_whose_clock_is_wrong_leads_only_if_no_other_can() {
     let Some(mut clocks) = Clocks::start(&[3_600, 0, 0]).await else { return };
     let status = clocks
@@ -75,6 +76,7 @@ async fn a_node_whose_clock_is_wrong_leads_only_if_no_other_can() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_leader_whose_clock_jumps_is_replaced_and_its_schedules_can_be_resumed() {
     let Some(clocks) = Clocks::start(&[0, 0]).await else { return };
     clocks.0.healthy(2).await;
@@ -106,6 +108,7 @@ async fn a_leader_whose_clock_jumps_is_replaced_and_its_schedules_can_be_resumed
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn where_all_clocks_are_off_alike_the_services_is_named_and_somebody_leads() {
     let Some(clocks) = Clocks::start(&[-7_200, -7_200]).await else { return };
     let status = clocks

@@ -72,6 +72,7 @@ impl Team for Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: slow scenario"]
 async fn a_team_applies_a_file_and_goes_back() {
     let cluster = Cluster::start(3).await;
     cluster.does(&["schedule", "add", "mine", "--cron", "@yearly", "--", "true"]).await;
@@ -120,6 +121,7 @@ async fn a_team_applies_a_file_and_goes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: slow scenario"]
 async fn of_two_applies_at_once_one_wins_whole() {
     let cluster = Cluster::start(2).await;
     for round in 0..5_u64 {
@@ -143,6 +145,7 @@ async fn of_two_applies_at_once_one_wins_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: slow scenario"]
 async fn a_leader_that_is_killed_during_an_apply_leaves_it_to_the_next() {
     let mut cluster = Cluster::prepare(3, |_| ()).await;
     for node in &mut cluster.nodes {
@@ -178,6 +181,7 @@ async fn a_leader_that_is_killed_during_an_apply_leaves_it_to_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: slow scenario"]
 async fn without_a_leader_the_revision_holds_and_the_next_leader_does_the_rest() {
     let mut cluster = Cluster::start_with(2, |config| {
         if config.id == "n2" {

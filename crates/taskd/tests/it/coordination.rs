@@ -33,6 +33,7 @@ fn start(server: &mut Daemon, directory: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts ZooKeeper"]
 async fn three_servers_with_its_files_form_a_quorum() {
     if let Some(reason) = harness::missing() {
         return harness::skip(&reason);

@@ -42,6 +42,7 @@ fn notes(status: &Value) -> String {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_living_cluster_comes_to_encryption_in_steps() {
     let bundles = tempfile::tempdir().unwrap();
     let (ca, other) = (Authority::new(now_ms()).unwrap(), Authority::new(now_ms()).unwrap());
@@ -142,6 +143,7 @@ async fn a_denied_certificate_is_out_at_once() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_denied_leader_resigns_and_tasks_on_other_nodes_survive() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(now_ms()).unwrap();
@@ -293,6 +295,7 @@ async fn a_node_does_not_start_with_a_certificate_that_is_not_its_own() {
 }
 
 #[tokio::test]
+#[ignore = "long: starts ZooKeeper"]
 async fn zookeeper_is_reached_by_tls_with_the_same_file() {
     if harness::missing().is_some() && harness::zookeeper_or_skip().await.is_none() {
         return;

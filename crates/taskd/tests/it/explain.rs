@@ -117,6 +117,7 @@ async fn a_node_that_reaches_no_zookeeper_says_what_each_server_does() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_boot_and_a_recovery_that_take_their_time_are_named() {
     let mut cluster = Cluster::prepare(2, |config| config.set("election.serve_deadline", LONG)).await;
     cluster.nodes[0].spawn_with_failpoints("hold:runner.boot");
@@ -144,6 +145,7 @@ async fn a_boot_and_a_recovery_that_take_their_time_are_named() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_silent_coordination_service_suspends_the_leader_and_then_it_gives_up() {
     let mut cluster = Cluster::prepare_own_with(3, |config| {
         config.set("coordination.session_timeout", LONG);
@@ -186,6 +188,7 @@ async fn a_silent_coordination_service_suspends_the_leader_and_then_it_gives_up(
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_paused_leader_is_waited_for_and_the_named_one_takes_over() {
     let cluster = Cluster::start_with(3, |config| config.set("coordination.session_timeout", LONG)).await;
     let (leader, _) = cluster.leader(&cluster.nodes[0]).await;
@@ -225,6 +228,7 @@ async fn a_paused_leader_is_waited_for_and_the_named_one_takes_over() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn attempts_of_a_lost_leader_wait_for_their_fence_and_the_status_says_so() {
     let started = Cluster::start_with(3, |config| {
         config.set("tasks.fence_after", "\"8s\"");

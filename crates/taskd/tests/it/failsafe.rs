@@ -168,6 +168,7 @@ async fn tasks_and_leases_survive_an_outage_longer_than_the_fence() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_new_node_is_pending_after_a_crash_but_not_after_a_graceful_stop() {
     let mut cluster = Cluster::prepare(3, short_fence).await;
     cluster.nodes[0].spawn();
@@ -204,6 +205,7 @@ async fn a_new_node_is_pending_after_a_crash_but_not_after_a_graceful_stop() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_silent_node_ends_failsafe_mode() {
     let mut keeper = Keeper::start().await;
     let cluster = Cluster::on(&keeper.hosts(), 3, short_fence).started().await;
@@ -220,6 +222,7 @@ async fn a_silent_node_ends_failsafe_mode() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn the_off_switch_of_one_node_restores_the_fence() {
     let mut keeper = Keeper::start().await;
     let cluster = Cluster::on(&keeper.hosts(), 2, |config| {
@@ -309,6 +312,7 @@ async fn a_node_without_virtual_ips_promises_no_service_of_an_older_configuratio
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_node_that_restarts_during_an_outage_makes_and_requests_promises() {
     let mut keeper = Keeper::start().await;
     let cluster = Cluster::on(&keeper.hosts(), 2, |config| {

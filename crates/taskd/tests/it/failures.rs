@@ -72,6 +72,7 @@ async fn a_failure_is_named_in_the_log_and_runs_a_command() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn each_failure_runs_its_command_once_although_the_leader_is_killed() {
     const TASKS: usize = 40;
     let mut cluster = Cluster::start(3).await;

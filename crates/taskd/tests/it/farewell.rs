@@ -58,6 +58,7 @@ async fn stream(addresses: String, over: &AtomicBool) -> (usize, Vec<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: CPU-intensive"]
 async fn tasks_stream_on_while_one_node_after_the_other_is_restarted() {
     // A task that waits for a fence does not end within this test.
     let mut cluster = Cluster::prepare(3, |config| config.set("tasks.fence_after", "\"10m\"")).await;

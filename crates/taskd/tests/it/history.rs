@@ -28,6 +28,7 @@ fn names(page: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "long: CPU-intensive"]
 async fn thousands_of_tasks_are_listed_page_by_page() {
     let mut cluster = Cluster::embedded(|config| config.set("node.slots", "64"));
     cluster.nodes[0].spawn();
@@ -165,6 +166,7 @@ async fn a_timeline_tells_what_happened_in_order() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn finished_tasks_are_forgotten_by_the_rules_and_their_keys_by_another() {
     let mut cluster = Cluster::embedded(|config| {
         config.set_quoted("archive.url", "");
@@ -250,6 +252,7 @@ async fn failures_and_last_runs_outlive_successes_and_output_goes_with_its_task(
 
 /// By what they take of the coordination service, and by age.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn finished_tasks_are_bounded_in_bytes_and_in_age() {
     let rules = [("tasks.retention_bytes", "65536"), ("tasks.retention_age", "\"1s\"")];
     for (key, value) in rules {

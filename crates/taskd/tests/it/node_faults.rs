@@ -65,6 +65,7 @@ fn nodes(task: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_full_disk_costs_no_task_anything() {
     let cluster = Cluster::prepare(2, |_| ()).await;
     let Some(disk) = Disk::mount_or_skip(&cluster.node("n2").data_dir, 2048) else { return };
@@ -92,6 +93,7 @@ async fn a_full_disk_costs_no_task_anything() {
 }
 
 #[tokio::test]
+#[ignore = "long: CPU-intensive"]
 async fn a_thousand_tasks_succeed_beside_a_full_disk_and_a_clock_that_is_an_hour_ahead() {
     let Some(library) = harness::faketime_or_skip() else { return };
     let mut cluster = Cluster::prepare(3, |_| ()).await;
@@ -135,6 +137,7 @@ async fn a_thousand_tasks_succeed_beside_a_full_disk_and_a_clock_that_is_an_hour
 }
 
 #[tokio::test]
+#[ignore = "long: CPU-intensive"]
 async fn a_missing_directory_and_a_missing_program_of_taskd_are_the_nodes_fault() {
     let mut cluster = Cluster::prepare(2, |_| ()).await;
     let program = cluster.dir.path().join("taskd");
@@ -177,6 +180,7 @@ async fn a_missing_directory_and_a_missing_program_of_taskd_are_the_nodes_fault(
 
 /// What the task has named itself is its own fault, and the nodes stay fit.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_missing_program_of_the_task_is_the_tasks_fault() {
     let cluster = Cluster::start(2).await;
     for what in [&["--", "/no/such/program"][..], &["--cwd", "/no/such/directory", "--", "true"]] {
@@ -189,6 +193,7 @@ async fn a_missing_program_of_the_task_is_the_tasks_fault() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_user_is_a_capability_of_a_node() {
     if !geteuid().is_root() {
         harness::skip("only root can run tasks as another user");
@@ -221,6 +226,7 @@ async fn a_user_is_a_capability_of_a_node() {
 
 /// One more than a task with these retries may lose.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn orderly_restarts_do_not_use_up_the_retries_of_a_long_task() {
     let mut cluster = Cluster::start(2).await;
     let end = cluster.dir.path().join("end");

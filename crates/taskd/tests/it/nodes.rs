@@ -12,6 +12,7 @@ async fn status(cluster: &Cluster, node: &str) -> (String, String) {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_node_that_died_is_missed_until_it_is_back_or_forgotten() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader(&cluster.nodes[0]).await.0;
@@ -50,6 +51,7 @@ async fn a_node_that_died_is_missed_until_it_is_back_or_forgotten() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn the_task_of_a_dead_node_is_released_long_before_its_fence() {
     let mut cluster = Cluster::start_with(2, |config| {
         config.set("tasks.heartbeat", "\"250ms\"");
@@ -86,6 +88,7 @@ async fn the_task_of_a_dead_node_is_released_long_before_its_fence() {
 
 /// "One more node on this machine", or a cloned disk: the copy takes its original's tasks and leadership for its own.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_copy_of_a_live_data_directory_ends_nothing_and_starts_once_the_original_has_gone() {
     let mut cluster = Cluster::prepare(2, |_| ()).await;
     cluster.nodes[0].spawn();

@@ -29,6 +29,7 @@ fn node_of(task: &Value) -> String {
 /// A node is drained with a deadline: what runs there goes on until then, runs elsewhere after it, and nothing new comes.
 /// The order outlives the leader that took it.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_drained_node_loses_its_work_at_the_deadline_and_gets_none() {
     let cluster = Cluster::start(3).await;
     let mut running = Vec::new();
@@ -90,6 +91,7 @@ async fn a_drained_node_loses_its_work_at_the_deadline_and_gets_none() {
 
 /// Nothing new starts while the cluster is paused, under another leader too; what runs goes on, what is submitted is kept.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_paused_cluster_keeps_what_it_is_given() {
     let cluster = Cluster::start(3).await;
     let gate = cluster.dir.path().join("gate");
@@ -128,6 +130,7 @@ async fn a_paused_cluster_keeps_what_it_is_given() {
 
 /// Quotas hold back what may wait, and refuse what may not, by name.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn quotas_limit_a_kind_by_number_and_by_bytes() {
     let mut cluster = Cluster::embedded(|config| config.set("node.slots", "8"));
     cluster.nodes[0].spawn();
@@ -178,6 +181,7 @@ async fn quotas_limit_a_kind_by_number_and_by_bytes() {
 
 /// However many slots a node has, and whoever leads.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_quota_per_node_spreads_a_kind() {
     let cluster = Cluster::start_with(3, |config| config.set("node.slots", "8")).await;
     assert_eq!(done(&cluster, &["quota", "set", "exec", "--per-node", "1"]).await["changed"], true);
@@ -224,6 +228,7 @@ async fn a_quota_per_node_spreads_a_kind() {
 
 /// Where a task runs is where it was asked to, or it says what is missing.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn tasks_are_placed_by_labels_spread_and_slots() {
     let cluster = Cluster::start_with(3, |config| {
         let disk = if config.id == "n3" { "ssd" } else { "hdd" };
@@ -273,6 +278,7 @@ async fn tasks_are_placed_by_labels_spread_and_slots() {
 
 /// A log whose budget is used up refuses new tasks, says so, and lets those that it has come to their end.
 #[tokio::test]
+#[ignore = "long: CPU-intensive"]
 async fn a_full_log_refuses_new_tasks_and_ends_those_that_it_has() {
     let mut cluster = Cluster::embedded(|config| {
         config.set("tasks.log_bytes_budget", "2097152");

@@ -171,6 +171,7 @@ async fn leader_paused() -> Report {
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_no_lease() {
     clean(&leader_paused().await);
     clean(&leader_cut_off("").await);
@@ -201,6 +202,7 @@ async fn takeovers(bug: &str) -> (Vec<Duration>, Report) {
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_watch_not_rearmed() {
     let (took, report) = takeovers("").await;
     clean(&report);
@@ -211,6 +213,7 @@ async fn finds_planted_watch_not_rearmed() {
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_implied_leadership() {
     let report = BuggyCluster::start(3, "").await.healthy().await.judged(true).await;
     clean(&report);
@@ -249,6 +252,7 @@ async fn order_of_a_replaced_leader(bug: &str) -> (Option<Refusal>, Report) {
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_no_token_check() {
     let (refusal, report) = order_of_a_replaced_leader("").await;
     assert!(matches!(refusal, Some(Refusal::StaleToken { .. })), "{refusal:?}");
@@ -274,6 +278,7 @@ async fn slow_handover(bug: &str) -> (Term, Report) {
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_early_delete() {
     let (term, report) = slow_handover("").await;
     clean(&report);
@@ -295,6 +300,7 @@ async fn stuck_stop(bug: &str) -> (Option<i32>, String, Report) {
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_close_on_abandon() {
     let (code, _, report) = stuck_stop("").await;
     assert_eq!(code, Some(71), "{report}");
@@ -304,6 +310,7 @@ async fn finds_planted_close_on_abandon() {
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_inline_stop() {
     let ends_in_order = |history: &str| {
         let lines = history.lines().filter_map(|line| line.split_once(' '));

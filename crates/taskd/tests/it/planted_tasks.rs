@@ -98,6 +98,7 @@ async fn cancelled_with_a_lock(bug: &str) -> Report {
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_early_unlock() {
     clean(&cancelled_with_a_lock("").await);
     let report = cancelled_with_a_lock("plant:early-unlock").await;
@@ -146,6 +147,7 @@ async fn submitted_to_the_cut_off(bug: &str) -> Report {
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_ack_uncommitted() {
     clean(&submitted_to_the_cut_off("").await);
     let report = submitted_to_the_cut_off("plant:ack-uncommitted").await;
@@ -186,6 +188,7 @@ async fn ticks_through_a_handover(bug: &str) -> Report {
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_tick_twice() {
     clean(&ticks_through_a_handover("").await);
     let report = ticks_through_a_handover("plant:tick-twice").await;
@@ -229,6 +232,7 @@ async fn on_a_full_disk(bug: &str) -> Option<Report> {
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_charge_node_faults() {
     let Some(report) = on_a_full_disk("").await else { return };
     clean(&report);

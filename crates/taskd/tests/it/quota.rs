@@ -30,6 +30,7 @@ async fn set_quota(session: &Session, bytes: i64) {
 
 /// The leader says what refuses its writes, answers what it can, and goes on in its term once they are taken again.
 #[tokio::test]
+#[ignore = "long: starts ZooKeeper"]
 async fn a_quota_that_is_used_up_is_named_and_the_term_goes_on() {
     if let Some(reason) = harness::missing() {
         return harness::skip(&reason);

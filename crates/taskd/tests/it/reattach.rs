@@ -140,6 +140,7 @@ async fn a_planned_restart_leaves_tasks_running() {
 /// A daemon that stays away: its shim ends the task, another node runs it again, once, and not before that. The daemon
 /// that comes back late changes nothing.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn who_comes_back_after_the_fence_finds_nothing_left() {
     let fence = format!("\"{}s\"", FENCE_AFTER.as_secs());
     let mut cluster = Cluster::start_with(3, |config| config.set("tasks.fence_after", &fence)).await;
@@ -188,6 +189,7 @@ async fn who_comes_back_after_the_fence_finds_nothing_left() {
 
 /// When the machine goes down, `ExecStop=` of the unit sends SIGINT and systemd SIGTERM, which may overtake it.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn nothing_is_left_when_the_end_of_all_of_it_is_asked_for_a_moment_later() {
     let mut cluster = Cluster::embedded(|config| config.set("tasks.on_stop", "\"leave\""));
     cluster.nodes[0].spawn();
@@ -204,6 +206,7 @@ async fn nothing_is_left_when_the_end_of_all_of_it_is_asked_for_a_moment_later()
 
 /// A drain waits for what runs and takes nothing new; a second signal ends the waiting.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_drain_waits_until_it_is_told_not_to() {
     let mut cluster = Cluster::start_with(2, |config| config.set("tasks.on_stop", "\"drain\"")).await;
     let (leader, _) = cluster.leader(&cluster.nodes[0]).await;

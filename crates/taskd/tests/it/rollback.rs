@@ -110,6 +110,7 @@ async fn after_a_restore_work_resumes_with_higher_tokens_and_without_overlap() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_second_restore_during_the_wait_fails_the_command() {
     let mut keeper = Keeper::start().await;
     let cluster = Cluster::on(&keeper.hosts(), 1, |_| ()).started().await;
@@ -136,6 +137,7 @@ async fn a_second_restore_during_the_wait_fails_the_command() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn the_wait_includes_the_tolerance_of_a_task_that_the_restored_state_lacks() {
     let mut keeper = Keeper::start().await;
     let cluster = Cluster::on(&keeper.hosts(), 1, short_fences).started().await;
@@ -178,6 +180,7 @@ fn used_bytes(log: &PathBuf) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_truncated_keeper_log_is_detected_and_a_torn_write_is_not() {
     let mut cluster = Cluster::embedded(|config| {
         short_fences(config);
@@ -220,6 +223,7 @@ async fn a_truncated_keeper_log_is_detected_and_a_torn_write_is_not() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_node_starts_without_a_usable_mark_and_acts_once_it_can_write_one() {
     let mut cluster = Cluster::embedded(|_| ()).started().await;
     let mark = cluster.nodes[0].data_dir.join("mark");

@@ -156,6 +156,7 @@ async fn a_crontab_means_what_it_means_to_cron() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn every_node_reports_a_schedule_that_no_node_can_run() {
     let cluster = Cluster::start(2).await;
     let add = ["schedule", "add", "backup", "--cron", "* * * * * *", "--require", "node=old", "--", "true"];

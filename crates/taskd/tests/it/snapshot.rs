@@ -26,6 +26,7 @@ fn now_ms() -> u64 {
 
 /// Saved, wiped, restored: what had ended is there, what waited runs, what ran runs again after its fence.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_cluster_comes_back_from_its_snapshot() {
     let cluster = Cluster::prepare_own_with(2, |config| {
         config.set("tasks.fence_after", "\"6s\"");

@@ -32,6 +32,7 @@ async fn a_stalled_leader_steps_down_and_a_forwarded_submission_reaches_its_succ
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_hide_stall() {
     // Started first, so that its stall is the longer one.
     let buggy = led_by_n1(1, &format!("{HANGS};plant:hide-stall")).await;

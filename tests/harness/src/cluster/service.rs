@@ -312,6 +312,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: starts ZooKeeper"]
     fn zookeeper_starts_stops_and_keeps_its_data() {
         if let Some(reason) = crate::missing() {
             return crate::skip(&reason);

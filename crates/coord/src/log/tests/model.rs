@@ -248,6 +248,7 @@ async fn run(options: LogOptions, acts: Vec<Act>) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 256, max_shrink_iters: 2000, ..ProptestConfig::default() })]
     #[test]
+    #[ignore = "long: slow scenario"]
     fn nothing_confirmed_is_lost(
         in_flight in 1..=5usize,
         linger_ms in 0..=1u64,

@@ -164,12 +164,14 @@ async fn holds_that_a_leader_that_is_cut_off_is_outside_of_its_lease_before_anot
 }
 
 #[tokio::test]
+#[ignore = "long: starts ZooKeeper"]
 async fn holds_that_a_follower_without_a_majority_proves_nothing() {
     let Some(ensemble) = harness::ensemble_or_skip(3).await else { return };
     assert_eq!(follower_alone(&ensemble, faults(None, "")).await, Ok(()));
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_no_lease() {
     for violation in [
         deposed(faults(Some(Bug::NoLease), "")).await.expect_err("the bug went unnoticed"),
@@ -180,12 +182,14 @@ async fn finds_planted_no_lease() {
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_read_probe() {
     let violation = deposed(faults(Some(Bug::ReadProbe), "")).await.expect_err("the bug went unnoticed");
     assert!(violation.contains("it held"), "{violation}");
 }
 
 #[tokio::test]
+#[ignore = "long: starts ZooKeeper"]
 async fn finds_planted_read_probe_by_a_follower_without_a_majority() {
     let Some(ensemble) = harness::ensemble_or_skip(3).await else { return };
     let outcome = follower_alone(&ensemble, faults(Some(Bug::ReadProbe), "")).await;

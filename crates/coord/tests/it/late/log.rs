@@ -188,6 +188,7 @@ fn points(moment: Moment) -> &'static str {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "long: slow scenario"]
 async fn holds_that_no_segment_is_lost_or_stands_above_a_hole() {
     let moments = [Moment::Queued, Moment::InFlight, Moment::Unanswered, Moment::Torn];
     let each = moments.map(|moment| async move {
@@ -206,6 +207,7 @@ async fn holds_that_no_segment_is_lost_or_stands_above_a_hole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_no_chain_check() {
     let case = Case { moment: Moment::Torn, segments: 2, listens: true };
     let outcome = scenario(faults(Some(Bug::NoChainCheck), points(case.moment)), case).await;
@@ -214,6 +216,7 @@ async fn finds_planted_no_chain_check() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn nothing_is_written_outside_of_the_lease() {
     let coordinator = harness::coordinator().await;
     let ours = session(coordinator.hosts(), &Failpoints::none()).await;

@@ -56,6 +56,7 @@ async fn holds_that_every_change_is_seen() {
 }
 
 #[tokio::test]
+#[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_watch_not_rearmed() {
     let violation =
         scenario(faults(Some(Bug::WatchNotRearmed), "")).await.expect_err("the bug went unnoticed");

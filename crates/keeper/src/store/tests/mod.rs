@@ -99,6 +99,7 @@ fn goes_elsewhere(disk: &FakeDisk, what: &str) {
 
 /// A crash after every operation, in many variants, and during the recovery from it, and work that goes on.
 #[test]
+#[ignore = "long: CPU-intensive"]
 fn every_crash_keeps_acknowledged_transactions() {
     let story = Story::new(40, 1300);
     let disk = FakeDisk::default();
@@ -354,6 +355,7 @@ fn endures(content: Content, story: &Story, what: &str) -> bool {
 }
 
 #[test]
+#[ignore = "long: slow scenario"]
 fn a_flipped_bit_anywhere_is_harmless_or_refused() {
     for closed in [false, true] {
         let (story, content) = busy(Story::new(26, 60), closed);

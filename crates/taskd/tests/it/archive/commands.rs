@@ -92,6 +92,7 @@ async fn purged_tasks_and_runs_are_listed_read_and_counted() {
 }
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_restored_node_reads_its_history_and_adopts_it_after_confirmation() {
     let mut cluster = start().await;
     let old = cluster.healthy(1).await["cluster"].as_str().unwrap().to_owned();

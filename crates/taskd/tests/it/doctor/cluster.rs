@@ -24,6 +24,7 @@ const ZOO: Zoo = Zoo {
 const RULES: &str = "operator = [\"user:root\"]\nreader = [\"user:*\"]\n";
 
 #[tokio::test]
+#[ignore = "long: starts ZooKeeper"]
 async fn a_sound_cluster_has_no_findings_and_each_fault_has_one() {
     if let Some(reason) = harness::missing() {
         return harness::skip(&reason);

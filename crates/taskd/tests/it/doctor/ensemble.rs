@@ -8,6 +8,7 @@ use super::{Machine, finds, on_disk};
 use crate::support::Cluster;
 
 #[tokio::test]
+#[ignore = "long: starts ZooKeeper"]
 async fn what_is_wrong_with_an_ensemble_is_found_all_at_once() {
     if let Some(reason) = harness::missing() {
         return harness::skip(&reason);

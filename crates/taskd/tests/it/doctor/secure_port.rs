@@ -53,6 +53,7 @@ async fn a_stopped_server_and_a_plain_port_are_told_apart() {
 }
 
 #[tokio::test]
+#[ignore = "long: starts ZooKeeper"]
 async fn a_local_zookeeper_is_examined_by_tls() {
     if let Some(reason) = harness::missing() {
         return harness::skip(&reason);

@@ -44,6 +44,7 @@ fn worst_cases() -> [(String, u16, &'static str); 5] {
 }
 
 #[tokio::test]
+#[ignore = "long: CPU-intensive"]
 async fn twenty_worst_case_bodies_leave_the_epoch_unchanged_and_the_node_under_400_mib() {
     let (at, directory) = (&free_addresses(1)[0], tempfile::tempdir().unwrap());
     let rules = directory.path().join("access.toml");

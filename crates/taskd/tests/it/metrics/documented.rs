@@ -44,6 +44,7 @@ async fn rules_dashboard_and_docs_match_the_exported_metrics() {
 }
 
 #[test]
+#[ignore = "long: CPU-intensive"]
 fn the_alert_rules_pass_their_tests() {
     promtool(&["test", "rules", TESTS], "");
 }

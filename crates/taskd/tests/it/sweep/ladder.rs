@@ -45,6 +45,7 @@ const RUNGS: [Rung; 9] = [
 ];
 
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn what_hangs_is_cancelled_or_aborted_at_its_share_and_named() {
     for rung in &RUNGS {
         climb(rung).await;
@@ -94,6 +95,7 @@ async fn climb(rung: &Rung) {
 
 /// Cancelled instead of stopped: its owner drops it.
 #[tokio::test]
+#[ignore = "long: slow scenario"]
 async fn a_node_that_is_dropped_leaves_nothing_that_its_next_life_does_not_end() {
     let mut rng = draw("drops");
     let drawn: Vec<u64> = (0..if full() { 60 } else { 3 }).map(|_| rng.random_range(1..=60)).collect();

@@ -98,31 +98,37 @@ fn sweep(scene: Scene, components: &[&'static str], dense: u64, sampled: u64) {
 }
 
 #[test]
+#[ignore = "long: CPU-intensive"]
 fn while_it_boots_joins_claims_and_works() {
     sweep(Scene::Work, &COMPONENTS, 16, 8);
 }
 
 #[test]
+#[ignore = "long: CPU-intensive"]
 fn while_a_task_ignores_sigterm() {
     sweep(Scene::Stubborn, &COMPONENTS, 3, 5);
 }
 
 #[test]
+#[ignore = "long: CPU-intensive"]
 fn while_it_hands_over() {
     sweep(Scene::Handover, &COMPONENTS, 3, 5);
 }
 
 #[test]
+#[ignore = "long: CPU-intensive"]
 fn while_its_session_expires() {
     sweep(Scene::Expiry, &COMPONENTS, 3, 5);
 }
 
 #[test]
+#[ignore = "long: CPU-intensive"]
 fn while_zookeeper_is_silent() {
     sweep(Scene::Silence, &COMPONENTS, 2, 3);
 }
 
 #[test]
+#[ignore = "long: CPU-intensive"]
 fn with_its_own_coordination_service() {
     sweep(Scene::Embedded, &["embedded keeper", "runner", "quorum", "dispatcher", "supervisor"], 4, 4);
 }

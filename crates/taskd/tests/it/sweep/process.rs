@@ -23,6 +23,7 @@ const NOISE: Duration = Duration::from_millis(500);
 const AT_A_TIME: usize = 6;
 
 #[tokio::test]
+#[ignore = "long: CPU-intensive"]
 async fn a_process_stopped_anywhere_exits_in_time_with_0() {
     let mut rng = draw("processes");
     let polls = if full() { 60 } else { 4 };

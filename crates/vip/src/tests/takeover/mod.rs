@@ -106,6 +106,7 @@ fn finds_planted_keep_on_without_session() {
 
 /// Not only the rule that it breaks: two kernels with the address at the same time.
 #[test]
+#[ignore = "long: checks the tests with a planted bug"]
 fn a_missing_grace_is_seen_in_the_kernels() {
     let failpoints = Bug::NoTakeoverGrace.planted();
     let seen = (0..HUNT).any(|seed| {

@@ -344,6 +344,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "long: checks the tests with a planted bug"]
 fn a_wrong_one_does_not() {
     let applied = Cell::new([0_u32; Wrong::ALL.len()]);
     let config = ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() };
