@@ -177,6 +177,7 @@ async function call(cluster, request, response, path, query) {
   if (cluster.leaderless) throw new Problem(503, "the cluster has no leader; no changes were made", "no_leader");
   if (what === "nodes") return { paused: null, nodes: cluster.nodes };
   if (what === "workers") return cluster.workers ?? { workers: [], total: 0, kinds: [], oldest_result_ms: null };
+  if (what === "failures") return { groups: [], total: 0 };
   if (what === "trends" && !cluster.archive) throw new Problem(409, "no archive is configured", "conflict");
   if (what === "trends") return trends(cluster, query);
   if (what === "jobs" && !id) return { jobs: cluster.jobs };

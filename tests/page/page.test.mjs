@@ -168,7 +168,7 @@ test("the workers view leads to results and tracebacks, which stay text", { skip
     await page.locator(".tasks tbody tr[data-id]:only-child a.open", { hasText: kind }).click();
   };
   await page.getByRole("link", { name: "Workers" }).click();
-  assert.match(await page.locator(".kinds tr", { hasText: "shop.refund" }).innerText(), /none\s+0\s+1,200/);
+  assert.match(await page.locator(".kinds tr", { hasText: "shop.refund" }).innerText(), /none\s+1,200/);
   assert.match(await page.locator(".workers tr", { hasText: "web-1" }).innerText(), /ready\s+3\/8/);
   assert.deepEqual(await unfit(page), []);
   assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), "it fits a narrow screen");

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use proto::api::{ApiRequest, Submission, Via};
 use proto::bulk::BulkOrder;
+use proto::failures::GroupAction;
 use proto::operate::{OperateOrder, Quota, Said};
 use proto::schedule::ScheduleOrder;
 use proto::task::TaskSpec;
@@ -66,6 +67,16 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
             on.push(id.clone());
             said.reason.clone()
         }
+        ApiRequest::PauseKind { kind, pause, .. } => {
+            on.push(kind.clone());
+            Some(pause.as_ref().map_or_else(|| "resume".to_owned(), |said| format!("pause{}", because(said))))
+        }
+        ApiRequest::BulkGroup { order, scope, .. } => {
+            order.expect?;
+            on.extend([scope.id.kind.clone(), scope.id.to_string()]);
+            let reason = scope.acknowledge.as_ref().map(because).unwrap_or_default();
+            Some(format!("{}{reason}", GroupAction::of(order, scope).as_str()))
+        }
         ApiRequest::NotifyTest { target, .. } => {
             on.push(target.clone());
             None
@@ -120,6 +131,7 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
         | ApiRequest::Audit { .. }
         | ApiRequest::WorkerSync { .. }
         | ApiRequest::Workers { .. }
+        | ApiRequest::Failures { .. }
         | ApiRequest::Wait { .. }
         | ApiRequest::Jobs { .. }
         | ApiRequest::Run { .. }
@@ -205,6 +217,9 @@ pub fn via(request: &ApiRequest) -> Via {
         | ApiRequest::Changes { via, .. }
         | ApiRequest::WorkerSync { via, .. }
         | ApiRequest::Workers { via, .. }
+        | ApiRequest::PauseKind { via, .. }
+        | ApiRequest::Failures { via, .. }
+        | ApiRequest::BulkGroup { via, .. }
         | ApiRequest::Wait { via, .. }
         | ApiRequest::Jobs { via, .. }
         | ApiRequest::Run { via, .. }
@@ -290,8 +305,11 @@ fn bulk_order(order: &BulkOrder, on: &mut Vec<String>) -> String {
     format!("{action}: {all}")
 }
 
+fn because(said: &Said) -> String {
+    said.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default()
+}
+
 fn operate_order(order: &OperateOrder, on: &mut Vec<String>) -> String {
-    let because = |said: &Said| said.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
     match order {
         OperateOrder::Drain { node, said, .. } => {
             on.push(node.to_string());

@@ -55,12 +55,13 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
             of(answer, |released| (Vec::new(), Some(format!("attempts released: {}", released.attempts))))
         }
         ApiResponse::VipOrder(answer) | ApiResponse::NotifyTest(answer) => of(answer, |_| (Vec::new(), None)),
-        ApiResponse::Operate(answer) => of(answer, |_| (Vec::new(), None)),
+        ApiResponse::Operate(answer) | ApiResponse::PauseKind(answer) => of(answer, |_| (Vec::new(), None)),
         ApiResponse::SetPriority(answer)
         | ApiResponse::ForgetNode(answer)
         | ApiResponse::AdoptArchive(answer) => of(answer, |()| (Vec::new(), None)),
         ApiResponse::WorkerSync(answer) => of(answer, |synced| (vec![synced.worker.clone()], None)),
         ApiResponse::Workers(answer) => read(answer),
+        ApiResponse::Failures(answer) => read(answer),
         ApiResponse::Wait(answer) => read(answer),
         ApiResponse::Jobs(answer) => read(answer),
         ApiResponse::Run(answer) => read(answer),
@@ -83,7 +84,9 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::Audit(answer) => read(answer),
         ApiResponse::Trends(answer) => read(answer),
         ApiResponse::Changes(answer) => read(answer),
-        ApiResponse::Bulk(answer) | ApiResponse::BulkIgnoringDependencies(answer) => of(answer, |done| {
+        ApiResponse::Bulk(answer)
+        | ApiResponse::BulkGroup(answer)
+        | ApiResponse::BulkIgnoringDependencies(answer) => of(answer, |done| {
             let refused = done.refused.len() as u64 + done.refused_more;
             let refused = (refused > 0).then(|| format!(", {refused} rejected"));
             (Vec::new(), Some(format!("{} tasks{}", done.done, refused.unwrap_or_default())))

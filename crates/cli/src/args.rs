@@ -9,6 +9,7 @@ mod doctor;
 mod documents;
 mod events;
 mod history;
+mod incident;
 mod job;
 mod operate;
 mod schedule;
@@ -42,6 +43,7 @@ pub(super) use self::history::{
     DbArgs, DbCommand, DumpArgs, ListArgs, ManyArgs, ProtectArgs, ShowArgs, SnapshotArgs, SnapshotCommand,
     StoreArgs,
 };
+pub(super) use self::incident::{FailureCommand, GroupArgs, KindCommand};
 pub(super) use self::job::{JobArgs, JobCommand, RunArgs, RunsArgs, StatusArgs, StepLogsArgs};
 pub(super) use self::operate::{
     DrainArgs, NodeArgs, NodeCommand, PauseArgs, QuotaArgs, QuotaCommand, SetQuotaArgs, Tasks,
@@ -159,6 +161,22 @@ acknowledged writes.")]
     Node(NodeArgs),
     /// List external workers and their backlog
     Worker(WorkerArgs),
+    /// Pause or resume the tasks of one kind
+    #[command(subcommand_required = true, arg_required_else_help = true)]
+    Kind {
+        #[command(flatten)]
+        common: Common,
+        #[command(subcommand)]
+        command: KindCommand,
+    },
+    /// List failures by error, and retry, cancel or acknowledge a group
+    #[command(subcommand_required = true, arg_required_else_help = true)]
+    Failure {
+        #[command(flatten)]
+        common: Common,
+        #[command(subcommand)]
+        command: FailureCommand,
+    },
     /// Limit the number and size of tasks of a given kind
     Quota(QuotaArgs),
     /// List virtual IPs and move them between nodes

@@ -6,6 +6,7 @@ use std::time::Duration;
 use client::{CallError, Client};
 use proto::api::ApiErrorKind;
 use proto::bulk::{BulkAction, BulkDone, BulkOrder};
+use proto::failures::GroupAction;
 use text::count;
 use tokio::time::Instant;
 
@@ -19,7 +20,15 @@ const REPEAT_FOR: Duration = Duration::from_secs(60);
 /// Pause before the order is repeated.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Counts the tasks, asks whether to go on, and changes them.
+/// A bulk operation as the user has requested it.
+pub(super) struct Request {
+    pub(super) action: GroupAction,
+    pub(super) order: BulkOrder,
+    pub(super) yes: bool,
+    pub(super) dry_run: bool,
+}
+
+/// Cancels or retries the tasks that match the filter in `args`.
 pub(super) async fn run(
     client: &Client,
     output: Output,
@@ -28,8 +37,26 @@ pub(super) async fn run(
     ignore_dependencies: bool,
 ) -> Result<Exit, Failure> {
     let filter = args.filter.filter();
-    let mut order = BulkOrder { action, filter, expect: None, owner: None, as_of_ms: None };
-    let counted = client.bulk(order.clone()).await?;
+    let order = BulkOrder { action, filter, expect: None, owner: None, as_of_ms: None };
+    let action = if action == BulkAction::Retry { GroupAction::Retry } else { GroupAction::Cancel };
+    let send = async |order: &BulkOrder| {
+        if ignore_dependencies && order.expect.is_some() {
+            client.bulk_ignoring_dependencies(order.clone()).await
+        } else {
+            client.bulk(order.clone()).await
+        }
+    };
+    count_and_apply(output, Request { action, order, yes: args.yes, dry_run: args.dry_run }, send).await
+}
+
+/// Counts the tasks, prompts for confirmation, and changes them.
+pub(super) async fn count_and_apply(
+    output: Output,
+    args: Request,
+    send: impl AsyncFn(&BulkOrder) -> Result<BulkDone, CallError>,
+) -> Result<Exit, Failure> {
+    let (mut order, action) = (args.order, args.action.as_str());
+    let counted = send(&order).await?;
     let matching = tasks(counted.matched);
     if args.dry_run || counted.matched == 0 {
         let text = || match counted.matched {
@@ -44,8 +71,8 @@ pub(super) async fn run(
         confirm(&format!("{action} {matching}"))?;
     }
     (order.expect, order.as_of_ms) = (Some(counted.matched), Some(counted.as_of_ms));
-    let done = carry_out(client, order, ignore_dependencies).await?;
-    output.either(|| json(&done), || summary(action, &done))?;
+    let done = carry_out(&order, send).await?;
+    output.either(|| json(&done), || summary(args.action, &done))?;
     let refused = done.refused.len() as u64 + done.refused_more;
     Ok(if refused == 0 { Exit::Ok } else { Exit::Failure })
 }
@@ -76,19 +103,13 @@ pub(super) fn confirm(action: &str) -> Result<(), Failure> {
 
 /// Gives the order, and gives it again if the leader was lost before it answered. No task is changed twice.
 async fn carry_out(
-    client: &Client,
-    order: BulkOrder,
-    ignore_dependencies: bool,
+    order: &BulkOrder,
+    send: impl AsyncFn(&BulkOrder) -> Result<BulkDone, CallError>,
 ) -> Result<BulkDone, Failure> {
     let begun = Instant::now();
     let mut lost = false;
     loop {
-        let response = if ignore_dependencies {
-            client.bulk_ignoring_dependencies(order.clone()).await
-        } else {
-            client.bulk(order.clone()).await
-        };
-        let error = match response {
+        let error = match send(order).await {
             Ok(done) => return Ok(done),
             Err(error) => error,
         };
@@ -114,11 +135,12 @@ async fn carry_out(
     }
 }
 
-fn summary(action: BulkAction, done: &BulkDone) -> String {
+fn summary(action: GroupAction, done: &BulkDone) -> String {
     let changed = tasks(done.done);
     let mut text = match action {
-        BulkAction::Cancel => format!("cancelled {changed}; any running processes are being terminated"),
-        BulkAction::Retry => format!("requeued {changed}"),
+        GroupAction::Cancel => format!("cancelled {changed}; any running processes are being terminated"),
+        GroupAction::Retry => format!("requeued {changed}"),
+        GroupAction::Acknowledge => format!("acknowledged {changed}"),
     };
     for refused in &done.refused {
         text.push_str(&format!("\n{}  {}", refused.id, output::clean(&refused.message)));

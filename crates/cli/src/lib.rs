@@ -24,6 +24,7 @@ mod follow;
 mod format_tests;
 mod hint;
 mod import;
+mod incident;
 mod job;
 mod keeper;
 mod list;
@@ -142,6 +143,12 @@ pub fn main() -> Exit {
         Command::Worker(args) => on_client(&args.common, async |client, output| match &args.command {
             WorkerCommand::List => worker::list(client, output).await,
         }),
+        Command::Kind { common, command } => {
+            on_client(&common, async |client, output| incident::kind(client, output, &command).await)
+        }
+        Command::Failure { common, command } => {
+            on_client(&common, async |client, output| incident::failure(client, output, &command).await)
+        }
         Command::Notify { common, command } => {
             on_client(&common, async |client, output| notify::run(client, output, &command).await)
         }

@@ -259,18 +259,28 @@ fn quota_table(quotas: &[QuotaView]) -> String {
     table(&["KIND", "RUNNING", "PER NODE", "QUEUED", "PAYLOAD SIZE"], &rows)
 }
 
-pub(super) async fn set_quota(client: &Client, output: Output, args: &SetQuotaArgs) -> Result<Exit, Failure> {
+/// Warns about a kind that may be misspelled, and asks `question` on a terminal.
+pub(super) async fn confirm_kind(client: &Client, kind: &str, question: &str) -> Result<(), Failure> {
     let now = client.operations().await?;
-    let known: BTreeSet<_> = now.nodes.iter().flat_map(|node| &node.kinds).map(String::as_str).collect();
-    if !known.contains(args.kind.as_str()) {
-        let names: Vec<_> = known.iter().copied().collect();
-        let said =
-            format!("no node supports task kind {:?}; available kinds: {}", args.kind, names.join(", "));
-        // Scripts may set the quota before nodes with this kind join.
-        if !output::confirm(&said, "Set the quota anyway?")? {
+    let mut known: BTreeSet<_> = now.nodes.into_iter().flat_map(|node| node.kinds).collect();
+    // Releases before 0.3.0 cannot list workers.
+    let workers = client::workers::list(client).await.unwrap_or_default();
+    known.extend(workers.kinds.into_iter().map(|view| view.kind));
+    if !known.contains(kind) {
+        let names = Vec::from_iter(known).join(", ");
+        // Scripts may configure a kind before its nodes or workers join.
+        if !output::confirm(
+            &format!("no node supports task kind {kind:?}; available kinds: {names}"),
+            question,
+        )? {
             return Err(Failure::new(Exit::Failure, "no changes were made"));
         }
     }
+    Ok(())
+}
+
+pub(super) async fn set_quota(client: &Client, output: Output, args: &SetQuotaArgs) -> Result<Exit, Failure> {
+    confirm_kind(client, &args.kind, "Set the quota anyway?").await?;
     let order = OperateOrder::SetQuota { kind: args.kind.clone(), quota: args.quota() };
     let done = client.operate(order).await?;
     report(output, &done, || quota_table(&done.now.quotas))
@@ -288,7 +298,11 @@ pub(super) async fn remove_quota(client: &Client, output: Output, kind: &str) ->
     report(output, &done, text)
 }
 
-fn report(output: Output, done: &OperateDone, text: impl FnOnce() -> String) -> Result<Exit, Failure> {
+pub(super) fn report(
+    output: Output,
+    done: &OperateDone,
+    text: impl FnOnce() -> String,
+) -> Result<Exit, Failure> {
     output.either(|| json!({ "changed": done.changed, "now": json(&done.now) }), text)?;
     Ok(Exit::Ok)
 }

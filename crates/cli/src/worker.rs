@@ -31,7 +31,21 @@ fn describe(list: &WorkerList) -> String {
     }
     if !list.kinds.is_empty() {
         let rows: Vec<_> = list.kinds.iter().map(kind_row).collect();
-        parts.push(table(&["KIND", "WORKERS", "SLOTS", "RUNNING", "QUEUED", "DEFERRED"], &rows));
+        parts.push(table(
+            &[
+                "KIND",
+                "WORKERS",
+                "SLOTS",
+                "RUNNING",
+                "QUEUED",
+                "DEFERRED",
+                "OLDEST",
+                "DONE/MIN",
+                "FAILED/MIN",
+                "PAUSED",
+            ],
+            &rows,
+        ));
     }
     parts.extend(list.oldest_result_ms.map(|ms| format!("the oldest retained result is {} old", span(ms))));
     parts.join("\n\n")
@@ -61,7 +75,14 @@ fn worker_row(worker: &WorkerView) -> (Tone, Vec<String>) {
 
 fn kind_row(kind: &KindView) -> (Tone, Vec<String>) {
     let counts = [kind.workers, kind.slots, kind.running, kind.queued, kind.deferred];
-    let cells = std::iter::once(kind.kind.clone()).chain(counts.map(|count| count.to_string())).collect();
+    let optional = [
+        kind.oldest_ms.map(span),
+        kind.succeeded_per_minute.map(|count| count.to_string()),
+        kind.failed_per_minute.map(|count| count.to_string()),
+        kind.paused.as_ref().map(|_| "yes".to_owned()),
+    ];
+    let cells = std::iter::once(kind.kind.clone()).chain(counts.map(|count| count.to_string()));
+    let cells = cells.chain(optional.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))).collect();
     (if kind.workers == 0 && kind.queued > 0 { Tone::Bad } else { Tone::Plain }, cells)
 }
 

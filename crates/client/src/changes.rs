@@ -10,7 +10,7 @@ use super::jobs::release_for_filter;
 use super::{CallError, Client, Repeat, TimeLimits};
 
 /// Time that a bulk order may take. The leader cancels tens of thousands of tasks in a second.
-const BULK_WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const BULK_WITHIN: Duration = Duration::from_secs(60);
 
 impl Client {
     /// Returns the changes that follow the change with ID `after`, or the most recent changes that the leader retains. If there
@@ -59,7 +59,7 @@ impl Client {
 }
 
 /// Returns whether the request may be sent again after its response was lost.
-fn repeatable(order: &BulkOrder) -> Repeat {
+pub(crate) fn repeatable(order: &BulkOrder) -> Repeat {
     let safe = order.expect.is_none() || order.action == BulkAction::Cancel || order.as_of_ms.is_some();
     if safe { Repeat::Yes } else { Repeat::No }
 }

@@ -3,6 +3,7 @@
 //! `crates/taskd/src/client.rs` documents retries and cancel safety, and lists the items that are public API.
 
 pub mod compare;
+pub mod incidents;
 pub mod net;
 pub mod workers;
 

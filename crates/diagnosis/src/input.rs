@@ -55,6 +55,8 @@ pub struct StatusInput {
     pub fences: Vec<FenceStatus>,
     /// Set while an operator has paused the cluster, so that no new task starts.
     pub paused: Option<Said>,
+    /// The task kinds that an operator has paused.
+    pub paused_kinds: BTreeMap<String, Said>,
     /// Nodes that get no new tasks because an operator has drained them.
     pub drained: BTreeMap<NodeId, Drain>,
     /// Schedules that wait because a former leader's clock was ahead.

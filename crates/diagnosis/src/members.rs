@@ -128,6 +128,7 @@ pub fn merge_response(
         input.log = theirs.log;
         input.fences.clone_from(&theirs.fences);
         input.paused.clone_from(&theirs.paused);
+        input.paused_kinds.clone_from(&theirs.paused_kinds);
         input.drained.clone_from(&theirs.drained);
         input.schedules_ahead.clone_from(&theirs.schedules_ahead);
         input.stalled_work.clone_from(&theirs.stalled_work);

@@ -105,5 +105,11 @@ pub(crate) fn operator_settings(input: &StatusInput) -> Vec<Finding> {
             }),
         )
     });
-    paused.chain(drained).collect()
+    let kinds = input.paused_kinds.iter().map(|(kind, pause)| {
+        Finding::new(
+            format!("kind {kind} is paused{}: its tasks are accepted but do not start", said(pause)),
+            Remedy::typed(format!("taskd kind resume {kind}"), |resume| format!("to resume, run {resume}")),
+        )
+    });
+    paused.chain(kinds).chain(drained).collect()
 }

@@ -94,6 +94,7 @@ fn healthy() -> StatusInput {
         level: 2,
         fences: Vec::new(),
         paused: None,
+        paused_kinds: BTreeMap::new(),
         drained: BTreeMap::new(),
         schedules_ahead: None,
         stalled_work: None,

@@ -23,6 +23,7 @@ mod configure;
 mod countdowns;
 mod dispatch;
 mod ends;
+mod failure_groups;
 mod farewells;
 mod feed;
 mod fences;
@@ -31,6 +32,7 @@ mod heartbeats;
 mod hook_dispatch;
 mod hook_environment;
 mod hooks;
+mod kind_pause;
 mod log_space;
 mod notices;
 mod operations;
@@ -92,6 +94,7 @@ use crate::metrics::{Counted, Metrics};
 use crate::queue::Queue;
 use crate::rates::Rates;
 use crate::sessions::Sessions;
+use crate::throughput::Throughput;
 use crate::users;
 use crate::waiting::Waiting;
 
@@ -145,6 +148,7 @@ pub(crate) struct Core {
     /// Failed tasks for which the command to run after a failure has not been created yet.
     hooks_due: BTreeSet<TaskId>,
     hook_slots: Box<HookSlots>,
+    throughput: Throughput,
     nodeless: Box<NodelessScan>,
     /// Size of the log at the last measurement, and the retention limits that follow from it. None before the first measurement.
     measured: Option<(LogStatus, Retention)>,
@@ -193,6 +197,7 @@ impl Core {
             notices: Box::default(),
             hooks_due: BTreeSet::new(),
             hook_slots: Box::default(),
+            throughput: Throughput::default(),
             nodeless: Box::new(NodelessScan::new(now)),
             measured: None,
             reserve_bytes: 0,
@@ -435,6 +440,7 @@ impl Core {
     /// Returns what the metrics have to count once the newest changes have committed. None if nothing happened.
     pub(crate) fn take_counted(&mut self) -> Option<Counted> {
         let (tally, start_delays) = (self.db.take_tally(), std::mem::take(&mut self.start_delays));
+        self.throughput.add(self.db.wall_ms(), &tally);
         (!tally.is_empty() || !start_delays.is_empty()).then_some(Counted { tally, start_delays })
     }
 }

@@ -8,6 +8,7 @@ use proto::archive::{Backlog, Batch, BatchId};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::Workload;
+use proto::failures::{FailureList, GroupScope};
 use proto::job::{JobList, JobName, RunQuery, RunView};
 use proto::leader::{Heartbeat, HeartbeatReply, NotLeading, OutcomeReport};
 use proto::notify::Notice;
@@ -45,7 +46,7 @@ pub(crate) enum Event {
         reply: Reply<Result<Vec<TaskId>, ApiError>>,
     },
     /// Cancels or retries all tasks that match a filter, or only counts them.
-    Bulk(Box<BulkOrder>, Unmet, Reply<Result<BulkDone, ApiError>>),
+    Bulk(Box<BulkOrder>, Unmet, Option<Box<GroupScope>>, Reply<Result<BulkDone, ApiError>>),
     Watch(Vec<(TaskId, u64)>, Duration, Reply<Result<Vec<TaskView>, ApiError>>),
     /// Returns the changes after the given one, or waits for the next.
     Changes(Option<String>, Duration, Reply<Result<Changes, ApiError>>),
@@ -71,6 +72,8 @@ pub(crate) enum Event {
     PayloadMissing(AttemptId),
     Wait(Vec<TaskId>, Duration, ResultAccess, WaitReply),
     Workers(Reply<Result<WorkerList, ApiError>>),
+    PauseKind(String, Option<Box<Said>>, Reply<Result<OperateDone, ApiError>>),
+    Failures(Option<String>, Reply<Result<FailureList, ApiError>>),
     Jobs(Option<JobName>, Reply<Result<JobList, ApiError>>),
     Run(String, RunQuery, Reply<Result<RunView, ApiError>>),
     Acknowledge(String, Box<Said>, Reply<Result<TaskView, ApiError>>),

@@ -1,6 +1,7 @@
 //! The dispatcher's API: a cheap clone whose calls go to the owner loop, each with a deadline.
 
 mod archive;
+mod incidents;
 mod jobs;
 mod workers;
 
@@ -256,7 +257,7 @@ impl Handle {
     /// The filter can match no task, more tasks match than expected, or this node is not the leader. With
     /// [`ApiErrorKind::Unknown`], the order may have been carried out, in part or as a whole.
     pub async fn bulk(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
-        self.ask(BULK_DEADLINE, |reply| Event::Bulk(Box::new(order), Unmet::Reject, reply)).await
+        self.ask(BULK_DEADLINE, |reply| Event::Bulk(Box::new(order), Unmet::Reject, None, reply)).await
     }
 
     /// Like [`bulk`](Self::bulk), but retries tasks even if the conditions of their finished dependencies are not met.
@@ -264,7 +265,7 @@ impl Handle {
     /// # Errors
     /// See [`bulk`](Self::bulk).
     pub async fn bulk_ignoring_dependencies(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
-        self.ask(BULK_DEADLINE, |reply| Event::Bulk(Box::new(order), Unmet::Ignore, reply)).await
+        self.ask(BULK_DEADLINE, |reply| Event::Bulk(Box::new(order), Unmet::Ignore, None, reply)).await
     }
 
     /// Adds, changes, triggers or removes a schedule. Returns once the change is stored durably.

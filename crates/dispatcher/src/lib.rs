@@ -122,6 +122,7 @@ mod fleet;
 mod hook_slots;
 mod queue;
 mod rates;
+mod throughput;
 mod waiting;
 mod watch;
 

@@ -99,6 +99,7 @@ pub struct Metrics {
     accepted: Counter,
     refused: ByValue<Refusal>,
     ended: ByName<ByValue<Final>>,
+    attempts_failed: ByName<Counter>,
     start_delay: Durations,
     pub(crate) log_commit: Durations,
     ticks: ByName<ByValue<TickOutcome>>,
@@ -113,9 +114,11 @@ impl Default for Metrics {
 impl Metrics {
     /// Creates counters for a node that runs these kinds of tasks. Those of other nodes get counters as they come.
     pub fn new(kinds: impl IntoIterator<Item = String>) -> Self {
+        let kinds: Vec<_> = kinds.into_iter().collect();
         Self {
             accepted: Counter::default(),
             refused: ByValue::default(),
+            attempts_failed: ByName::new("kind", kinds.clone(), KINDS_MAX, Counter::default),
             ended: ByName::new("kind", kinds, KINDS_MAX, ByValue::default),
             start_delay: Durations::new(START),
             log_commit: Durations::new(COMMIT),
@@ -128,6 +131,8 @@ impl Metrics {
         registry.register("tasks_accepted", "Number of tasks accepted", self.accepted.clone());
         registry.register("tasks_refused", "Number of submitted tasks rejected", self.refused.clone());
         registry.register("tasks_ended", "Number of tasks finished", self.ended.clone());
+        let help = "Number of attempts that failed or were lost, including those that are retried";
+        registry.register("attempts_failed", help, self.attempts_failed.clone());
         let help = "Time that tasks spent waiting for a slot before their first attempt started";
         registry.register("start_delay_seconds", help, self.start_delay.clone());
         registry.register(
@@ -151,6 +156,9 @@ impl Metrics {
             for (state, tasks) in states {
                 self.ended.of(&kind).of(Final(state)).inc_by(tasks);
             }
+        }
+        for (kind, attempts) in tally.failed_attempts {
+            self.attempts_failed.of(&kind).inc_by(attempts);
         }
         for (schedule, TickTally { succeeded, failed, overlapped, missed }) in tally.ticks {
             let ticks = self.ticks.of(schedule.as_str());

@@ -28,6 +28,7 @@ use proto::audit::{AuditFilter, AuditPage};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::ConfigChange;
+use proto::failures::{FailureList, GroupScope};
 use proto::job::{JobList, JobName, RunQuery, RunView};
 use proto::level::{self, FinishUpgrade, UpgradeFinished};
 use proto::notify::TargetStatus;
@@ -444,6 +445,39 @@ impl Api for ApiServer {
     async fn workers(self, context: Context, via: Via) -> Result<WorkerList, ApiError> {
         self.leader_supports(level::THIRD, "list workers")?;
         at_leader!(self, context, via, Read, workers())
+    }
+
+    async fn pause_kind(
+        self,
+        context: Context,
+        via: Via,
+        kind: String,
+        pause: Option<Said>,
+    ) -> Result<OperateDone, ApiError> {
+        self.leader_supports(level::FOURTH, "pause or resume a kind")?;
+        at_leader!(self, context, via, Operate, pause_kind(kind, pause))
+    }
+
+    async fn failures(
+        self,
+        context: Context,
+        via: Via,
+        kind: Option<String>,
+    ) -> Result<FailureList, ApiError> {
+        self.leader_supports(level::FOURTH, "group failures")?;
+        at_leader!(self, context, via, Read, failures(kind))
+    }
+
+    async fn bulk_group(
+        self,
+        context: Context,
+        via: Via,
+        order: BulkOrder,
+        scope: GroupScope,
+    ) -> Result<BulkDone, ApiError> {
+        self.leader_supports(level::FOURTH, "group failures")?;
+        self.check_filter(&context, via, CallKind::Write, &order.filter).await?;
+        at_leader!(self, context, via, Write, bulk_group(order, scope))
     }
 
     async fn wait(

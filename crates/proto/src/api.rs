@@ -9,6 +9,7 @@ use crate::audit::{AuditFilter, AuditPage};
 use crate::bulk::{BulkDone, BulkOrder};
 use crate::change::Changes;
 use crate::config::ConfigChange;
+use crate::failures::{FailureList, GroupScope};
 use crate::job::{JobList, JobName, RunQuery, RunView};
 use crate::level::{FinishUpgrade, UpgradeFinished};
 use crate::notify::TargetStatus;
@@ -186,6 +187,18 @@ pub trait Api {
 
     /// Lists the workers and the backlog of worker tasks. Releases before 0.3.0 do not support this call and close the connection.
     async fn workers(via: Via) -> Result<WorkerList, ApiError>;
+
+    /// Pauses a task kind, or resumes it with its previous quota if `pause` is `None`. Repeating the call is safe. Releases before
+    /// 0.4.0 do not support this call and close the connection.
+    async fn pause_kind(via: Via, kind: String, pause: Option<Said>) -> Result<OperateDone, ApiError>;
+
+    /// Lists the largest failure groups of all kinds, or of one kind. Releases before 0.4.0 do not support this call and close the
+    /// connection.
+    async fn failures(via: Via, kind: Option<String>) -> Result<FailureList, ApiError>;
+
+    /// Like [`bulk`](Self::bulk), for the tasks of one failure group. The filter must list the states of the tasks. Releases before
+    /// 0.4.0 do not support this call and close the connection.
+    async fn bulk_group(via: Via, order: BulkOrder, scope: GroupScope) -> Result<BulkDone, ApiError>;
 
     /// Waits until one of the tasks has finished, and returns the results of all finished ones. Releases before 0.3.0 do not
     /// support this call and close the connection.

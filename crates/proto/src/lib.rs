@@ -18,6 +18,7 @@ pub mod bulk;
 pub mod change;
 pub mod config;
 pub mod failsafe;
+pub mod failures;
 pub mod filter;
 pub mod finding;
 pub mod hello;

@@ -105,7 +105,7 @@ pub fn check_kind(kind: &str) -> Result<(), String> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Quota {
-    /// The maximum number of concurrent attempts in the cluster.
+    /// The maximum number of concurrent attempts in the cluster. With 0, the kind is paused.
     #[serde(default)]
     pub running: Option<u32>,
     /// The maximum number of concurrent attempts on one node.
@@ -223,6 +223,9 @@ pub struct Operations {
     /// The author, reason and time of the pause. Not set if the cluster is not paused.
     #[serde(default)]
     pub paused: Option<Said>,
+    /// The paused task kinds, each with the author, reason and time of its pause.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub paused_kinds: BTreeMap<String, Said>,
     /// All nodes known to the leader, sorted by name.
     pub nodes: Vec<NodeView>,
     /// The quotas and their usage, sorted by kind.

@@ -67,6 +67,9 @@ pub struct ClusterStatus {
     /// The author, reason and time of the pause. Not set if the cluster is not paused or the leader did not respond.
     #[serde(default)]
     pub paused: Option<Said>,
+    /// The paused task kinds, each with the author, reason and time of its pause.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub paused_kinds: BTreeMap<String, Said>,
     /// The drained nodes, which receive no new tasks. Empty if the leader did not respond.
     #[serde(default)]
     pub drained: BTreeMap<NodeId, Drain>,

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::job::StepOf;
+use crate::operate::Said;
 use crate::schedule::Origin;
 use crate::task::{TaskSpec, TaskState};
 use crate::{AttemptId, Incarnation, NodeId, TaskId};
@@ -365,6 +366,19 @@ pub struct KindView {
     pub running: u64,
     /// The number of tasks that are waiting for their start time or a dependency.
     pub deferred: u64,
+    /// The age of the oldest task in `queued`, in milliseconds since its submission or its start time. Retries do not reset it.
+    #[serde(default)]
+    pub oldest_ms: Option<u64>,
+    /// The number of tasks that succeeded in the last minute under the current leader. Not set by releases before 0.4.0.
+    #[serde(default)]
+    pub succeeded_per_minute: Option<u64>,
+    /// The number of attempts that failed or were lost in the last minute under the current leader, including those that will be
+    /// retried. Not set by releases before 0.4.0.
+    #[serde(default)]
+    pub failed_per_minute: Option<u64>,
+    /// The author, reason and time of the pause, if the kind is paused.
+    #[serde(default)]
+    pub paused: Option<Said>,
 }
 
 impl SyncRequest {

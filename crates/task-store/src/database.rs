@@ -1,9 +1,11 @@
 //! The task database in memory: tasks and schedules with their indices, and the changes that are not yet in the log.
 
 mod accounts;
+mod ages;
 mod budget;
 mod entries;
 mod events;
+mod failures;
 mod finished;
 mod holds;
 mod learn;
@@ -34,7 +36,9 @@ use proto::task::TaskState;
 use proto::{Epoch, TaskId};
 
 use self::accounts::Accounts;
+use self::ages::Ages;
 use self::entries::Entries;
+use self::failures::Failures;
 use self::finished::Finished;
 use self::purged::Purged;
 use self::runs::Runs;
@@ -117,6 +121,8 @@ pub struct Database {
     worker_tasks: WorkerTasks,
     unique_tasks: UniqueTasks,
     tolerances: Tolerances,
+    ages: Ages,
+    failures: Box<Failures>,
     runs: Box<Runs>,
     entries: Box<Entries>,
     accounts: Box<Accounts>,
@@ -196,7 +202,8 @@ impl Drop for Database {
         let (tasks, keys, all) = (take(&mut self.tasks), take(&mut self.keys), take(&mut self.all));
         let (by_state, finished) = (take(&mut self.by_state), take(&mut self.finished));
         let kept = (take(&mut self.kept_keys), take(&mut self.kept_by_end));
-        let freed = move || drop((tasks, keys, all, by_state, finished, kept));
+        let indices = (take(&mut self.ages), take(&mut self.failures));
+        let freed = move || drop((tasks, keys, all, by_state, finished, kept, indices));
         // The thread only frees memory, so it need not be joined. If it cannot start, the memory is freed here.
         drop(std::thread::Builder::new().name("taskd-free".to_owned()).spawn(freed));
     }

@@ -4,6 +4,7 @@ mod account;
 mod charge;
 mod compact;
 mod entry;
+mod failure;
 mod final_states;
 mod fingerprint;
 mod history;
@@ -43,7 +44,7 @@ pub use self::queries::NEVER_STARTED;
 pub use self::returned::Returned;
 pub use self::run::RunRecord;
 pub use self::schedule::{Schedule, ScheduleProgress};
-pub(crate) use self::settings::{Configured, DrainedNode, KindQuota, Pause};
+pub(crate) use self::settings::{Configured, DrainedNode, KindPause, KindQuota, Pause};
 pub use self::task::{Spared, Task};
 pub use self::trimming::{LOST_BY_WORKER, RELEASED_BY_WORKER};
 

@@ -14,6 +14,8 @@ pub struct Tally {
     pub accepted: u64,
     /// Number of tasks that finished, by kind and final state.
     pub ended: BTreeMap<String, BTreeMap<TaskState, u64>>,
+    /// Number of failed or lost attempts that count against the retries of their tasks, by kind.
+    pub failed_attempts: BTreeMap<String, u64>,
     /// Results of ticks, for each schedule that had any.
     pub ticks: BTreeMap<ScheduleName, TickTally>,
 }
@@ -34,7 +36,10 @@ pub struct TickTally {
 impl Tally {
     /// Returns true if nothing was counted.
     pub fn is_empty(&self) -> bool {
-        self.accepted == 0 && self.ended.is_empty() && self.ticks.is_empty()
+        self.accepted == 0
+            && self.ended.is_empty()
+            && self.failed_attempts.is_empty()
+            && self.ticks.is_empty()
     }
 
     pub(crate) fn count_accepted(&mut self, task: &Task) {
@@ -109,6 +114,7 @@ mod tests {
         }
         let expected = Tally {
             accepted: 4,
+            failed_attempts: BTreeMap::new(),
             ended: [("noop".to_owned(), [(Succeeded, 1), (Failed, 2), (Cancelled, 1)].into())].into(),
             ticks: [(name, TickTally { succeeded: 1, failed: 1, overlapped: 1, missed: 2 })].into(),
         };

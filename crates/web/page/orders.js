@@ -10,7 +10,7 @@ import { html, nothing, render } from "./vendor/lit-html.js";
 
 const NEWS_MS = 8_000;
 const AT_ONCE = 4; // single orders on their way
-const DONE = { retry: "requeued", cancel: "cancelled" };
+const DONE = { retry: "requeued", cancel: "cancelled", acknowledge: "acknowledged" };
 
 const $ = (id) => document.getElementById(id);
 
@@ -22,7 +22,7 @@ export function tell(words, more = {}) {
 }
 
 /** Runs an order; what fails is told in the node's own words. */
-async function attempt(work, job) {
+export async function attempt(work, job) {
   const why = may(undefined, job);
   if (why) return s.me?.role === "reader" ? login(why) : tell(why, { bad: true });
   const { every } = found;
@@ -36,7 +36,7 @@ async function attempt(work, job) {
 }
 
 /** Asks before something is ended or begun in numbers. The first button is the harmless one, since it has the focus. */
-function agreed(question, words, yes, bad) {
+export function agreed(question, words, yes, bad) {
   const dialog = $("ask");
   render(html`<h2 id="ask-title">${question}</h2>
     <p>${words}</p>
@@ -135,7 +135,7 @@ async function all(what) {
   became(what, done, refused, refused_more, with_cancelled_dependents.length > 0);
 }
 
-function became(what, done, refused, others = 0, dependents = false) {
+export function became(what, done, refused, others = 0, dependents = false) {
   unmark();
   const hint = dependents ? ". Dependent tasks remain cancelled and must be retried separately" : "";
   tell(`${plural(done, "task")} ${DONE[what]}${hint}`, { refused, others, bad: done === 0 });

@@ -18,6 +18,7 @@ export const s = {
   schedule: null,
   vip: null,
   workers: null,
+  failures: null, // the largest failure groups
   trends: null, // the latest response, with the key of its request
   jobs: null,
   job: null,

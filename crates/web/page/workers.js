@@ -1,15 +1,33 @@
-// The Workers view: the backlog of each kind, and the connected workers.
-import { get, now } from "./api.js";
+// The Workers view: the backlog of each kind, the failures, and the connected workers.
+import { get, now, part, post } from "./api.js";
 import { reads } from "./cluster.js";
+import { failures, readFailures } from "./failures.js";
 import { count, span } from "./format.js";
-import { head, loading, named, nothing as empty, some, toTasks } from "./parts.js";
+import { attempt, orders, tell } from "./orders.js";
+import { head, loading, named, nothing as empty, order, some, toTasks } from "./parts.js";
 import { slots } from "./places.js";
 import { state } from "./states.js";
 import { s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
-reads("workers", async () => (s.workers = await get("workers")));
+reads("workers", async () => {
+  s.workers = await get("workers");
+  await readFailures().catch((/** @type {Problem} */ error) => {
+    // A leader or a node of an older release has no failure groups.
+    if (![404, 409].includes(error.status)) throw error;
+    s.failures = null;
+  });
+});
+
+/** @type {(verb: "pause" | "resume") => (kind: string) => Promise<void>} */
+const onKind = (verb) => (kind) => attempt(async () => {
+  await post(`kinds/${part(kind)}/${verb}`);
+  tell(`Kind ${kind} ${verb}d`);
+});
+
+orders.pauseKind = onKind("pause");
+orders.resumeKind = onKind("resume");
 
 /** @type {() => Html} */
 export function workers() {
@@ -17,6 +35,7 @@ export function workers() {
   const { kinds, total, oldest_result_ms } = s.workers;
   return html`<h1 class="unseen">Workers</h1>
     ${kinds.length > 0 ? backlog(kinds) : nothing}
+    ${failures()}
     ${total > 0 ? sessions(s.workers) : empty("No workers are connected.", "Workers run the functions of an application as tasks. Their tasks wait until one connects.")}
     ${typeof oldest_result_ms === "number" ? html`<section><p class="dim">The oldest retained result is ${span(oldest_result_ms)} old.</p></section>` : nothing}`;
 }
@@ -24,20 +43,36 @@ export function workers() {
 /** @type {(kind: KindView) => boolean} */
 const isStranded = ({ workers, queued }) => workers === 0 && queued > 0;
 
+/** @type {(kind: KindView) => boolean} */
+const needsAttention = (kind) => isStranded(kind) || Boolean(kind.paused || kind.failed_per_minute);
+
+/** @type {(value: number | null | undefined, format: (value: number) => string) => string} */
+const optional = (value, format) => (typeof value === "number" ? format(value) : "–");
+
+/** @type {(kind: KindView) => Html} */
+const pause = ({ paused }) => paused
+  ? html`<div>${state("paused")} <span class="dim">${named([paused.by && `by ${paused.by}`, paused.reason].filter(Boolean).join(": "))}</span></div>`
+  : nothing;
+
 /** @type {(kinds: KindView[]) => Html} */
 function backlog(kinds) {
-  const [shown, more] = some("kinds", kinds, isStranded);
+  const [shown, more] = some("kinds", kinds, needsAttention);
   return html`<section>
     <h2>Backlog</h2>
     <table class="kinds">
-      ${head(["Kind"], ["Workers", "number"], ["Slots", "wide number"], ["Running", "number"], ["Queued", "number"], ["Deferred", "wide number"])}
+      ${head(["Kind"], ["Workers", "number"], ["Slots", "wide number"], ["Running", "wide number"], ["Queued", "number"], ["Deferred", "wide number"],
+        ["Oldest", "wide number"], ["Done/min", "wide number"], ["Failed/min", "wide number"], [html`<span class="unseen">Actions</span>`])}
       <tbody>${repeat(shown, ({ kind }) => kind, (one) => html`<tr>
-        <th scope="row"><a class="open" href=${toTasks({ kind: one.kind })}>${one.kind}</a></th>
+        <th scope="row"><a class="open" href=${toTasks({ kind: one.kind })}>${one.kind}</a>${pause(one)}</th>
         <td class="number">${isStranded(one) ? state("nobody", "none") : count(one.workers)}</td>
         <td class="wide number">${count(one.slots)}</td>
-        <td class="number">${count(one.running)}</td>
+        <td class="wide number">${count(one.running)}</td>
         <td class="number">${count(one.queued)}</td>
         <td class="wide number dim">${count(one.deferred)}</td>
+        <td class="wide number">${optional(one.oldest_ms, span)}</td>
+        <td class="wide number">${optional(one.succeeded_per_minute, count)}</td>
+        <td class="wide number">${one.failed_per_minute ? state("failed", count(one.failed_per_minute)) : optional(one.failed_per_minute, count)}</td>
+        <td class="number">${one.paused ? order("resumeKind", one.kind, "Resume") : order("pauseKind", one.kind, "Pause")}</td>
       </tr>`)}</tbody>
     </table>
     ${more}

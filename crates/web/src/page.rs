@@ -34,6 +34,7 @@ files![
     "command.js",
     "dates.js",
     "events.js",
+    "failures.js",
     "find.js",
     "form.js",
     "format.js",

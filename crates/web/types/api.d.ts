@@ -165,6 +165,34 @@ interface KindView {
   running: number;
   queued: number;
   deferred: number;
+  oldest_ms?: number | null;
+  succeeded_per_minute?: number | null;
+  failed_per_minute?: number | null;
+  paused?: { by: string | null; reason: string | null } | null;
+}
+
+interface FailureGroup {
+  id: string | null;
+  kind: string;
+  owner: string | null;
+  error: string;
+  retrying: number;
+  failed: number;
+  example: string;
+}
+
+interface FailureList {
+  groups: FailureGroup[];
+  total: number;
+}
+
+interface BulkDone {
+  matched: number;
+  done: number;
+  as_of_ms: number;
+  refused: { id: string; message: string }[];
+  refused_more: number;
+  with_cancelled_dependents?: string[];
 }
 
 interface WorkerView {

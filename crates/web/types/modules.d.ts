@@ -17,6 +17,7 @@ declare module "*/api.js" {
 }
 
 declare module "*/cluster.js" {
+  export function pointed(selector: string): boolean;
   export function reads(name: string, read: () => Promise<unknown>): void;
   export function want(...names: string[]): void;
   export function seek(...names: string[]): void;
@@ -40,6 +41,10 @@ declare module "*/format.js" {
 }
 
 declare module "*/orders.js" {
+  export const orders: Record<string, (value: string) => unknown>;
+  export function agreed(question: string, details: string | Html, yes: string, bad: boolean): Promise<boolean>;
+  export function attempt(work: () => Promise<void>): Promise<void>;
+  export function became(action: string, done: number, refused: BulkDone["refused"], others: number, dependents: boolean): void;
   export function tell(words: string, more?: { bad?: boolean }): void;
 }
 
@@ -57,6 +62,7 @@ declare module "*/parts.js" {
   export function loading(what: string): Html;
   export function named(text: string | number | undefined): Html;
   export function nothing(why: string | Html, more?: string | Html): Html;
+  export function order(action: string, value: string, label: string, owner?: string | null): Html;
   export function progress(progress: Progress): Html;
   export function some<T>(name: string, all: T[], urgent: (one: T) => boolean): [shown: T[], more: Html];
   export function toHistory(filter: Query): string;
@@ -119,6 +125,7 @@ declare module "*/store.js" {
     task: { view: TaskView } | null;
     try?: number | null;
     workers: WorkerList | null;
+    failures: FailureList | null;
     trends: LoadedTrends | null;
     jobs: OrFailure<JobList> | null;
     job: OrFailure<JobView> | null;

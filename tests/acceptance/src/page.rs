@@ -32,12 +32,13 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     Ok(())
 }
 
-/// Runs only the smoke test.
+/// Runs only the smoke test and the test of the incident controls.
 pub(crate) fn smoke(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     let (tests, interrupt) = prepare(workspace)?;
     with_cluster(single_node(args).start(workspace, &interrupt)?, |cluster| {
         let page = define_jobs(cluster, &tests)?;
-        test(&tests, "smoke.test.mjs", &[("TASKD_PAGE", &page)])
+        test(&tests, "smoke.test.mjs", &[("TASKD_PAGE", &page)])?;
+        test(&tests, "incident.test.mjs", &[("TASKD_PAGE", &page)])
     })
 }
 

@@ -169,7 +169,7 @@ Tasks that would exceed --running or --per-node stay queued. Submissions that
 would exceed --queued or --bytes are rejected; scheduled runs are delayed until
 capacity is available.")]
     Set(SetQuotaArgs),
-    /// Remove the quota for a task kind
+    /// Remove the quota for a task kind, and resume the kind if it is paused
     Remove(KindName),
 }
 
@@ -186,8 +186,8 @@ pub(crate) struct SetQuotaArgs {
     /// Task kind: exec, sleep, noop, or a custom kind registered by the nodes
     #[arg(value_name = "KIND")]
     pub(crate) kind: String,
-    /// Maximum number of concurrent attempts in the cluster
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    /// Maximum number of concurrent attempts in the cluster; 0 pauses the kind, and any other value resumes it
+    #[arg(long, value_name = "N")]
     running: Option<u32>,
     /// Maximum number of concurrent attempts on each node
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]

@@ -23,7 +23,9 @@ Examples:
 
 QUEUED counts the tasks that are ready to start or waiting for a retry. DEFERRED
 counts those that are waiting for their start time or a dependency. A worker
-shares its slots among its kinds.
+shares its slots among its kinds. OLDEST is the age of the oldest queued task.
+DONE/MIN counts the tasks that succeeded in the last minute, and FAILED/MIN the
+attempts that failed.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   {\"workers\": [WORKER…], \"total\", \"kinds\": [KIND…], \"oldest_result_ms\": age
@@ -31,6 +33,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   WORKER  {\"worker\", \"principal\", \"state\": \"ready\"|\"draining\"|\"unresponsive\",
            \"kinds\": the first 16, \"kind_count\", \"slots\", \"used\",
            \"last_seen_ms\": time since the last contact}
-  KIND    {\"kind\", \"workers\", \"slots\", \"queued\", \"running\", \"deferred\"}")]
+  KIND    {\"kind\", \"workers\", \"slots\", \"queued\", \"running\", \"deferred\",
+           \"oldest_ms\", \"succeeded_per_minute\", \"failed_per_minute\",
+           \"paused\": {\"by\", \"reason\", \"at_ms\"} or null}")]
     List,
 }

@@ -31,6 +31,7 @@ fn response(from: &str, members: Vec<MemberStatus>) -> ClusterStatus {
         tasks: BTreeMap::new(),
         fences: Vec::new(),
         paused: None,
+        paused_kinds: BTreeMap::new(),
         drained: BTreeMap::new(),
         schedules_ahead: None,
         stalled_work: None,

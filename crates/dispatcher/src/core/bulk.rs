@@ -8,12 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, ListFilter};
 use proto::bulk::{BulkAction, BulkDone, BulkOrder, BulkRefused, REFUSED_MAX};
+use proto::failures::{GroupAction, GroupScope};
+use proto::level;
+use proto::operate::Said;
 use proto::task::TaskState;
 use task_store::{Cursor, Task};
 use text::count;
 
-use super::Core;
+use super::operations::stamp;
 use super::requeue::Unmet;
+use super::{Core, failure_groups};
 use crate::effect::Now;
 
 /// Number of tasks that one slice changes. This takes a few milliseconds, in which the leader does nothing else.
@@ -24,6 +28,8 @@ const SLICE: usize = 1_000;
 pub(crate) struct Bulk {
     order: BulkOrder,
     unmet: Unmet,
+    /// The failure group to which the order is restricted.
+    scope: Option<GroupScope>,
     states: BTreeSet<TaskState>,
     stage: Stage,
     /// Tasks that matched and have yet to be changed, by their position in the order of submission.
@@ -49,15 +55,50 @@ impl Bulk {
     /// The filter has a condition that no task can match.
     pub(crate) fn new(core: &Core, now: Now, order: BulkOrder, unmet: Unmet) -> Result<Self, ApiError> {
         let states = states(order.action, &order.filter)?;
+        Ok(Self::start(core, now, order, unmet, states))
+    }
+
+    /// Like [`new`](Self::new), for the tasks of one failure group.
+    pub(crate) fn for_group(
+        core: &Core,
+        now: Now,
+        order: BulkOrder,
+        scope: GroupScope,
+    ) -> Result<Self, ApiError> {
+        if let Some(said) = &scope.acknowledge {
+            core.require(level::THIRD, level::NOTIFICATIONS_ARE)?;
+            stamp(now, said.clone())?;
+        }
+        // The caller was authorized for the tasks that match the filter, so the order must not reach any others.
+        let filter = &order.filter;
+        if filter.states.is_empty() || filter.after.is_some() || filter.limit.is_some() {
+            let message = "the filter for a failure group must list states, and omit limit and cursor";
+            return Err(ApiError::new(ApiErrorKind::Invalid, message));
+        }
+        let states = filter.states.iter().copied().collect();
+        Ok(Self { scope: Some(scope), ..Self::start(core, now, order, Unmet::Reject, states) })
+    }
+
+    fn start(core: &Core, now: Now, order: BulkOrder, unmet: Unmet, states: BTreeSet<TaskState>) -> Self {
         let as_of_ms = order.as_of_ms.unwrap_or_else(|| now.wall_ms.max(core.db.newest_ms()));
         let done = BulkDone { as_of_ms, ..BulkDone::default() };
         let (found, retried) = (BTreeMap::new(), BTreeSet::new());
-        Ok(Self { order, unmet, states, stage: Stage::Search(None), found, retried, oldest: u64::MAX, done })
+        Self {
+            order,
+            unmet,
+            scope: None,
+            states,
+            stage: Stage::Search(None),
+            found,
+            retried,
+            oldest: u64::MAX,
+            done,
+        }
     }
 
     /// Returns what was requested. A repeated request is recognized by it.
-    pub(crate) const fn request(&self) -> (&BulkOrder, Unmet) {
-        (&self.order, self.unmet)
+    pub(crate) const fn request(&self) -> (&BulkOrder, Unmet, Option<&GroupScope>) {
+        (&self.order, self.unmet, self.scope.as_ref())
     }
 
     /// Returns true if the order has changed tasks, or is about to.
@@ -82,7 +123,13 @@ impl Bulk {
             // A step is retried through its run.
             BulkAction::Retry => task.finished_ms.filter(|_| task.step_of().is_none()),
         };
-        as_of.is_some_and(|ms| ms <= self.done.as_of_ms)
+        let is_selected = match &self.scope {
+            Some(scope) => {
+                failure_groups::matches(task, scope, GroupAction::of(&self.order, scope), self.done.as_of_ms)
+            }
+            None => as_of.is_some_and(|ms| ms <= self.done.as_of_ms),
+        };
+        is_selected
             && self.order.owner.as_deref().is_none_or(|owner| task.spec.owner.as_deref() == Some(owner))
     }
 }
@@ -146,12 +193,26 @@ impl Core {
     }
 
     fn apply(&mut self, now: Now, bulk: &mut Bulk, id: TaskId) {
+        if bulk.scope.is_some() && !self.db.get(id).is_some_and(|task| bulk.matches(task)) {
+            return; // The task has changed since the search.
+        }
         // A run is cancelled before its steps. Otherwise it would take their cancellation for a failure.
         let run = self.db.get(id).and_then(|task| self.db.run_of(task));
         if let Some(run) = run.filter(|run| bulk.found.contains_key(&run.order())) {
             self.stop_run(now, run.id(), false);
         }
         let result = match bulk.order.action {
+            _ if let Some(GroupScope { acknowledge: Some(said), .. }) = &bulk.scope => {
+                let said = Said { at_ms: now.wall_ms, ..said.clone() };
+                self.db.change(id, |task| task.acknowledged = Some(Box::new(said)));
+                Ok(())
+            }
+            BulkAction::Retry
+                if bulk.scope.is_some() && self.db.state_of(id) == Some(TaskState::Retrying) =>
+            {
+                self.end_backoff(now, id);
+                Ok(())
+            }
             // Once more would declare that nothing of it runs.
             BulkAction::Cancel if self.db.get(id).is_some_and(|it| it.state == TaskState::Cancelling) => {
                 Ok(())

@@ -125,8 +125,9 @@ impl Core {
             (schedule.name().clone(), PresentSchedule { spec, paused, configured })
         });
         let settings = self.db.settings();
-        let quotas = settings.quotas().map(|(kind, quota)| {
-            (kind.to_owned(), PresentQuota { quota, configured: settings.is_configured(kind) })
+        let quotas = settings.quotas().filter_map(|(kind, _)| {
+            let quota = settings.unpaused_quota(kind)?;
+            Some((kind.to_owned(), PresentQuota { quota, configured: settings.is_configured(kind) }))
         });
         examined.present = PresentWorkload {
             schedules: schedules.collect(),
@@ -231,7 +232,8 @@ impl Core {
     /// room, one line each.
     fn configure_quotas(&mut self, planned: &BTreeMap<String, Quota>) -> Vec<String> {
         let settings = self.db.settings();
-        let has = |kind: &str, quota| settings.quota(kind) == Some(quota) && settings.is_configured(kind);
+        let has =
+            |kind: &str, quota| settings.unpaused_quota(kind) == Some(quota) && settings.is_configured(kind);
         let kinds = settings.quotas().map(|(kind, _)| kind.to_owned());
         let gone: Vec<_> =
             kinds.filter(|kind| settings.is_configured(kind) && !planned.contains_key(kind)).collect();

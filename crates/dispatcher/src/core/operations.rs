@@ -52,10 +52,11 @@ impl Core {
                 }
                 changed
             }
-            OperateOrder::SetQuota { kind, quota } => self.set_quota(&kind, quota)?,
+            OperateOrder::SetQuota { kind, quota } => self.set_quota(now, &kind, quota)?,
             OperateOrder::RemoveQuota { kind } => {
                 let changed = self.db.settings().quota(&kind).is_some();
                 if changed {
+                    self.set_kind_pause(now, &kind, None)?;
                     self.change_quotas(&[&kind], |settings| settings.set_quota(&kind, None));
                 }
                 changed
@@ -167,27 +168,39 @@ impl Core {
         }
     }
 
-    fn set_quota(&mut self, kind: &str, quota: Quota) -> Result<bool, ApiError> {
+    /// Changes the limits that `quota` sets. A limit of zero running tasks pauses the kind, and any other one resumes it.
+    fn set_quota(&mut self, now: Now, kind: &str, mut quota: Quota) -> Result<bool, ApiError> {
         check_kind(kind).map_err(invalid)?;
-        if quota.running == Some(0) || quota.per_node == Some(0) {
-            return Err(invalid(
-                "a quota must allow at least 1 running task; to stop all tasks from starting, run taskd \
-                 cluster pause",
-            ));
+        if quota.per_node == Some(0) {
+            return Err(invalid(format!(
+                "a quota must allow at least 1 running task per node; to stop tasks from starting, run taskd \
+                 kind pause {kind}"
+            )));
         }
-        let before = self.db.settings().quota(kind);
-        if before.is_none() && self.db.settings().quotas().len() >= SETTINGS_MAX {
+        self.check_quota_count(kind)?;
+        let mut changed = false;
+        if quota.running.is_some() {
+            let pause = quota.running.take_if(|max| *max == 0).map(|_| Said::default());
+            changed = self.set_kind_pause(now, kind, pause)?;
+        }
+        let before = self.db.settings().unpaused_quota(kind).unwrap_or_default();
+        let quota = before.with(quota);
+        if before == quota && self.db.settings().quota(kind).is_some() {
+            return Ok(changed);
+        }
+        self.change_quotas(&[kind], |settings| settings.set_quota(kind, Some(quota)));
+        Ok(true)
+    }
+
+    /// Checks that the kind has a quota, or that another quota can be added.
+    pub(super) fn check_quota_count(&self, kind: &str) -> Result<(), ApiError> {
+        if self.db.settings().quota(kind).is_none() && self.db.settings().quotas().len() >= SETTINGS_MAX {
             return Err(ApiError::new(
                 ApiErrorKind::Full,
                 format!("the limit of {SETTINGS_MAX} quotas has been reached"),
             ));
         }
-        let quota = before.unwrap_or_default().with(quota);
-        if before == Some(quota) {
-            return Ok(false);
-        }
-        self.change_quotas(&[kind], |settings| settings.set_quota(kind, Some(quota)));
-        Ok(true)
+        Ok(())
     }
 
     /// Changes the quotas of these kinds, and lets tasks start that waited for them.
@@ -295,8 +308,11 @@ impl Core {
             let running = self.fleet.of_kind(kind).map_or(0, |(running, _)| u64::from(running));
             QuotaView { kind: kind.to_owned(), quota, running, queued, bytes }
         });
+        let paused_kinds =
+            settings.quotas().filter_map(|(kind, _)| Some((kind.to_owned(), settings.kind_pause(kind)?)));
         Operations {
             paused: settings.paused().cloned(),
+            paused_kinds: paused_kinds.collect(),
             quotas: quotas.collect(),
             nodes: all.into_iter().map(|(node, runner)| self.node_view(now, node, runner)).collect(),
             schedules_ahead: self.schedules_ahead(now),

@@ -261,6 +261,8 @@ impl Core {
         let timeout = Duration::from_millis(task.spec.rules().queue_timeout_ms.unwrap_or(0));
         let reason = if self.db.settings().paused().is_some() {
             "the cluster is paused, and the task could not start"
+        } else if self.db.settings().kind_pause(&task.spec.kind).is_some() {
+            "the kind is paused, and the task could not start"
         } else if task.run.is_some() {
             "the run could not start"
         } else {

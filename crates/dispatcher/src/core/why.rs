@@ -37,6 +37,11 @@ impl Core {
             TaskState::Queued | TaskState::Running | TaskState::Cancelling if task.run.is_some() => {
                 self.why_run(now, task, suspended)
             }
+            TaskState::Queued | TaskState::Retrying
+                if let Some(reason) = self.why_kind_paused(now, &task.spec.kind) =>
+            {
+                reason
+            }
             TaskState::Queued | TaskState::Retrying => match self.waiting.delayed_until(task.id()) {
                 Some(until) => self.why_delayed(now, task, until),
                 None if suspended => (

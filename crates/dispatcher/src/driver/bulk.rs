@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use proto::api::{ApiError, ApiErrorKind};
 use proto::bulk::{BulkDone, BulkOrder};
+use proto::failures::GroupScope;
 
 use super::Driver;
 use crate::core::{Bulk, Unmet};
@@ -25,16 +26,26 @@ type Answer = Result<BulkDone, ApiError>;
 #[derive(Debug, Default)]
 pub(super) struct Bulks {
     orders: VecDeque<(Bulk, Vec<Reply<Answer>>)>,
-    answered: VecDeque<(BulkOrder, Unmet, BulkDone)>,
+    answered: VecDeque<(BulkOrder, Unmet, Option<GroupScope>, BulkDone)>,
 }
 
 impl Driver {
     /// Takes an order for many tasks. An order that is the same as another one, and based on the same count, gets its answer.
-    pub(super) fn take_bulk(&mut self, now: Now, order: BulkOrder, unmet: Unmet, reply: Reply<Answer>) {
+    pub(super) fn take_bulk(
+        &mut self,
+        now: Now,
+        order: BulkOrder,
+        unmet: Unmet,
+        scope: Option<GroupScope>,
+        reply: Reply<Answer>,
+    ) {
         if order.expect.is_some() && order.as_of_ms.is_some() {
-            let request = (&order, unmet);
-            if let Some((.., done)) =
-                self.bulks.answered.iter().find(|(order, unmet, _)| (order, *unmet) == request)
+            let request = (&order, unmet, scope.as_ref());
+            if let Some((.., done)) = self
+                .bulks
+                .answered
+                .iter()
+                .find(|(order, unmet, scope, _)| (order, *unmet, scope.as_ref()) == request)
             {
                 let done = done.clone();
                 return self.acknowledge(reply, Ok(done));
@@ -46,7 +57,10 @@ impl Driver {
             }
         }
         let bulk = if self.bulks.orders.len() < ORDERS_MAX {
-            Bulk::new(&self.core, now, order, unmet)
+            match scope {
+                Some(scope) => Bulk::for_group(&self.core, now, order, scope),
+                None => Bulk::new(&self.core, now, order, unmet),
+            }
         } else {
             Err(ApiError::new(
                 ApiErrorKind::Full,
@@ -75,8 +89,8 @@ impl Driver {
                 && bulk.changes()
             {
                 self.bulks.answered.truncate(ANSWERS_MAX - 1);
-                let (order, unmet) = bulk.request();
-                self.bulks.answered.push_front((order.clone(), unmet, done.clone()));
+                let (order, unmet, scope) = bulk.request();
+                self.bulks.answered.push_front((order.clone(), unmet, scope.cloned(), done.clone()));
             }
             for reply in replies {
                 self.acknowledge(reply, answer.clone());

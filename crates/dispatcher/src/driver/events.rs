@@ -88,6 +88,7 @@ impl Driver {
             | Event::Requeue { .. }
             | Event::ScheduleOrder(..)
             | Event::Operate(..)
+            | Event::PauseKind(..)
             | Event::ReleaseNode(..)
             | Event::Configure(..)
             | Event::Acknowledge(..)
@@ -139,7 +140,9 @@ impl Driver {
                 let ids = self.core.requeue(now, &id, with_dependents, unmet);
                 self.reply(reply, ids);
             }
-            Event::Bulk(order, unmet, reply) => self.take_bulk(now, *order, unmet, reply),
+            Event::Bulk(order, unmet, scope, reply) => {
+                self.take_bulk(now, *order, unmet, scope.map(|scope| *scope), reply)
+            }
             Event::Watch(tasks, patience, reply) => self.watch(now, tasks, patience, reply),
             Event::VipMoved(at_ms, node, words) => {
                 self.journal.add([Entry { at_ms, news: News::Vip(node, words) }]);
@@ -223,6 +226,14 @@ impl Driver {
             Event::Wait(ids, timeout, access, reply) => self.wait(now, ids, timeout, access, reply),
             Event::Workers(reply) => {
                 let _ = reply.send(Ok(self.core.workers(now, true)));
+            }
+            Event::PauseKind(kind, pause, reply) => {
+                let done = self.core.pause_kind(now, &kind, pause.map(|said| *said));
+                self.acknowledge(reply, done);
+            }
+            Event::Failures(kind, reply) => {
+                let list = self.core.db().failures(kind.as_deref());
+                self.tell(reply, Ok(list));
             }
             Event::Jobs(name, reply) => {
                 let jobs = self.core.job_list(name.as_ref());
@@ -446,7 +457,7 @@ fn refuse_change(limit: LogLimit, event: Event, metrics: &Metrics) -> Option<Eve
         }
         Event::Requeue { reply, .. } => drop(reply.send(Err(error()))),
         Event::ScheduleOrder(_, _, reply) => drop(reply.send(Err(error()))),
-        Event::Operate(_, reply) => drop(reply.send(Err(error()))),
+        Event::Operate(_, reply) | Event::PauseKind(.., reply) => drop(reply.send(Err(error()))),
         Event::ReleaseNode(_, reply) => drop(reply.send(Err(error()))),
         Event::Configure(_, reply) => drop(reply.send(Err(error()))),
         Event::ArchiveBatch(reply) => drop(reply.send(Err(error()))),
@@ -466,6 +477,7 @@ pub(super) fn refuse(node: &NodeId, event: Event) {
         Event::Cancel(_, reply) | Event::Retry(_, reply) | Event::Acknowledge(.., reply) => {
             drop(reply.send(Err(error)))
         }
+        Event::Failures(_, reply) => drop(reply.send(Err(error))),
         Event::Jobs(_, reply) => drop(reply.send(Err(error))),
         Event::Run(.., reply) => drop(reply.send(Err(error))),
         Event::PendingNotices(reply) => drop(reply.send(Err(error))),
@@ -486,7 +498,7 @@ pub(super) fn refuse(node: &NodeId, event: Event) {
         Event::ScheduleOrder(_, _, reply) => drop(reply.send(Err(error))),
         Event::Schedule(_, reply) => drop(reply.send(Err(error))),
         Event::Schedules(_, reply) => drop(reply.send(Err(error))),
-        Event::Operate(_, reply) => drop(reply.send(Err(error))),
+        Event::Operate(_, reply) | Event::PauseKind(.., reply) => drop(reply.send(Err(error))),
         Event::ReleaseNode(_, reply) => drop(reply.send(Err(error))),
         Event::Examine(_, reply) => drop(reply.send(Err(error))),
         Event::Configure(_, reply) => drop(reply.send(Err(error))),

@@ -3,6 +3,7 @@
 
 use access::Role;
 use proto::api::{ApiError, ApiErrorKind, ApiResponse, Why};
+use proto::failures::FailureGroup;
 use proto::job::{self, JobView, RunView};
 use proto::schedule::ScheduleView;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskSpec, TaskState, TaskView};
@@ -62,6 +63,7 @@ pub(super) fn redact(response: &mut ApiResponse, caller: Viewer<'_>) {
         }
         ApiResponse::ScheduleOrder(Ok(done)) => schedule(&mut done.schedule, caller),
         ApiResponse::Jobs(Ok(list)) => list.jobs.iter_mut().for_each(|job| definition(job, caller)),
+        ApiResponse::Failures(Ok(list)) => list.groups.iter_mut().for_each(|group| failures(group, caller)),
         ApiResponse::Run(Ok(found)) => run(found, caller),
         _ => {}
     }
@@ -157,6 +159,13 @@ fn definition(job: &mut JobView, caller: Viewer<'_>) {
         // A parameter without a default would appear to be required.
         param.default = param.default.as_ref().map(|_| "(hidden)".to_owned());
         param.choices.clear();
+    }
+}
+
+fn failures(group: &mut FailureGroup, caller: Viewer<'_>) {
+    if caller.owner.is_none() || group.owner.as_deref() != caller.owner {
+        // The ID would confirm a guess of the error.
+        (group.id, group.error) = (None, HIDDEN.to_owned());
     }
 }
 

@@ -28,6 +28,14 @@ pub(super) fn gauges(list: &WorkerList) -> Vec<Gauge> {
             |kind| kind.queued,
         ),
         by_kind("worker_kind_running", "Number of running worker tasks", |kind| kind.running),
+        by_kind(
+            "worker_kind_oldest_seconds",
+            "Age of the oldest worker task that is ready to start or waiting for a retry",
+            |kind| kind.oldest_ms.unwrap_or(0) / 1_000,
+        ),
+        by_kind("worker_kind_paused", "1 if an operator has paused the kind", |kind| {
+            u64::from(kind.paused.is_some())
+        }),
     ]
 }
 
@@ -41,6 +49,8 @@ fn bounded(kinds: &[KindView]) -> Vec<KindView> {
         slots: sum.slots + kind.slots,
         queued: sum.queued + kind.queued,
         running: sum.running + kind.running,
+        oldest_ms: sum.oldest_ms.max(kind.oldest_ms),
+        paused: sum.paused.or(kind.paused),
         ..sum
     });
     kinds.extend(other.map(|sum| KindView { kind: OTHER.to_owned(), ..sum }));

@@ -63,6 +63,7 @@ pub(super) fn input(
         level: view.map_or(proto::level::FIRST, |view| view.level),
         fences: Vec::new(),
         paused: None,
+        paused_kinds: BTreeMap::new(),
         drained: BTreeMap::new(),
         schedules_ahead: None,
         stalled_work: None,

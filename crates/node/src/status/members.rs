@@ -82,6 +82,7 @@ pub(crate) fn leader(view: &View) -> Option<LeaderStatus> {
 /// Adds the settings that operators have made, such as drained nodes. Used when this node leads and therefore knows them itself.
 pub(super) fn merge_operator_settings(input: &mut StatusInput, operations: Operations) {
     (input.paused, input.schedules_ahead) = (operations.paused, operations.schedules_ahead);
+    input.paused_kinds = operations.paused_kinds;
     input.stalled_work = operations.stalled_work;
     let drained = operations.nodes.into_iter().filter_map(|node| Some((node.node, node.drain?)));
     input.drained = drained.collect();

@@ -273,6 +273,7 @@ fn frame(identity: &Identity, published: &NodeState, now: Instant) -> ClusterSta
         tasks: BTreeMap::new(),
         fences: Vec::new(),
         paused: None,
+        paused_kinds: BTreeMap::new(),
         drained: BTreeMap::new(),
         schedules_ahead: None,
         stalled_work: None,

@@ -6,6 +6,7 @@ use proto::task::TaskState;
 
 use super::Database;
 use super::accounts::narrow;
+use super::ages::Ages;
 use crate::record::{self, Account, Record, Task, Unreadable};
 
 /// Change of one record in the log: its key, and its new content with the number of bytes. None means that the record was
@@ -135,6 +136,8 @@ impl Database {
         self.unique_tasks.remove(&task);
         self.worker_tasks.moved(&task, Some(task.state), None);
         self.tolerances.moved(&task, Some(task.state), None);
+        self.ages.moved(&task.spec.kind, Ages::key(&task), None);
+        self.failures.remove(&task);
         if let Some(ids) = self.by_state.get_mut(&task.state) {
             ids.remove(&task.order);
         }

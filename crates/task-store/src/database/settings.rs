@@ -8,7 +8,7 @@ use proto::config::ConfigRevision;
 use proto::operate::{Drain, Quota, Said};
 use proto::{Epoch, NodeId};
 
-use crate::record::{self, Configured, DrainedNode, KindQuota, Pause};
+use crate::record::{self, Configured, DrainedNode, KindPause, KindQuota, Pause};
 
 /// What operators have set: drained nodes, a pause, and quotas. Includes the changes that have yet to be written to the log.
 #[derive(Debug, Default)]
@@ -97,6 +97,23 @@ impl Settings {
         self.quotas.get(kind).map(|kept| kept.quota)
     }
 
+    /// Returns the quota that a kind has when it is not paused.
+    pub fn unpaused_quota(&self, kind: &str) -> Option<Quota> {
+        let kept = self.quotas.get(kind)?;
+        if kept.quota.running != Some(0) {
+            return Some(kept.quota);
+        }
+        let running = kept.pause.as_ref().and_then(|pause| pause.running);
+        Some(Quota { running, ..kept.quota }).filter(|quota| *quota != Quota::default())
+    }
+
+    /// Returns the author, reason and time of a kind's pause, or `None` if the kind is not paused. The details are empty if an
+    /// older leader has rewritten the quota.
+    pub fn kind_pause(&self, kind: &str) -> Option<Said> {
+        let kept = self.quotas.get(kind).filter(|kept| kept.quota.running == Some(0))?;
+        Some(kept.pause.as_ref().map(|pause| pause.said.clone()).unwrap_or_default())
+    }
+
     /// Returns all quotas, in the order of their kinds.
     pub fn quotas(&self) -> impl ExactSizeIterator<Item = (&str, Quota)> {
         self.quotas.iter().map(|(kind, kept)| (kind.as_str(), kept.quota))
@@ -150,21 +167,29 @@ impl Settings {
     }
 
     /// Sets the quota of a kind of task. With none, the kind has no quota any more. A quota that came with the cluster's
-    /// configuration stays one of it.
+    /// configuration stays one of it. A paused kind stays paused.
     pub fn set_quota(&mut self, kind: &str, quota: Option<Quota>) {
-        self.put_quota(kind, quota, self.is_configured(kind));
+        self.put_quota(kind, quota, self.is_configured(kind), self.kind_pause(kind));
+    }
+
+    /// Pauses a kind, or resumes it if `pause` is `None`.
+    pub fn set_kind_pause(&mut self, kind: &str, pause: Option<Said>) {
+        self.put_quota(kind, self.unpaused_quota(kind), self.is_configured(kind), pause);
     }
 
     /// Sets the quota of a kind of task to that of the cluster's configuration.
     pub fn configure_quota(&mut self, kind: &str, quota: Quota) {
-        self.put_quota(kind, Some(quota), true);
+        self.put_quota(kind, Some(quota), true, self.kind_pause(kind));
     }
 
-    fn put_quota(&mut self, kind: &str, quota: Option<Quota>, configured: bool) {
+    fn put_quota(&mut self, kind: &str, quota: Option<Quota>, configured: bool, pause: Option<Said>) {
+        let configured = configured && quota.is_some();
+        let pause = pause.map(|said| KindPause { said, running: quota.and_then(|quota| quota.running) });
+        let quota = pause.as_ref().map(|_| Quota { running: Some(0), ..quota.unwrap_or_default() }).or(quota);
         let (key, revision) = (record::quota_key(kind), self.revision());
         let body = match quota {
             Some(quota) => {
-                let kept = KindQuota { kind: kind.to_owned(), revision, quota, configured };
+                let kept = KindQuota { kind: kind.to_owned(), revision, quota, configured, pause };
                 let body = record::encode_kind(record::QUOTA, &kept);
                 self.quotas.insert(kind.to_owned(), kept);
                 self.quota_keys.insert(key, kind.to_owned());

@@ -5,6 +5,7 @@ use proto::task::TaskState;
 use proto::{AttemptId, TaskId};
 
 use super::accounts::narrow;
+use super::ages::Ages;
 use super::{Database, Used, retention};
 use crate::moved::Moved;
 use crate::record::{self, Charge, Returned, Task};
@@ -62,6 +63,8 @@ impl Database {
         self.usage.reweigh(&task, Used::default());
         self.worker_tasks.moved(&task, None, Some(task.state));
         self.tolerances.moved(&task, None, Some(task.state));
+        self.ages.moved(&task.spec.kind, None, Ages::key(&task));
+        self.failures.update(&task);
         self.tasks.insert(task.id.as_u128(), task);
     }
 
@@ -72,6 +75,7 @@ impl Database {
     pub fn change<R>(&mut self, id: TaskId, change: impl FnOnce(&mut Task) -> R) -> Option<R> {
         let task = self.tasks.get_mut(id.as_u128())?;
         let (state, finished) = (task.state, task.finished_ms);
+        let (age, unsuccessful) = (Ages::key(task), task.unsuccessful_attempts());
         let was_acknowledged = task.acknowledged.is_some();
         let used = self.usage.before(task);
         let result = change(task);
@@ -113,6 +117,11 @@ impl Database {
                 self.ended.push((id, task.state));
                 self.concluded.iter_mut().for_each(|concluded| concluded.push(id));
             }
+        }
+        self.ages.moved(&task.spec.kind, age, Ages::key(task));
+        self.failures.update(task);
+        if task.unsuccessful_attempts() > unsuccessful {
+            *self.tally.failed_attempts.entry(task.spec.kind.clone()).or_default() += 1;
         }
         // The last attempt can end after its task.
         if retention::purgeable(task).is_some_and(|end| !self.finished.is_pending(end)) {

@@ -69,7 +69,7 @@ pub fn hook_task(key: &str) -> TaskId {
 
 /// Computes a key from the parts. The result must never change between releases, because schedules would be lost and tasks
 /// created twice.
-fn digest(domain: &str, parts: &[&[u8]]) -> u128 {
+pub(super) fn digest(domain: &str, parts: &[&[u8]]) -> u128 {
     let mut hash = Sha256::new_with_prefix(domain);
     for part in parts {
         hash.update([0]);

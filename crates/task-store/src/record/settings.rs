@@ -32,6 +32,17 @@ pub(crate) struct KindQuota {
     /// True if the quota came with the cluster's configuration.
     #[serde(default, skip_serializing_if = "super::compact::is_default")]
     pub(crate) configured: bool,
+    /// The details of the pause, if `quota.running` is 0. A release before 0.4.0 ignores them, but enforces that limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pause: Option<KindPause>,
+}
+
+/// The details of a kind's pause.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KindPause {
+    pub(crate) said: Said,
+    /// The limit on running tasks that applies when the kind is resumed.
+    pub(crate) running: Option<u32>,
 }
 
 /// The revision of the cluster's configuration that schedules and quotas are in line with, as it is stored in the log. Clusters

@@ -176,7 +176,7 @@ async fn quotas_limit_a_kind_by_number_and_by_bytes() {
     assert_eq!(done(&cluster, &["quota", "list"]).await["quotas"], serde_json::json!([]));
     let large = cluster.submit(&["--", "sh", "-c", &large]).await;
     cluster.reaches(&large, &["succeeded"]).await;
-    cluster.cli(&["quota", "set", "exec", "--running", "0"]).await.refused(2, &["--running"]);
+    cluster.cli(&["quota", "set", "exec", "--per-node", "0"]).await.refused(2, &["--per-node"]);
 }
 
 /// However many slots a node has, and whoever leads.

@@ -33,13 +33,13 @@ async fn status(visitor: Visitor) -> Answer<Shown> {
     Ok(Shown::new(&status))
 }
 
-/// Options for pausing the cluster.
+/// Options for pausing the cluster or a task kind.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-struct Pause {
+pub(super) struct Pause {
     /// Reason for the pause, visible to all users.
-    reason: Option<String>,
+    pub(super) reason: Option<String>,
 }
 
 /// Pauses the cluster: no new attempts start on any node.

@@ -9,8 +9,8 @@ use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
 use super::{
-    audit, cluster, config, events, jobs, login, nodes, output, schedules, submit, tasks, trends, vips,
-    workers,
+    audit, cluster, config, events, incidents, jobs, login, nodes, output, schedules, submit, tasks, trends,
+    vips, workers,
 };
 use crate::problem::Problem;
 
@@ -32,6 +32,10 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
         config::apply,
         config::show,
         events::listen,
+        incidents::bulk,
+        incidents::list,
+        incidents::pause,
+        incidents::resume,
         jobs::list,
         jobs::run,
         jobs::show,

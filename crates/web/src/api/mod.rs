@@ -7,6 +7,7 @@ mod config;
 #[cfg(test)]
 mod document;
 mod events;
+mod incidents;
 mod jobs;
 mod login;
 mod nodes;
@@ -45,6 +46,7 @@ pub(crate) fn routes() -> Router {
         .merge(cluster::routes())
         .merge(config::routes())
         .merge(events::routes())
+        .merge(incidents::routes())
         .merge(jobs::routes())
         .merge(login::routes())
         .merge(nodes::routes())

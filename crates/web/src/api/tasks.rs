@@ -22,7 +22,7 @@ use crate::visitor::Visitor;
 /// Time for finding out who gave a task's orders, without which a timeline is of use too.
 const CALLERS_WITHIN: Duration = Duration::from_secs(3);
 /// Time for an order about all tasks that match a filter.
-const BULK_WITHIN: Duration = Duration::from_secs(55);
+pub(super) const BULK_WITHIN: Duration = Duration::from_secs(55);
 
 pub(super) fn routes() -> Router {
     Router::new()

@@ -43,6 +43,8 @@ impl<'a> Route<'a> {
             ["jobs", name, "runs"] => ("submit", Right::Submit, Some(name), OPTIONS_BYTES_MAX),
             ["schedules", name] => ("schedule_order", Right::Submit, Some(name), DOCUMENT_BYTES_MAX),
             ["schedules", name, _] => ("schedule_order", Right::Submit, Some(name), OPTIONS_BYTES_MAX),
+            ["failures", "bulk"] => ("bulk_group", Right::OwnTask, None, OPTIONS_BYTES_MAX),
+            ["kinds", kind, _] => ("pause_kind", Right::Operate, Some(kind), OPTIONS_BYTES_MAX),
             ["config"] => ("config_change", Right::Operate, None, DOCUMENT_BYTES_MAX),
             ["cluster", "handover"] => ("handover", Right::Operate, None, OPTIONS_BYTES_MAX),
             ["vips", name, _] => ("vip_order", Right::Operate, Some(name), OPTIONS_BYTES_MAX),

@@ -50,9 +50,21 @@ impl Core {
             }
         }
         let kinds = kinds.into_iter().take(LISTED_MAX);
-        list.kinds = kinds.map(|(kind, view)| KindView { kind: kind.to_owned(), ..view }).collect();
+        list.kinds = kinds.map(|(kind, view)| self.complete_kind(now, kind, view)).collect();
         list.oldest_result_ms = self.db.oldest_result_ms().map(|at| now.wall_ms.saturating_sub(at));
         list
+    }
+
+    fn complete_kind(&self, now: Now, kind: &str, counts: KindView) -> KindView {
+        let outcomes = self.throughput.last_minute(now.wall_ms, kind);
+        KindView {
+            kind: kind.to_owned(),
+            oldest_ms: self.db.oldest_queued_ms(kind).map(|since| now.wall_ms.saturating_sub(since)),
+            succeeded_per_minute: Some(outcomes.succeeded),
+            failed_per_minute: Some(outcomes.failed),
+            paused: self.db.settings().kind_pause(kind),
+            ..counts
+        }
     }
 
     fn worker_state(&self, now: Now, worker: &Worker, runner: &Runner) -> WorkerState {

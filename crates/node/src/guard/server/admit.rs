@@ -112,6 +112,14 @@ where
                 let is_open = *self.gate.mode() == Mode::Open;
                 session.principal = if is_open { None } else { owner(&self.connection.caller) };
             }
+            ApiRequest::BulkGroup { order, scope, .. } => {
+                if role < Role::Operator {
+                    self.admit_bulk(rights, context, order).await?;
+                }
+                if let Some(said) = &mut scope.acknowledge {
+                    said.by = Some(self.who().to_owned());
+                }
+            }
             ApiRequest::Wait { access, .. } => {
                 *access = match self.owner() {
                     _ if role == Role::Operator => ResultAccess::All,

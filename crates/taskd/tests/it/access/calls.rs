@@ -9,6 +9,7 @@ use proto::archive::TrendQuery;
 use proto::audit::AuditFilter;
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::config::ConfigChange;
+use proto::failures::{GroupAction, group_id};
 use proto::job::RunQuery;
 use proto::level::FinishUpgrade;
 use proto::operate::{OperateOrder, Said};
@@ -42,6 +43,7 @@ fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         owner: None,
         as_of_ms: None,
     };
+    let (order, scope) = GroupAction::Cancel.request(group_id("exec", 1), None);
     vec![
         (
             ApiRequest::Submit {
@@ -107,6 +109,9 @@ fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
             Operator,
         ),
         (ApiRequest::Workers { via }, Reader),
+        (ApiRequest::PauseKind { via, kind: "exec".to_owned(), pause: None }, Operator),
+        (ApiRequest::Failures { via, kind: None }, Reader),
+        (ApiRequest::BulkGroup { via, order, scope }, Reader),
         (
             ApiRequest::Wait {
                 via,

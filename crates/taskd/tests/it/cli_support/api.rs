@@ -10,6 +10,7 @@ use proto::audit::{AuditFilter, AuditPage};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::ConfigChange;
+use proto::failures::{FailureList, GroupScope};
 use proto::job::{JobList, JobName, RunQuery, RunView};
 use proto::level::{FinishUpgrade, UpgradeFinished};
 use proto::notify::TargetStatus;
@@ -318,6 +319,24 @@ impl Api for Fake {
         _: Said,
     ) -> Result<TaskView, ApiError> {
         self.show(context, via, id).await
+    }
+
+    async fn pause_kind(
+        self,
+        _: Context,
+        _: Via,
+        _: String,
+        _: Option<Said>,
+    ) -> Result<OperateDone, ApiError> {
+        Ok(OperateDone { changed: false, now: Operations::default() })
+    }
+
+    async fn failures(self, _: Context, _: Via, _: Option<String>) -> Result<FailureList, ApiError> {
+        Ok(FailureList::default())
+    }
+
+    async fn bulk_group(self, _: Context, _: Via, _: BulkOrder, _: GroupScope) -> Result<BulkDone, ApiError> {
+        Ok(BulkDone::default())
     }
 
     async fn notify_targets(self, _: Context, _: Via) -> Result<Vec<TargetStatus>, ApiError> {

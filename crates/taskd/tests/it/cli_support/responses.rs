@@ -80,6 +80,7 @@ pub(super) fn status() -> ClusterStatus {
         tasks: [(TaskState::Running, 1), (TaskState::Failed, 0)].into(),
         fences: Vec::new(),
         paused: None,
+        paused_kinds: BTreeMap::new(),
         schedules_ahead: None,
         stalls: None,
         stalled_work: None,

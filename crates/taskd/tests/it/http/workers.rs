@@ -132,6 +132,52 @@ async fn an_attempt_survives_a_leader_change_and_its_result_reaches_a_waiter() {
     assert_eq!((&task["result"], &task["attempt_count"]), (&json!("2"), &json!(1)), "{task}");
 }
 
+#[tokio::test]
+async fn a_configured_kind_is_paused_and_its_failures_are_retried_through_a_follower() {
+    let http = free_addresses(2);
+    let cluster = Cluster::start_with(2, |config| {
+        config.set_quoted("http.listen", &http[usize::from(config.id == "n2")]);
+    })
+    .await;
+    let (leader, _) = cluster.leader(&cluster.nodes[0]).await;
+    let follower = Caller(&http[usize::from(leader == "n1")], None);
+    let mut worker = Worker { caller: follower, seq: 0 };
+    let prints = async |args: &[&str], expected: &str| {
+        let ran = cluster.cli(args).await;
+        assert!(ran.code == 0 && ran.stdout.contains(expected), "{ran:?}");
+    };
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().to_str().unwrap();
+    let configure = async |running: u32| {
+        std::fs::write(path, format!("[quota.'shop.charge']\nrunning = {running}\n")).unwrap();
+        prints(&["config", "apply", path], "").await;
+    };
+    configure(2).await;
+    let id = follower.submit(charge()).await;
+    let start = worker.next().await;
+    worker.end(&start, json!({ "outcome": "failed", "error": { "message": "order 7 declined" } })).await;
+
+    prints(&["kind", "pause", "shop.charge", "--reason", "bank outage"], "is paused").await;
+    configure(3).await;
+    prints(&["failure", "list"], "order # declined").await;
+    let list = follower.get("/v1/failures?kind=shop.charge").await.json();
+    prints(&["failure", "retry", list["groups"][0]["id"].as_str().unwrap(), "--yes"], "requeued 1 task")
+        .await;
+    assert_eq!(worker.sync(json!({})).await["starts"], json!([]));
+    prints(&["task", "why", &id], "bank outage").await;
+    until("the follower reports the pause", SOON, async || {
+        follower.get("/v1/status").await.body.contains("taskd kind resume shop.charge").then_some(())
+    })
+    .await;
+    let metrics = Caller(&http[usize::from(leader == "n2")], None).get("/metrics").await.body;
+    for name in ["worker_kind_paused", "attempts_failed_total"] {
+        assert!(metrics.contains(&format!("taskd_{name}{{kind=\"shop.charge\"}} 1")), "{metrics}");
+    }
+
+    prints(&["kind", "resume", "shop.charge"], "allows 3 tasks").await;
+    assert_eq!(worker.next().await["attempt"]["task"], json!(id));
+}
+
 /// Creates a token, and returns it with its lines for the access rules.
 pub(crate) async fn token(args: &[&str]) -> (String, String) {
     let printed = run(&[&["token", "new"], args].concat()).await.stdout;
@@ -237,6 +283,20 @@ async fn grants_permit_only_their_kinds_and_no_commands() {
             let seen = reader.get(&format!("/v1/tasks/{id}{part}")).await;
             assert!(seen.status == 200 && !seen.body.contains("s3cret"), "{seen:?}");
         }
+    }
+    let group = ops.get("/v1/failures").await.json()["groups"][0].clone();
+    let hidden = reader.get("/v1/failures").await.json()["groups"][0].clone();
+    assert_eq!(
+        (&group["error"], &hidden["id"], &hidden["failed"]),
+        (&json!("Error: #"), &Value::Null, &json!(1))
+    );
+    assert_ne!(hidden["error"], group["error"]);
+    for (caller, matched) in [(app, 1), (other, 0), (reader, 0)] {
+        let counted = caller
+            .ask("POST /v1/failures/bulk", json!({ "group": group["id"], "action": "acknowledge" }))
+            .await;
+        assert_eq!(counted.json()["matched"], matched, "{counted:?}");
+        assert_eq!(caller.ask("POST /v1/kinds/shop.charge/pause", json!({})).await.status, 403);
     }
     let waiting = json!({ "kind": "shop.later", "worker": true, "fair": "s3cret", "unique": "s3cret" });
     let waiting = app.submit(waiting).await;

@@ -2,6 +2,7 @@
 
 mod fixture;
 mod full_log;
+mod incidents;
 mod results;
 
 use proto::api::{ApiErrorKind, Submitted};

@@ -1,0 +1,77 @@
+//! `taskd kind` and `taskd failure`.
+
+use client::{Client, incidents};
+use proto::bulk::BulkOrder;
+use proto::failures::{FailureGroup, FailureList, GroupAction};
+
+use super::args::{FailureCommand, GroupArgs, KindCommand};
+use super::failure::Failure;
+use super::output::{Output, Tone, json, short, table, tasks};
+use super::{bulk, node};
+use crate::exit::Exit;
+
+pub(super) async fn kind(client: &Client, output: Output, command: &KindCommand) -> Result<Exit, Failure> {
+    let (kind, pause) = match command {
+        KindCommand::Pause { kind, pause } => {
+            node::confirm_kind(client, kind, "Pause it anyway?").await?;
+            (kind, Some(node::said(pause.reason.as_ref())))
+        }
+        KindCommand::Resume { kind } => (kind, None),
+    };
+    let done = incidents::pause_kind(client, kind, pause.as_ref()).await?;
+    let quota = done.now.quotas.iter().find(|view| view.kind == *kind);
+    node::report(output, &done, || match quota.and_then(|view| view.quota.running) {
+        Some(0) => format!(
+            "kind {kind} is{} paused with {} still running; to resume, run taskd kind resume {kind}",
+            if done.changed { "" } else { " already" },
+            tasks(quota.map_or(0, |view| view.running))
+        ),
+        _ if !done.changed => format!("kind {kind} is not paused"),
+        Some(max) => format!("kind {kind} resumed; its quota allows {} at a time", tasks(max.into())),
+        None => format!("kind {kind} resumed"),
+    })
+}
+
+pub(super) async fn failure(
+    client: &Client,
+    output: Output,
+    command: &FailureCommand,
+) -> Result<Exit, Failure> {
+    let (action, GroupArgs { group, yes, dry_run }, reason) = match command {
+        FailureCommand::List { kind } => {
+            let list = incidents::failures(client, kind.as_deref()).await?;
+            output.either(|| json(&list), || describe(&list))?;
+            return Ok(Exit::Ok);
+        }
+        FailureCommand::Retry(args) => (GroupAction::Retry, args, None),
+        FailureCommand::Cancel(args) => (GroupAction::Cancel, args, None),
+        FailureCommand::Ack { args, reason } => (GroupAction::Acknowledge, args, reason.clone()),
+    };
+    let (order, scope) = action.request(group.clone(), reason);
+    let send = async |order: &BulkOrder| incidents::bulk_group(client, order, &scope).await;
+    bulk::count_and_apply(output, bulk::Request { action, order, yes: *yes, dry_run: *dry_run }, send).await
+}
+
+fn describe(list: &FailureList) -> String {
+    if list.total == 0 {
+        return "no tasks are being retried, and there are no unacknowledged failures".to_owned();
+    }
+    let rows: Vec<_> = list.groups.iter().map(row).collect();
+    let mut text = table(&["GROUP", "RETRYING", "FAILED", "OWNER", "EXAMPLE", "ERROR"], &rows);
+    if list.total > rows.len() as u64 {
+        text.push_str(&format!("\nshowing {} of {} groups", rows.len(), list.total));
+    }
+    text
+}
+
+fn row(group: &FailureGroup) -> (Tone, Vec<String>) {
+    let cells = vec![
+        group.id.as_ref().unwrap_or(&group.kind).clone(),
+        group.retrying.to_string(),
+        group.failed.to_string(),
+        group.owner.as_deref().unwrap_or("-").to_owned(),
+        group.example.map(short).unwrap_or_default(),
+        group.error.clone(),
+    ];
+    (Tone::Plain, cells)
+}

@@ -1,0 +1,51 @@
+//! The ages of the worker tasks that are ready to start or waiting for a retry, by kind.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use proto::task::TaskState;
+
+use super::Database;
+use crate::record::Task;
+
+/// For each kind, the number of tasks by the time at which they were first due.
+#[derive(Debug, Default)]
+pub(super) struct Ages(BTreeMap<String, BTreeMap<u64, u32>>);
+
+impl Ages {
+    /// Returns the time under which a task is indexed, in Unix milliseconds, or `None` if it is not indexed.
+    pub(super) fn key(task: &Task) -> Option<u64> {
+        let is_queued = task.is_for_worker() && matches!(task.state, TaskState::Queued | TaskState::Retrying);
+        is_queued.then(|| task.submitted_ms.max(task.start_ms().unwrap_or(0)))
+    }
+
+    /// Moves a task from one [`key`](Self::key) to another.
+    pub(super) fn moved(&mut self, kind: &str, from: Option<u64>, to: Option<u64>) {
+        if from == to {
+            return;
+        }
+        let times = match self.0.get_mut(kind) {
+            Some(times) => times,
+            None => self.0.entry(kind.to_owned()).or_default(),
+        };
+        if let Some(Entry::Occupied(mut count)) = from.map(|ms| times.entry(ms)) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+        if let Some(ms) = to {
+            *times.entry(ms).or_default() += 1;
+        }
+        if times.is_empty() {
+            self.0.remove(kind);
+        }
+    }
+}
+
+impl Database {
+    /// Returns the time at which the oldest queued or retrying worker task of a kind was first due, in Unix milliseconds.
+    pub fn oldest_queued_ms(&self, kind: &str) -> Option<u64> {
+        self.ages.0.get(kind)?.keys().next().copied()
+    }
+}

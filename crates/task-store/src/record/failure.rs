@@ -1,0 +1,128 @@
+//! The error by which a failing task is grouped.
+
+use proto::task::{Attempt, AttemptEnd, TaskState};
+
+use super::keys::digest;
+use super::{NEVER_STARTED, Task};
+
+/// Maximum length of an error pattern, in bytes. It is short, so that a message that was truncated to save log space usually
+/// has the same pattern as the complete message.
+const PATTERN_BYTES_MAX: usize = 48;
+
+/// Length from which a word of hexadecimal letters is considered an ID.
+const HEX_ID_BYTES_MIN: usize = 8;
+
+/// The pattern of a task whose record has no error message.
+const UNKNOWN: &str = "unknown error";
+
+impl Task {
+    /// Returns the digest of the task's failure group, or `None` if the task is neither being retried nor an unacknowledged
+    /// failure.
+    pub fn failure_group(&self) -> Option<u64> {
+        let is_failing = match self.state {
+            TaskState::Retrying => true,
+            TaskState::Queued | TaskState::Running => self.unsuccessful_attempts() > 0,
+            // A failed step is retried and acknowledged through its run.
+            state => state.is_failure() && self.acknowledged.is_none() && self.step_of().is_none(),
+        };
+        is_failing.then(|| {
+            let (owner, pattern) = (self.spec.owner.as_deref().unwrap_or_default(), self.error_pattern());
+            digest("taskd failure group", &[owner, &self.spec.kind, &pattern].map(str::as_bytes)) as u64
+        })
+    }
+
+    /// Returns the time of the first recorded failure since the submission or the last manual retry, in Unix milliseconds.
+    pub fn failing_since_ms(&self) -> Option<u64> {
+        self.ended_attempts().take(self.unsuccessful_attempts().max(1) as usize).last()?.ended_ms
+    }
+
+    /// Returns the number of attempts that have used up a retry since the submission or the last manual retry.
+    pub(crate) const fn unsuccessful_attempts(&self) -> u32 {
+        self.failed.saturating_add(self.lost)
+    }
+
+    /// Returns the beginning of the latest error, with `#` in place of IDs and numbers.
+    pub(crate) fn error_pattern(&self) -> String {
+        if let Some(note) = &self.note {
+            return pattern(note);
+        }
+        match self.ended_attempts().next().and_then(|attempt| attempt.end.as_ref()) {
+            Some(AttemptEnd::Failed { message } | AttemptEnd::Refused { message }) => pattern(message),
+            Some(AttemptEnd::Lost { reason }) => pattern(reason),
+            // Exit codes and signals distinguish errors.
+            Some(end) => end.to_string(),
+            None => UNKNOWN.to_owned(),
+        }
+    }
+
+    /// Returns the attempts that ran and ended, newest first.
+    fn ended_attempts(&self) -> impl Iterator<Item = &Attempt> {
+        self.attempts.iter().rev().filter(|attempt| match &attempt.end {
+            Some(AttemptEnd::Lost { reason }) => !reason.starts_with(NEVER_STARTED),
+            end => end.is_some(),
+        })
+    }
+}
+
+fn pattern(message: &str) -> String {
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_' | '.' | '@');
+    let line = message.trim_start().lines().next().unwrap_or_default().trim_end_matches('…');
+    let mut pattern = String::with_capacity(2 * PATTERN_BYTES_MAX);
+    for piece in line.split_inclusive(is_separator) {
+        let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
+        let is_type = pattern.is_empty() && matches!(separator, ":" | "") && is_type_name(word);
+        pattern.push_str(if is_variable(word) && !is_type { "#" } else { word });
+        pattern.push_str(if separator.starts_with(char::is_control) { " " } else { separator });
+        if pattern.len() >= PATTERN_BYTES_MAX {
+            break;
+        }
+    }
+    pattern.truncate(pattern.floor_char_boundary(PATTERN_BYTES_MAX));
+    pattern.truncate(pattern.trim_end().len());
+    if pattern.is_empty() { UNKNOWN.to_owned() } else { pattern }
+}
+
+/// Returns true for numbers, IDs, IP addresses and email addresses.
+fn is_variable(word: &str) -> bool {
+    word.bytes().any(|byte| byte.is_ascii_digit() || byte == b'@')
+        || word.len() >= HEX_ID_BYTES_MIN && word.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Returns true for names such as `Http404` and `psycopg2.OperationalError`.
+fn is_type_name(word: &str) -> bool {
+    let name = word.rsplit('.').next().unwrap_or_default();
+    name.starts_with(|c: char| c.is_ascii_uppercase())
+        && name.contains(|c: char| c.is_ascii_lowercase())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_omit_ids_and_numbers() {
+        let rows = [
+            ("Error: connect ECONNREFUSED 10.0.0.7:5432", "Error: connect ECONNREFUSED #:#"),
+            ("Http404: no order 7c9e6679-abcd-40de-944b-e07fc1f90ae7.", "Http404: no order #"),
+            ("psycopg2.Error: took 1.5s", "psycopg2.Error: took #"),
+            ("order-17: commit deadbeef by ada@example.com", "#: commit # by #"),
+            ("用户42不存在\tx\nsecond line", "用户#不存在 x"),
+            ("…", UNKNOWN),
+            ("", UNKNOWN),
+        ];
+        for (message, expected) in rows {
+            assert_eq!(pattern(message), expected);
+        }
+        assert_eq!(pattern(&format!("x{}", "€".repeat(100))).len(), PATTERN_BYTES_MAX - 2);
+    }
+
+    #[test]
+    fn a_truncated_message_keeps_its_pattern() {
+        let message =
+            |id: u64| format!("GatewayError: cannot charge order {id}: the payment service is unavailable");
+        for id in [1, 1_000, 1_000_000_000_000] {
+            assert_eq!(pattern(&format!("{}…", &message(id)[..61])), pattern(&message(7)));
+        }
+    }
+}

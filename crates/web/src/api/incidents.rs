@@ -1,0 +1,121 @@
+//! `/v1/kinds` and `/v1/failures`: paused kinds and failure groups.
+
+use axum::Router;
+use axum::routing::{get, post};
+use proto::api::Via;
+use proto::failures::GroupAction;
+use proto::operate::Said;
+use serde::Deserialize;
+
+use super::cluster::Pause;
+use super::tasks::BULK_WITHIN;
+use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN};
+use crate::problem::{Answer, Problem};
+use crate::read::{Asked, Body, Named};
+use crate::visitor::Visitor;
+
+pub(super) fn routes() -> Router {
+    Router::new()
+        .route("/v1/kinds/{kind}/pause", post(pause))
+        .route("/v1/kinds/{kind}/resume", post(resume))
+        .route("/v1/failures", get(list))
+        .route("/v1/failures/bulk", post(bulk))
+}
+
+/// Pauses a task kind: its tasks are accepted but do not start. The request is safe to retry.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/kinds/{kind}/pause",
+    params(("kind" = String, Path, description = "Task kind")),
+    request_body(content = Pause, example = json!({"reason": "mail server is down"})),
+    responses((status = 200, description = "The updated settings and nodes", body = proto::operate::OperateDone)),
+))]
+async fn pause(
+    visitor: Visitor,
+    Named(kind): Named<String>,
+    Body(Pause { reason }): Body<Pause>,
+) -> Answer<Shown> {
+    set_pause(&visitor, kind, Some(Said { by: Some(visitor.0.who.clone()), reason, at_ms: 0 })).await
+}
+
+/// Resumes a paused task kind with its previous quota. The request is safe to retry.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/kinds/{kind}/resume",
+    params(("kind" = String, Path, description = "Task kind")),
+    request_body(content = Nothing, example = json!({})),
+    responses((status = 200, description = "The updated settings and nodes", body = proto::operate::OperateDone)),
+))]
+async fn resume(
+    visitor: Visitor,
+    Named(kind): Named<String>,
+    Body(Nothing {}): Body<Nothing>,
+) -> Answer<Shown> {
+    set_pause(&visitor, kind, None).await
+}
+
+async fn set_pause(visitor: &Visitor, kind: String, pause: Option<Said>) -> Answer<Shown> {
+    let done = visitor.ask(WRITE_WITHIN, |api, context| async move {
+        api.pause_kind(context, Via::Client, kind, pause).await
+    });
+    Ok(Shown::new(&done.await?))
+}
+
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+struct FailureQuery {
+    /// Only groups of this kind.
+    kind: Option<String>,
+}
+
+/// Lists the tasks that are being retried or have failed, grouped by error.
+#[cfg_attr(test, utoipa::path(
+    get,
+    path = "/v1/failures",
+    params(FailureQuery),
+    responses((status = 200, description = "The largest groups", body = proto::failures::FailureList)),
+))]
+async fn list(visitor: Visitor, Asked(FailureQuery { kind }): Asked<FailureQuery>) -> Answer<Shown> {
+    let list = visitor
+        .ask(READ_WITHIN, |api, context| async move { api.failures(context, Via::Client, kind).await });
+    Ok(Shown::new(&list.await?))
+}
+
+/// An action to apply to the tasks of a failure group.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct GroupRequest {
+    /// The `id` of a group from `GET /v1/failures`.
+    #[cfg_attr(test, schema(pattern = "^[A-Za-z0-9._-]{1,64}:[0-9a-fA-F]{16}$"))]
+    group: String,
+    /// `retry`, `cancel` or `acknowledge`.
+    action: GroupAction,
+    /// Maximum number of tasks that may match. If omitted, the matching tasks are only counted.
+    expect: Option<u64>,
+    /// The `as_of_ms` value from a previous count. Excludes tasks that failed later, which makes the request safe to retry.
+    as_of_ms: Option<u64>,
+    /// Reason for an acknowledgment, visible to all users.
+    reason: Option<String>,
+}
+
+/// Retries, cancels or acknowledges the tasks of a failure group, or counts them.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/failures/bulk",
+    request_body(
+        content = GroupRequest,
+        example = json!({"group": "shop.mail:5d0c1f7e9a3b4c21", "action": "retry", "expect": 0}),
+    ),
+    responses((status = 200, description = "The result of the action", body = proto::bulk::BulkDone)),
+))]
+async fn bulk(visitor: Visitor, Body(request): Body<GroupRequest>) -> Answer<Shown> {
+    let GroupRequest { group, action, expect, as_of_ms, reason } = request;
+    let (mut order, scope) = action.request(group.parse().map_err(Problem::invalid)?, reason);
+    (order.expect, order.as_of_ms) = (expect, as_of_ms);
+    let done = visitor.ask(BULK_WITHIN, |api, context| async move {
+        api.bulk_group(context, Via::Client, order, scope).await
+    });
+    Ok(Shown::new(&done.await?))
+}
