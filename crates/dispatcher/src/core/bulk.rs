@@ -12,7 +12,7 @@ use proto::failures::{GroupAction, GroupScope};
 use proto::level;
 use proto::operate::Said;
 use proto::task::TaskState;
-use task_store::{Cursor, Task};
+use task_store::{Cursor, Database, Task};
 use text::count;
 
 use super::operations::stamp;
@@ -117,16 +117,20 @@ impl Bulk {
         }
     }
 
-    fn matches(&self, task: &Task) -> bool {
+    fn matches(&self, db: &Database, task: &Task) -> bool {
         let as_of = match self.order.action {
             BulkAction::Cancel => Some(task.submitted_ms),
             // A step is retried through its run.
             BulkAction::Retry => task.finished_ms.filter(|_| task.step_of().is_none()),
         };
         let is_selected = match &self.scope {
-            Some(scope) => {
-                failure_groups::matches(task, scope, GroupAction::of(&self.order, scope), self.done.as_of_ms)
-            }
+            Some(scope) => failure_groups::matches(
+                db,
+                task,
+                scope,
+                GroupAction::of(&self.order, scope),
+                self.done.as_of_ms,
+            ),
             None => as_of.is_some_and(|ms| ms <= self.done.as_of_ms),
         };
         is_selected
@@ -168,7 +172,7 @@ impl Core {
         let keeps = bulk.order.expect.is_some();
         let (mut found, mut matched) = (std::mem::take(&mut bulk.found), bulk.done.matched);
         let next = self.db.search(&bulk.order.filter, &bulk.states, after, |task| {
-            if bulk.matches(task) {
+            if bulk.matches(&self.db, task) {
                 matched += 1;
                 if keeps {
                     found.insert(task.order(), task.id());
@@ -193,7 +197,7 @@ impl Core {
     }
 
     fn apply(&mut self, now: Now, bulk: &mut Bulk, id: TaskId) {
-        if bulk.scope.is_some() && !self.db.get(id).is_some_and(|task| bulk.matches(task)) {
+        if bulk.scope.is_some() && !self.db.get(id).is_some_and(|task| bulk.matches(&self.db, task)) {
             return; // The task has changed since the search.
         }
         // A run is cancelled before its steps. Otherwise it would take their cancellation for a failure.

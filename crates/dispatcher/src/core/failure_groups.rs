@@ -2,7 +2,7 @@
 
 use proto::TaskId;
 use proto::failures::{GroupAction, GroupScope};
-use task_store::Task;
+use task_store::{Database, Task};
 
 use super::Core;
 use crate::effect::Now;
@@ -11,7 +11,13 @@ use crate::effect::Now;
 ///
 /// Tasks keep failing while an operator confirms the count. Those that joined the group since then do not match, and a repeated
 /// request does not retry a task that has failed again.
-pub(super) fn matches(task: &Task, scope: &GroupScope, action: GroupAction, as_of_ms: u64) -> bool {
+pub(super) fn matches(
+    db: &Database,
+    task: &Task,
+    scope: &GroupScope,
+    action: GroupAction,
+    as_of_ms: u64,
+) -> bool {
     let failed_ms = match action {
         GroupAction::Cancel => task.failing_since_ms(),
         GroupAction::Retry | GroupAction::Acknowledge => {
@@ -20,7 +26,7 @@ pub(super) fn matches(task: &Task, scope: &GroupScope, action: GroupAction, as_o
     };
     action.applies_to(task.state)
         && failed_ms.unwrap_or(task.submitted_ms) < as_of_ms
-        && task.failure_group() == Some(scope.id.digest)
+        && db.failure_group(task) == Some(scope.id.digest)
 }
 
 impl Core {

@@ -99,6 +99,11 @@ impl Database {
         list
     }
 
+    /// Returns the digest of the group in which a task is listed. Its message may have been truncated since it was indexed.
+    pub fn failure_group(&self, task: &Task) -> Option<u64> {
+        self.failures.tasks.get(&task.order).map(|membership| membership.group)
+    }
+
     fn group_view(&self, group: u64) -> Option<FailureGroup> {
         let (_, newest) = self.failures.members.range((group, 0)..=(group, u64::MAX)).next_back()?;
         let (task, counts) = (self.get(*self.all.get(newest)?)?, self.failures.counts.get(&group)?);
