@@ -437,7 +437,7 @@ impl Client {
             context.deadline = by.into_std();
             // tarpc enforces the deadline only once it has written the request. A request would wait for ever behind a full
             // socket, or if it was queued just as the connection ended.
-            let response = tokio::time::timeout_at(by, make(api, context)).await;
+            let response = tokio::time::timeout_at(by, Box::pin(make(api, context))).await;
             let response = response.unwrap_or(Err(RpcError::DeadlineExceeded));
             if matches!(&response, Ok(Err(error)) if error.kind == ApiErrorKind::NoLeader) {
                 // This node may be the only one that is cut off from the leader or from ZooKeeper.
