@@ -141,9 +141,9 @@ impl ApiServer {
                 (Via::Client, Some(address)) if address != self.options.address => {
                     let peers = &self.options.peers;
                     let client = match kind {
-                        CallKind::Sync => client::net::api_for_syncs(peers, &address).await,
-                        CallKind::Wait => client::net::api_for_waits(peers, &address).await,
-                        _ => peers.api(&address).await,
+                        CallKind::Sync => Box::pin(client::net::api_for_syncs(peers, &address)).await,
+                        CallKind::Wait => Box::pin(client::net::api_for_waits(peers, &address)).await,
+                        _ => Box::pin(peers.api(&address)).await,
                     };
                     match client {
                         Ok(client) => return Ok(Leader::There(client, *context, address)),
@@ -284,7 +284,10 @@ macro_rules! at_leader {
         loop {
             let answer = match $self.leader(&$context, $via, CallKind::$need).await? {
                 Leader::Here($handle) => $here.await,
-                Leader::There($client, $inner, address) => $self.forward(&address, $there, CallKind::$need).await,
+                // An unoptimized build reserves stack space for the futures of all handlers in one frame.
+                Leader::There($client, $inner, address) => {
+                    Box::pin($self.forward(&address, $there, CallKind::$need)).await
+                }
             };
             match answer {
                 Err(error) if error.kind == ApiErrorKind::NoLeader && $via == Via::Client => {
