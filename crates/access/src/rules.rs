@@ -213,6 +213,11 @@ impl Rules {
         Ok(Caller::Token(name.clone()))
     }
 
+    /// Returns true if a token with this name exists and has not expired at `now_ms`.
+    pub fn has_valid_token(&self, name: &str, now_ms: u64) -> bool {
+        self.tokens.get(name).is_some_and(|token| token.check(name, now_ms).is_ok())
+    }
+
     /// Returns the names of certificates that are denied, in lower case.
     pub fn denied_certificates(&self) -> BTreeSet<String> {
         let name = |entry: &Principal| match entry {

@@ -46,6 +46,9 @@ pub(crate) fn describe(request: &ApiRequest) -> Option<Description> {
             on.push(id.clone());
             None
         }
+        ApiRequest::Restricted { via, action, .. } => {
+            return describe(&proto::permit::request(*via, action.as_ref().clone()));
+        }
         ApiRequest::ScheduleOrder { order, .. } => {
             on.push(order.name().to_string());
             Some(match order {
@@ -187,6 +190,7 @@ pub fn via(request: &ApiRequest) -> Via {
         | ApiRequest::List { via, .. }
         | ApiRequest::Why { via, .. }
         | ApiRequest::Cancel { via, .. }
+        | ApiRequest::Restricted { via, .. }
         | ApiRequest::Retry { via, .. }
         | ApiRequest::RetryWithDependents { via, .. }
         | ApiRequest::RetryIgnoringDependencies { via, .. }

@@ -33,6 +33,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
                 (on, (dependents > 0).then(|| format!("including dependents: {dependents}")))
             })
         }
+        ApiResponse::Restricted(answer) => answer.as_deref().map_or_else(failed, outcome),
         ApiResponse::ScheduleOrder(answer) => of(answer, |_| (Vec::new(), None)),
         ApiResponse::Handover(answer) => of(answer, |leader| (vec![leader.to_string()], None)),
         ApiResponse::ConfigApply(answer) | ApiResponse::ConfigChange(answer) => {

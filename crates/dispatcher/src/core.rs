@@ -17,6 +17,7 @@
 mod abandonment;
 mod adoption;
 mod archive;
+mod authorization;
 mod backpressure;
 mod bulk;
 mod configure;

@@ -1,6 +1,7 @@
 //! Requests to the owner loop, and the errors of requests that were not taken.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Why};
@@ -13,6 +14,7 @@ use proto::job::{JobList, JobName, RunQuery, RunView};
 use proto::leader::{Heartbeat, HeartbeatReply, NotLeading, OutcomeReport};
 use proto::notify::Notice;
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
+use proto::permit::Permit;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::status::{FenceStatus, LogLimit, LogStatus};
 use proto::task::{TaskState, TaskView};
@@ -38,22 +40,34 @@ pub(crate) enum Event {
     List(ListFilter, Reply<Result<TaskPage, ApiError>>),
     Why(String, Reply<Result<Why, ApiError>>),
     Cancel(String, Reply<Result<TaskView, ApiError>>),
-    Retry(String, Reply<Result<TaskView, ApiError>>),
+    Retry(String, Option<Arc<Permit>>, Reply<Result<TaskView, ApiError>>),
     Requeue {
         id: String,
         with_dependents: bool,
         unmet: Unmet,
+        permit: Option<Arc<Permit>>,
         reply: Reply<Result<Vec<TaskId>, ApiError>>,
     },
     /// Cancels or retries all tasks that match a filter, or only counts them.
-    Bulk(Box<BulkOrder>, Unmet, Option<Box<GroupScope>>, Reply<Result<BulkDone, ApiError>>),
+    Bulk(
+        Box<BulkOrder>,
+        Unmet,
+        Option<Box<GroupScope>>,
+        Option<Arc<Permit>>,
+        Reply<Result<BulkDone, ApiError>>,
+    ),
     Watch(Vec<(TaskId, u64)>, Duration, Reply<Result<Vec<TaskView>, ApiError>>),
     /// Returns the changes after the given one, or waits for the next.
     Changes(Option<String>, Duration, Reply<Result<Changes, ApiError>>),
     /// A virtual IP has moved: the time, the node that has it now, and a sentence.
     VipMoved(u64, NodeId, String),
-    /// Changes a schedule. The permit limits how many bytes of submissions wait at the same time.
-    ScheduleOrder(ScheduleOrder, OwnedSemaphorePermit, Reply<Result<ScheduleDone, ApiError>>),
+    /// Changes a schedule. The semaphore limits how many bytes of submissions wait at the same time.
+    ScheduleOrder(
+        ScheduleOrder,
+        Option<Arc<Permit>>,
+        OwnedSemaphorePermit,
+        Reply<Result<ScheduleDone, ApiError>>,
+    ),
     Schedule(ScheduleName, Reply<Result<ScheduleView, ApiError>>),
     Schedules(Option<ScheduleName>, Reply<Result<SchedulePage, ApiError>>),
     Operate(Box<OperateOrder>, Reply<Result<OperateDone, ApiError>>),

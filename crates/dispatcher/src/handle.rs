@@ -14,6 +14,7 @@ use proto::change::Changes;
 use proto::config::Workload;
 use proto::leader::{Heartbeat, HeartbeatReply, NotLeading, OutcomeReport};
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
+use proto::permit::Permit;
 use proto::runner::{OutputChunk, Refusal};
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::status::{FenceStatus, LogStatus};
@@ -60,6 +61,7 @@ pub struct Handle {
     pub(crate) clients: Arc<Clients>,
     /// The log, for reading large payloads and results. A handle can outlive its term, and must not keep the log open.
     pub(crate) log: Weak<dyn Log>,
+    pub(crate) permit: Option<Arc<Permit>>,
 }
 
 /// Reason why a request got no answer.
@@ -103,6 +105,12 @@ impl Handle {
                 ),
             })
         })
+    }
+
+    /// Returns a handle whose retries and schedule changes start only the tasks that `permit` covers. `None` covers all tasks.
+    #[must_use]
+    pub fn restricted_to(self, permit: Option<Arc<Permit>>) -> Self {
+        Self { permit, ..self }
     }
 
     /// Submits tasks. Returns an answer for each task, once the accepted tasks are stored durably.
@@ -194,7 +202,7 @@ impl Handle {
     /// The task has not finished or has succeeded, the condition of a dependency is not met, the queue is full, or there is one of
     /// the errors of [`show`](Self::show). With [`ApiErrorKind::Unknown`], the task may have been queued.
     pub async fn retry(&self, id: String) -> Result<TaskView, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Retry(id, reply)).await
+        self.ask(CALL_DEADLINE, |reply| Event::Retry(id, self.permit.clone(), reply)).await
     }
 
     /// Queues a task again that has finished without success, together with all tasks that were cancelled because they depend on
@@ -203,8 +211,9 @@ impl Handle {
     /// # Errors
     /// There is nothing to queue, there are too many tasks, or there is one of the errors of [`retry`](Self::retry).
     pub async fn retry_with_dependents(&self, id: String) -> Result<Vec<TaskId>, ApiError> {
-        let unmet = Unmet::Reject;
-        self.ask(CALL_DEADLINE, |reply| Event::Requeue { id, with_dependents: true, unmet, reply }).await
+        let (unmet, permit) = (Unmet::Reject, self.permit.clone());
+        self.ask(CALL_DEADLINE, |reply| Event::Requeue { id, with_dependents: true, unmet, permit, reply })
+            .await
     }
 
     /// Retries a task even if the conditions of its finished dependencies are not met. Returns the task's id, followed by those of
@@ -217,8 +226,8 @@ impl Handle {
         id: String,
         with_dependents: bool,
     ) -> Result<Vec<TaskId>, ApiError> {
-        let unmet = Unmet::Ignore;
-        self.ask(CALL_DEADLINE, |reply| Event::Requeue { id, with_dependents, unmet, reply }).await
+        let (unmet, permit) = (Unmet::Ignore, self.permit.clone());
+        self.ask(CALL_DEADLINE, |reply| Event::Requeue { id, with_dependents, unmet, permit, reply }).await
     }
 
     /// Waits until one of the tasks has changed since the given revision, or has finished. The wait ends after `patience`, and
@@ -257,7 +266,10 @@ impl Handle {
     /// The filter can match no task, more tasks match than expected, or this node is not the leader. With
     /// [`ApiErrorKind::Unknown`], the order may have been carried out, in part or as a whole.
     pub async fn bulk(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
-        self.ask(BULK_DEADLINE, |reply| Event::Bulk(Box::new(order), Unmet::Reject, None, reply)).await
+        self.ask(BULK_DEADLINE, |reply| {
+            Event::Bulk(Box::new(order), Unmet::Reject, None, self.permit.clone(), reply)
+        })
+        .await
     }
 
     /// Like [`bulk`](Self::bulk), but retries tasks even if the conditions of their finished dependencies are not met.
@@ -265,7 +277,10 @@ impl Handle {
     /// # Errors
     /// See [`bulk`](Self::bulk).
     pub async fn bulk_ignoring_dependencies(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
-        self.ask(BULK_DEADLINE, |reply| Event::Bulk(Box::new(order), Unmet::Ignore, None, reply)).await
+        self.ask(BULK_DEADLINE, |reply| {
+            Event::Bulk(Box::new(order), Unmet::Ignore, None, self.permit.clone(), reply)
+        })
+        .await
     }
 
     /// Adds, changes, triggers or removes a schedule. Returns once the change is stored durably.
@@ -283,7 +298,7 @@ impl Handle {
         match timeout_at(deadline, waiting).await {
             Ok(Ok(room)) => {
                 let left = deadline.saturating_duration_since(Instant::now());
-                self.ask(left, |reply| Event::ScheduleOrder(order, room, reply)).await
+                self.ask(left, |reply| Event::ScheduleOrder(order, self.permit.clone(), room, reply)).await
             }
             _ => Err(ApiError::new(
                 ApiErrorKind::Full,

@@ -214,6 +214,7 @@ async fn begin(
         progress_at,
         clients,
         log: bodies,
+        permit: None,
     };
     Ok(Loop { epoch: token.epoch, handle, owner, drain, stop, config: config.clone() })
 }

@@ -18,6 +18,7 @@ use crate::judge::addresses::Right;
 use crate::judge::permissions::Users;
 use crate::node::Own;
 use crate::report::Report;
+use crate::schedule_owners;
 use crate::settings::{Settings, is_denied};
 
 /// Upper bound on reading one fact about this machine. A disk that does not answer must not hold up the rest.
@@ -54,6 +55,15 @@ pub async fn everything(settings: &Settings, client: &Client) -> Report {
     let is_private = own.directory.as_ref().is_some_and(|found| found.is_private);
     let coordination = seen.map(|seen| coordination::judge(&seen, settings, status, is_private));
     let archive = examine_archive(archive, settings, &own, status).await;
+    let owners = match &settings.config.access.file {
+        Some(file) if status.is_some_and(|status| status.leader.is_some()) => {
+            tokio::time::timeout(ASK_WITHIN, Box::pin(examine_schedules(file, settings, &own, client)))
+                .await
+                .unwrap_or_else(|_| Err("timed out reading the schedules".to_owned()))
+                .unwrap_or_else(|reason| Report::unchecked(schedule_owners::CHECK, reason))
+        }
+        _ => Report::default(),
+    };
     let cluster = match &cluster {
         Ok(status) => judge::cluster::cluster(status),
         Err(_) if settings.is_known() && own.has_run && own.daemon.is_none() => {
@@ -61,7 +71,26 @@ pub async fn everything(settings: &Settings, client: &Client) -> Report {
         }
         Err(why) => Report::unchecked("cluster", why),
     };
-    Report::all([cluster, coordination.unwrap_or_default(), machine, archive, key_stores])
+    Report::all([cluster, coordination.unwrap_or_default(), machine, archive, key_stores, owners])
+}
+
+/// Checks the owners of the schedules against the access rules in `file`. The error is the reason why that is not possible.
+async fn examine_schedules(
+    file: &Path,
+    settings: &Settings,
+    own: &Own,
+    client: &Client,
+) -> Result<Report, String> {
+    let schedules = schedule_owners::list(client).await?;
+    let owners = schedules.iter().filter_map(|it| it.spec.task.owner.as_deref().map(str::to_owned)).collect();
+    let (file, config, own) = (file.to_owned(), settings.config.clone(), own.clone());
+    let permits = read(move || {
+        let (user, now_ms) = (own.default_user(&config), ::clock::BootClock.wall().0);
+        access::Rules::load(&file)
+            .map(|rules| schedule_owners::permits(&rules, owners, user.as_deref(), now_ms))
+    });
+    let permits = permits.await.ok_or_else(timed_out)?.map_err(|error| error.to_string())?;
+    schedule_owners::check(client, schedules, &permits).await.map_err(|error| error.to_string())
 }
 
 async fn look(settings: &Settings) -> (Report, Own) {

@@ -42,3 +42,4 @@ mod facts;
 mod judge;
 mod node;
 mod protected;
+mod schedule_owners;

@@ -100,6 +100,15 @@ impl Own {
         ])
     }
 
+    /// Returns the user that commands run as by default, if it is known.
+    pub(crate) fn default_user(&self, config: &Config) -> Option<String> {
+        let flag = || self.unit.as_ref()?.flag("--exec-user-default").map(str::to_owned);
+        config.exec.user.clone().or_else(|| match self.user()? {
+            (0, name) => flag().or(Some(name)),
+            (_, name) => Some(name),
+        })
+    }
+
     fn task_users(&self, config: &Config, node: Option<(u32, &str)>) -> Vec<TaskUser> {
         let exec = &config.exec;
         // A root node can have a default from a flag that this process does not see.

@@ -9,6 +9,7 @@ mod config;
 mod forward;
 mod history;
 mod leadership;
+mod restricted;
 mod rollback;
 mod sync;
 mod upgrade;
@@ -22,7 +23,9 @@ use ::audit::Audit;
 use access::Caller;
 use client::net::Peers;
 use clock::SharedClock;
-use proto::api::{Api, ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Via, Why};
+use proto::api::{
+    Api, ApiError, ApiErrorKind, ApiResponse, ListFilter, Submission, Submitted, TaskPage, Via, Why,
+};
 use proto::archive::{TrendQuery, Trends};
 use proto::audit::{AuditFilter, AuditPage};
 use proto::bulk::{BulkDone, BulkOrder};
@@ -33,6 +36,7 @@ use proto::job::{JobList, JobName, RunQuery, RunView};
 use proto::level::{self, FinishUpgrade, UpgradeFinished};
 use proto::notify::TargetStatus;
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
+use proto::permit::{Action, Permit};
 use proto::rollback::{AcceptRollback, RollbackAccepted};
 use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
@@ -60,6 +64,8 @@ pub(crate) struct ApiServer {
     pub(crate) options: Arc<Options>,
     /// The caller to whom belongs what the connection creates, as access rules name it. `None` if unknown.
     pub(crate) caller: Option<Box<str>>,
+    /// The permit that the dispatcher applies. Set only while a restricted request is served.
+    pub(crate) permit: Option<Arc<Permit>>,
 }
 
 /// Node-wide values that the API server needs, such as the node's name and its clock.
@@ -201,6 +207,16 @@ impl Api for ApiServer {
     ) -> Result<Vec<TaskId>, ApiError> {
         self.leader_supports(level::THIRD, IGNORE_DEPENDENCIES)?;
         at_leader!(self, context, via, Write, retry_ignoring_dependencies(id, with_dependents), "retried")
+    }
+
+    async fn restricted(
+        self,
+        context: Context,
+        via: Via,
+        permit: Permit,
+        action: Box<Action>,
+    ) -> Result<Box<ApiResponse>, ApiError> {
+        Box::pin(self.serve_restricted(context, via, permit, action)).await
     }
 
     async fn watch(

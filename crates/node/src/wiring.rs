@@ -260,7 +260,12 @@ impl Resources {
             holds_vips: self.vips.is_some(),
         };
         Servers {
-            api: ApiServer { node_state: node_state.clone(), options: Arc::new(api), caller: None },
+            api: ApiServer {
+                node_state: node_state.clone(),
+                options: Arc::new(api),
+                caller: None,
+                permit: None,
+            },
             leader: LeaderServer {
                 node_state: node_state.clone(),
                 node,

@@ -14,6 +14,7 @@ use crate::job::{JobList, JobName, RunQuery, RunView};
 use crate::level::{FinishUpgrade, UpgradeFinished};
 use crate::notify::TargetStatus;
 use crate::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
+use crate::permit::{Action, Permit};
 use crate::rollback::{AcceptRollback, RollbackAccepted};
 use crate::runner::OutputChunk;
 use crate::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
@@ -64,6 +65,10 @@ pub trait Api {
         id: String,
         with_dependents: bool,
     ) -> Result<Vec<TaskId>, ApiError>;
+
+    /// Executes an action without starting any task that `permit` does not cover, and returns the action's response. Nodes use
+    /// this call to forward the requests of callers other than operators. Releases before 0.4.0 close the connection.
+    async fn restricted(via: Via, permit: Permit, action: Box<Action>) -> Result<Box<ApiResponse>, ApiError>;
 
     /// Waits until one of the tasks has ended or has a higher revision than the given one, but at most for `patience_ms`. Returns
     /// all of the tasks, without payloads. If they do not all fit into one frame, changed tasks come first; call again with the

@@ -30,6 +30,7 @@ pub mod leader;
 pub mod level;
 pub mod notify;
 pub mod operate;
+pub mod permit;
 pub mod placing;
 pub mod progress;
 pub mod rollback;

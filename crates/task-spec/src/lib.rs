@@ -18,6 +18,7 @@
 //! |---|---|
 //! | `options` | the declaration of all options |
 //! | `declare` | [`TaskOption`], and the macro that expands the declaration |
+//! | `authorize` | the tasks that a role or grant permits |
 //! | `syntax` | values as text: numbers, durations, sizes |
 //! | `document` | [`Document`]: validation, and conversion to and from `TaskSpec` |
 //! | [`json`], [`raw`] | the document as JSON, read in bounded memory |
@@ -26,6 +27,7 @@
 //! | `requirements` | [`Requirements`]: the user and capabilities that a command needs from its node |
 //! | `schema` | the JSON Schema and the table of options |
 
+pub mod authorize;
 mod declare;
 mod document;
 pub mod graph;

@@ -4,6 +4,7 @@
 //! that changes in between is looked at again when its turn comes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, ListFilter};
@@ -11,6 +12,7 @@ use proto::bulk::{BulkAction, BulkDone, BulkOrder, BulkRefused, REFUSED_MAX};
 use proto::failures::{GroupAction, GroupScope};
 use proto::level;
 use proto::operate::Said;
+use proto::permit::Permit;
 use proto::task::TaskState;
 use task_store::{Cursor, Database, Task};
 use text::count;
@@ -30,6 +32,7 @@ pub(crate) struct Bulk {
     unmet: Unmet,
     /// The failure group to which the order is restricted.
     scope: Option<GroupScope>,
+    permit: Option<Arc<Permit>>,
     states: BTreeSet<TaskState>,
     stage: Stage,
     /// Tasks that matched and have yet to be changed, by their position in the order of submission.
@@ -87,6 +90,7 @@ impl Bulk {
             order,
             unmet,
             scope: None,
+            permit: None,
             states,
             stage: Stage::Search(None),
             found,
@@ -94,6 +98,11 @@ impl Bulk {
             oldest: u64::MAX,
             done,
         }
+    }
+
+    /// Limits a retry to the tasks that `permit` covers. Other matching tasks are reported as rejected.
+    pub(crate) fn restricted_to(self, permit: Option<Arc<Permit>>) -> Self {
+        Self { permit, ..self }
     }
 
     /// Returns what was requested. A repeated request is recognized by it.
@@ -205,7 +214,11 @@ impl Core {
         if let Some(run) = run.filter(|run| bulk.found.contains_key(&run.order())) {
             self.stop_run(now, run.id(), false);
         }
+        let permit = bulk.permit.as_deref().zip(self.db.get(id));
+        let authorized =
+            permit.map_or(Ok(()), |(permit, task)| task_spec::authorize::retry(permit, &task.spec));
         let result = match bulk.order.action {
+            BulkAction::Retry if authorized.is_err() => authorized,
             _ if let Some(GroupScope { acknowledge: Some(said), .. }) = &bulk.scope => {
                 let said = Said { at_ms: now.wall_ms, ..said.clone() };
                 self.db.change(id, |task| task.acknowledged = Some(Box::new(said)));

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use coord::log::BodyRef;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
+use proto::permit::Permit;
 use proto::task::{AttemptEnd, Condition, Dependency, TaskState, TaskView};
 use task_store::{Owner, Spared, Task};
 
@@ -99,14 +100,17 @@ impl Core {
     /// If the task already runs again or has succeeded since, only its dependents are restored. `unmet` applies to the task alone.
     ///
     /// # Errors
-    /// As for [`retry`](Self::retry); or there is nothing to restore, or there are too many dependents.
+    /// As for [`retry`](Self::retry); or there is nothing to restore, there are too many dependents, or `permit` does not cover
+    /// one of the tasks.
     pub(crate) fn requeue(
         &mut self,
         now: Now,
         prefix: &str,
         with_dependents: bool,
         unmet: Unmet,
+        permit: Option<&Permit>,
     ) -> Result<Vec<TaskId>, ApiError> {
+        self.authorize_retry(permit, prefix)?;
         let root = self.db.find(prefix)?.id();
         if !with_dependents {
             return self.retry_task(now, root, unmet).map(|()| vec![root]);
@@ -121,6 +125,7 @@ impl Core {
         }
         let task = self.task(root)?;
         let Dependents { restorable, any, incomplete } = self.dependents(task);
+        self.authorize_dependents(permit, &restorable)?;
         let (count, max) = (restorable.len(), self.settings.queue_tasks_max);
         if incomplete {
             return full(format!(

@@ -1,10 +1,12 @@
 //! Orders for many tasks: one slice a turn, and never more commits under way than leave room for other calls.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use proto::api::{ApiError, ApiErrorKind};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::failures::GroupScope;
+use proto::permit::Permit;
 
 use super::Driver;
 use crate::core::{Bulk, Unmet};
@@ -37,6 +39,7 @@ impl Driver {
         order: BulkOrder,
         unmet: Unmet,
         scope: Option<GroupScope>,
+        permit: Option<Arc<Permit>>,
         reply: Reply<Answer>,
     ) {
         if order.expect.is_some() && order.as_of_ms.is_some() {
@@ -61,6 +64,7 @@ impl Driver {
                 Some(scope) => Bulk::for_group(&self.core, now, order, scope),
                 None => Bulk::new(&self.core, now, order, unmet),
             }
+            .map(|bulk| bulk.restricted_to(permit))
         } else {
             Err(ApiError::new(
                 ApiErrorKind::Full,

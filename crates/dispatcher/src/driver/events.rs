@@ -132,24 +132,30 @@ impl Driver {
                 let view = self.core.cancel(now, &id);
                 self.reply(reply, view);
             }
-            Event::Retry(id, reply) => {
-                let view = self.core.retry(now, &id);
+            Event::Retry(id, permit, reply) => {
+                let view = self
+                    .core
+                    .authorize_retry(permit.as_deref(), &id)
+                    .and_then(|()| self.core.retry(now, &id));
                 self.reply(reply, view);
             }
-            Event::Requeue { id, with_dependents, unmet, reply } => {
-                let ids = self.core.requeue(now, &id, with_dependents, unmet);
+            Event::Requeue { id, with_dependents, unmet, permit, reply } => {
+                let ids = self.core.requeue(now, &id, with_dependents, unmet, permit.as_deref());
                 self.reply(reply, ids);
             }
-            Event::Bulk(order, unmet, scope, reply) => {
-                self.take_bulk(now, *order, unmet, scope.map(|scope| *scope), reply)
+            Event::Bulk(order, unmet, scope, permit, reply) => {
+                self.take_bulk(now, *order, unmet, scope.map(|scope| *scope), permit, reply)
             }
             Event::Watch(tasks, patience, reply) => self.watch(now, tasks, patience, reply),
             Event::VipMoved(at_ms, node, words) => {
                 self.journal.add([Entry { at_ms, news: News::Vip(node, words) }]);
             }
             Event::Changes(after, patience, reply) => self.follow(now, after.as_deref(), patience, reply),
-            Event::ScheduleOrder(order, _room, reply) => {
-                let answer = self.with_room(|core, room| core.schedule_order(now, order, room));
+            Event::ScheduleOrder(order, permit, _room, reply) => {
+                let answer = self.with_room(|core, room| {
+                    core.authorize_schedule_order(permit.as_deref(), &order)?;
+                    core.schedule_order(now, order, room)
+                });
                 self.acknowledge(reply, answer);
             }
             Event::Schedule(name, reply) => {
@@ -452,11 +458,11 @@ fn refuse_change(limit: LogLimit, event: Event, metrics: &Metrics) -> Option<Eve
             metrics.refused(Refusal::Busy, tasks.len());
             let _ = reply.send(Err(error()));
         }
-        Event::Cancel(_, reply) | Event::Retry(_, reply) | Event::Acknowledge(.., reply) => {
+        Event::Cancel(_, reply) | Event::Retry(.., reply) | Event::Acknowledge(.., reply) => {
             drop(reply.send(Err(error())))
         }
         Event::Requeue { reply, .. } => drop(reply.send(Err(error()))),
-        Event::ScheduleOrder(_, _, reply) => drop(reply.send(Err(error()))),
+        Event::ScheduleOrder(.., reply) => drop(reply.send(Err(error()))),
         Event::Operate(_, reply) | Event::PauseKind(.., reply) => drop(reply.send(Err(error()))),
         Event::ReleaseNode(_, reply) => drop(reply.send(Err(error()))),
         Event::Configure(_, reply) => drop(reply.send(Err(error()))),
@@ -474,7 +480,7 @@ pub(super) fn refuse(node: &NodeId, event: Event) {
     match event {
         Event::Submit(_, _, reply) => drop(reply.send(Err(error))),
         Event::Show(_, reply) => drop(reply.send(Err(error))),
-        Event::Cancel(_, reply) | Event::Retry(_, reply) | Event::Acknowledge(.., reply) => {
+        Event::Cancel(_, reply) | Event::Retry(.., reply) | Event::Acknowledge(.., reply) => {
             drop(reply.send(Err(error)))
         }
         Event::Failures(_, reply) => drop(reply.send(Err(error))),
@@ -495,7 +501,7 @@ pub(super) fn refuse(node: &NodeId, event: Event) {
         Event::Bulk(.., reply) => drop(reply.send(Err(error))),
         Event::Watch(_, _, reply) => drop(reply.send(Err(error))),
         Event::Changes(_, _, reply) => drop(reply.send(Err(error))),
-        Event::ScheduleOrder(_, _, reply) => drop(reply.send(Err(error))),
+        Event::ScheduleOrder(.., reply) => drop(reply.send(Err(error))),
         Event::Schedule(_, reply) => drop(reply.send(Err(error))),
         Event::Schedules(_, reply) => drop(reply.send(Err(error))),
         Event::Operate(_, reply) | Event::PauseKind(.., reply) => drop(reply.send(Err(error))),

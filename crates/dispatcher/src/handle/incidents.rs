@@ -32,6 +32,7 @@ impl Handle {
     /// See [`bulk`](Self::bulk).
     pub async fn bulk_group(&self, order: BulkOrder, scope: GroupScope) -> Result<BulkDone, ApiError> {
         let (order, scope) = (Box::new(order), Some(Box::new(scope)));
-        self.ask(BULK_DEADLINE, |reply| Event::Bulk(order, Unmet::Reject, scope, reply)).await
+        self.ask(BULK_DEADLINE, |reply| Event::Bulk(order, Unmet::Reject, scope, self.permit.clone(), reply))
+            .await
     }
 }

@@ -128,7 +128,7 @@ impl ApiServer {
         loop {
             let mut trouble = None;
             if let Some(handle) = node_state.dispatcher() {
-                return Ok(Leader::Here(handle));
+                return Ok(Leader::Here(handle.restricted_to(self.permit.clone())));
             }
             match (via, node_state.leader_address()) {
                 (Via::Peer, _) => {

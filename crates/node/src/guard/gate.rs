@@ -192,9 +192,9 @@ impl Gate {
         self.log_limiter.lock().unwrap_or_else(PoisonError::into_inner).due(Instant::now())
     }
 
-    /// Returns true if commands that name no user run as this one.
-    pub(crate) fn runs_as(&self, user: &str) -> bool {
-        self.facts.runs_as.as_deref() == Some(user)
+    /// Returns the user that commands run as by default, or `None` if the node runs no commands.
+    pub(crate) fn default_user(&self) -> Option<&str> {
+        self.facts.runs_as.as_deref()
     }
 
     /// Names the users that may do everything without a file of access rules.

@@ -9,6 +9,9 @@
 //! **Invariant** every call of a client passes [`Guard`], and a call without a rule in [`requests`] does not compile. Calls that
 //! another node forwards were checked there: only nodes may send them.
 //!
+//! **Invariant** a request that can start a stored task carries the caller's [permit](proto::permit) to the leader, unless the caller
+//! is an operator.
+//!
 //! | module | contents |
 //! |---|---|
 //! | `directory` | names and groups of users |

@@ -112,6 +112,8 @@ table! {
     Retry: OwnTask,
     RetryWithDependents: OwnTask,
     RetryIgnoringDependencies: OwnTask,
+    // The caller chooses the permit.
+    Restricted: Operate,
     Watch: LookOwn,
     ScheduleOrder: OwnSchedule,
     Schedule: LookOwnSchedule,

@@ -12,6 +12,7 @@ use client::net::Origin;
 use clock::SharedClock;
 use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Via};
 use proto::audit::AuditAnswer;
+use proto::permit::Permit;
 use proto::task::TaskView;
 use tarpc::ServerError;
 use tarpc::context::Context;
@@ -122,6 +123,17 @@ where
         let grants =
             if ignores_grants { Grants::default() } else { self.gate.grants(&self.connection.caller) };
         Rights { role, grants }
+    }
+
+    /// Returns the permit of a caller that is not an operator.
+    fn permit(&self, rights: &Rights) -> Permit {
+        Permit {
+            who: self.who().to_owned(),
+            is_submitter: rights.role >= Role::Submitter,
+            submit: rights.grants.submit.iter().map(str::to_owned).collect(),
+            run: rights.grants.run.iter().map(str::to_owned).collect(),
+            default_user: self.gate.default_user().map(str::to_owned),
+        }
     }
 
     /// Returns true if the caller may be anybody behind a proxy that runs as root, which matters unless everybody may do everything.

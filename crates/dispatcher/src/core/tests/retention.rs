@@ -234,7 +234,8 @@ fn a_failure_keeps_its_dependents_and_the_states_of_their_prerequisites() {
     cluster.flood(100);
     cluster.finish(id(100), Succeeded);
     cluster.pass(Duration::from_secs(60));
-    let back = cluster.core.requeue(cluster.now, &id(100).to_string(), true, Unmet::Reject).expect("retried");
+    let back =
+        cluster.core.requeue(cluster.now, &id(100).to_string(), true, Unmet::Reject, None).expect("retried");
     assert_eq!((back.len(), cluster.shown(99), cluster.shown(50)), (51, Some(Queued), Some(Blocked)));
 
     cluster.finish(id(99), Failed);
@@ -360,7 +361,7 @@ fn a_retry_is_rejected_if_a_required_failure_is_no_longer_known() {
     spec.rules.get_or_insert_default().after.push(Dependency { task: id(1), on: Condition::Failure });
     cluster.core.submit(cluster.now, vec![(Submission { id: id(2), spec }, None)], &mut { u64::MAX });
     cluster.finish(id(2), Failed);
-    cluster.core.retry_task(cluster.now, id(1), Unmet::Reject).expect("retried");
+    cluster.core.retry_task(cluster.now, id(1), Unmet::Reject, None).expect("retried");
     cluster.finish(id(1), Succeeded);
     cluster.add(4, &[1]);
     cluster.finish(id(4), Failed);

@@ -15,7 +15,7 @@ use tarpc::server::Serve;
 
 use super::{Guard, mixed_up};
 use crate::guard::redact::{self, Viewer, redact};
-use crate::guard::requests::Rights;
+use crate::guard::requests::{Rights, refusal};
 
 impl<S> Guard<S>
 where
@@ -44,6 +44,9 @@ where
             ApiRequest::List { filter, .. } if rights.role == Role::Denied => {
                 ApiResponse::List(self.next_visible_page(caller, context, filter).await)
             }
+            request if rights.role < Role::Operator => {
+                self.serve_restricted(rights, context, request).await?
+            }
             request => Box::pin(self.inner.clone().serve(context, request)).await?,
         };
         if rights.role == Role::Operator {
@@ -67,6 +70,26 @@ where
             _ => {}
         }
         Ok(answer)
+    }
+
+    /// Serves a request, and attaches the caller's permit if the leader has to check it.
+    async fn serve_restricted(
+        &self,
+        rights: &Rights,
+        context: Context,
+        request: ApiRequest,
+    ) -> Result<ApiResponse, ServerError> {
+        let serve = |request| Box::pin(self.inner.clone().serve(context, request));
+        let Some(action) = proto::permit::action(&request).map(Box::new) else { return serve(request).await };
+        Ok(
+            match serve(ApiRequest::Restricted { via: Via::Client, permit: self.permit(rights), action })
+                .await?
+            {
+                ApiResponse::Restricted(Ok(response)) => *response,
+                ApiResponse::Restricted(Err(error)) => refusal(&request, error),
+                _ => refusal(&request, mixed_up()),
+            },
+        )
     }
 
     async fn redact_why(&self, caller: Viewer<'_>, context: Context, why: &mut Why) -> Result<(), ApiError> {

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::*;
 
-/// Each caller is a certificate. `delegate`, `app` and `demoted` have no role.
+/// Each caller is a certificate. `delegate` and `app` have no role.
 const RULES: &str = "
 operator = 'cert:ops'
 submitter = ['cert:submitter', 'cert:trusted']
@@ -14,7 +14,6 @@ reader = 'cert:reader'
 cert.delegate.run = ['backup', 'db-*']
 cert.trusted.run = 'backup'
 cert.app.submit = '*'
-cert.demoted.submit = 'shop.*'
 ";
 
 fn id(number: u128) -> TaskId {
@@ -31,16 +30,12 @@ fn tasks() -> Vec<TaskView> {
         "kind": "exec", "payload": br#"{"argv":["c0nfig"]}"#, "labels": { "zone": "c0nfig" },
         "rules": { "step": { "run": id(1), "job": "backup", "step": "copy" }, "on_failure": "c0nfig" },
     });
-    let worker = |rules: Value| json!({ "kind": "shop.x", "rules": rules });
     let specs = [
         ("delegate", run_of("backup")),
         ("delegate", step),
         ("delegate", run_of("revoked")),
         ("delegate", json!({ "kind": "noop" })),
         ("ops", run_of("backup")),
-        ("submitter", run_of("backup")),
-        ("demoted", worker(json!({ "worker": true }))),
-        ("demoted", worker(json!({ "worker": true, "on_failure": "id", "after": [{ "task": id(7) }] }))),
     ];
     let view = |((owner, mut spec), number): ((&str, Value), u128)| {
         spec["owner"] = format!("cert:{owner}").into();
@@ -63,7 +58,7 @@ fn respond(request: ApiRequest) -> ApiResponse {
         ApiRequest::List { filter, .. } => {
             let mut tasks = tasks();
             tasks.retain(|task| filter.kind.as_ref().is_none_or(|kind| *kind == task.spec.kind));
-            ApiResponse::List(Ok(TaskPage { tasks, total: Some(8), next: None }))
+            ApiResponse::List(Ok(TaskPage { tasks, total: Some(5), next: None }))
         }
         ApiRequest::Schedule { .. } => {
             ApiResponse::Schedule(Err(ApiError::new(ApiErrorKind::NotFound, "none")))
@@ -86,6 +81,9 @@ fn respond(request: ApiRequest) -> ApiResponse {
             let run =
                 |task| json!({ "task": task, "params": { "volume": "s3cret" }, "round": 0, "steps": [step] });
             ApiResponse::Run(find(&id).map(|task| serde_json::from_value(run(task)).unwrap()))
+        }
+        ApiRequest::Restricted { via, action, .. } => {
+            ApiResponse::Restricted(Ok(Box::new(respond(proto::permit::request(via, *action)))))
         }
         // Any other response shows that the guard has passed the request on.
         _ => ApiResponse::SetPriority(Ok(())),
@@ -201,28 +199,6 @@ async fn a_run_grant_reaches_only_own_runs_of_granted_jobs() {
     let listed = scene.call("delegate", "List", json!({ "filter": { "job": "backup" } })).await;
     let ApiResponse::List(Ok(page)) = listed else { panic!("{listed:?}") };
     assert_eq!((page.tasks.iter().map(|task| task.id).collect(), page.total), (vec![id(1), id(2)], None));
-}
-
-#[tokio::test]
-async fn a_retry_does_not_revive_what_its_caller_can_no_longer_submit() {
-    let bulk = |action: &str, filter: Value| json!({ "order": { "action": action, "filter": filter } });
-    let ignoring = |with_dependents: bool| json!({ "id": id(7), "with_dependents": with_dependents });
-    let rows = vec![
-        ("submitter", "Retry", json!({ "id": id(6) }), "cannot run job"),
-        ("submitter", "Cancel", json!({ "id": id(6) }), ""),
-        ("submitter", "Bulk", bulk("retry", json!({})), "cannot run job"),
-        ("submitter", "Bulk", bulk("retry", json!({ "kind": "exec" })), ""),
-        ("trusted", "Bulk", bulk("retry", json!({})), ""),
-        ("demoted", "Retry", json!({ "id": id(7) }), ""),
-        ("demoted", "Retry", json!({ "id": id(8) }), "shell commands"),
-        ("demoted", "RetryWithDependents", json!({ "id": id(7) }), "shell commands"),
-        ("demoted", "RetryIgnoringDependencies", ignoring(true), "shell commands"),
-        ("demoted", "RetryIgnoringDependencies", ignoring(false), ""),
-        ("demoted", "Bulk", bulk("retry", json!({ "kind": "shop.x" })), "shell commands"),
-        ("demoted", "Bulk", bulk("retry", json!({ "kind": "shop.y" })), ""),
-        ("demoted", "Bulk", bulk("cancel", json!({})), ""),
-    ];
-    Scene::with_jobs().await.check(rows).await;
 }
 
 #[tokio::test]

@@ -13,6 +13,7 @@ use proto::failures::{GroupAction, group_id};
 use proto::job::RunQuery;
 use proto::level::FinishUpgrade;
 use proto::operate::{OperateOrder, Said};
+use proto::permit::{Action, Permit};
 use proto::rollback::AcceptRollback;
 use proto::schedule::ScheduleOrder;
 use proto::task::TaskSpec;
@@ -24,14 +25,14 @@ use super::*;
 
 /// Least role that may make a call with a task of root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Least {
+pub(super) enum Least {
     Reader,
     Submitter,
     Operator,
 }
 
 /// One call of each kind, about the task `task` of root, and the least role that it needs. None does harm.
-fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
+pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
     use Least::{Operator, Reader, Submitter};
     let id = task.to_string();
     let node: NodeId = "nobody-here".parse().unwrap();
@@ -60,6 +61,14 @@ fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::Retry { via, id: id.clone() }, Operator),
         (ApiRequest::RetryWithDependents { via, id: id.clone() }, Operator),
         (ApiRequest::RetryIgnoringDependencies { via, id: id.clone(), with_dependents: false }, Operator),
+        (
+            ApiRequest::Restricted {
+                via,
+                permit: Permit::default(),
+                action: Box::new(Action::Retry("ffffffff".to_owned())),
+            },
+            Operator,
+        ),
         (ApiRequest::Watch { via, tasks: vec![(task, 0)], patience_ms: 0 }, Reader),
         (
             ApiRequest::ScheduleOrder { via, order: ScheduleOrder::Pause("of-root".parse().unwrap()) },

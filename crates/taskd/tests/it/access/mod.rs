@@ -4,10 +4,12 @@
 //! | module | proves |
 //! |---|---|
 //! | `calls` | every call of the API, by every role, through every way in |
+//! | `execution` | every request that causes execution applies the current role and grants |
 //! | `rights` | what people are told, what they see of others' tasks, and what they may do with their own |
 //! | `modes` | how a node was started, and reloaded, decides who may use it |
 
 mod calls;
+mod execution;
 mod modes;
 mod rights;
 

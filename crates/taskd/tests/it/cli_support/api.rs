@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use proto::api::{Api, ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Via, Why};
+use proto::api::{
+    Api, ApiError, ApiErrorKind, ApiResponse, ListFilter, Submission, Submitted, TaskPage, Via, Why,
+};
 use proto::archive::{TrendQuery, Trends};
 use proto::audit::{AuditFilter, AuditPage};
 use proto::bulk::{BulkDone, BulkOrder};
@@ -15,6 +17,7 @@ use proto::job::{JobList, JobName, RunQuery, RunView};
 use proto::level::{FinishUpgrade, UpgradeFinished};
 use proto::notify::TargetStatus;
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
+use proto::permit::{Action, Permit};
 use proto::rollback::{AcceptRollback, RollbackAccepted};
 use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
@@ -353,6 +356,16 @@ impl Api for Fake {
 
     async fn adopt_archive(self, _: Context, _: Via, _: ClusterId) -> Result<(), ApiError> {
         Ok(())
+    }
+
+    async fn restricted(
+        self,
+        _: Context,
+        _: Via,
+        _: Permit,
+        _: Box<Action>,
+    ) -> Result<Box<ApiResponse>, ApiError> {
+        Err(ApiError::forbidden("only nodes send this request"))
     }
 
     async fn release_node(self, _: Context, _: Via, node: NodeId) -> Result<NodeReleased, ApiError> {

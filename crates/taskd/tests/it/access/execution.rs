@@ -1,0 +1,376 @@
+//! Every request that can cause execution, under every role and grant.
+//!
+//! The user `daemon` creates tasks and schedules as an operator, and is then demoted. It sends its requests to a follower. The cluster
+//! is paused, so a request has caused execution if it leaves a task unfinished or a schedule active.
+
+use futures::future::join_all;
+use nix::sys::signal::Signal;
+use proto::TaskId;
+use proto::api::Via;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::released::release::Release;
+use crate::support::Cluster;
+
+const ROLES: [&str; 4] = ["operator", "submitter", "reader", "none"];
+const GRANTS: [&str; 4] = ["none", "work", "submit", "run"];
+
+/// The requests that start a particular task, each with the name of its call.
+const REQUESTS: [(&str, Request); 12] = [
+    ("submit", Request::Submit),
+    ("retry", Request::Retry),
+    ("retry_with_dependents", Request::Retry),
+    ("retry_with_dependents", Request::RetryDependency),
+    ("retry_ignoring_dependencies", Request::Retry),
+    ("retry_ignoring_dependencies", Request::RetryDependency),
+    ("bulk", Request::Bulk),
+    ("bulk_ignoring_dependencies", Request::Bulk),
+    ("bulk_group", Request::Group),
+    ("schedule_order", Request::AddSchedule),
+    ("schedule_order", Request::Resume),
+    ("schedule_order", Request::Trigger),
+];
+
+/// The calls that can start tasks, scripts or deliveries of any owner, and that no grant permits.
+const FOR_OPERATORS: &str = "restricted config_apply config_change operate pause_kind release_node accept_rollback vip_order notify_test";
+
+/// The calls that start nothing. A cancellation only releases dependents that were authorized when they were submitted.
+const START_NOTHING: &str = "show list why cancel watch schedule schedules output status handover set_priority vips vip_why \
+    config_get config_history operations finish_upgrade forget_node incarnation audit changes compare_tasks workers wait jobs \
+    run acknowledge notify_targets trends failures adopt_archive";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Request {
+    Submit,
+    Retry,
+    /// Retries a worker task, on which the task under test depends.
+    RetryDependency,
+    Bulk,
+    Group,
+    AddSchedule,
+    Resume,
+    Trigger,
+}
+
+/// Returns each kind of task, and whether a caller with this role and grant can submit it.
+fn tasks(role: &str, grant: &str) -> [(Value, bool); 9] {
+    let is_operator = role == "operator";
+    let is_submitter = is_operator || role == "submitter";
+    let command = |user: &str, padding: usize, rules: Value| {
+        let payload = json!({ "argv": ["true", "x".repeat(padding)], "user": user }).to_string();
+        json!({ "kind": "exec", "payload": payload, "rules": rules })
+    };
+    let job = |priority: i32| json!({ "kind": "job", "payload": "{}", "priority": priority, "rules": { "job": "backup" } });
+    [
+        (worker_task(), is_submitter || grant == "submit"),
+        (json!({ "kind": "mail.send", "rules": { "worker": true } }), is_submitter),
+        (json!({ "kind": "shop.charge", "rules": { "worker": true, "on_failure": "true" } }), is_submitter),
+        (command("games", 0, json!({})), is_submitter),
+        (command("root", 0, json!({})), is_operator),
+        // The leader stores this payload outside the task's record.
+        (command("root", 8_000, json!({})), is_operator),
+        (command("root", 0, json!({ "fan_out": { "all_nodes": true } })), is_operator),
+        (job(0), is_operator || grant == "run"),
+        (job(1), is_operator || is_submitter && grant == "run"),
+    ]
+}
+
+fn worker_task() -> Value {
+    json!({ "kind": "shop.charge", "rules": { "worker": true } })
+}
+
+fn rules(role: &str, grant: &str) -> String {
+    let roles = match role {
+        "operator" => "operator = ['user:root', 'user:daemon']".to_owned(),
+        "none" => "operator = 'user:root'".to_owned(),
+        _ => format!("operator = 'user:root'\n{role} = 'user:daemon'"),
+    };
+    match grant {
+        "none" => roles,
+        "run" => format!("{roles}\nuser.daemon.run = 'backup'"),
+        _ => format!("{roles}\nuser.daemon.{grant} = 'shop.*'"),
+    }
+}
+
+/// One request for one task.
+#[derive(Debug)]
+struct Case {
+    call: &'static str,
+    request: Request,
+    spec: Value,
+    id: TaskId,
+    dependency: TaskId,
+    starts: bool,
+}
+
+impl Case {
+    /// Returns `None` if the request does not support the task.
+    fn new(
+        (call, request): (&'static str, Request),
+        (mut spec, can_submit): (Value, bool),
+        role: &str,
+    ) -> Option<Self> {
+        let [id, dependency] = [(); 2].map(|()| TaskId::from_u128(rand::random()));
+        spec["name"] = json!(id);
+        // A `run` grant alone permits neither dependencies nor schedules, and bulk requests need a role.
+        let has_only_run_grant = spec["kind"] == "job" && ["reader", "none"].contains(&role);
+        let is_supported = match request {
+            Request::Submit | Request::Retry => true,
+            Request::Bulk => !(has_only_run_grant && role == "none"),
+            // A task without attempts can fail only by its queue timeout, and a run does not wait in the queue.
+            Request::Group if spec["kind"] == "job" || spec["rules"]["fan_out"].is_object() => return None,
+            Request::Group => {
+                spec["rules"]["queue_timeout_ms"] = 1.into();
+                true
+            }
+            Request::RetryDependency => {
+                spec["rules"]["after"] = json!([{ "task": dependency }]);
+                !has_only_run_grant
+            }
+            _ if spec.to_string().len() > proto::schedule::ScheduleSpec::PAYLOAD_BYTES_MAX => return None,
+            Request::AddSchedule | Request::Resume | Request::Trigger => !has_only_run_grant,
+        };
+        Some(Self { call, request, spec, id, dependency, starts: can_submit && is_supported })
+    }
+
+    fn submission(&self) -> Value {
+        json!({ "tasks": [{ "id": self.id, "spec": self.spec }] })
+    }
+
+    fn schedule(&self) -> Value {
+        let spec = json!({ "cron": "@yearly", "task": self.spec });
+        json!({ "order": { "add": { "name": self.id, "id": self.id, "spec": spec, "replace": false } } })
+    }
+
+    async fn prepare(&self, owner: &Raw) {
+        let calls = match self.request {
+            Request::Submit | Request::AddSchedule => return,
+            Request::Retry | Request::Bulk => {
+                vec![("submit", self.submission()), ("cancel", json!({ "id": self.id }))]
+            }
+            Request::Group => vec![("submit", self.submission())],
+            Request::RetryDependency => vec![
+                ("submit", json!({ "tasks": [{ "id": self.dependency, "spec": worker_task() }] })),
+                ("cancel", json!({ "id": self.dependency })),
+                ("submit", self.submission()),
+            ],
+            Request::Resume | Request::Trigger => {
+                vec![
+                    ("schedule_order", self.schedule()),
+                    ("schedule_order", json!({ "order": { "pause": self.id } })),
+                ]
+            }
+        };
+        for (call, arguments) in calls {
+            let response = owner.send(call, arguments).await;
+            assert!(
+                response["Err"].is_null() && response["Ok"][0]["refused"].is_null(),
+                "{self:?}: {response}"
+            );
+        }
+        until("the task has finished", SOON, async || (!self.has_started(owner).await).then_some(())).await;
+    }
+
+    async fn check(&self, caller: &Raw, root: &Raw, rights: &str) {
+        let filter =
+            json!({ "kind": self.spec["kind"], "name": self.id, "states": ["cancelled", "timed_out"] });
+        let order = json!({ "action": "retry", "filter": filter, "expect": 1 });
+        let arguments = match self.request {
+            Request::Submit => self.submission(),
+            Request::Retry => json!({ "id": self.id, "with_dependents": false }),
+            Request::RetryDependency => json!({ "id": self.dependency, "with_dependents": true }),
+            Request::Bulk => json!({ "order": order }),
+            Request::Group => {
+                let groups = root.send("failures", json!({ "kind": self.spec["kind"] })).await;
+                let id: proto::failures::GroupId =
+                    groups["Ok"]["groups"][0]["id"].as_str().unwrap().parse().unwrap();
+                json!({ "order": order, "scope": { "id": id } })
+            }
+            Request::AddSchedule => self.schedule(),
+            Request::Resume => json!({ "order": { "resume": self.id } }),
+            Request::Trigger => json!({ "order": { "trigger": { "name": self.id, "task": self.id } } }),
+        };
+        let response = caller.send(self.call, arguments).await.to_string();
+        let is_reported =
+            ["permission denied", "belongs to another owner"].iter().any(|text| response.contains(text));
+        assert_eq!(
+            (self.has_started(root).await, is_reported),
+            (self.starts, !self.starts),
+            "{rights}: {response}: {self:?}"
+        );
+    }
+
+    async fn has_started(&self, operator: &Raw) -> bool {
+        if matches!(self.request, Request::AddSchedule | Request::Resume) {
+            return operator.send("schedule", json!({ "name": self.id })).await["Ok"]["paused"] == false;
+        }
+        let task = operator.send("show", json!({ "id": self.id })).await;
+        // A retry records the previous final state as a step.
+        task["Ok"].is_object() && task["Ok"]["finished_ms"].is_null()
+            || task["Ok"]["steps"].to_string().contains("timed_out")
+    }
+}
+
+/// A network whose connections belong to one user.
+#[derive(Debug)]
+struct AsUser(u32);
+
+impl Network for AsUser {
+    fn bind(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Acceptor>>> {
+        Tcp.bind(address)
+    }
+
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
+        let open = || {
+            become_user(self.0);
+            std::net::TcpStream::connect(address).unwrap()
+        };
+        let stream = thread::scope(|scope| scope.spawn(open).join().unwrap());
+        Box::pin(async move {
+            stream.set_nonblocking(true)?;
+            stream.set_nodelay(true)?;
+            Ok(Box::new(tokio::net::TcpStream::from_std(stream)?) as Box<dyn Duplex>)
+        })
+    }
+}
+
+impl Raw {
+    async fn open(user: u32, address: &str, drivers: &mut JoinSet<()>) -> Self {
+        let network: SharedNetwork = Arc::new(AsUser(user));
+        let connection = connect::<Self>(&network, address, &Identity::client(), SOON).await.unwrap();
+        drivers.spawn(connection.dispatch);
+        connection.client
+    }
+
+    /// Makes a call, and returns its result as JSON.
+    async fn send(&self, call: &str, mut arguments: Value) -> Value {
+        let variant: String = call.split('_').map(|word| word[..1].to_uppercase() + &word[1..]).collect();
+        arguments["via"] = "client".into();
+        let request = serde_json::from_value(json!({ &variant: arguments })).unwrap();
+        let mut context = tarpc::context::current();
+        context.deadline = Instant::now() + SOON;
+        json!(self.0.call(context, request).await.unwrap())[variant].take()
+    }
+}
+
+/// Checks `requests` under every role and grant. The leader runs the binary `leader`.
+async fn check_table(leader: &Path, requests: &[(&'static str, Request)]) {
+    let dir = tempfile::tempdir().unwrap();
+    let (access, jobs) = (dir.path().join("access.toml"), dir.path().join("jobs.toml"));
+    std::fs::write(&access, rules("operator", "none")).unwrap();
+    std::fs::write(&jobs, "job.backup.step.copy.command = ['true']").unwrap();
+    let mut cluster = Cluster::prepare(2, |config| {
+        config.set_quoted("access.file", &access);
+        config.set_quoted("exec.user", "games");
+        config.set("exec.users", "['root']");
+    })
+    .await;
+    cluster.nodes[0].program = leader.to_owned();
+    for members in 1..=2 {
+        cluster.nodes[members - 1].spawn();
+        cluster.healthy(members).await;
+    }
+    for command in [&["config", "apply", jobs.to_str().unwrap()][..], &["cluster", "pause"]] {
+        let ran = cluster.cli(command).await;
+        assert_eq!(ran.code, 0, "{ran:?}");
+    }
+    let (follower, mut drivers) = (&cluster.nodes[1], JoinSet::new());
+    let root = Raw::open(ROOT, &cluster.nodes[0].address, &mut drivers).await;
+    let caller = Raw::open(DAEMON, &follower.address, &mut drivers).await;
+    until("the job exists", SOON, async || root.send("jobs", json!({})).await["Ok"]["jobs"].get(0).map(drop))
+        .await;
+
+    let mut table = Vec::new();
+    for (role, grant) in ROLES.into_iter().flat_map(|role| GRANTS.map(|grant| (role, grant))) {
+        let cases = requests
+            .iter()
+            .flat_map(|request| tasks(role, grant).map(|task| Case::new(*request, task, role)));
+        let cases: Vec<_> = cases.flatten().collect();
+        join_all(cases.iter().map(|case| case.prepare(&caller))).await;
+        table.push((role, grant, cases));
+    }
+    for (reloads, (role, grant, cases)) in (1..).zip(table) {
+        // The leader keeps the original rules: those of the receiving node decide.
+        std::fs::write(&access, rules(role, grant)).unwrap();
+        follower.signal(Signal::SIGHUP);
+        follower.logged("SIGHUP: ", reloads, SOON).await;
+        let rights = format!("role {role}, grant {grant}");
+        // The leader queues at most 16 bulk requests.
+        for cases in cases.chunks(16) {
+            join_all(cases.iter().map(|case| case.check(&caller, &root, &rights))).await;
+        }
+        check_other_calls(&caller, &follower.address, role, grant).await;
+    }
+}
+
+/// Checks the calls that do not name the tasks that they start.
+async fn check_other_calls(caller: &Raw, address: &str, role: &str, grant: &str) {
+    let request = proto::worker::SyncRequest {
+        kinds: vec!["shop.idle".to_owned()],
+        leaving: true,
+        ..Default::default()
+    };
+    let session = json!({ "id": TaskId::from_u128(1) });
+    let synced = caller.send("worker_sync", json!({ "session": session, "request": request })).await;
+    assert_eq!(
+        synced["Err"]["code"] != "forbidden",
+        role == "operator" || grant == "work",
+        "{role}, {grant}: {synced}"
+    );
+
+    let names: BTreeSet<_> = FOR_OPERATORS.split(' ').map(|call| format!("Api.{call}")).collect();
+    let calls = super::calls::calls(Via::Client, TaskId::from_u128(1)).into_iter().map(|(call, _)| call);
+    let denied = refused(DAEMON, address, calls.filter(|call| names.contains(call.name())).collect());
+    assert_eq!(denied, if role == "operator" { BTreeSet::new() } else { names }, "{role}, {grant}");
+}
+
+#[tokio::test]
+async fn current_rights_decide_every_request_that_causes_execution() {
+    let listed = [FOR_OPERATORS, START_NOTHING, "worker_sync"].into_iter().flat_map(str::split_whitespace);
+    let listed: BTreeSet<_> = listed.chain(REQUESTS.map(|(call, _)| call)).collect();
+    for line in include_str!("../../../../proto/src/api.rs").lines() {
+        if let Some((call, _)) = line.trim().strip_prefix("async fn ").and_then(|rest| rest.split_once('(')) {
+            assert!(listed.contains(call), "add {call} to REQUESTS, FOR_OPERATORS or START_NOTHING");
+        }
+    }
+    check_table(Path::new(TASKD), &REQUESTS).await;
+}
+
+#[tokio::test]
+#[ignore = "long: repeats the table with the binary of release 0.3.0"]
+async fn current_rights_decide_under_a_leader_of_release_3() {
+    let release = Release::all().into_iter().find(|release| release.name() == "3").unwrap();
+    let known: Vec<_> = REQUESTS.into_iter().filter(|(_, request)| *request != Request::Group).collect();
+    check_table(&release.program(), &known).await;
+}
+
+#[tokio::test]
+async fn doctor_lists_the_schedules_that_their_owner_could_no_longer_create() {
+    let dir = tempfile::tempdir().unwrap();
+    let (address, access) = (free_addresses(1).remove(0), dir.path().join("access.toml"));
+    let taskd = Program::copied_to(dir.path());
+    let mut node = guarded(dir.path(), &address, |config| config.set("exec.users", "['root']"));
+    std::fs::write(&access, rules("operator", "none")).unwrap();
+    node.spawn();
+    healthy(&node).await;
+    for (name, user) in [("as-games", "games"), ("as-root", "root")] {
+        let added = taskd.run(
+            DAEMON,
+            &address,
+            &["schedule", "add", name, "--cron", "@yearly", "--user", user, "--", "true"],
+        );
+        assert_eq!(added.code, 0, "{added:?}");
+    }
+    for (role, expected) in [
+        ("operator", "all owners could still create their schedules"),
+        ("submitter", "user:daemon cannot run commands as root, but owns these schedules: as-root"),
+        ("reader", "user:daemon cannot add schedules, but owns these schedules: as-games, as-root"),
+    ] {
+        std::fs::write(&access, rules(role, "none")).unwrap();
+        let config = node.config_path().to_str().unwrap();
+        let report = taskd.run(ROOT, &address, &["doctor", "--config", config, "-o", "json"]);
+        assert!(report.stdout.contains(expected), "{report:?}");
+    }
+    node.stop().await;
+}
