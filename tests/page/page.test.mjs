@@ -77,6 +77,22 @@ test("all that match are retried, with their number first and what became of eac
   assert.deepEqual(page.wrong, []);
 });
 
+test("a bulk retry reports archived tasks and retries every page of them", { skip: real }, async () => {
+  const page = await browser.page(`${browser.at("huge")}#tasks?q=block-097&state=failed,dead`);
+  await page.route("**/tasks/bulk", (route) => {
+    const { filter, expect } = route.request().postDataJSON();
+    const pages = { log: { matched: 0, next: "first" }, first: { matched: 4, next: "last" }, last: { matched: 3 } };
+    const result = filter.history ? pages[filter.cursor ?? "log"] : { matched: 20, omitted: { archived: 7 } };
+    return route.fulfill({ json: { done: expect ? result.matched : 0, refused: [], refused_more: 0, as_of_ms: 1, ...result } });
+  });
+  await page.locator(".tasks tbody input").first().click();
+  for (const name of ["Select all matching", "Retry 20", "Retry 20 tasks"]) await page.getByRole("button", { name }).click();
+  await page.locator(".notice", { hasText: "Not included: 7 tasks in the archive" }).waitFor();
+  for (const name of ["Retry archived tasks", "Retry 7 tasks"]) await page.getByRole("button", { name }).click();
+  await page.locator(".notice", { hasText: "7 tasks requeued" }).waitFor();
+  assert.deepEqual(page.wrong, []);
+});
+
 test("a retry respects dependencies and offers the cancelled dependents", { skip: !real }, async () => {
   const url = browser.at("night");
   const page = await browser.page(url);

@@ -78,6 +78,19 @@ impl Handle {
         self.query(async move { queries.list(filter).await }.boxed()).await
     }
 
+    /// Like [`list`](Self::list), for the tasks of `owner` if it is set. The cursor then names no task of another owner.
+    ///
+    /// # Errors
+    /// Fails with `Invalid` if the cursor is malformed.
+    pub async fn list_owned(
+        &self,
+        filter: ListFilter,
+        owner: Option<Box<str>>,
+    ) -> Result<TaskPage, ApiError> {
+        let queries = self.queries.clone();
+        self.query(async move { queries.list_owned(filter, owner).await }.boxed()).await
+    }
+
     /// Returns up to `bytes_max` bytes of the output of the attempt that `record` describes, from `offset` on.
     ///
     /// # Errors

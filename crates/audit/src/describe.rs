@@ -295,6 +295,7 @@ fn bulk_order(order: &BulkOrder, on: &mut Vec<String>) -> String {
         named("schedule", filter.schedule.as_ref().map(ToString::to_string)),
         named("job", filter.job.as_ref().map(ToString::to_string)),
         named("run", filter.run.as_ref().map(ToString::to_string)),
+        filter.history.then(|| "including the archive".to_owned()),
         filter.without_steps.then(|| "without steps".to_owned()),
         filter.unacknowledged.then(|| "unacknowledged".to_owned()),
         named("since", filter.since_ms.map(|ms| ms.to_string())),

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use client::{CallError, Client};
 use proto::api::ApiErrorKind;
-use proto::bulk::{BulkAction, BulkDone, BulkOrder};
+use proto::bulk::{BulkAction, BulkDone, BulkOrder, append, reason};
 use proto::failures::GroupAction;
 use text::count;
 use tokio::time::Instant;
 
-use super::args::ManyArgs;
+use super::args::{ManyArgs, RetryArgs};
 use super::failure::Failure;
 use super::output::{self, Output, json, tasks};
 use crate::exit::Exit;
@@ -28,15 +28,17 @@ pub(super) struct Request {
     pub(super) dry_run: bool,
 }
 
-/// Cancels or retries the tasks that match the filter in `args`.
+/// Cancels the tasks that match the filter in `args`, or retries them if `retry` is set.
 pub(super) async fn run(
     client: &Client,
     output: Output,
-    action: BulkAction,
     args: &ManyArgs,
-    ignore_dependencies: bool,
+    retry: Option<&RetryArgs>,
 ) -> Result<Exit, Failure> {
-    let filter = args.filter.filter();
+    let mut filter = args.filter.filter();
+    filter.history = retry.is_some_and(|args| args.history);
+    let ignore_dependencies = retry.is_some_and(|args| args.ignore_dependencies);
+    let action = if retry.is_some() { BulkAction::Retry } else { BulkAction::Cancel };
     let order = BulkOrder { action, filter, expect: None, owner: None, as_of_ms: None };
     let action = if action == BulkAction::Retry { GroupAction::Retry } else { GroupAction::Cancel };
     let send = async |order: &BulkOrder| {
@@ -56,25 +58,79 @@ pub(super) async fn count_and_apply(
     send: impl AsyncFn(&BulkOrder) -> Result<BulkDone, CallError>,
 ) -> Result<Exit, Failure> {
     let (mut order, action) = (args.order, args.action.as_str());
-    let counted = send(&order).await?;
+    let counted = all_pages(&order, async |order| Ok(send(order).await?)).await?;
     let matching = tasks(counted.matched);
     if args.dry_run || counted.matched == 0 {
         let text = || match counted.matched {
+            0 if !counted.omitted.is_empty() => format!("no tasks to {action}"),
             0 => "no tasks match".to_owned(),
             1 => format!("1 task matches; rerun without --dry-run to {action} it"),
             _ => format!("{matching} match; rerun without --dry-run to {action} them"),
         };
-        output.either(|| json(&counted), text)?;
+        output.either(|| json(&counted), || text() + &omissions(&counted))?;
         return Ok(Exit::Ok);
     }
     if !args.yes {
+        omissions(&counted).lines().skip(1).for_each(output::say);
         confirm(&format!("{action} {matching}"))?;
     }
     (order.expect, order.as_of_ms) = (Some(counted.matched), Some(counted.as_of_ms));
-    let done = carry_out(&order, send).await?;
-    output.either(|| json(&done), || summary(args.action, &done))?;
+    let done = all_pages(&order, async |order| carry_out(order, &send).await).await?;
+    output.either(|| json(&done), || summary(args.action, &done) + &omissions(&done))?;
     let refused = done.refused.len() as u64 + done.refused_more;
     Ok(if refused == 0 { Exit::Ok } else { Exit::Failure })
+}
+
+/// Sends a request and its continuations, and adds up the results.
+async fn all_pages(
+    order: &BulkOrder,
+    send: impl AsyncFn(&BulkOrder) -> Result<BulkDone, Failure>,
+) -> Result<BulkDone, Failure> {
+    let mut total = send(order).await?;
+    let mut order = BulkOrder { as_of_ms: Some(total.as_of_ms), ..order.clone() };
+    while total.next.is_some() {
+        order.filter.after = total.next.take();
+        let page = send(&order).await.inspect_err(|_| {
+            if total.done > 0 {
+                output::say(&format!(
+                    "taskd: requeued at least {} before the following error",
+                    tasks(total.done)
+                ));
+            }
+        })?;
+        append(&mut total, page);
+    }
+    Ok(total)
+}
+
+/// Describes the tasks that a result does not include. Each line is preceded by a newline.
+fn omissions(done: &BulkDone) -> String {
+    let omitted = done.omitted.iter().map(|(key, count)| {
+        let why = match key.as_str() {
+            reason::ARCHIVED => "in the archive",
+            reason::CHANGED => "already retried or replaced",
+            reason::DENIED => "that you are not permitted to submit",
+            reason::LIMIT => "over the limit of the queue, a quota or the task log; rerun the command later",
+            reason::NO_PAYLOAD => {
+                "in the archive without a reusable payload (only worker tasks can be restored)"
+            }
+            reason::STEP => "in runs (steps are retried through their run)",
+            _ => "for other reasons",
+        };
+        format!("\nnot included: {} {why}", tasks(*count))
+    });
+    let warnings = done.warnings.iter().map(|warning| format!("\nwarning: {}", output::clean(warning)));
+    let hint = done
+        .omitted
+        .contains_key(reason::ARCHIVED)
+        .then(|| format!("\nhint: to include archived tasks, run {}", command_with("--history")));
+    omitted.chain(warnings).chain(hint).collect()
+}
+
+/// Returns the current command line with an additional flag.
+fn command_with(flag: &str) -> String {
+    let typed: Vec<_> = std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
+    super::hint::command(&typed, Some(flag), &[])
 }
 
 /// Prompts for confirmation of `action`, which starts with a verb.
@@ -83,9 +139,7 @@ pub(super) async fn count_and_apply(
 /// The user declines, or there is no terminal.
 pub(super) fn confirm(action: &str) -> Result<(), Failure> {
     if !(io::stdin().is_terminal() && output::progress_is_seen()) {
-        let typed: Vec<_> =
-            std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
-        let line = super::hint::command(&typed, Some("--yes"), &[]);
+        let line = command_with("--yes");
         return Err(Failure::new(
             Exit::Usage,
             format!(

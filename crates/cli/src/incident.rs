@@ -43,11 +43,12 @@ pub(super) async fn failure(
             output.either(|| json(&list), || describe(&list))?;
             return Ok(Exit::Ok);
         }
-        FailureCommand::Retry(args) => (GroupAction::Retry, args, None),
+        FailureCommand::Retry { args, .. } => (GroupAction::Retry, args, None),
         FailureCommand::Cancel(args) => (GroupAction::Cancel, args, None),
         FailureCommand::Ack { args, reason } => (GroupAction::Acknowledge, args, reason.clone()),
     };
-    let (order, scope) = action.request(group.clone(), reason);
+    let (mut order, scope) = action.request(group.clone(), reason);
+    order.filter.history = matches!(command, FailureCommand::Retry { history: true, .. });
     let send = async |order: &BulkOrder| incidents::bulk_group(client, order, &scope).await;
     bulk::count_and_apply(output, bulk::Request { action, order, yes: *yes, dry_run: *dry_run }, send).await
 }

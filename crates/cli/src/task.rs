@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use client::{Client, JobCalls as _};
 use proto::audit::AuditEntry;
-use proto::bulk::BulkAction;
 use proto::job::is_run;
 use proto::placing::Placing;
 use proto::task::{Attempt, Retries, TaskSpec, TaskState, TaskView};
@@ -311,7 +310,7 @@ pub(super) async fn why(client: &Client, output: Output, args: &TaskId) -> Resul
 
 pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -> Result<Exit, Failure> {
     let Some(id) = &args.tasks.id else {
-        return bulk::run(client, output, BulkAction::Cancel, &args.tasks.many, false).await;
+        return bulk::run(client, output, &args.tasks.many, None).await;
     };
     let task = client.cancel(id).await?;
     changed(output, &task)?;
@@ -323,8 +322,7 @@ pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -
 
 pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> Result<Exit, Failure> {
     let Some(id) = &args.tasks.id else {
-        return bulk::run(client, output, BulkAction::Retry, &args.tasks.many, args.ignore_dependencies)
-            .await;
+        return bulk::run(client, output, &args.tasks.many, Some(args)).await;
     };
     if args.with_dependents {
         let ids = if args.ignore_dependencies {

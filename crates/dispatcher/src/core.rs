@@ -42,6 +42,7 @@ mod release;
 mod reports;
 mod requests;
 mod requeue;
+mod restore;
 mod reused_ids;
 mod revocations;
 mod runs;

@@ -8,6 +8,7 @@ mod events;
 mod feed;
 mod progress;
 mod purging;
+mod restore;
 mod workers;
 
 use std::collections::VecDeque;
@@ -76,6 +77,7 @@ enum Done {
         Reply<Result<Vec<Submitted>, ApiError>>,
     ),
     Results(Box<WorkerSync>, SyncReply),
+    Restore(Box<crate::event::Restore>, restore::RestoreReply),
     Started(NodeId, Vec<AttemptId>, StartResult),
     Asked(Box<(Ask, Result<Answer, AskFailure>)>),
     BodyDeleted(Result<(), BodyFailure>),
@@ -435,6 +437,7 @@ impl Driver {
                 self.body_batches -= 1;
                 self.open_sync(now, sync, reply);
             }
+            Done::Restore(request, reply) => self.finish_restore(now, *request, reply),
             Done::Started(node, attempts, result) => {
                 if let Err(seen) = self.core.started(now, &node, attempts, result) {
                     self.fail(format!("node {node} reported a newer leader (epoch {seen})"));

@@ -29,6 +29,18 @@ pub(crate) type Reply<T> = oneshot::Sender<T>;
 pub(crate) type SyncReply = Reply<Result<Incomplete<SyncResponse, InStart>, ApiError>>;
 pub(crate) type WaitReply = Reply<Result<Incomplete<WaitResponse, usize>, ApiError>>;
 
+/// A request to retry archived tasks.
+#[derive(Debug)]
+pub(crate) struct Restore {
+    pub(crate) tasks: Vec<task_store::Task>,
+    pub(crate) unmet: Unmet,
+    pub(crate) permit: Option<Arc<Permit>>,
+    /// The result so far.
+    pub(crate) done: BulkDone,
+    /// Excludes other such requests until this one has been applied, even if its caller disconnects.
+    pub(crate) _lock: OwnedSemaphorePermit,
+}
+
 /// Requests that a [`Handle`](crate::Handle) sends.
 #[derive(Debug)]
 pub(crate) enum Event {
@@ -100,6 +112,7 @@ pub(crate) enum Event {
     ArchiveBacklog(Reply<Result<Backlog, ApiError>>),
     ArchiveBatch(Reply<Result<Option<Incomplete<Batch, InBatch>>, ApiError>>),
     BatchArchived(BatchId, Reply<Result<(), ApiError>>),
+    Restore(Box<Restore>, Reply<Result<BulkDone, ApiError>>),
     Retained(Vec<TaskId>, Reply<Result<Vec<bool>, ApiError>>),
     /// Tests the log with an empty commit, at most once per this interval.
     ProbeLog(Duration),

@@ -3,6 +3,7 @@
 mod archive;
 mod incidents;
 mod jobs;
+pub(crate) mod restore;
 mod workers;
 
 use std::sync::{Arc, Weak};
@@ -61,6 +62,8 @@ pub struct Handle {
     pub(crate) clients: Arc<Clients>,
     /// The log, for reading large payloads and results. A handle can outlive its term, and must not keep the log open.
     pub(crate) log: Weak<dyn Log>,
+    /// Admits one [`restore`](Self::restore) at a time.
+    pub(crate) restoring: Arc<Semaphore>,
     pub(crate) permit: Option<Arc<Permit>>,
 }
 

@@ -82,6 +82,7 @@ pub use members::MemberInfo;
 
 mod handle;
 pub use handle::Handle;
+pub use handle::restore::{failure_group, is_restorable};
 
 mod event;
 

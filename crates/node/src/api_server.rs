@@ -50,6 +50,7 @@ use proto::{ClusterId, Incarnation, NodeId, TaskId};
 use tarpc::context::Context;
 
 use self::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done};
+use self::history::BulkCall;
 use self::leadership::priority_failed;
 use crate::config::Coordination;
 use crate::node_state::StateWatch;
@@ -433,8 +434,7 @@ impl Api for ApiServer {
 
     async fn bulk(self, context: Context, via: Via, order: BulkOrder) -> Result<BulkDone, ApiError> {
         self.leader_knows("change tasks by filter")?;
-        self.check_filter(&context, via, CallKind::Write, &order.filter).await?;
-        at_leader!(self, context, via, Write, bulk(order))
+        Box::pin(self.serve_bulk(context, via, order, BulkCall::Plain)).await
     }
 
     async fn bulk_ignoring_dependencies(
@@ -444,8 +444,7 @@ impl Api for ApiServer {
         order: BulkOrder,
     ) -> Result<BulkDone, ApiError> {
         self.leader_supports(level::THIRD, IGNORE_DEPENDENCIES)?;
-        self.check_filter(&context, via, CallKind::Write, &order.filter).await?;
-        at_leader!(self, context, via, Write, bulk_ignoring_dependencies(order))
+        Box::pin(self.serve_bulk(context, via, order, BulkCall::IgnoringDependencies)).await
     }
 
     async fn worker_sync(
@@ -492,8 +491,7 @@ impl Api for ApiServer {
         scope: GroupScope,
     ) -> Result<BulkDone, ApiError> {
         self.leader_supports(level::FOURTH, "group failures")?;
-        self.check_filter(&context, via, CallKind::Write, &order.filter).await?;
-        at_leader!(self, context, via, Write, bulk_group(order, scope))
+        Box::pin(self.serve_bulk(context, via, order, BulkCall::Group(scope))).await
     }
 
     async fn wait(

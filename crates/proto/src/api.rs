@@ -315,8 +315,8 @@ pub struct ListFilter {
     /// Matches only tasks that have not been acknowledged.
     #[serde(default)]
     pub unacknowledged: bool,
-    /// Lists only finished tasks, sorted by finish time, and includes those in the archive. Requires feature level 3, and is
-    /// rejected in bulk operations.
+    /// Lists only finished tasks, sorted by finish time, and includes those in the archive. Requires feature level 3. In a bulk
+    /// retry, it requires level 4; other bulk operations reject it.
     #[serde(default)]
     pub history: bool,
     /// Matches tasks accepted at or after this time, in Unix milliseconds.

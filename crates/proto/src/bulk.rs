@@ -1,11 +1,12 @@
 //! Orders that cancel or retry all tasks that match a filter.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::TaskId;
-use crate::api::ListFilter;
+use crate::api::{ApiError, ApiErrorKind, ListFilter};
 
 /// The maximum number of rejected tasks listed in a [`BulkDone`].
 pub const REFUSED_MAX: usize = 100;
@@ -15,7 +16,8 @@ pub const REFUSED_MAX: usize = 100;
 pub struct BulkOrder {
     /// The action to apply to the tasks.
     pub action: BulkAction,
-    /// Selects the tasks. The request applies to all matching tasks, so `after` and `limit` must not be set.
+    /// Selects the tasks. The request applies to all matching tasks, so `limit` must not be set. A retry with `history`
+    /// includes archived worker tasks and proceeds in pages: set `after` to [`BulkDone::next`], and `as_of_ms`, to continue it.
     #[serde(default)]
     pub filter: ListFilter,
     /// The maximum number of tasks that may match. If more tasks match, none is changed. If not set, the tasks are only counted.
@@ -79,6 +81,71 @@ pub struct BulkDone {
     /// dependents.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub with_cancelled_dependents: Vec<TaskId>,
+    /// The number of tasks that match the filter but were not changed, by reason. Later releases may add reasons.
+    ///
+    /// `denied`, `limit` and `other` count the rejected tasks, and `changed` counts archived tasks that another request has
+    /// retried. `matched` does not include the others: `archived` tasks require `history` in the filter, `no_payload` tasks cannot
+    /// be restored from the archive, and a `step` is retried through its run.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub omitted: BTreeMap<String, u64>,
+    /// The reasons why further tasks may match that were not counted, each as a sentence.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// The cursor with which a retry that includes the archive continues. Not set on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+/// The keys of [`BulkDone::omitted`].
+pub mod reason {
+    /// The task is only in the archive, which the request does not include.
+    pub const ARCHIVED: &str = "archived";
+    /// The archived task has been retried, or its ID reused, since it matched.
+    pub const CHANGED: &str = "changed";
+    /// The caller could not submit the task.
+    pub const DENIED: &str = "denied";
+    /// The queue, a quota or the task log is full.
+    pub const LIMIT: &str = "limit";
+    /// The archived task is not a worker task, or has lost its payload.
+    pub const NO_PAYLOAD: &str = "no_payload";
+    /// The task was rejected for another reason.
+    pub const OTHER: &str = "other";
+    /// The task is a step of a run.
+    pub const STEP: &str = "step";
+}
+
+/// Counts `count` omitted tasks.
+pub fn omit(done: &mut BulkDone, reason: &str, count: u64) {
+    if count > 0 {
+        *done.omitted.entry(reason.to_owned()).or_default() += count;
+    }
+}
+
+/// Records that the action was rejected for a task.
+pub fn reject(done: &mut BulkDone, id: TaskId, error: ApiError) {
+    let reason = match error.kind {
+        _ if error.is_forbidden() => reason::DENIED,
+        ApiErrorKind::Full => reason::LIMIT,
+        _ => reason::OTHER,
+    };
+    omit(done, reason, 1);
+    if done.refused.len() < REFUSED_MAX {
+        done.refused.push(BulkRefused { id, message: error.message });
+    } else {
+        done.refused_more += 1;
+    }
+}
+
+/// Adds the result of a page of the archive to those of the earlier pages.
+pub fn append(total: &mut BulkDone, page: BulkDone) {
+    total.matched += page.matched;
+    total.done += page.done;
+    total.refused.extend(page.refused);
+    total.refused_more += page.refused_more + total.refused.len().saturating_sub(REFUSED_MAX) as u64;
+    total.refused.truncate(REFUSED_MAX);
+    page.omitted.iter().for_each(|(reason, count)| omit(total, reason, *count));
+    total.warnings.extend(page.warnings);
+    total.next = page.next;
 }
 
 /// A task that matched a [`BulkOrder`] but could not be changed.

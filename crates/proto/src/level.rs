@@ -69,6 +69,9 @@ pub const JOBS_ARE: &str = "jobs";
 /// Name of the archive's features in messages.
 pub const HISTORY_ARE: &str = "history and trends";
 
+/// Description of bulk retries that include the archive, which require [`FOURTH`], as an argument for [`Levels::require`].
+pub const ARCHIVED_RETRIES_ARE: &str = "retries of archived tasks";
+
 /// Description of [notifications](crate::notify), which require [`THIRD`], as an argument for [`Levels::require`].
 pub const NOTIFICATIONS_ARE: &str = "notifications and acknowledgments";
 

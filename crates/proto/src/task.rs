@@ -449,7 +449,7 @@ pub struct TaskView {
     /// The author, reason and time of the acknowledgment of the task's failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<Box<Said>>,
-    /// Whether the task exists only in the archive, so that it can no longer be retried or acknowledged. Omitted if false.
+    /// Whether the task exists only in the archive, so that it can only be retried in bulk. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub archived: bool,
 }

@@ -15,6 +15,7 @@ mod page;
 mod queries;
 #[cfg(test)]
 mod released;
+mod restored;
 mod returned;
 mod run;
 mod schedule;

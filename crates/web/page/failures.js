@@ -31,8 +31,12 @@ export async function readFailures() {
 async function apply(action, id) {
   const group = s.failures?.groups.find((one) => one.id === id);
   const request = { group: id, action };
+  /** @type {BulkPage} */
+  const withHistory = (cursor, fields) => post("failures/bulk", { ...request, history: true, cursor, ...fields });
   /** @type {BulkDone} */
-  const { matched, as_of_ms } = await post("failures/bulk", request);
+  const counted = await post("failures/bulk", request);
+  const { matched, as_of_ms } = counted;
+  if (matched === 0 && counted.omitted) return became(action, counted, withHistory);
   if (!group || matched === 0) return tell(`The group has no tasks to ${action}`);
   const [verb, effect] = ACTIONS[action];
   const label = `${verb} ${plural(matched, "task")}`;
@@ -40,7 +44,7 @@ async function apply(action, id) {
   tell(`Processing ${plural(matched, "task")}…`);
   /** @type {BulkDone} */
   const result = await post("failures/bulk", { ...request, expect: matched, as_of_ms });
-  became(action, result.done, result.refused, result.refused_more, Boolean(result.with_cancelled_dependents?.length));
+  became(action, result, withHistory);
 }
 
 orders.retryGroup = (id) => attempt(() => apply("retry", id));

@@ -1,5 +1,6 @@
 // What buttons do. An order for many says its number first, and afterwards what became of each.
 import { get, part, post } from "./api.js";
+import { allPages, omissions } from "./bulk.js";
 import { OVERVIEW, seek } from "./cluster.js";
 import { count, isRun, plural, title } from "./format.js";
 import { named, toJob, toTask } from "./parts.js";
@@ -17,7 +18,7 @@ const $ = (id) => document.getElementById(id);
 /** Says what became of an order. Good news go by themselves. */
 export function tell(words, more = {}) {
   const notice = (s.notice = words ? { words, ...more } : null);
-  if (words && !more.bad && !more.offer && !more.refused?.length) setTimeout(() => s.notice === notice && tell(null), NEWS_MS);
+  if (words && !more.bad && !more.stays && !more.offer && !more.refused?.length) setTimeout(() => s.notice === notice && tell(null), NEWS_MS);
   draw();
 }
 
@@ -86,7 +87,7 @@ async function change(what, id) {
     }
   };
   await Promise.all(Array.from({ length: ordered ? 1 : AT_ONCE }, worker));
-  became(what, chosen.length - refused.length, refused);
+  became(what, { done: chosen.length - refused.length, refused });
 }
 
 /** Sorts tasks so that each comes before the tasks on which it depends. */
@@ -127,18 +128,35 @@ async function one(what, id, options = {}) {
 
 async function all(what) {
   const order = { action: what, filter: filter() };
-  const { matched, as_of_ms } = await post("tasks/bulk", order);
+  const withHistory = (cursor, more) => post("tasks/bulk", { ...order, filter: { ...order.filter, history: true, cursor }, ...more });
+  const counted = await post("tasks/bulk", order);
+  const { matched, as_of_ms } = counted;
+  if (matched === 0 && omissions(counted).length > 0) return became(what, counted, withHistory);
   if (matched === 0) return tell(`No matching tasks can be ${what === "retry" ? "retried" : "cancelled"}`);
   if (!(await sure(what, plural(matched, "task")))) return;
   tell(`Processing ${plural(matched, "task")}…`);
-  const { done, refused, refused_more, with_cancelled_dependents = [] } = await post("tasks/bulk", { ...order, expect: matched, as_of_ms });
-  became(what, done, refused, refused_more, with_cancelled_dependents.length > 0);
+  became(what, await post("tasks/bulk", { ...order, expect: matched, as_of_ms }), withHistory);
 }
 
-export function became(what, done, refused, others = 0, dependents = false) {
+/** Repeats a bulk retry with the archive included. Its `as_of_ms` excludes the tasks that it has already retried. */
+async function retryArchived({ withHistory, as_of_ms }) {
+  tell("Searching the archive…");
+  const counted = await allPages(withHistory, { as_of_ms });
+  if (counted.matched === 0) return became("retry", counted);
+  if (!(await sure("retry", plural(counted.matched, "task")))) return tell(null);
+  tell(`Processing ${plural(counted.matched, "task")}…`);
+  became("retry", await allPages(withHistory, { as_of_ms, expect: counted.matched }));
+}
+
+/** Reports the result of a bulk action. With `withHistory`, offers to retry the archived tasks that it has omitted. */
+export function became(what, result, withHistory) {
+  const { done, refused, refused_more: others, with_cancelled_dependents: dependents, omitted, warnings, as_of_ms } = result;
   unmark();
-  const hint = dependents ? ". Dependent tasks remain cancelled and must be retried separately" : "";
-  tell(`${plural(done, "task")} ${DONE[what]}${hint}`, { refused, others, bad: done === 0 });
+  const notes = omissions(result);
+  const hint = dependents?.length ? ["Dependent tasks remain cancelled and must be retried separately"] : [];
+  const mayBeArchived = omitted?.archived || (warnings && s.status?.archive);
+  const offer = withHistory && mayBeArchived ? { action: "retryArchived", id: "", label: "Retry archived tasks", withHistory, as_of_ms } : null;
+  tell([`${plural(done, "task")} ${DONE[what]}`, ...hint, ...notes].join(". "), { refused, others, offer, bad: done === 0, stays: notes.length > 0 });
 }
 
 /** Asks for an optional note, and acknowledges a failure. */
@@ -226,6 +244,7 @@ export const orders = {
     const words = "The task will run even though one of its dependency conditions is not met.";
     if (await agreed("Ignore dependencies?", words, "Retry anyway", true)) await one("retry", id, { ignore_dependencies: true });
   }),
+  retryArchived: () => attempt(() => retryArchived(s.notice.offer)),
   retryDependents: (id) => attempt(async () => {
     await post(`tasks/${id}/retry`, { with_dependents: true });
     tell("Dependent tasks requeued");

@@ -29,6 +29,7 @@ files![
     "api.js",
     "app.js",
     "attempts.js",
+    "bulk.js",
     "chart.js",
     "cluster.js",
     "command.js",

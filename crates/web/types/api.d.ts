@@ -193,7 +193,13 @@ interface BulkDone {
   refused: { id: string; message: string }[];
   refused_more: number;
   with_cancelled_dependents?: string[];
+  omitted?: Record<string, number>;
+  warnings?: string[];
+  next?: string;
 }
+
+/** Sends one page of a bulk retry that includes the archive, with additional fields. */
+type BulkPage = (cursor: string | undefined, fields: object) => Promise<BulkDone>;
 
 interface WorkerView {
   worker: string;

@@ -44,7 +44,7 @@ declare module "*/orders.js" {
   export const orders: Record<string, (value: string) => unknown>;
   export function agreed(question: string, details: string | Html, yes: string, bad: boolean): Promise<boolean>;
   export function attempt(work: () => Promise<void>): Promise<void>;
-  export function became(action: string, done: number, refused: BulkDone["refused"], others: number, dependents: boolean): void;
+  export function became(action: string, result: BulkDone, withHistory?: BulkPage): void;
   export function tell(words: string, more?: { bad?: boolean }): void;
 }
 

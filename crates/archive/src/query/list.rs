@@ -22,6 +22,15 @@ impl Queries {
     /// Returns the newest record of each task that matches `filter`, most recently finished first. A page may be short or empty
     /// although another one follows.
     pub(crate) async fn list(&self, filter: ListFilter) -> Result<TaskPage, ApiError> {
+        self.list_owned(filter, None).await
+    }
+
+    /// Like [`list`](Self::list), for the tasks of `owner` if it is set.
+    pub(crate) async fn list_owned(
+        &self,
+        filter: ListFilter,
+        owner: Option<Box<str>>,
+    ) -> Result<TaskPage, ApiError> {
         let after = filter.after.as_deref().map(cursor).transpose()?;
         let limit = filter.limit.map_or(PAGE_TASKS_MAX, |limit| (limit as usize).clamp(1, PAGE_TASKS_MAX));
         let search = Search {
@@ -36,7 +45,7 @@ impl Queries {
             let filter = Arc::clone(&filter);
             let mut found =
                 self.index.scan(blocks, move |block, text| matches_in(block, text, &filter)).await?;
-            found.retain(|(task, _)| walk.wants(key(task)));
+            found.retain(|(task, _)| walk.wants(key(task)) && (owner.is_none() || task.spec.owner == owner));
             if found.is_empty() {
                 continue;
             }

@@ -50,7 +50,13 @@ With -o json (stable: fields may be added, but are never renamed or removed):
         kind: Option<String>,
     },
     /// Requeue the failed tasks of a group, and end the backoff of its retrying tasks
-    Retry(GroupArgs),
+    Retry {
+        #[command(flatten)]
+        args: GroupArgs,
+        /// Also retry the group's worker tasks that exist only in the archive
+        #[arg(long)]
+        history: bool,
+    },
     /// Cancel the retrying tasks of a group
     Cancel(GroupArgs),
     /// Acknowledge the failed tasks of a group

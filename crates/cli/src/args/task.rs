@@ -176,10 +176,12 @@ With a filter and -o json:
 Examples:
   taskd task retry 3f2a --with-dependents
   taskd task retry --state failed,lost --ended-since 8h
+  taskd task retry --kind shop.mail --state failed --history
   taskd task retry --node n3 --dry-run
 
 A retry is rejected if the condition of a dependency (--after) is not met.
-Filters work as they do for `taskd task cancel`.
+Filters work as they do for `taskd task cancel`. The output lists what was not
+included; with -o json, see \"omitted\" and \"warnings\".
 
 A run of a job resumes at its failed steps. A task on all nodes runs again only
 on the nodes where it has not succeeded.")]
@@ -221,6 +223,9 @@ pub(crate) struct RetryArgs {
     /// unfinished dependencies
     #[arg(long)]
     pub(crate) ignore_dependencies: bool,
+    /// With a filter, also retry the matching worker tasks that exist only in the archive
+    #[arg(long, requires = "filter", conflicts_with = "id")]
+    pub(crate) history: bool,
 }
 
 /// Names one task, or all tasks that match a filter.

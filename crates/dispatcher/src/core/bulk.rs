@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, ListFilter};
-use proto::bulk::{BulkAction, BulkDone, BulkOrder, BulkRefused, REFUSED_MAX};
+use proto::bulk::{BulkAction, BulkDone, BulkOrder, REFUSED_MAX, omit, reason, reject};
 use proto::failures::{GroupAction, GroupScope};
 use proto::level;
 use proto::operate::Said;
@@ -84,7 +84,12 @@ impl Bulk {
 
     fn start(core: &Core, now: Now, order: BulkOrder, unmet: Unmet, states: BTreeSet<TaskState>) -> Self {
         let as_of_ms = order.as_of_ms.unwrap_or_else(|| now.wall_ms.max(core.db.newest_ms()));
-        let done = BulkDone { as_of_ms, ..BulkDone::default() };
+        let mut done = BulkDone { as_of_ms, ..BulkDone::default() };
+        if order.action == BulkAction::Retry && states.iter().any(|state| core.db.has_discarded(*state)) {
+            done.warnings.push(
+                "retention has purged tasks that may have matched, and the leader has no archive".to_owned(),
+            );
+        }
         let (found, retried) = (BTreeMap::new(), BTreeSet::new());
         Self {
             order,
@@ -129,8 +134,7 @@ impl Bulk {
     fn matches(&self, db: &Database, task: &Task) -> bool {
         let as_of = match self.order.action {
             BulkAction::Cancel => Some(task.submitted_ms),
-            // A step is retried through its run.
-            BulkAction::Retry => task.finished_ms.filter(|_| task.step_of().is_none()),
+            BulkAction::Retry => task.finished_ms,
         };
         let is_selected = match &self.scope {
             Some(scope) => failure_groups::matches(
@@ -180,8 +184,15 @@ impl Core {
     fn search(&self, bulk: &mut Bulk, after: Option<Cursor>) -> Option<Result<BulkDone, ApiError>> {
         let keeps = bulk.order.expect.is_some();
         let (mut found, mut matched) = (std::mem::take(&mut bulk.found), bulk.done.matched);
+        let mut steps = 0;
         let next = self.db.search(&bulk.order.filter, &bulk.states, after, |task| {
-            if bulk.matches(&self.db, task) {
+            if !bulk.matches(&self.db, task) {
+                return;
+            }
+            // A step is retried through its run.
+            if task.step_of().is_some() && task.state.is_final() {
+                steps += 1;
+            } else {
                 matched += 1;
                 if keeps {
                     found.insert(task.order(), task.id());
@@ -189,6 +200,7 @@ impl Core {
             }
         });
         (bulk.found, bulk.done.matched) = (found, matched);
+        omit(&mut bulk.done, reason::STEP, steps);
         if next.is_some() {
             bulk.stage = Stage::Search(next);
             return None;
@@ -239,10 +251,7 @@ impl Core {
         };
         match result {
             Ok(()) => bulk.done.done += 1,
-            Err(error) if bulk.done.refused.len() < REFUSED_MAX => {
-                bulk.done.refused.push(BulkRefused { id, message: error.message });
-            }
-            Err(_) => bulk.done.refused_more += 1,
+            Err(error) => reject(&mut bulk.done, id, error),
         }
     }
 }

@@ -58,8 +58,15 @@ impl Core {
 
     /// Queues the task with this id again; see [`retry`](Self::retry).
     pub(super) fn retry_task(&mut self, now: Now, id: TaskId, unmet: Unmet) -> Result<(), ApiError> {
-        let task = self.task(id)?;
-        let state = task.state;
+        self.check_retry(self.task(id)?, unmet)?;
+        // A retried task does not wait for its start time again.
+        self.reopen(now, id, None);
+        Ok(())
+    }
+
+    /// Checks the state, the dependencies and the limits for the retry of a retained or archived task.
+    pub(super) fn check_retry(&self, task: &Task, unmet: Unmet) -> Result<(), ApiError> {
+        let (id, state) = (task.id(), task.state);
         Self::check_not_a_step(task)?;
         if !task.can_be_retried() {
             return Err(ApiError::new(
@@ -82,10 +89,7 @@ impl Core {
         }
         self.check_queue(&task.spec, 1)?;
         let payload_bytes = task.body.as_ref().map_or(task.spec.payload.len() as u64, BodyRef::bytes);
-        self.check_quota(&task.spec.kind, payload_bytes)?;
-        // A retried task does not wait for its start time again.
-        self.reopen(now, id, None);
-        Ok(())
+        self.check_quota(&task.spec.kind, payload_bytes)
     }
 
     /// Returns a purged input of a task that has lost its result. Repeating the task would turn its success into a failure.
@@ -269,13 +273,17 @@ impl Core {
         }
     }
 
+    pub(super) fn unfinished_dependencies(&self, task: &Task) -> Vec<Dependency> {
+        let open = |it: &&Dependency| self.db.get(it.task).is_some_and(|task| !task.state.is_final());
+        task.spec.rules().after.iter().filter(open).copied().collect()
+    }
+
     /// Makes a finished task wait again: for its unfinished dependencies, then for `start_ms`, then for a slot.
     fn reopen(&mut self, now: Now, id: TaskId, start_ms: Option<u64>) {
         self.next_round(now, id);
         self.db.remove_entry(Owner::Task(id), TAIL);
         let Some(task) = self.db.get(id) else { return };
-        let open = |it: &&Dependency| self.db.get(it.task).is_some_and(|task| !task.state.is_final());
-        let waits_for: Vec<_> = task.spec.rules().after.iter().filter(open).copied().collect();
+        let waits_for = self.unfinished_dependencies(task);
         let later = start_ms.filter(|ms| *ms > now.wall_ms);
         self.db.change(id, |task| {
             task.state = match (waits_for.is_empty(), later) {

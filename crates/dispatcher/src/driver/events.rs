@@ -96,6 +96,7 @@ impl Driver {
             | Event::Notices(..)
             | Event::VipObserved(..)
             | Event::Bulk(..)
+            | Event::Restore(..)
                 if suspended || drain =>
             {
                 refuse(&self.parts.node, event);
@@ -279,6 +280,7 @@ impl Driver {
                 self.core.batch_archived(id);
                 drop(reply.send(Ok(())));
             }
+            Event::Restore(request, reply) => self.begin_restore(now, request, reply),
             Event::Retained(ids, reply) => {
                 let retained = ids.into_iter().map(|id| self.core.db().get(id).is_some()).collect();
                 self.tell(reply, Ok(retained));
@@ -367,7 +369,7 @@ impl Driver {
 
     /// Calls `decide` with the number of bytes that new tasks may still occupy in the log. `decide` has to reduce it by what it
     /// uses.
-    fn with_room<T>(&mut self, decide: impl FnOnce(&mut Core, &mut u64) -> T) -> T {
+    pub(super) fn with_room<T>(&mut self, decide: impl FnOnce(&mut Core, &mut u64) -> T) -> T {
         // The log does not know yet what this turn has already accepted.
         let mut room = self.room.unwrap_or_else(|| self.parts.log.room());
         let decided = decide(&mut self.core, &mut room);
@@ -467,7 +469,7 @@ fn refuse_change(limit: LogLimit, event: Event, metrics: &Metrics) -> Option<Eve
         Event::ReleaseNode(_, reply) => drop(reply.send(Err(error()))),
         Event::Configure(_, reply) => drop(reply.send(Err(error()))),
         Event::ArchiveBatch(reply) => drop(reply.send(Err(error()))),
-        Event::Bulk(.., reply) => drop(reply.send(Err(error()))),
+        Event::Bulk(.., reply) | Event::Restore(_, reply) => drop(reply.send(Err(error()))),
         other => return Some(other),
     }
     None
@@ -498,7 +500,7 @@ pub(super) fn refuse(node: &NodeId, event: Event) {
         Event::Compare(_, reply) => drop(reply.send(Err(error))),
         Event::List(_, reply) => drop(reply.send(Err(error))),
         Event::Why(_, reply) => drop(reply.send(Err(error))),
-        Event::Bulk(.., reply) => drop(reply.send(Err(error))),
+        Event::Bulk(.., reply) | Event::Restore(_, reply) => drop(reply.send(Err(error))),
         Event::Watch(_, _, reply) => drop(reply.send(Err(error))),
         Event::Changes(_, _, reply) => drop(reply.send(Err(error))),
         Event::ScheduleOrder(.., reply) => drop(reply.send(Err(error))),

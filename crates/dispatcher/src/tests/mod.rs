@@ -16,6 +16,7 @@ mod overload;
 mod progress;
 mod rates;
 mod requeue;
+mod restore;
 mod reused_ids;
 pub(crate) mod schedules;
 mod sweep;

@@ -1,6 +1,6 @@
 //! The checks for feature level 3 on the receiving node.
 
-use proto::api::{ApiError, ApiErrorKind, ListFilter, Via};
+use proto::api::{ApiError, ListFilter, Via};
 use proto::level;
 use tarpc::context::Context;
 
@@ -9,7 +9,7 @@ use super::forward::CallKind;
 
 impl ApiServer {
     /// Rejects a filter that an older leader would ignore, and so apply a request to all tasks. `without_steps` and
-    /// `unacknowledged` need no check: below level 3, they match every task. Also rejects `history` in a write.
+    /// `unacknowledged` need no check: below level 3, they match every task.
     pub(super) async fn check_filter(
         &self,
         context: &Context,
@@ -17,10 +17,6 @@ impl ApiServer {
         kind: CallKind,
         filter: &ListFilter,
     ) -> Result<(), ApiError> {
-        if filter.history && kind == CallKind::Write {
-            let message = "archived tasks cannot be cancelled or retried; remove history from the filter";
-            return Err(ApiError::new(ApiErrorKind::Invalid, message));
-        }
         if filter.history {
             return self.require_third_level(context, via, kind, level::HISTORY_ARE).await;
         }

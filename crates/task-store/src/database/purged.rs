@@ -58,6 +58,8 @@ pub(super) struct Purged {
     needed: KeyMap<u32>,
     /// Tasks in expired pages that may no longer be needed.
     released: Vec<TaskId>,
+    /// The states that have occurred in any page, including expired ones.
+    seen: BTreeSet<TaskState>,
     /// Changed or deleted pages, with their revisions.
     dirty: BTreeMap<u64, u64>,
 }
@@ -72,6 +74,10 @@ impl Purged {
         if self.durable != durable {
             (self.durable, self.open) = (durable, BTreeMap::new());
         }
+    }
+
+    pub(super) fn has_seen(&self, state: TaskState) -> bool {
+        self.seen.contains(&state)
     }
 
     pub(super) fn get(&self, id: TaskId) -> Option<TaskState> {
@@ -89,6 +95,7 @@ impl Purged {
         self.unindex(number);
         let page = self.pages.entry(number).or_insert_with(|| Page { account, ..Page::default() });
         page.tasks.push(id);
+        self.seen.insert(state);
         page.finished_ms = page.finished_ms.max(finished_ms);
         if page.tasks.len() < PAGE_TASKS {
             self.open.insert(account, number);
@@ -239,6 +246,7 @@ impl Purged {
         self.unload(number);
         let mut page = Page { revision, finished_ms, tasks: Vec::new(), account };
         for (state, ids) in tasks {
+            self.seen.insert(state);
             for id in &ids {
                 if self.states.get(id.as_u128()).is_none_or(|(other, _)| *other < number) {
                     self.states.insert(id.as_u128(), (number, state));

@@ -130,6 +130,7 @@ impl Database {
         if (task.state, task.finished_ms, task.acknowledged.is_some()) != (state, finished, was_acknowledged)
         {
             self.unarchived.iter_mut().for_each(|backlog| _ = backlog.remove(task));
+            task.reopened |= task.archive != 0 && task.state != state;
             task.archive = 0;
         }
         self.unarchived.iter_mut().for_each(|backlog| backlog.add(task));

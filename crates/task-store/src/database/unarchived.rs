@@ -47,6 +47,16 @@ struct Progress {
     open: Option<OpenBatch>,
     /// The purged tasks that no batch has reported yet.
     gap: Option<Gap>,
+    outdated: Option<Outdated>,
+}
+
+/// Bounds on the retried tasks whose new outcomes were lost in a gap, so that the archive still shows their earlier failures. The
+/// times are in Unix milliseconds.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Outdated {
+    submitted_min_ms: u64,
+    submitted_max_ms: u64,
+    finished_max_ms: u64,
 }
 
 /// A batch that has been formed and not yet confirmed.
@@ -137,6 +147,13 @@ impl Unarchived {
             let gap = proto::archive::gap(1, 0, finished_ms..=finished_ms);
             self.progress.gap = Some(proto::archive::merge_gaps(gap, self.progress.gap));
             self.is_gap_unsaved = true;
+            if task.reopened && task.is_for_worker() {
+                let empty = Outdated { submitted_min_ms: u64::MAX, submitted_max_ms: 0, finished_max_ms: 0 };
+                let bounds = self.progress.outdated.get_or_insert(empty);
+                bounds.submitted_min_ms = bounds.submitted_min_ms.min(task.submitted_ms);
+                bounds.submitted_max_ms = bounds.submitted_max_ms.max(task.submitted_ms);
+                bounds.finished_max_ms = bounds.finished_max_ms.max(finished_ms);
+            }
         }
     }
 
@@ -267,7 +284,22 @@ impl Database {
     /// Returns true if the archive may have another record of this task.
     pub fn is_revised(&self, task: &Task) -> bool {
         let restored_before = self.unarchived.as_deref().map_or(0, |it| it.progress.restored_before);
-        task.was_retried() || task.acknowledged.is_some() || task.order < restored_before
+        task.reopened || task.was_retried() || task.acknowledged.is_some() || task.order < restored_before
+    }
+
+    /// Returns true if a task that was read from the archive may have had a later outcome that was never archived.
+    pub fn may_be_outdated(&self, archived: &Task) -> bool {
+        let bounds = self.unarchived.as_deref().and_then(|it| it.progress.outdated);
+        self.state_of(archived.id).is_some_and(|state| state != archived.state)
+            || bounds.is_some_and(|it| {
+                (it.submitted_min_ms..=it.submitted_max_ms).contains(&archived.submitted_ms)
+                    && archived.finished_ms <= Some(it.finished_max_ms)
+            })
+    }
+
+    /// Returns true if the leader has no archive, and is known to have purged a task in this state.
+    pub fn has_discarded(&self, state: proto::task::TaskState) -> bool {
+        self.unarchived.is_none() && self.purged.has_seen(state)
     }
 
     /// Stores the gap if it has grown. Entries precede tombstones in the log, so no task disappears without being counted.

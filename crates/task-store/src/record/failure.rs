@@ -18,7 +18,7 @@ const UNKNOWN: &str = "unknown error";
 impl Task {
     /// Returns the digest of the task's failure group, or `None` if the task is neither being retried nor an unacknowledged
     /// failure.
-    pub(crate) fn failure_group(&self) -> Option<u64> {
+    pub fn failure_group(&self) -> Option<u64> {
         let is_failing = match self.state {
             TaskState::Retrying => true,
             TaskState::Queued | TaskState::Running => self.unsuccessful_attempts() > 0,

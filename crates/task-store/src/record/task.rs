@@ -84,6 +84,9 @@ pub struct Task {
     /// True if the task has failed and the command that runs after a failure has yet to be created.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub(crate) hook_due: bool,
+    /// True if the archive may have an earlier outcome of the task. Unlike the history, this is never trimmed.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub(crate) reopened: bool,
     /// Position of the task's outcome in the order of archiving. Zero until a leader with an archive has seen that outcome.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub(crate) archive: u64,
@@ -128,6 +131,7 @@ impl Task {
             acknowledged: None,
             left: None,
             hook_due: false,
+            reopened: false,
             archive: 0,
             progress: None,
             held_until_ms: 0,

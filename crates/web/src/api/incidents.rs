@@ -98,6 +98,11 @@ struct GroupRequest {
     as_of_ms: Option<u64>,
     /// Reason for an acknowledgment, visible to all users.
     reason: Option<String>,
+    /// Also retry archived worker tasks. The retry continues with `cursor` until the response has no `next`.
+    #[serde(default)]
+    history: bool,
+    /// The `next` value of the previous response.
+    cursor: Option<String>,
 }
 
 /// Retries, cancels or acknowledges the tasks of a failure group, or counts them.
@@ -111,9 +116,10 @@ struct GroupRequest {
     responses((status = 200, description = "The result of the action", body = proto::bulk::BulkDone)),
 ))]
 async fn bulk(visitor: Visitor, Body(request): Body<GroupRequest>) -> Answer<Shown> {
-    let GroupRequest { group, action, expect, as_of_ms, reason } = request;
+    let GroupRequest { group, action, expect, as_of_ms, reason, history, cursor } = request;
     let (mut order, scope) = action.request(group.parse().map_err(Problem::invalid)?, reason);
     (order.expect, order.as_of_ms) = (expect, as_of_ms);
+    (order.filter.history, order.filter.after) = (history, cursor);
     let done = visitor.ask(BULK_WITHIN, |api, context| async move {
         api.bulk_group(context, Via::Client, order, scope).await
     });

@@ -69,7 +69,8 @@ struct Conditions {
     #[cfg_attr(test, param(value_type = Option<bool>), schema(value_type = bool))]
     #[serde(default)]
     unacknowledged: Flag,
-    /// Only finished tasks, including those in the archive, sorted by finish time. Not valid in a bulk operation.
+    /// Only finished tasks, including those in the archive, sorted by finish time. A bulk retry then includes archived worker
+    /// tasks, and continues with `cursor` until the response has no `next`.
     #[cfg_attr(test, param(value_type = Option<bool>), schema(value_type = bool))]
     #[serde(default)]
     history: Flag,

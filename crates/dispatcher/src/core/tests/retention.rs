@@ -361,7 +361,7 @@ fn a_retry_is_rejected_if_a_required_failure_is_no_longer_known() {
     spec.rules.get_or_insert_default().after.push(Dependency { task: id(1), on: Condition::Failure });
     cluster.core.submit(cluster.now, vec![(Submission { id: id(2), spec }, None)], &mut { u64::MAX });
     cluster.finish(id(2), Failed);
-    cluster.core.retry_task(cluster.now, id(1), Unmet::Reject, None).expect("retried");
+    cluster.core.retry_task(cluster.now, id(1), Unmet::Reject).expect("retried");
     cluster.finish(id(1), Succeeded);
     cluster.add(4, &[1]);
     cluster.finish(id(4), Failed);
@@ -465,7 +465,7 @@ proptest! {
                     cluster.finish(task, [Failed, Failed, Succeeded, Cancelled][usize::from(b % 4)]);
                 }),
                 12 => recent(a % 32).into_iter().for_each(|n| {
-                    drop(cluster.core.requeue(cluster.now, &id(n).to_string(), b % 2 == 0, Unmet::Reject));
+                    drop(cluster.core.requeue(cluster.now, &id(n).to_string(), b % 2 == 0, Unmet::Reject, None));
                 }),
                 13 => cluster.fail_over(a % 2 == 0),
                 14 => cluster.measure(u64::from(a) * 200),

@@ -5,10 +5,12 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `bulk` | bulk retries that include or report archived tasks |
 //! | `waits` | `watch` and `wait` |
 //! | `output` | the output of purged tasks and lost nodes |
 //! | `list` | lists that include the archive, and the recent runs of jobs |
 
+mod bulk;
 mod list;
 mod output;
 mod waits;
@@ -21,6 +23,7 @@ use proto::job::{RunQuery, RunView};
 use proto::level;
 use proto::task::{TaskState, TaskView};
 
+pub(super) use self::bulk::BulkCall;
 use super::ApiServer;
 
 /// The timeout of a lookup that the response depends on. Clients ask another node after 5 s.
@@ -124,7 +127,13 @@ impl History {
         let found = timed(details_timeout(archive), self.find(id.to_owned(), missing.clone())).await;
         let Ok(FinishedTask { task, .. }) = found else { return missing };
         let (id, state) = (task.id, task.state);
-        let hint = if changed == "retried" { "; to run it again, submit a new task" } else { "" };
+        let hint = match changed {
+            "retried" if dispatcher::is_restorable(&task) && state != TaskState::Succeeded => {
+                " by its ID; select it with a filter and --history"
+            }
+            "retried" => "; to run it again, submit a new task",
+            _ => "",
+        };
         let message = format!("task {id} is archived (state: {state}) and can no longer be {changed}{hint}");
         ApiError::new(ApiErrorKind::Conflict, message)
     }

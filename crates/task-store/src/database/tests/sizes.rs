@@ -56,6 +56,7 @@ fn stuffed(n: u64) -> Task {
         returned: Some(Box::new(Returned::Result("r".repeat(5_000).into()))),
         left: None,
         run: None,
+        reopened: true,
         acknowledged: None,
         archive: u64::MAX,
         hook_due: true,

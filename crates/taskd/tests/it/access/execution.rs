@@ -13,6 +13,9 @@ use super::*;
 use crate::released::release::Release;
 use crate::support::Cluster;
 
+/// The leader queues at most this many bulk requests.
+const CONCURRENCY: usize = 16;
+
 const ROLES: [&str; 4] = ["operator", "submitter", "reader", "none"];
 const GRANTS: [&str; 4] = ["none", "work", "submit", "run"];
 
@@ -47,6 +50,8 @@ enum Request {
     /// Retries a worker task, on which the task under test depends.
     RetryDependency,
     Bulk,
+    /// Retries in bulk after the task has moved to the archive.
+    Archived,
     Group,
     AddSchedule,
     Resume,
@@ -117,7 +122,8 @@ impl Case {
         let has_only_run_grant = spec["kind"] == "job" && ["reader", "none"].contains(&role);
         let is_supported = match request {
             Request::Submit | Request::Retry => true,
-            Request::Bulk => !(has_only_run_grant && role == "none"),
+            Request::Archived if spec["rules"]["worker"] != true => return None,
+            Request::Bulk | Request::Archived => !(has_only_run_grant && role == "none"),
             // A task without attempts can fail only by its queue timeout, and a run does not wait in the queue.
             Request::Group if spec["kind"] == "job" || spec["rules"]["fan_out"].is_object() => return None,
             Request::Group => {
@@ -146,7 +152,7 @@ impl Case {
     async fn prepare(&self, owner: &Raw) {
         let calls = match self.request {
             Request::Submit | Request::AddSchedule => return,
-            Request::Retry | Request::Bulk => {
+            Request::Retry | Request::Bulk | Request::Archived => {
                 vec![("submit", self.submission()), ("cancel", json!({ "id": self.id }))]
             }
             Request::Group => vec![("submit", self.submission())],
@@ -175,7 +181,7 @@ impl Case {
     async fn check(&self, caller: &Raw, root: &Raw, rights: &str) {
         let filter =
             json!({ "kind": self.spec["kind"], "name": self.id, "states": ["cancelled", "timed_out"] });
-        let order = json!({ "action": "retry", "filter": filter, "expect": 1 });
+        let mut order = json!({ "action": "retry", "filter": filter, "expect": 1 });
         let arguments = match self.request {
             Request::Submit => self.submission(),
             Request::Retry => json!({ "id": self.id, "with_dependents": false }),
@@ -186,6 +192,17 @@ impl Case {
                 let id: proto::failures::GroupId =
                     groups["Ok"]["groups"][0]["id"].as_str().unwrap().parse().unwrap();
                 json!({ "order": order, "scope": { "id": id } })
+            }
+            Request::Archived => {
+                until("the task is archived", SOON, async || {
+                    root.send("show", json!({ "id": self.id })).await["Ok"].get("archived").map(drop)
+                })
+                .await;
+                order["filter"]["history"] = true.into();
+                let first = root.send("bulk", json!({ "order": order })).await;
+                order["filter"]["after"] = first["Ok"]["next"].clone();
+                order["as_of_ms"] = first["Ok"]["as_of_ms"].clone();
+                json!({ "order": order })
             }
             Request::AddSchedule => self.schedule(),
             Request::Resume => json!({ "order": { "resume": self.id } }),
@@ -263,7 +280,12 @@ async fn check_table(leader: &Path, requests: &[(&'static str, Request)]) {
     let mut cluster = Cluster::prepare(2, |config| {
         config.set_quoted("access.file", &access);
         config.set_quoted("exec.user", "games");
+        config.set_quoted("coordination.session_timeout", "10s");
         config.set("exec.users", "['root']");
+        if requests.iter().any(|(_, request)| *request == Request::Archived) {
+            crate::archive::fallback::archive_and_purge(config, &dir.path().join("archive"));
+            config.set_quoted("tasks.retention_age", "1s");
+        }
     })
     .await;
     cluster.nodes[0].program = leader.to_owned();
@@ -287,7 +309,9 @@ async fn check_table(leader: &Path, requests: &[(&'static str, Request)]) {
             .iter()
             .flat_map(|request| tasks(role, grant).map(|task| Case::new(*request, task, role)));
         let cases: Vec<_> = cases.flatten().collect();
-        join_all(cases.iter().map(|case| case.prepare(&caller))).await;
+        for cases in cases.chunks(CONCURRENCY) {
+            join_all(cases.iter().map(|case| case.prepare(&caller))).await;
+        }
         table.push((role, grant, cases));
     }
     for (reloads, (role, grant, cases)) in (1..).zip(table) {
@@ -296,8 +320,7 @@ async fn check_table(leader: &Path, requests: &[(&'static str, Request)]) {
         follower.signal(Signal::SIGHUP);
         follower.logged("SIGHUP: ", reloads, SOON).await;
         let rights = format!("role {role}, grant {grant}");
-        // The leader queues at most 16 bulk requests.
-        for cases in cases.chunks(16) {
+        for cases in cases.chunks(CONCURRENCY) {
             join_all(cases.iter().map(|case| case.check(&caller, &root, &rights))).await;
         }
         check_other_calls(&caller, &follower.address, role, grant).await;
@@ -335,6 +358,7 @@ async fn current_rights_decide_every_request_that_causes_execution() {
         }
     }
     check_table(Path::new(TASKD), &REQUESTS).await;
+    check_table(Path::new(TASKD), &[("bulk", Request::Archived)]).await;
 }
 
 #[tokio::test]

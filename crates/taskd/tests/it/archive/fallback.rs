@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::support::{Cluster, NodeConfig, SOON, run_at};
 
 /// Configures a node to archive in `directory`, and to purge each task as soon as it is archived.
-pub(super) fn archive_and_purge(config: &mut NodeConfig, directory: &Path) {
+pub(crate) fn archive_and_purge(config: &mut NodeConfig, directory: &Path) {
     config.set_quoted("archive.url", directory);
     config.set_quoted("archive.flush_interval", "100ms");
     config.set_quoted("tasks.heartbeat", "200ms");

@@ -3,5 +3,6 @@
 mod access;
 mod commands;
 mod duckdb;
-mod fallback;
+pub(crate) mod fallback;
+mod retry;
 mod s3;

@@ -182,7 +182,7 @@ fn a_lost_result_is_reported_and_only_an_explicit_retry_repeats_its_task() {
     let report = leader.core.stalled_work(leader.now()).and_then(|it| it.lost_results).unwrap();
     assert!(report.problem.contains(&producer.to_string()));
 
-    let repeated = leader.core.requeue(leader.now(), &producer.to_string(), true, Unmet::Reject);
+    let repeated = leader.core.requeue(leader.now(), &producer.to_string(), true, Unmet::Reject, None);
     assert_eq!(repeated, Ok(vec![producer, consumer, last]));
     leader.pass(15_000);
     assert_eq!(leader.starts(&mut worker), [attempt_id(producer, 2)]);

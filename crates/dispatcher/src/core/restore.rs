@@ -1,0 +1,70 @@
+//! Retries of archived tasks, which return to the log under their own IDs.
+
+use proto::api::{ApiError, ApiErrorKind};
+use proto::level;
+use proto::permit::Permit;
+use task_spec::authorize;
+use task_store::Task;
+
+use super::{Core, Unmet};
+use crate::effect::{Effect, Now};
+
+impl Core {
+    /// Returns true if the payload of an archived task has to be stored separately before the task is restored.
+    pub(crate) fn has_large_payload(&self, task: &Task) -> bool {
+        task.spec.payload.len() > self.settings.payload_inline_max
+    }
+
+    /// Applies the checks for a retry and for a new submission to an archived task, except for the space in the log.
+    pub(crate) fn check_restore(
+        &self,
+        task: &Task,
+        unmet: Unmet,
+        permit: Option<&Permit>,
+    ) -> Result<(), ApiError> {
+        let (id, spec) = (task.id(), &task.spec);
+        let conflict = |message: &str| Err(ApiError::new(ApiErrorKind::Conflict, message));
+        self.require(level::FOURTH, level::ARCHIVED_RETRIES_ARE)?;
+        permit.map_or(Ok(()), |permit| authorize::retry(permit, spec))?;
+        if self.db.get(id).is_some() || self.db.is_reserved(id) {
+            return conflict("the task's ID is in use");
+        }
+        if self.db.may_be_outdated(task) {
+            return conflict(
+                "the task may already have been retried, because the archive has a gap; submit a new task",
+            );
+        }
+        let holder =
+            spec.idempotency_key.as_deref().and_then(|key| self.db.by_key(key, &self.settings.retention));
+        if holder.is_some_and(|(holder, _)| holder != id) {
+            return conflict("another task has been submitted with the same idempotency key");
+        }
+        spec.check().map_err(|error| ApiError::new(ApiErrorKind::Invalid, error.to_string()))?;
+        self.check_runnable(spec)?;
+        self.check_hook(spec)?;
+        self.check_retry(task, unmet)
+    }
+
+    /// Queues an archived task with all of its retries, and takes its size from `room`.
+    pub(crate) fn restore(
+        &mut self,
+        now: Now,
+        mut task: Task,
+        unmet: Unmet,
+        permit: Option<&Permit>,
+        room: &mut u64,
+    ) -> Result<(), ApiError> {
+        let inline_bytes = if task.body.is_some() { 0 } else { task.spec.payload.len() };
+        *room = self
+            .check_restore(&task, unmet, permit)
+            .and_then(|()| self.room_after(*room, &task.spec, inline_bytes).ok_or_else(|| self.log_is_full()))
+            .inspect_err(|_| self.effects.extend(task.body.take().map(Effect::DeleteBody)))?;
+        if task.body.is_some() {
+            task.spec.payload = Vec::new();
+        }
+        let (id, waits_for) = (task.id(), self.unfinished_dependencies(&task));
+        self.db.insert(task.into_retried(waits_for, now.wall_ms));
+        self.await_start(now, id);
+        Ok(())
+    }
+}

@@ -1,0 +1,224 @@
+//! Bulk retries, which either include the matching archived tasks or report them.
+//!
+//! With `history` in its filter, a retry proceeds in pages. The first page covers the task log, and each further one covers a page of
+//! the archive. In this order, a task that is purged in the meantime is not missed.
+
+use std::time::{Duration, Instant};
+
+use proto::api::{ApiError, ApiErrorKind, ListFilter, Via};
+use proto::bulk::{BulkAction, BulkDone, BulkOrder, append, omit, reason};
+use proto::failures::GroupScope;
+use proto::task::{TaskState, TaskView};
+use proto::{TaskId, level};
+use tarpc::context::Context;
+
+use super::{CORRUPT_FILES, History, has_corrupt_files, timed};
+use crate::api_server::ApiServer;
+use crate::api_server::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done};
+
+/// The time that a retry without `history` spends on counting archived tasks.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The number of tasks that are restored in one commit. Their payloads occupy at most 25 MiB.
+const RESTORE_TASKS_MAX: usize = 100;
+
+/// The call that carries a bulk request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::api_server) enum BulkCall {
+    Plain,
+    IgnoringDependencies,
+    Group(GroupScope),
+}
+
+impl BulkCall {
+    fn is_retry(&self, order: &BulkOrder) -> bool {
+        order.action == BulkAction::Retry
+            && !matches!(self, Self::Group(scope) if scope.acknowledge.is_some())
+    }
+}
+
+impl ApiServer {
+    pub(in crate::api_server) async fn serve_bulk(
+        self,
+        context: Context,
+        via: Via,
+        order: BulkOrder,
+        call: BulkCall,
+    ) -> Result<BulkDone, ApiError> {
+        if order.filter.history {
+            if !call.is_retry(&order) {
+                return Err(invalid("archived tasks can only be retried; remove history from the filter"));
+            }
+            // The dispatcher checks the level again, and an older leader rejects the filter.
+            if let Some(view) = self.node_state.view().filter(|view| view.cluster.is_some()) {
+                view.levels().require(level::FOURTH, level::ARCHIVED_RETRIES_ARE)?;
+            }
+        }
+        self.check_filter(&context, via, CallKind::Write, &order.filter).await?;
+        let mut done = self.bulk_at_leader(context, via, &order, &call).await?;
+        if call.is_retry(&order) {
+            let old_leader = self.leader_supports(level::FOURTH, "report purged or archived tasks");
+            done.warnings.extend(old_leader.err().map(|error| error.message));
+        }
+        Ok(done)
+    }
+
+    async fn bulk_at_leader(
+        &self,
+        context: Context,
+        via: Via,
+        order: &BulkOrder,
+        call: &BulkCall,
+    ) -> Result<BulkDone, ApiError> {
+        at_leader!(
+            self,
+            context,
+            via,
+            Write,
+            |handle| Box::pin(self.history(handle).bulk(order, call)),
+            |client, context| async {
+                let order = order.clone();
+                match call {
+                    BulkCall::Plain => client.bulk(context, Via::Peer, order).await,
+                    BulkCall::IgnoringDependencies => {
+                        client.bulk_ignoring_dependencies(context, Via::Peer, order).await
+                    }
+                    BulkCall::Group(scope) => {
+                        client.bulk_group(context, Via::Peer, order, scope.clone()).await
+                    }
+                }
+            }
+        )
+    }
+}
+
+impl History {
+    async fn bulk(self, order: &BulkOrder, call: &BulkCall) -> Result<BulkDone, ApiError> {
+        if order.filter.history && order.filter.after.is_some() {
+            return self.retry_archived(order, call).await;
+        }
+        let mut live = order.clone();
+        live.filter.history = false;
+        let mut done = match call {
+            BulkCall::Plain => self.live.bulk(live).await?,
+            BulkCall::IgnoringDependencies => self.live.bulk_ignoring_dependencies(live).await?,
+            BulkCall::Group(scope) => self.live.bulk_group(live, scope.clone()).await?,
+        };
+        let Some(archive) = self.archive.as_ref().filter(|_| call.is_retry(order)) else { return Ok(done) };
+        done.warnings.extend(missing_records(archive, &order.filter));
+        done.next = Some(format!("e{}-{}", done.as_of_ms.saturating_add(1), TaskId::from_u128(0)));
+        if order.filter.history {
+            return Ok(done);
+        }
+        let count = async {
+            while done.next.is_some() {
+                let tasks = self.next_archived(archive, order, call, &mut done).await?;
+                omit(&mut done, reason::ARCHIVED, tasks.len() as u64);
+            }
+            Ok(())
+        };
+        if let Err(error) = timed(COUNT_TIMEOUT, count).await {
+            done.warnings.push(format!("more tasks may match in the archive, which a retry with --history searches completely ({error})"));
+        }
+        Ok(BulkDone { next: None, ..done })
+    }
+
+    /// Retries or counts one page of archived tasks.
+    async fn retry_archived(&self, order: &BulkOrder, call: &BulkCall) -> Result<BulkDone, ApiError> {
+        let conflict = |message: String| ApiError::new(ApiErrorKind::Conflict, message);
+        let archive = self
+            .archive
+            .as_ref()
+            .ok_or_else(|| conflict("the leader has no archive; set archive.url".to_owned()))?;
+        let as_of_ms =
+            order.as_of_ms.ok_or_else(|| invalid("a cursor requires the as_of_ms of the first response"))?;
+        let mut done = BulkDone { as_of_ms, next: order.filter.after.clone(), ..BulkDone::default() };
+        let mut tasks = self.next_archived(archive, order, call, &mut done).await?;
+        let matched = tasks.len() as u64;
+        let Some(expect) = order.expect else { return Ok(BulkDone { matched, ..done }) };
+        if matched > expect {
+            return Err(conflict(format!(
+                "{matched} archived tasks match, but at most {expect} were expected; they were not changed"
+            )));
+        }
+        // Dependencies precede their dependents.
+        tasks.sort_by_key(|task| (task.submitted_ms, task.finished_ms));
+        let next = done.next.take();
+        let read = |ids| async move {
+            Ok(archive.find_all(ids).await?.into_iter().flatten().map(|found| found.task).collect())
+        };
+        for tasks in tasks.chunks(RESTORE_TASKS_MAX) {
+            match self.live.restore(tasks, *call == BulkCall::IgnoringDependencies, read).await {
+                Ok(part) => append(&mut done, part),
+                Err(error) if done.done == 0 => return Err(error),
+                Err(error) => {
+                    let message = format!(
+                        "{error}; at least {} tasks were requeued, and it is safe to repeat the request",
+                        done.done
+                    );
+                    return Err(ApiError::new(ApiErrorKind::Unknown, message));
+                }
+            }
+        }
+        Ok(BulkDone { next, ..done })
+    }
+
+    /// Reads the page at `done.next`, and advances that cursor. Returns the tasks that can be restored, and counts the others.
+    async fn next_archived(
+        &self,
+        archive: &archive::Handle,
+        order: &BulkOrder,
+        call: &BulkCall,
+        done: &mut BulkDone,
+    ) -> Result<Vec<TaskView>, ApiError> {
+        let mut filter = ListFilter { after: done.next.clone(), ..order.filter.clone() };
+        if filter.state.is_none() && filter.states.is_empty() {
+            filter.states = TaskState::ALL
+                .into_iter()
+                .filter(|state| state.is_final() && *state != TaskState::Succeeded)
+                .collect();
+        }
+        // The archive orders the outcomes of a task by time, so a new outcome must not precede the one that it replaces.
+        let end_ms = done.as_of_ms.saturating_add(1).min(self.now_ms);
+        filter.ended_until_ms = Some(filter.ended_until_ms.map_or(end_ms, |ms| ms.min(end_ms)));
+        let mut page = archive.list_owned(filter, order.owner.as_deref().map(Into::into)).await?;
+        if let BulkCall::Group(scope) = call {
+            page.tasks.retain(|task| dispatcher::failure_group(task) == Some(scope.id.digest));
+        }
+        let retained = self.live.retained(page.tasks.iter().map(|task| task.id).collect()).await?;
+        let mut tasks = Vec::new();
+        for (task, _) in page.tasks.into_iter().zip(retained).filter(|(_, is_retained)| !is_retained) {
+            if task.spec.rules().step.is_some() {
+                omit(done, reason::STEP, 1);
+            } else if dispatcher::is_restorable(&task) {
+                tasks.push(task);
+            } else {
+                omit(done, reason::NO_PAYLOAD, 1);
+            }
+        }
+        done.next = page.next;
+        Ok(tasks)
+    }
+}
+
+/// Returns warnings about records that could match `filter` but are not in the archive.
+fn missing_records(archive: &archive::Handle, filter: &ListFilter) -> impl Iterator<Item = String> {
+    let since_ms = filter.ended_since_ms.max(filter.since_ms).unwrap_or(0);
+    let period = since_ms..filter.ended_until_ms.unwrap_or(u64::MAX);
+    let has_gap = archive
+        .status()
+        .gaps
+        .iter()
+        .any(|gap| gap.tasks > 0 && gap.until_ms >= period.start && gap.from_ms < period.end);
+    let gap =
+        "tasks that may have matched were purged before they could be archived (see taskd archive status)";
+    has_gap
+        .then_some(gap)
+        .into_iter()
+        .chain(has_corrupt_files(archive).then_some(CORRUPT_FILES))
+        .map(str::to_owned)
+}
+
+fn invalid(message: &str) -> ApiError {
+    ApiError::new(ApiErrorKind::Invalid, message)
+}
