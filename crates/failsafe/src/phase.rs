@@ -67,6 +67,11 @@ mod machine {
     }
 
     impl Failsafe<Running> {
+        /// Returns true if the main loop has exited unexpectedly.
+        pub fn has_ended(&mut self) -> bool {
+            self.phase.owner.has_ended()
+        }
+
         /// Stops promising and, if possible, records that the next daemon and new nodes need not wait. Returns after at most
         /// `within`. Call this before the session is closed.
         #[edge(to = Stopped)]

@@ -57,6 +57,11 @@ impl<R: Send + 'static> OwnerLoop<R> {
         self.stalls.phase(phase, self.clock.now());
     }
 
+    /// Returns true if the loop has returned or crashed. Its report is discarded, so call this only before asking it to end.
+    pub fn has_ended(&mut self) -> bool {
+        self.task.try_join_next().is_some() || self.task.is_empty()
+    }
+
     /// Waits until the loop has ended, and aborts it at the deadline. The caller must have asked the loop to end before, because
     /// this function does not.
     ///

@@ -182,6 +182,10 @@ impl Supervisor {
             && vips.handle().has_ended()
         {
             self.begin_stop(StopCause::Failed("the VIP driver exited unexpectedly".to_owned()));
+        } else if let Slot::Running(failsafe) = &mut self.failsafe
+            && failsafe.has_ended()
+        {
+            self.begin_stop(StopCause::Failed("failsafe mode exited unexpectedly".to_owned()));
         } else if decide::is_overdue(self.ending, self.clock.now(), self.stop_within) {
             let why =
                 format!("the dispatcher did not stop within {:?} of losing leadership", self.stop_within);
