@@ -77,6 +77,16 @@ test("all that match are retried, with their number first and what became of eac
   assert.deepEqual(page.wrong, []);
 });
 
+test("a failure group without matching tasks still shows its warnings", { skip: real }, async () => {
+  const page = await browser.page(`${browser.at("calm")}#workers`);
+  const group = { id: "mail:1", kind: "mail", error: "bounced", example: "1".repeat(32), retrying: 0, failed: 1 };
+  await page.route("**/v1/failures", (route) => route.fulfill({ json: { groups: [group], total: 1 } }));
+  await page.route("**/failures/bulk", (route) => route.fulfill({ json: { matched: 0, done: 0, refused: [], warnings: ["tasks were purged"] } }));
+  await page.reload();
+  await page.locator(".failures").getByRole("button", { name: "Retry" }).click();
+  await page.locator(".notice", { hasText: "Warning: tasks were purged" }).waitFor();
+});
+
 test("a bulk retry reports archived tasks and retries every page of them", { skip: real }, async () => {
   const page = await browser.page(`${browser.at("huge")}#tasks?q=block-097&state=failed,dead`);
   await page.route("**/tasks/bulk", (route) => {

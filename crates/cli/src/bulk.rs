@@ -108,7 +108,7 @@ fn omissions(done: &BulkDone) -> String {
     let omitted = done.omitted.iter().map(|(key, count)| {
         let why = match key.as_str() {
             reason::ARCHIVED => "in the archive",
-            reason::CHANGED => "already retried or replaced",
+            reason::CHANGED => "that changed after the count",
             reason::DENIED => "that you are not permitted to submit",
             reason::LIMIT => "over the limit of the queue, a quota or the task log; rerun the command later",
             reason::NO_PAYLOAD => {

@@ -289,10 +289,15 @@ pub(super) async fn set_quota(client: &Client, output: Output, args: &SetQuotaAr
 pub(super) async fn remove_quota(client: &Client, output: Output, kind: &str) -> Result<Exit, Failure> {
     let done = client.operate(OperateOrder::RemoveQuota { kind: kind.to_owned() }).await?;
     let text = || {
-        if done.changed {
-            format!("removed the quota for kind {kind}")
+        let pause = if done.now.paused_kinds.contains_key(kind) {
+            format!("; the kind remains paused until you run taskd kind resume {kind}")
         } else {
-            format!("kind {kind} has no quota")
+            String::new()
+        };
+        if done.changed {
+            format!("removed the quota for kind {kind}{pause}")
+        } else {
+            format!("kind {kind} has no quota{pause}")
         }
     };
     report(output, &done, text)

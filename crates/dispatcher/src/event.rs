@@ -33,12 +33,23 @@ pub(crate) type WaitReply = Reply<Result<Incomplete<WaitResponse, usize>, ApiErr
 #[derive(Debug)]
 pub(crate) struct Restore {
     pub(crate) tasks: Vec<task_store::Task>,
-    pub(crate) unmet: Unmet,
+    pub(crate) options: RestoreOptions,
     pub(crate) permit: Option<Arc<Permit>>,
     /// The result so far.
     pub(crate) done: BulkDone,
     /// Excludes other such requests until this one has been applied, even if its caller disconnects.
     pub(crate) _lock: OwnedSemaphorePermit,
+}
+
+/// The circumstances of a retry of archived tasks.
+#[derive(Clone, Debug, Default)]
+pub struct RestoreOptions {
+    /// Whether tasks run even if the conditions of their dependencies are not met.
+    pub ignore_dependencies: bool,
+    /// Whether the retry continues with older tasks, on which these may depend.
+    pub has_more_pages: bool,
+    /// The gaps that the archive has stored.
+    pub gaps: Vec<proto::archive::Gap>,
 }
 
 /// Requests that a [`Handle`](crate::Handle) sends.

@@ -81,6 +81,8 @@ mod members;
 pub use members::MemberInfo;
 
 mod handle;
+pub use dependency_order::dependencies_first;
+pub use event::RestoreOptions;
 pub use handle::Handle;
 pub use handle::restore::{failure_group, is_restorable};
 
@@ -99,6 +101,7 @@ pub use standby::{Standby, StandbyDatabase, StandbyError};
 
 mod fenced_log;
 
+mod dependency_order;
 mod driver;
 
 // What the modules below speak of: attempts, the time, and effects.

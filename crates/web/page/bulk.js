@@ -6,7 +6,7 @@ const REFUSED_MAX = 100;
 /** @type {Record<string, string | undefined>} */
 const REASONS = {
   archived: "in the archive",
-  changed: "already retried or replaced",
+  changed: "that changed after the count",
   denied: "that you are not permitted to submit",
   limit: "over the limit of the queue, a quota or the task log",
   no_payload: "in the archive without a reusable payload",

@@ -1,5 +1,6 @@
 // The failure groups of the Workers view, and the actions on a group.
 import { get, post } from "./api.js";
+import { omissions } from "./bulk.js";
 import { pointed } from "./cluster.js";
 import { count, plural } from "./format.js";
 import { agreed, attempt, became, orders, tell } from "./orders.js";
@@ -36,7 +37,7 @@ async function apply(action, id) {
   /** @type {BulkDone} */
   const counted = await post("failures/bulk", request);
   const { matched, as_of_ms } = counted;
-  if (matched === 0 && counted.omitted) return became(action, counted, withHistory);
+  if (matched === 0 && omissions(counted).length > 0) return became(action, counted, withHistory);
   if (!group || matched === 0) return tell(`The group has no tasks to ${action}`);
   const [verb, effect] = ACTIONS[action];
   const label = `${verb} ${plural(matched, "task")}`;

@@ -155,7 +155,7 @@ export function became(what, result, withHistory) {
   const notes = omissions(result);
   const hint = dependents?.length ? ["Dependent tasks remain cancelled and must be retried separately"] : [];
   const mayBeArchived = omitted?.archived || (warnings && s.status?.archive);
-  const offer = withHistory && mayBeArchived ? { action: "retryArchived", id: "", label: "Retry archived tasks", withHistory, as_of_ms } : null;
+  const offer = what === "retry" && withHistory && mayBeArchived ? { action: "retryArchived", id: "", label: "Retry archived tasks", withHistory, as_of_ms } : null;
   tell([`${plural(done, "task")} ${DONE[what]}`, ...hint, ...notes].join(". "), { refused, others, offer, bad: done === 0, stays: notes.length > 0 });
 }
 

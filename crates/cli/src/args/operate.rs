@@ -169,7 +169,7 @@ Tasks that would exceed --running or --per-node stay queued. Submissions that
 would exceed --queued or --bytes are rejected; scheduled runs are delayed until
 capacity is available.")]
     Set(SetQuotaArgs),
-    /// Remove the quota for a task kind, and resume the kind if it is paused
+    /// Remove the quota for a task kind
     Remove(KindName),
 }
 

@@ -1,6 +1,6 @@
-//! Orders for all tasks that match a filter. They are carried out in slices, between which the owner loop does everything else.
+//! Requests for all tasks that match a filter. They are carried out in slices, between which the owner loop does everything else.
 //!
-//! An order first collects the tasks that match, and then changes them one slice after the other. Both may take many turns. A task
+//! A request first collects the tasks that match, and then changes them one slice after the other. Both may take many turns. A task
 //! that changes in between is looked at again when its turn comes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,18 +19,19 @@ use text::count;
 
 use super::operations::stamp;
 use super::requeue::Unmet;
+use super::restore::deferral;
 use super::{Core, failure_groups};
 use crate::effect::Now;
 
 /// Number of tasks that one slice changes. This takes a few milliseconds, in which the leader does nothing else.
 const SLICE: usize = 1_000;
 
-/// An order that is being carried out.
+/// A request that is being carried out.
 #[derive(Debug)]
 pub(crate) struct Bulk {
     order: BulkOrder,
     unmet: Unmet,
-    /// The failure group to which the order is restricted.
+    /// The failure group to which the request is restricted.
     scope: Option<GroupScope>,
     permit: Option<Arc<Permit>>,
     states: BTreeSet<TaskState>,
@@ -39,8 +40,12 @@ pub(crate) struct Bulk {
     found: BTreeMap<u64, TaskId>,
     /// Tasks that were retried so far.
     retried: BTreeSet<TaskId>,
-    /// Position of the oldest task that was processed so far.
-    oldest: u64,
+    /// Tasks that were left out because they depend, directly or not, on a task that may yet return from the archive.
+    deferred: BTreeSet<TaskId>,
+    /// The lowest position that a dependent of a processed task can have.
+    dependents_from: u64,
+    /// Number of tasks that joined the failure group after the count on which a cancellation is based.
+    joined: u64,
     done: BulkDone,
 }
 
@@ -52,7 +57,7 @@ enum Stage {
 }
 
 impl Bulk {
-    /// Checks an order and prepares it.
+    /// Checks a request and prepares it.
     ///
     /// # Errors
     /// The filter has a condition that no task can match.
@@ -72,7 +77,7 @@ impl Bulk {
             core.require(level::THIRD, level::NOTIFICATIONS_ARE)?;
             stamp(now, said.clone())?;
         }
-        // The caller was authorized for the tasks that match the filter, so the order must not reach any others.
+        // The caller was authorized for the tasks that match the filter, so the request must not reach any others.
         let filter = &order.filter;
         if filter.states.is_empty() || filter.after.is_some() || filter.limit.is_some() {
             let message = "the filter for a failure group must list states, and omit limit and cursor";
@@ -100,7 +105,9 @@ impl Bulk {
             stage: Stage::Search(None),
             found,
             retried,
-            oldest: u64::MAX,
+            deferred: BTreeSet::new(),
+            dependents_from: u64::MAX,
+            joined: 0,
             done,
         }
     }
@@ -115,12 +122,12 @@ impl Bulk {
         (&self.order, self.unmet, self.scope.as_ref())
     }
 
-    /// Returns true if the order has changed tasks, or is about to.
+    /// Returns true if the request has changed tasks, or is about to.
     pub(crate) const fn changes(&self) -> bool {
         self.order.expect.is_some()
     }
 
-    /// Explains how far the order has come, for a caller who has to give it again.
+    /// Explains how far the request has come, for a caller who has to give it again.
     pub(crate) fn broken_off(&self) -> String {
         let (done, all) = (count(self.done.done), count(self.done.matched));
         match self.stage {
@@ -146,13 +153,22 @@ impl Bulk {
             ),
             None => as_of.is_some_and(|ms| ms <= self.done.as_of_ms),
         };
-        is_selected
-            && self.order.owner.as_deref().is_none_or(|owner| task.spec.owner.as_deref() == Some(owner))
+        is_selected && self.matches_owner(task)
+    }
+
+    fn matches_owner(&self, task: &Task) -> bool {
+        self.order.owner.as_deref().is_none_or(|owner| task.spec.owner.as_deref() == Some(owner))
+    }
+
+    /// Returns the digest of the failure group that the request cancels on the basis of an earlier count.
+    fn cancelled_group(&self) -> Option<u64> {
+        let scope = self.scope.as_ref().filter(|_| self.order.as_of_ms.is_some())?;
+        (GroupAction::of(&self.order, scope) == GroupAction::Cancel).then_some(scope.id.digest)
     }
 }
 
 impl Core {
-    /// Carries out the next slice of an order. Returns the answer once everything is done.
+    /// Carries out the next slice of a request. Returns the answer once everything is done.
     pub(crate) fn advance(&mut self, now: Now, bulk: &mut Bulk) -> Option<Result<BulkDone, ApiError>> {
         match bulk.stage {
             Stage::Search(after) => self.search(bulk, after),
@@ -162,10 +178,11 @@ impl Core {
                     // oldest first, those that are retried wait for each other.
                     let next = match bulk.order.action {
                         BulkAction::Cancel => bulk.found.pop_last(),
-                        BulkAction::Retry => bulk.found.pop_first(),
+                        BulkAction::Retry => self.next_to_retry(&mut bulk.found),
                     };
-                    let Some((order, id)) = next else { return Some(Ok(self.conclude(bulk))) };
-                    bulk.oldest = bulk.oldest.min(order);
+                    let Some((_, id)) = next else { return Some(Ok(self.conclude(bulk))) };
+                    let from = self.db.get(id).map_or(u64::MAX, Task::dependents_from);
+                    bulk.dependents_from = bulk.dependents_from.min(from);
                     self.apply(now, bulk, id);
                 }
                 None
@@ -173,9 +190,24 @@ impl Core {
         }
     }
 
+    /// Removes the oldest task from `found`, or a dependency of it that has a later position because it was restored.
+    fn next_to_retry(&self, found: &mut BTreeMap<u64, TaskId>) -> Option<(u64, TaskId)> {
+        let dependency = |order: &u64| {
+            let after = &self.db.get(*found.get(order)?)?.spec.rules().after;
+            after
+                .iter()
+                .filter_map(|it| self.db.get(it.task))
+                .map(Task::order)
+                .find(|it| found.contains_key(it))
+        };
+        // Reused IDs can form a cycle.
+        let order = std::iter::successors(found.keys().next().copied(), dependency).take(SLICE).last()?;
+        found.remove_entry(&order)
+    }
+
     fn conclude(&self, bulk: &mut Bulk) -> BulkDone {
         if !bulk.retried.is_empty() {
-            let tasks = self.with_cancelled_dependents(&bulk.retried, bulk.oldest);
+            let tasks = self.with_cancelled_dependents(&bulk.retried, bulk.dependents_from);
             bulk.done.with_cancelled_dependents = tasks.into_iter().take(REFUSED_MAX).collect();
         }
         std::mem::take(&mut bulk.done)
@@ -184,9 +216,15 @@ impl Core {
     fn search(&self, bulk: &mut Bulk, after: Option<Cursor>) -> Option<Result<BulkDone, ApiError>> {
         let keeps = bulk.order.expect.is_some();
         let (mut found, mut matched) = (std::mem::take(&mut bulk.found), bulk.done.matched);
-        let mut steps = 0;
-        let next = self.db.search(&bulk.order.filter, &bulk.states, after, |task| {
+        let (mut steps, mut joined) = (0, bulk.joined);
+        let cancelled_group = bulk.cancelled_group();
+        // A search of the history would skip the unfinished tasks of a failure group.
+        let filter = ListFilter { history: false, ..bulk.order.filter.clone() };
+        let next = self.db.search(&filter, &bulk.states, after, |task| {
             if !bulk.matches(&self.db, task) {
+                let is_member =
+                    cancelled_group.is_some_and(|group| self.db.failure_group(task) == Some(group));
+                joined += u64::from(is_member && bulk.matches_owner(task));
                 return;
             }
             // A step is retried through its run.
@@ -199,7 +237,7 @@ impl Core {
                 }
             }
         });
-        (bulk.found, bulk.done.matched) = (found, matched);
+        (bulk.found, bulk.done.matched, bulk.joined) = (found, matched, joined);
         omit(&mut bulk.done, reason::STEP, steps);
         if next.is_some() {
             bulk.stage = Stage::Search(next);
@@ -213,13 +251,30 @@ impl Core {
                 format!("{matched} tasks match, but at most {expect} were expected; nothing was changed"),
             )));
         }
+        if cancelled_group.is_some() {
+            omit(&mut bulk.done, reason::CHANGED, expect - matched);
+        }
+        if joined > 0 {
+            bulk.done.warnings.push(format!("tasks that joined the group after the count were not cancelled ({}); repeat the cancellation", count(joined)));
+        }
         bulk.stage = Stage::Act;
         None
     }
 
     fn apply(&mut self, now: Now, bulk: &mut Bulk, id: TaskId) {
         if bulk.scope.is_some() && !self.db.get(id).is_some_and(|task| bulk.matches(&self.db, task)) {
-            return; // The task has changed since the search.
+            return omit(&mut bulk.done, reason::CHANGED, 1);
+        }
+        if let Some(task) = self.db.get(id).filter(|_| bulk.order.filter.history)
+            && bulk.order.action == BulkAction::Retry
+            && task.state.is_final()
+        {
+            let deferred =
+                task.spec.rules().after.iter().map(|it| it.task).find(|it| bulk.deferred.contains(it));
+            if let Some(dependency) = deferred.or_else(|| self.restorable_dependency(task)) {
+                bulk.deferred.insert(id);
+                return reject(&mut bulk.done, id, deferral(dependency));
+            }
         }
         // A run is cancelled before its steps. Otherwise it would take their cancellation for a failure.
         let run = self.db.get(id).and_then(|task| self.db.run_of(task));

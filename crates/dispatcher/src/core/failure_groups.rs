@@ -19,7 +19,7 @@ pub(super) fn matches(
     as_of_ms: u64,
 ) -> bool {
     let failed_ms = match action {
-        GroupAction::Cancel => task.failing_since_ms(),
+        GroupAction::Cancel => db.failing_since_ms(task),
         GroupAction::Retry | GroupAction::Acknowledge => {
             task.finished_ms.or_else(|| task.attempts.last()?.ended_ms)
         }

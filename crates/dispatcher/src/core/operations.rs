@@ -54,9 +54,8 @@ impl Core {
             }
             OperateOrder::SetQuota { kind, quota } => self.set_quota(now, &kind, quota)?,
             OperateOrder::RemoveQuota { kind } => {
-                let changed = self.db.settings().quota(&kind).is_some();
+                let changed = self.db.settings().unpaused_quota(&kind).is_some();
                 if changed {
-                    self.set_kind_pause(now, &kind, None)?;
                     self.change_quotas(&[&kind], |settings| settings.set_quota(&kind, None));
                 }
                 changed

@@ -14,6 +14,7 @@ use task_store::{Owner, Spared, Task};
 
 use super::Core;
 use super::runs::TAIL;
+use crate::dependency_order::dependencies_first;
 use crate::effect::Now;
 
 /// Upper bound on the number of dependent tasks that one retry queues again, because their records are written together.
@@ -172,13 +173,13 @@ impl Core {
     }
 
     /// Returns those of the tasks that were just retried on which a cancelled task depends that could now wait again. `order` is
-    /// the position of the oldest of them in the order of submission.
+    /// the lowest [`Task::dependents_from`] among them.
     pub(super) fn with_cancelled_dependents(
         &self,
         retried: &BTreeSet<TaskId>,
         order: u64,
     ) -> BTreeSet<TaskId> {
-        let cancelled = self.db.cancelled_after(order).take(VISITS_MAX);
+        let cancelled = self.db.in_state_from(TaskState::Cancelled, order).take(VISITS_MAX);
         cancelled
             .filter(|task| task.was_cancelled_by_dependency() && self.unmet_dependency(task).is_none())
             .flat_map(|task| &task.spec.rules().after)
@@ -187,7 +188,7 @@ impl Core {
             .collect()
     }
 
-    /// Finds the cancelled dependents of `root` in one pass, since a task is always submitted after its dependencies.
+    /// Finds the cancelled dependents of `root` in one pass, which visits each task after its dependencies.
     fn dependents(&self, root: &Task) -> Dependents {
         let mut found = Dependents::default();
         let mut reached = BTreeSet::from([root.id()]);
@@ -195,8 +196,13 @@ impl Core {
         found.restorable = self.failed_consumers(root);
         reached.extend(&found.restorable);
         reopened.extend(&found.restorable);
-        let mut cancelled = self.db.cancelled_after(root.order());
-        for task in cancelled.by_ref().take(VISITS_MAX).filter(|task| task.was_cancelled_by_dependency()) {
+        let mut cancelled = self.db.in_state_from(TaskState::Cancelled, root.dependents_from());
+        let is_candidate = |task: &&Task| task.was_cancelled_by_dependency() && task.id() != root.id();
+        let mut candidates: Vec<_> = cancelled.by_ref().take(VISITS_MAX).filter(is_candidate).collect();
+        if candidates.iter().any(|task| task.may_be_restored()) {
+            candidates = dependencies_first(candidates, |task| (task.id(), &task.spec));
+        }
+        for task in candidates {
             let after = &task.spec.rules().after;
             if !after.iter().any(|dependency| reached.contains(&dependency.task)) {
                 continue;
@@ -217,7 +223,7 @@ impl Core {
         // The guards of older nodes authorize only cancelled dependents.
         let has_level = self.settings.levels.borrow().cluster >= proto::level::FOURTH;
         let visits = if has_level && root.has_lost_result() { VISITS_MAX } else { 0 };
-        let failed = self.db.in_state_after(TaskState::Failed, root.order()).take(visits);
+        let failed = self.db.in_state_from(TaskState::Failed, root.dependents_from()).take(visits);
         let needs_root = |task: &&Task| self.db.inputs(task).is_some_and(|it| it.contains(&root.id()));
         let can_run = |task: &&Task| {
             task.is_for_worker()

@@ -1,13 +1,16 @@
 //! Retries of archived tasks, which return to the log under their own IDs.
 
 use proto::api::{ApiError, ApiErrorKind};
-use proto::level;
+use proto::archive::Gap;
 use proto::permit::Permit;
+use proto::task::{Condition, TaskState};
+use proto::{TaskId, level};
 use task_spec::authorize;
 use task_store::Task;
 
 use super::{Core, Unmet};
 use crate::effect::{Effect, Now};
+use crate::event::RestoreOptions;
 
 impl Core {
     /// Returns true if the payload of an archived task has to be stored separately before the task is restored.
@@ -20,6 +23,7 @@ impl Core {
         &self,
         task: &Task,
         unmet: Unmet,
+        gaps: &[Gap],
         permit: Option<&Permit>,
     ) -> Result<(), ApiError> {
         let (id, spec) = (task.id(), &task.spec);
@@ -29,7 +33,7 @@ impl Core {
         if self.db.get(id).is_some() || self.db.is_reserved(id) {
             return conflict("the task's ID is in use");
         }
-        if self.db.may_be_outdated(task) {
+        if self.db.may_be_outdated(task) || self.db.precedes_untracked_gap(task, gaps) {
             return conflict(
                 "the task may already have been retried, because the archive has a gap; submit a new task",
             );
@@ -45,18 +49,31 @@ impl Core {
         self.check_retry(task, unmet)
     }
 
+    /// Returns a purged dependency that is not known to have succeeded, which a later page of the archive may therefore restore.
+    pub(super) fn restorable_dependency(&self, task: &Task) -> Option<TaskId> {
+        let mut purged = task.spec.rules().after.iter().filter(|it| self.db.get(it.task).is_none());
+        let found = purged.find(|it| match self.db.state_of(it.task) {
+            Some(state) => state != TaskState::Succeeded,
+            None => it.on != Condition::Success || task.ended_while_blocked(),
+        });
+        found.map(|it| it.task)
+    }
+
     /// Queues an archived task with all of its retries, and takes its size from `room`.
     pub(crate) fn restore(
         &mut self,
         now: Now,
         mut task: Task,
-        unmet: Unmet,
+        options: &RestoreOptions,
         permit: Option<&Permit>,
         room: &mut u64,
     ) -> Result<(), ApiError> {
         let inline_bytes = if task.body.is_some() { 0 } else { task.spec.payload.len() };
-        *room = self
-            .check_restore(&task, unmet, permit)
+        let unmet = if options.ignore_dependencies { Unmet::Ignore } else { Unmet::Reject };
+        let pending = self.restorable_dependency(&task).filter(|_| options.has_more_pages);
+        *room = pending
+            .map_or(Ok(()), |dependency| Err(deferral(dependency)))
+            .and_then(|()| self.check_restore(&task, unmet, &options.gaps, permit))
             .and_then(|()| self.room_after(*room, &task.spec, inline_bytes).ok_or_else(|| self.log_is_full()))
             .inspect_err(|_| self.effects.extend(task.body.take().map(Effect::DeleteBody)))?;
         if task.body.is_some() {
@@ -67,4 +84,13 @@ impl Core {
         self.await_start(now, id);
         Ok(())
     }
+}
+
+/// Returns the error for a task that would not wait for `dependency` if it were retried now.
+pub(super) fn deferral(dependency: TaskId) -> ApiError {
+    let message = format!(
+        "its dependency {dependency} may have to be retried first; repeat the request, and if this error persists, \
+         narrow the filter or omit --history"
+    );
+    ApiError::new(ApiErrorKind::Conflict, message)
 }

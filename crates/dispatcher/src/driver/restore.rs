@@ -8,6 +8,8 @@ use proto::bulk::{BulkDone, reject};
 
 use super::commits::Release;
 use super::{Done, Driver};
+use crate::core::Unmet;
+use crate::dependency_order::dependencies_first;
 use crate::effect::{Effect, Now};
 use crate::event::{Reply, Restore, not_leading};
 use crate::storage::BodyFailure;
@@ -19,7 +21,13 @@ impl Driver {
         let large: Vec<_> = request.tasks.extract_if(.., |task| self.core.has_large_payload(task)).collect();
         let mut writes = Vec::new();
         for task in large {
-            match self.core.check_restore(&task, request.unmet, request.permit.as_deref()) {
+            // Dependencies are checked later, because this request may restore them.
+            match self.core.check_restore(
+                &task,
+                Unmet::Ignore,
+                &request.options.gaps,
+                request.permit.as_deref(),
+            ) {
                 Ok(()) => {
                     let (key, payload) = (self.next_body_key(), Bytes::copy_from_slice(&task.spec.payload));
                     writes.push(self.parts.log.put_body(key, payload).map(|body| (task, body)).boxed());
@@ -50,15 +58,15 @@ impl Driver {
     }
 
     pub(super) fn finish_restore(&mut self, now: Now, request: Restore, reply: RestoreReply) {
-        let Restore { tasks, unmet, permit, mut done, _lock } = request;
+        let Restore { tasks, options, permit, mut done, _lock } = request;
         if self.broken || self.parts.drain.is_cancelled() {
             let bodies = tasks.into_iter().filter_map(|task| task.body);
             self.held.extend(bodies.map(|body| Release::Effect(Effect::DeleteBody(body))));
             return drop(reply.send(Err(not_leading(&self.parts.node))));
         }
-        for task in tasks {
+        for task in dependencies_first(tasks, |task| (task.id(), &task.spec)) {
             let id = task.id();
-            match self.with_room(|core, room| core.restore(now, task, unmet, permit.as_deref(), room)) {
+            match self.with_room(|core, room| core.restore(now, task, &options, permit.as_deref(), room)) {
                 Ok(()) => done.done += 1,
                 Err(error) => reject(&mut done, id, error),
             }

@@ -13,8 +13,7 @@ use proto::task::{AttemptEnd, TaskView};
 use task_store::Task;
 
 use super::{CALL_DEADLINE, Handle};
-use crate::core::Unmet;
-use crate::event::{Event, Restore};
+use crate::event::{Event, Restore, RestoreOptions};
 use crate::storage::BodyFailure;
 
 /// Returns true if an archived task can be retried: it is a worker task, and did not fail because its payload was lost.
@@ -37,7 +36,7 @@ impl Handle {
     pub async fn restore<F>(
         &self,
         listed: &[TaskView],
-        ignore_dependencies: bool,
+        options: RestoreOptions,
         read: impl FnOnce(Vec<TaskId>) -> F,
     ) -> Result<BulkDone, ApiError>
     where
@@ -60,8 +59,7 @@ impl Handle {
         let mut done = BulkDone { matched: listed.len() as u64, ..BulkDone::default() };
         omit(&mut done, reason::CHANGED, listed.len().saturating_sub(newest.len()) as u64);
         let tasks = newest.into_iter().map(Task::from_archive).collect();
-        let unmet = if ignore_dependencies { Unmet::Ignore } else { Unmet::Reject };
-        let request = Box::new(Restore { tasks, unmet, permit: self.permit.clone(), done, _lock: lock });
+        let request = Box::new(Restore { tasks, options, permit: self.permit.clone(), done, _lock: lock });
         self.ask(CALL_DEADLINE, |reply| Event::Restore(request, reply)).await
     }
 }

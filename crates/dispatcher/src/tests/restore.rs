@@ -1,8 +1,10 @@
 //! Retries of archived tasks.
 
 use proto::bulk::BulkDone;
+use proto::task::{Condition, Dependency};
 
 use super::*;
+use crate::RestoreOptions;
 
 /// Starts a leader that purges finished tasks and their final states as soon as a backlog of this size allows.
 async fn leader(log: &MemoryLog, clock: TokioClock, epoch: u64, backlog_bytes: u64) -> Term {
@@ -37,7 +39,7 @@ async fn cancel_and_archive(handle: &Handle, id: TaskId) -> proto::archive::Fini
 
 async fn restore(handle: &Handle, listed: &TaskView, newest: &TaskView) -> BulkDone {
     let read = |ids: Vec<TaskId>| async move { Ok(ids.iter().map(|_| newest.clone()).collect()) };
-    handle.restore(std::slice::from_ref(listed), false, read).await.expect("leads")
+    handle.restore(std::slice::from_ref(listed), RestoreOptions::default(), read).await.expect("leads")
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,4 +80,26 @@ async fn a_task_whose_retry_was_lost_in_a_gap_is_not_retried_again() {
     let term = leader(&log, clock, 3, 1 << 20).await;
     let done = restore(&term.handle, &archived, &archived).await;
     assert!(done.done == 0 && done.refused[0].message.contains("gap"), "{done:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dependent_is_not_restored_before_its_dependency() {
+    for (on, payload_bytes) in [(Condition::Always, 1), (Condition::Success, 200)] {
+        let (log, clock) = (MemoryLog::new(), TokioClock::start());
+        let term = leader(&log, clock, 1, 1 << 20).await;
+        let root = cancel_and_archive(&term.handle, submit_large(&term.handle).await).await.task;
+        let mut dependent = root.clone();
+        (dependent.id, dependent.note) = (TaskId::from_u128(77 << 64), Some("cancelled".to_owned()));
+        dependent.spec.payload.truncate(payload_bytes);
+        dependent.spec.rules.get_or_insert_default().after = vec![Dependency { task: root.id, on }];
+        let tasks = [dependent, root];
+        for (page, restored) in [(&tasks[..1], 0), (&tasks[..], 2)] {
+            let options = RestoreOptions { has_more_pages: true, ..RestoreOptions::default() };
+            let done =
+                term.handle.restore(page, options, |_| async { Ok(page.to_vec()) }).await.expect("leads");
+            assert_eq!(done.done, restored, "{done:?}");
+        }
+        let dependent = term.handle.show(tasks[0].id.to_string()).await.expect("retained");
+        assert_eq!(dependent.state, TaskState::Blocked);
+    }
 }

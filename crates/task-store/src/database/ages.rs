@@ -8,7 +8,7 @@ use proto::task::TaskState;
 use super::Database;
 use crate::record::Task;
 
-/// For each kind, the number of tasks by the time at which they were first due.
+/// For each kind, the number of tasks by the time at which they were first due, or last retried manually.
 #[derive(Debug, Default)]
 pub(super) struct Ages(BTreeMap<String, BTreeMap<u64, u32>>);
 
@@ -16,7 +16,7 @@ impl Ages {
     /// Returns the time under which a task is indexed, in Unix milliseconds, or `None` if it is not indexed.
     pub(super) fn key(task: &Task) -> Option<u64> {
         let is_queued = task.is_for_worker() && matches!(task.state, TaskState::Queued | TaskState::Retrying);
-        is_queued.then(|| task.submitted_ms.max(task.start_ms().unwrap_or(0)))
+        is_queued.then(|| task.submitted_ms.max(task.retried_ms).max(task.start_ms().unwrap_or(0)))
     }
 
     /// Moves a task from one [`key`](Self::key) to another.

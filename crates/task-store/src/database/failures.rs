@@ -33,6 +33,8 @@ pub(super) struct Failures {
 struct Membership {
     group: u64,
     is_final: bool,
+    /// The time at which the task joined the group, in Unix milliseconds. Its record may no longer have that attempt.
+    since_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -44,9 +46,20 @@ struct Counts {
 impl Failures {
     /// Updates the index for a new or changed task.
     pub(super) fn update(&mut self, task: &Task) {
-        let membership =
-            task.failure_group().map(|group| Membership { group, is_final: task.state.is_final() });
-        if self.tasks.get(&task.order) == membership.as_ref() {
+        let previous = self.tasks.get(&task.order);
+        let membership = task.failure_group().map(|group| {
+            let since_ms = match previous {
+                Some(previous) if previous.group == group => Some(previous.since_ms),
+                Some(_) => task.last_failure_ms(),
+                None => task.first_failure_ms(),
+            };
+            Membership {
+                group,
+                is_final: task.state.is_final(),
+                since_ms: since_ms.unwrap_or(task.submitted_ms),
+            }
+        });
+        if previous == membership.as_ref() {
             return;
         }
         self.remove(task);
@@ -64,7 +77,7 @@ impl Failures {
         }
     }
 
-    fn count(&mut self, kind: &str, Membership { group, is_final }: Membership, change: i64) {
+    fn count(&mut self, kind: &str, Membership { group, is_final, .. }: Membership, change: i64) {
         let ranked = self.ranked.entry(kind.to_owned()).or_default();
         let counts = self.counts.entry(group).or_default();
         ranked.remove(&(Reverse(counts.retrying + counts.failed), group));
@@ -99,9 +112,14 @@ impl Database {
         list
     }
 
-    /// Returns the digest of the group in which a task is listed. Its message may have been truncated since it was indexed.
+    /// Returns the digest of the group in which a task is listed.
     pub fn failure_group(&self, task: &Task) -> Option<u64> {
         self.failures.tasks.get(&task.order).map(|membership| membership.group)
+    }
+
+    /// Returns the time at which a task joined its failure group, in Unix milliseconds.
+    pub fn failing_since_ms(&self, task: &Task) -> Option<u64> {
+        self.failures.tasks.get(&task.order).map(|membership| membership.since_ms)
     }
 
     fn group_view(&self, group: u64) -> Option<FailureGroup> {

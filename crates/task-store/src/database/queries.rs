@@ -80,14 +80,9 @@ impl Database {
         queued.flat_map(BTreeMap::values).filter_map(|id| self.get(*id))
     }
 
-    /// Returns the cancelled tasks that were submitted after the task with this `order`, oldest first.
-    pub fn cancelled_after(&self, order: u64) -> impl Iterator<Item = &Task> {
-        self.in_state_after(TaskState::Cancelled, order)
-    }
-
-    /// Returns the tasks in `state` that were submitted after the task with this `order`, oldest first.
-    pub fn in_state_after(&self, state: TaskState, order: u64) -> impl Iterator<Item = &Task> {
-        let ids = self.by_state.get(&state).into_iter().flat_map(move |ids| ids.range(order + 1..));
+    /// Returns the tasks in `state` from position `order` in the order of submission, oldest first.
+    pub fn in_state_from(&self, state: TaskState, order: u64) -> impl Iterator<Item = &Task> {
+        let ids = self.by_state.get(&state).into_iter().flat_map(move |ids| ids.range(order..));
         ids.filter_map(|(_, id)| self.get(*id))
     }
 

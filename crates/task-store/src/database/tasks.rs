@@ -91,6 +91,9 @@ impl Database {
             let wall_ms = self.wall_ms;
             self.moved.push((task.finished_ms.unwrap_or(wall_ms), Moved::of(task, Some(state))));
             task.step(state, finished, wall_ms);
+            if state.is_final() && !task.state.is_final() && task.is_for_worker() {
+                task.retried_ms = task.not_before_ms.unwrap_or(wall_ms);
+            }
             self.unfinished_runs.update(task);
             self.unique_tasks.update(task);
             self.runs.moved(task, state);

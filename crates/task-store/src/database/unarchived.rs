@@ -48,6 +48,8 @@ struct Progress {
     /// The purged tasks that no batch has reported yet.
     gap: Option<Gap>,
     outdated: Option<Outdated>,
+    /// The time since which `outdated` is complete, in Unix milliseconds. A 0.3 leader drops both fields when it records a gap.
+    tracked_since_ms: Option<u64>,
 }
 
 /// Bounds on the retried tasks whose new outcomes were lost in a gap, so that the archive still shows their earlier failures. The
@@ -147,7 +149,7 @@ impl Unarchived {
             let gap = proto::archive::gap(1, 0, finished_ms..=finished_ms);
             self.progress.gap = Some(proto::archive::merge_gaps(gap, self.progress.gap));
             self.is_gap_unsaved = true;
-            if task.reopened && task.is_for_worker() {
+            if (task.reopened || task.was_retried()) && task.is_for_worker() {
                 let empty = Outdated { submitted_min_ms: u64::MAX, submitted_max_ms: 0, finished_max_ms: 0 };
                 let bounds = self.progress.outdated.get_or_insert(empty);
                 bounds.submitted_min_ms = bounds.submitted_min_ms.min(task.submitted_ms);
@@ -186,6 +188,10 @@ impl Database {
             progress.predecessors.drain(..progress.predecessors.len().saturating_sub(PREDECESSORS_MAX));
             progress.restored_before = self.order_next;
         }
+        let is_new = previous != Some(cluster) || progress.tracked_since_ms.is_none();
+        if is_new {
+            progress.tracked_since_ms = Some(self.wall_ms);
+        }
         let finished = self.finished.sizes().filter_map(|((_, id), bytes)| Some((self.get(id)?, bytes)));
         let mut shares = Shares::default();
         let tasks: BTreeMap<_, _> = finished
@@ -207,7 +213,7 @@ impl Database {
             is_gap_unsaved: false,
             has_space: true,
         }));
-        if previous != Some(cluster) {
+        if is_new {
             self.save_progress();
         }
     }
@@ -295,6 +301,20 @@ impl Database {
                 (it.submitted_min_ms..=it.submitted_max_ms).contains(&archived.submitted_ms)
                     && archived.finished_ms <= Some(it.finished_max_ms)
             })
+    }
+
+    /// Returns true if an archived task finished before the end of a gap for which no leader recorded the lost retries. `gaps`
+    /// are those that the archive has stored.
+    pub fn precedes_untracked_gap(&self, archived: &Task, gaps: &[Gap]) -> bool {
+        let Some(Unarchived { progress, .. }) = self.unarchived.as_deref() else { return false };
+        let since_ms = progress.tracked_since_ms.unwrap_or(u64::MAX);
+        let mut gaps =
+            gaps.iter().copied().chain(progress.gap).chain(progress.open.and_then(|open| open.gap));
+        gaps.any(|gap| {
+            gap.tasks > 0
+                && gap.from_ms < since_ms
+                && archived.finished_ms <= Some(gap.until_ms.min(since_ms))
+        })
     }
 
     /// Returns true if the leader has no archive, and is known to have purged a task in this state.

@@ -5,8 +5,7 @@ use proto::task::{Attempt, AttemptEnd, TaskState};
 use super::keys::digest;
 use super::{NEVER_STARTED, Task};
 
-/// Maximum length of an error pattern, in bytes. It is short, so that a message that was truncated to save log space usually
-/// has the same pattern as the complete message.
+/// Maximum length of an error pattern, in bytes. A pattern fits into a trimmed record.
 const PATTERN_BYTES_MAX: usize = 48;
 
 /// Length from which a word of hexadecimal letters is considered an ID.
@@ -32,8 +31,13 @@ impl Task {
     }
 
     /// Returns the time of the first recorded failure since the submission or the last manual retry, in Unix milliseconds.
-    pub fn failing_since_ms(&self) -> Option<u64> {
+    pub(crate) fn first_failure_ms(&self) -> Option<u64> {
         self.ended_attempts().take(self.unsuccessful_attempts().max(1) as usize).last()?.ended_ms
+    }
+
+    /// Returns the time of the latest failure, in Unix milliseconds.
+    pub(crate) fn last_failure_ms(&self) -> Option<u64> {
+        self.ended_attempts().next()?.ended_ms
     }
 
     /// Returns the number of attempts that have used up a retry since the submission or the last manual retry.
@@ -64,7 +68,13 @@ impl Task {
     }
 }
 
-fn pattern(message: &str) -> String {
+/// Returns the pattern of a message. A pattern is its own pattern, so it can replace the message in a trimmed record.
+pub(super) fn pattern(message: &str) -> String {
+    // Truncation can leave a last word that looks like an ID.
+    mask(&mask(message))
+}
+
+fn mask(message: &str) -> String {
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_' | '.' | '@');
     let line = message.trim_start().lines().next().unwrap_or_default().trim_end_matches('…');
     let mut pattern = String::with_capacity(2 * PATTERN_BYTES_MAX);

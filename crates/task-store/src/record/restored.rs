@@ -20,6 +20,16 @@ impl Task {
         }
     }
 
+    /// Returns true if the task may have returned from the archive, and so may follow its dependents in the order of submission.
+    pub const fn may_be_restored(&self) -> bool {
+        self.reopened
+    }
+
+    /// Returns the lowest position in the order of submission that a dependent of this task can have.
+    pub const fn dependents_from(&self) -> u64 {
+        if self.may_be_restored() { 0 } else { self.order + 1 }
+    }
+
     /// Returns the record with which an archived task is retried. It retains only the last attempt, and its next outcome
     /// replaces the archived one.
     #[must_use]
@@ -33,6 +43,7 @@ impl Task {
             attempts: self.attempts.pop().into_iter().collect(),
             waits_for,
             reopened: true,
+            retried_ms: now_ms,
             ..Self::new(self.id, self.spec, self.body, self.submitted_ms)
         };
         task.step(self.state, self.finished_ms, now_ms);

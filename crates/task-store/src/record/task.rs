@@ -87,6 +87,9 @@ pub struct Task {
     /// True if the archive may have an earlier outcome of the task. Unlike the history, this is never trimmed.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub(crate) reopened: bool,
+    /// Time of the last manual retry of a worker task, in Unix milliseconds, or zero.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub(crate) retried_ms: u64,
     /// Position of the task's outcome in the order of archiving. Zero until a leader with an archive has seen that outcome.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub(crate) archive: u64,
@@ -132,6 +135,7 @@ impl Task {
             left: None,
             hook_due: false,
             reopened: false,
+            retried_ms: 0,
             archive: 0,
             progress: None,
             held_until_ms: 0,

@@ -2,6 +2,7 @@
 
 use proto::task::{Attempt, AttemptEnd};
 
+use super::failure::pattern;
 use super::{NEVER_STARTED, Returned, Task};
 
 /// Prefix of the reason for a loss that a worker reports. The rest is the worker's text, which is not for every reader.
@@ -54,7 +55,31 @@ fn may_succeed(attempt: &Attempt) -> bool {
     }
 }
 
+/// Truncates a message, or replaces it with its pattern if truncation would move the task to another failure group.
 fn shorten(text: &mut String) {
-    text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX));
+    if text.len() > MESSAGE_BYTES_MAX {
+        let complete = pattern(text);
+        text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX));
+        if pattern(text) != complete {
+            *text = complete;
+        }
+    }
     text.shrink_to_fit();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shortened_message_stays_in_its_failure_group() {
+        let id = "7c9e6679-abcd-40de-944b-e07fc1f90ae7";
+        for padding in 0..64 {
+            let message = format!("order {id} of {id}: {} deadbeefs not found", "x".repeat(padding));
+            let mut short = message.clone();
+            shorten(&mut short);
+            assert!(short.len() <= MESSAGE_BYTES_MAX);
+            assert_eq!(pattern(&short), pattern(&message));
+        }
+    }
 }

@@ -98,7 +98,8 @@ impl History {
             return self.retry_archived(order, call).await;
         }
         let mut live = order.clone();
-        live.filter.history = false;
+        // The flag makes the dispatcher leave out tasks whose dependencies a later page may restore.
+        live.filter.history &= self.archive.is_some();
         let mut done = match call {
             BulkCall::Plain => self.live.bulk(live).await?,
             BulkCall::IgnoringDependencies => self.live.bulk_ignoring_dependencies(live).await?,
@@ -141,14 +142,19 @@ impl History {
                 "{matched} archived tasks match, but at most {expect} were expected; they were not changed"
             )));
         }
-        // Dependencies precede their dependents.
         tasks.sort_by_key(|task| (task.submitted_ms, task.finished_ms));
+        let tasks = dispatcher::dependencies_first(tasks, |task| (task.id, &task.spec));
         let next = done.next.take();
+        let options = dispatcher::RestoreOptions {
+            ignore_dependencies: *call == BulkCall::IgnoringDependencies,
+            has_more_pages: next.is_some(),
+            gaps: archive.status().gaps,
+        };
         let read = |ids| async move {
             Ok(archive.find_all(ids).await?.into_iter().flatten().map(|found| found.task).collect())
         };
         for tasks in tasks.chunks(RESTORE_TASKS_MAX) {
-            match self.live.restore(tasks, *call == BulkCall::IgnoringDependencies, read).await {
+            match self.live.restore(tasks, options.clone(), read).await {
                 Ok(part) => append(&mut done, part),
                 Err(error) if done.done == 0 => return Err(error),
                 Err(error) => {
@@ -210,8 +216,8 @@ fn missing_records(archive: &archive::Handle, filter: &ListFilter) -> impl Itera
         .gaps
         .iter()
         .any(|gap| gap.tasks > 0 && gap.until_ms >= period.start && gap.from_ms < period.end);
-    let gap =
-        "tasks that may have matched were purged before they could be archived (see taskd archive status)";
+    let gap = "tasks that may have matched were purged before they could be archived (see taskd archive status); \
+         a retry that version 0.3 lost in a gap that is no longer listed there can be repeated";
     has_gap
         .then_some(gap)
         .into_iter()

@@ -202,3 +202,31 @@ fn an_archived_dependent_outlives_a_prerequisite_that_waits_for_the_archive() {
     (0..2).for_each(|_| cluster.expire());
     assert_eq!((cluster.db.iter().count(), cluster.rows().len()), (0, 3));
 }
+
+#[test]
+fn a_lost_retry_that_an_older_leader_began_outdates_the_archived_failure() {
+    let mut cluster = Cluster::new(Some(0));
+    let mut archived = task(1, TaskState::Failed, Some(cluster.now_ms));
+    archived.spec.rules.get_or_insert_default().worker = true;
+    let mut retried = archived.clone().into_retried(Vec::new(), cluster.now_ms);
+    retried.reopened = false;
+    cluster.db.insert(retried);
+    cluster.finish(1, TaskState::Succeeded);
+    cluster.commit(usize::MAX);
+    cluster.now_ms += 7 * 86_400_000;
+    cluster.expire();
+    assert_eq!(cluster.db.state_of(archived.id), None);
+    assert!(cluster.db.may_be_outdated(&archived));
+}
+
+#[test]
+fn only_gaps_from_before_the_upgrade_cover_all_earlier_failures() {
+    let mut cluster = Cluster::new(Some(0));
+    let upgrade_ms = cluster.now_ms;
+    cluster.commit(usize::MAX);
+    cluster.now_ms += 100;
+    cluster.elect(CLUSTER);
+    let archived = task(1, TaskState::Failed, Some(upgrade_ms - 10));
+    let covers = |ms| cluster.db.precedes_untracked_gap(&archived, &[proto::archive::gap(1, 0, ms..=ms)]);
+    assert_eq!([upgrade_ms - 20, upgrade_ms - 5, upgrade_ms + 5].map(covers), [false, true, false]);
+}

@@ -57,6 +57,7 @@ fn stuffed(n: u64) -> Task {
         left: None,
         run: None,
         reopened: true,
+        retried_ms: u64::MAX,
         acknowledged: None,
         archive: u64::MAX,
         hook_due: true,

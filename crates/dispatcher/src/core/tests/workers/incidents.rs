@@ -1,14 +1,15 @@
 //! Paused kinds, rates and failure groups.
 
 use proto::TaskId;
-use proto::bulk::BulkDone;
+use proto::api::ListFilter;
+use proto::bulk::{BulkAction, BulkDone, BulkOrder};
 use proto::failures::GroupAction;
 use proto::operate::{OperateOrder, Quota, Said};
 use proto::task::TaskState;
 use proto::worker::{TaskError, WorkerOutcome};
 
 use super::fixture::{KIND, Leader, Worker, task};
-use crate::core::Bulk;
+use crate::core::{Bulk, Unmet};
 
 const BACKOFF_MS: u64 = 100_000;
 
@@ -74,8 +75,12 @@ fn a_pause_survives_a_failover_and_resuming_restores_the_quota() {
     assert_eq!(leader.core.operations(leader.now()).paused_kinds.len(), 1);
     leader.limit(3);
     assert_eq!(leader.starts(&mut worker).len(), 1);
-    leader.limit(0);
+    leader.pause(true);
+    let quota = Quota { queued: Some(9), ..Quota::default() };
+    leader.core.operate(leader.now(), OperateOrder::SetQuota { kind: KIND.to_owned(), quota }).unwrap();
     leader.core.operate(leader.now(), OperateOrder::RemoveQuota { kind: KIND.to_owned() }).unwrap();
+    assert_eq!(leader.starts(&mut worker), []);
+    assert!(leader.pause(false));
     assert_eq!(leader.starts(&mut worker).len(), 2);
     assert!(leader.pause(true) && leader.pause(false));
     assert_eq!(leader.core.operations(leader.now()).quotas, []);
@@ -126,4 +131,72 @@ fn actions_change_only_the_counted_tasks_of_their_group() {
     let mut groups = leader.groups();
     groups.sort();
     assert_eq!(groups, ["card declined 1+0", "order # timed out 1+0"]);
+}
+
+#[test]
+fn cancelling_a_busy_group_includes_tasks_that_failed_again_and_reports_the_rest() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 8));
+    let [busy, _exhausted] = [50, 1].map(|retries| leader.failing(&mut worker, retries, "down"));
+    let counted = leader.act(GroupAction::Cancel, None);
+    leader.failing(&mut worker, 50, "another error");
+    // The record drops the attempts that preceded the count.
+    for _ in 0..10 {
+        let ids: Vec<_> = leader.core.db.iter().map(task_store::Task::id).collect();
+        ids.into_iter().for_each(|id| leader.core.end_backoff(leader.now(), id));
+        leader.fail_all(&mut worker, "down");
+    }
+    let done = leader.act(GroupAction::Cancel, Some(&counted));
+    assert_eq!(leader.state(busy), TaskState::Cancelled);
+    assert_eq!((done.done, done.omitted.get("changed"), done.warnings.len()), (1, Some(&1), 1));
+}
+
+#[test]
+fn a_manual_retry_resets_the_age() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 8));
+    let id = leader.failing(&mut worker, 0, "down");
+    let now = leader.now();
+    leader.core.retry(now, &id.to_string()).unwrap();
+    leader.commit(usize::MAX);
+    leader.fail_over();
+    assert_eq!(leader.core.db.oldest_queued_ms(KIND), Some(now.wall_ms));
+}
+
+#[test]
+fn retries_find_dependents_that_precede_a_restored_task() {
+    for is_bulk in [false, true] {
+        let mut leader = Leader::new();
+        let (now, [root, middle, last]) = (leader.now(), [1, 2, 3].map(|n| TaskId::from_u128(n << 64)));
+        for (id, after) in [(last, &[middle][..]), (middle, &[root]), (root, &[])] {
+            let mut task = task_store::Task::new(id, task(after), None, 1).into_retried(Vec::new(), 1);
+            task.finish(TaskState::Cancelled, now.wall_ms);
+            task.note = Some("a dependency failed".into());
+            leader.core.db.insert(task);
+        }
+        if is_bulk {
+            let (action, filter) = (BulkAction::Retry, ListFilter::default());
+            let order = BulkOrder { action, filter, expect: Some(3), owner: None, as_of_ms: None };
+            let mut bulk = Bulk::new(&leader.core, now, order, Unmet::Ignore).unwrap();
+            (0..10).find_map(|_| leader.core.advance(now, &mut bulk)).unwrap().unwrap();
+        } else {
+            leader.core.requeue(now, &root.to_string(), true, Unmet::Reject, None).unwrap();
+        }
+        assert_eq!([middle, last].map(|id| leader.state(id)), [TaskState::Blocked; 2]);
+    }
+}
+
+#[test]
+fn a_retry_with_history_defers_retained_dependents_of_archived_tasks() {
+    let mut leader = Leader::new();
+    let (now, [archived, middle, last]) = (leader.now(), [1, 2, 3].map(|n| TaskId::from_u128(n << 64)));
+    for (id, after) in [(middle, archived), (last, middle)] {
+        let mut task = task_store::Task::new(id, task(&[after]), None, 1);
+        task.finish(TaskState::Cancelled, now.wall_ms);
+        task.note = Some("a dependency failed".into());
+        leader.core.db.insert(task);
+    }
+    let filter = ListFilter { history: true, ..ListFilter::default() };
+    let order = BulkOrder { action: BulkAction::Retry, filter, expect: Some(2), owner: None, as_of_ms: None };
+    let mut bulk = Bulk::new(&leader.core, now, order, Unmet::Ignore).unwrap();
+    let done = (0..10).find_map(|_| leader.core.advance(now, &mut bulk)).unwrap().unwrap();
+    assert_eq!((done.done, done.refused.len()), (0, 2));
 }
