@@ -83,8 +83,8 @@ pub struct BulkDone {
     pub with_cancelled_dependents: Vec<TaskId>,
     /// The number of tasks that match the filter but were not changed, by reason. Later releases may add reasons.
     ///
-    /// `denied`, `limit` and `other` count the rejected tasks, and `changed` counts archived tasks that another request has
-    /// retried. `matched` does not include the others: `archived` tasks require `history` in the filter, `no_payload` tasks cannot
+    /// `denied`, `limit` and `other` count the rejected tasks, and `changed` counts tasks whose state has changed since the
+    /// count. `matched` does not include the others: `archived` tasks require `history` in the filter, `no_payload` tasks cannot
     /// be restored from the archive, and a `step` is retried through its run.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub omitted: BTreeMap<String, u64>,

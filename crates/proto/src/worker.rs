@@ -366,7 +366,7 @@ pub struct KindView {
     pub running: u64,
     /// The number of tasks that are waiting for their start time or a dependency.
     pub deferred: u64,
-    /// The age of the oldest task in `queued`, in milliseconds since its submission or its start time. Retries do not reset it.
+    /// The age of the oldest task in `queued`, in milliseconds since its submission or its start time. Only a manual retry resets it.
     #[serde(default)]
     pub oldest_ms: Option<u64>,
     /// The number of tasks that succeeded in the last minute under the current leader. Not set by releases before 0.4.0.
