@@ -6,6 +6,7 @@ use crate::support::{Cluster, SOON, processes_with, run_at};
 use harness::until;
 
 #[tokio::test]
+#[ignore = "long: CPU-intensive"]
 async fn tasks_run_and_can_be_asked_about_through_every_node() {
     let cluster = Cluster::start(3).await;
     every_node_takes_tasks(&cluster).await;

@@ -76,7 +76,8 @@ async fn driven(cluster: &Cluster) {
         }
     };
     tokio::select! {
-        () = n1.logged(GAVE_UP, 1, SOON) => {}
+        // The failpoint fires after hundreds of iterations, whose duration depends on the machine.
+        () = n1.logged(GAVE_UP, 1, SOON * 4) => {}
         () = drive => {}
     }
 }

@@ -195,8 +195,10 @@ impl Seen {
         for (key, was) in &self.records {
             let what = format!("the record of the {key}");
             match now.records.get(key) {
-                // Ticks that have come since, and their tasks.
-                Some(now) => differences(was, now, &what, "", &["progress", "revision"], &mut missed),
+                // Later ticks and their tasks, and the time at which a node last offered each capability.
+                Some(now) => {
+                    differences(was, now, &what, "", &["progress", "revision", "users"], &mut missed)
+                }
                 None => missed.push(format!("{what} is gone from the task log")),
             }
         }
