@@ -57,7 +57,7 @@ pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
     };
     Some(Finding::new(
         format!("the task log uses {percent}% of {of}; {next}"),
-        Remedy::typed("taskd task list --state queued", |list| {
+        Remedy::typed("taskd task list --state queued,retrying", |list| {
             format!("wait for tasks to finish, cancel some ({list}), or {raise}")
         }),
     ))

@@ -83,6 +83,7 @@ use self::notices::Notices;
 use self::runs::Runs;
 use self::schedules::loaded::Schedules;
 use self::stalled_work::NodelessScan;
+use crate::archive_grace::ArchiveGrace;
 use crate::attempt::{Open, Sent, attempt_id};
 use crate::attempts::Attempts;
 use crate::changes::News;
@@ -107,6 +108,7 @@ pub use self::gauges::{Gauges, NodeGauge, RunnerSeen};
 pub(crate) use self::log_space::LogState;
 pub(crate) use self::requests::Located;
 pub(crate) use self::requeue::Unmet;
+pub use self::restore::RestoreOptions;
 pub use self::schedules::stalls::StallCause;
 pub(crate) use self::workers::{WorkerSync, superseded};
 
@@ -159,6 +161,7 @@ pub(crate) struct Core {
     /// Size of the results that unfinished work needs and that have not been written yet.
     unwritten_result_bytes: u64,
     backpressure: Box<Backpressure>,
+    archive_grace: Box<ArchiveGrace>,
     effects: Vec<Effect>,
     /// News for the feed of changes that the tasks' states do not tell.
     news: Vec<News>,
@@ -205,6 +208,7 @@ impl Core {
             reserve_bytes: 0,
             unwritten_result_bytes: 0,
             backpressure: Box::default(),
+            archive_grace: Box::default(),
             effects: Vec::new(),
             news: Vec::new(),
             nodes_seen: NodesSeen::new(now.at + fresh),

@@ -23,7 +23,9 @@ use proto::{AttemptId, NodeId, TaskId};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::bodies::{InBatch, InStart, InView, Incomplete};
-use crate::core::{Configuration, Examined, Gauges, Located, RunnerSeen, Step, Unmet, WorkerSync};
+use crate::core::{
+    Configuration, Examined, Gauges, Located, RestoreOptions, RunnerSeen, Step, Unmet, WorkerSync,
+};
 
 pub(crate) type Reply<T> = oneshot::Sender<T>;
 pub(crate) type SyncReply = Reply<Result<Incomplete<SyncResponse, InStart>, ApiError>>;
@@ -39,17 +41,6 @@ pub(crate) struct Restore {
     pub(crate) done: BulkDone,
     /// Excludes other such requests until this one has been applied, even if its caller disconnects.
     pub(crate) _lock: OwnedSemaphorePermit,
-}
-
-/// The circumstances of a retry of archived tasks.
-#[derive(Clone, Debug, Default)]
-pub struct RestoreOptions {
-    /// Whether tasks run even if the conditions of their dependencies are not met.
-    pub ignore_dependencies: bool,
-    /// Whether the retry continues with older tasks, on which these may depend.
-    pub has_more_pages: bool,
-    /// The gaps that the archive has stored.
-    pub gaps: Vec<proto::archive::Gap>,
 }
 
 /// Requests that a [`Handle`](crate::Handle) sends.

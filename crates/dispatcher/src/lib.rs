@@ -82,7 +82,6 @@ pub use members::MemberInfo;
 
 mod handle;
 pub use dependency_order::dependencies_first;
-pub use event::RestoreOptions;
 pub use handle::Handle;
 pub use handle::restore::{failure_group, is_restorable};
 
@@ -118,6 +117,7 @@ mod sessions;
 pub use sessions::worker_name;
 
 // The owners of the term's state, each with private fields.
+mod archive_grace;
 mod attempts;
 mod changes;
 mod checkpoints;
@@ -132,7 +132,7 @@ mod watch;
 
 // The core, and its sequences that touch several owners.
 mod core;
-pub use crate::core::{Configuration, Examined, Gauges, NodeGauge, RunnerSeen, StallCause};
+pub use crate::core::{Configuration, Examined, Gauges, NodeGauge, RestoreOptions, RunnerSeen, StallCause};
 
 #[cfg(test)]
 mod tests;

@@ -8,6 +8,7 @@ use task_store::{Returned, Selection};
 
 use super::Core;
 use crate::bodies::{InBatch, Incomplete};
+use crate::effect::Now;
 
 impl Core {
     /// Makes retention wait for the archive, if this node has one and the cluster's level allows it.
@@ -16,6 +17,14 @@ impl Core {
             && self.settings.levels.borrow().cluster >= level::THIRD
         {
             self.db.enable_archive(self.settings.token.cluster, bytes_max);
+        }
+    }
+
+    /// Decides whether the next purge waits for an archive whose backlog exceeds its limit.
+    pub(super) fn review_archive_grace(&mut self, now: Now) {
+        if let (Some(backlog), Some((log, _))) = (self.db.archive_backlog(), self.measured) {
+            let applies = self.archive_grace.applies(now.at, backlog.bytes, backlog.bytes_max, &log);
+            self.db.set_archive_has_grace(applies);
         }
     }
 
@@ -56,7 +65,8 @@ impl Core {
     }
 
     /// Records that a batch is in the archive.
-    pub(crate) fn batch_archived(&mut self, id: BatchId) {
+    pub(crate) fn batch_archived(&mut self, now: Now, id: BatchId) {
+        self.archive_grace.archived(now.at);
         self.db.confirm_batch(id);
     }
 }

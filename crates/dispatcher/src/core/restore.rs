@@ -10,7 +10,17 @@ use task_store::Task;
 
 use super::{Core, Unmet};
 use crate::effect::{Effect, Now};
-use crate::event::RestoreOptions;
+
+/// The circumstances of a retry of archived tasks.
+#[derive(Clone, Debug, Default)]
+pub struct RestoreOptions {
+    /// Whether tasks run even if the conditions of their dependencies are not met.
+    pub ignore_dependencies: bool,
+    /// Whether the retry continues with older tasks, on which these may depend.
+    pub has_more_pages: bool,
+    /// The gaps that the archive has stored.
+    pub gaps: Vec<Gap>,
+}
 
 impl Core {
     /// Returns true if the payload of an archived task has to be stored separately before the task is restored.

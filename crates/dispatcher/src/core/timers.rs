@@ -132,6 +132,7 @@ impl Core {
         }
         self.db.store_final_states(self.settings.levels.borrow().cluster >= level::THIRD);
         self.enable_archive();
+        self.review_archive_grace(now);
         let retention = self.measured.map_or(self.settings.retention, |(_, retention)| retention);
         let mut outputs = Vec::new();
         for task in self.db.expire(&retention, now.wall_ms, EXPIRE_MAX) {

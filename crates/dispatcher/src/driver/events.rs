@@ -277,7 +277,7 @@ impl Driver {
             }
             // If this change is lost, the next leader repeats the batch.
             Event::BatchArchived(id, reply) => {
-                self.core.batch_archived(id);
+                self.core.batch_archived(now, id);
                 drop(reply.send(Ok(())));
             }
             Event::Restore(request, reply) => self.begin_restore(now, request, reply),

@@ -13,7 +13,8 @@ use proto::task::{AttemptEnd, TaskView};
 use task_store::Task;
 
 use super::{CALL_DEADLINE, Handle};
-use crate::event::{Event, Restore, RestoreOptions};
+use crate::core::RestoreOptions;
+use crate::event::{Event, Restore};
 use crate::storage::BodyFailure;
 
 /// Returns true if an archived task can be retried: it is a worker task, and did not fail because its payload was lost.

@@ -121,6 +121,7 @@ impl Database {
             }
             match step {
                 Step::Purge(end) if self.awaits_archive(end.1) => self.finished.hold(end, Hold::Archive),
+                Step::Purge(end) if self.has_archive_grace(end.1) => break,
                 Step::Purge(end) => purged.extend(self.purge(end, retention, now_ms)),
                 Step::Hold(end, hold) => self.finished.hold(end, hold),
             }

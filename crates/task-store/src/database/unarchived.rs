@@ -99,6 +99,8 @@ pub(super) struct Unarchived {
     is_gap_unsaved: bool,
     /// False while the log has no space for a larger backlog.
     has_space: bool,
+    /// True while retention waits even for the tasks beyond the limit.
+    has_grace: bool,
 }
 
 impl Unarchived {
@@ -212,6 +214,7 @@ impl Database {
             is_holding: false,
             is_gap_unsaved: false,
             has_space: true,
+            has_grace: false,
         }));
         if is_new {
             self.save_progress();
@@ -221,6 +224,16 @@ impl Database {
     /// Sets whether the log has space for a larger backlog. If it has none, retention does not wait for the archive.
     pub fn set_archive_has_space(&mut self, has_space: bool) {
         self.unarchived.iter_mut().for_each(|backlog| backlog.has_space = has_space);
+    }
+
+    /// Sets whether retention pauses at an unarchived task beyond the backlog's limit, instead of purging it.
+    pub fn set_archive_has_grace(&mut self, has_grace: bool) {
+        self.unarchived.iter_mut().for_each(|backlog| backlog.has_grace = has_grace);
+    }
+
+    pub(super) fn has_archive_grace(&self, id: TaskId) -> bool {
+        let backlog = self.unarchived.as_deref().filter(|it| it.has_grace && it.has_space);
+        backlog.is_some_and(|it| self.get(id).is_some_and(|task| it.tasks.contains_key(&(task.archive, id))))
     }
 
     /// Returns the backlog, or `None` if the archive is not enabled.

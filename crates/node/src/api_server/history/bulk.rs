@@ -217,7 +217,7 @@ fn missing_records(archive: &archive::Handle, filter: &ListFilter) -> impl Itera
         .iter()
         .any(|gap| gap.tasks > 0 && gap.until_ms >= period.start && gap.from_ms < period.end);
     let gap = "tasks that may have matched were purged before they could be archived (see taskd archive status); \
-         a retry that version 0.3 lost in a gap that is no longer listed there can be repeated";
+         if this cluster had older gaps under version 0.3, a task that was retried then can run again";
     has_gap
         .then_some(gap)
         .into_iter()

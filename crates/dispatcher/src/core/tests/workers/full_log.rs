@@ -191,3 +191,23 @@ fn a_lost_result_is_reported_and_only_an_explicit_retry_repeats_its_task() {
     assert_eq!(Vec::from_iter(starts.iter().map(|it| it.inputs[0].result.as_deref())), [Some("again"); 2]);
     assert_eq!(leader.core.lost_results(), None);
 }
+
+#[test]
+fn a_cancelled_backlog_leaves_a_gap_only_if_the_archive_is_unavailable() {
+    for is_available in [true, false] {
+        let mut leader = Leader::with(|it| it.archive_backlog_bytes = Some(10_000));
+        let ids = [(); 200].map(|()| leader.submit(task(&[])));
+        ids.iter().for_each(|id| leader.core.cancel_task(leader.now(), *id).unwrap());
+        leader.commit(usize::MAX);
+        set_budget(&mut leader.core, 40_000);
+        leader.pass(5_000);
+        if is_available {
+            let batch = leader.core.archive_batch().unwrap().unwrap().response;
+            assert_eq!((batch.tasks.len(), batch.gap), (200, None));
+            leader.core.batch_archived(leader.now(), batch.id);
+        }
+        leader.pass(6_000);
+        assert!(leader.core.db.finished_bytes() <= 30_000);
+        assert_eq!(leader.core.archive_backlog().unwrap().gap.is_none(), is_available);
+    }
+}
