@@ -65,6 +65,10 @@ const TICK: Duration = Duration::from_millis(100);
 /// Age of an unfinished commit from which no right to run is revoked, because the withdrawal might delay a heartbeat for too long.
 const COMMIT_SLOW: Duration = Duration::from_secs(2);
 
+/// Span of committed changes after which the log is measured although its latest purge has not committed, in milliseconds. Each
+/// tick purges, so a busy log whose commits take longer than a tick would otherwise never be measured.
+const MEASURE_INTERVAL_MS: u64 = 1_000;
+
 /// Time limit for unfinished commits when the dispatcher stops.
 const FLUSH: Duration = Duration::from_millis(500);
 
@@ -148,6 +152,8 @@ pub(crate) struct Driver {
     committed_ms: u64,
     /// Wall-clock time of the last purge, in milliseconds since 1970.
     purged_ms: u64,
+    /// Wall-clock time at which a tick last measured the log, in milliseconds since 1970.
+    measured_ms: u64,
     purging: Purging,
     progress: Progress,
     /// True if work was left over, so that the loop goes on without waiting for an event.
@@ -193,6 +199,7 @@ impl Driver {
             decided_ms: 0,
             committed_ms: 0,
             purged_ms: 0,
+            measured_ms: 0,
             purging: Purging::default(),
             behind: false,
             rate_timer: None,
@@ -378,7 +385,11 @@ impl Driver {
         // Without the lease no heartbeat is answered, and no attempt may be given up: a newer leader may know better.
         if self.parts.lease.holds() {
             // Until a purge has committed, the log may still count its bytes, and more tasks would be purged for them.
-            if self.committed_ms >= self.purged_ms || self.groups.is_empty() && self.unwritten.is_empty() {
+            let due_ms = self.purged_ms.min(self.measured_ms + MEASURE_INTERVAL_MS);
+            // The clock may have been set back.
+            self.measured_ms = self.measured_ms.min(now.wall_ms);
+            if self.committed_ms >= due_ms || self.groups.is_empty() && self.unwritten.is_empty() {
+                self.measured_ms = now.wall_ms;
                 self.core.measure(self.parts.log.status(), self.parts.log.reserve());
             }
             let purges = self.purging.tick();

@@ -26,6 +26,8 @@ pub(super) struct State {
     hold: bool,
     /// How often something was appended.
     pub(super) appends: usize,
+    /// How often the dispatcher has measured the log, which includes reading its reserve.
+    pub(super) measurements: usize,
     /// Nothing is taken.
     pub(super) busy: bool,
     pub(super) room: u64,
@@ -132,6 +134,11 @@ impl Log for MemoryLog {
 
     fn room(&self) -> u64 {
         self.state().room
+    }
+
+    fn reserve(&self) -> u64 {
+        self.state().measurements += 1;
+        0
     }
 
     fn status(&self) -> LogStatus {

@@ -46,6 +46,21 @@ async fn a_log_that_is_always_behind_but_commits_makes_progress() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_size_of_a_log_that_is_always_behind_is_still_measured() {
+    let log = MemoryLog::new();
+    let term = lead(&log, TokioClock::start(), 1, &[]).await;
+    log.hold(true);
+    let mut measurements = Vec::new();
+    // Each commit takes longer than a tick.
+    for id in 1..=40 {
+        assert!(timeout(SECOND / 8, term.handle.submit(vec![task(id, "wait")])).await.is_err());
+        log.commit_first(log.waiting().saturating_sub(2));
+        measurements.push(log.state().measurements);
+    }
+    assert!(measurements[39] >= measurements[9] + 2, "{measurements:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn probes_write_once_per_interval() {
     let log = MemoryLog::new();
     let term = lead(&log, TokioClock::start(), 1, &[]).await;
