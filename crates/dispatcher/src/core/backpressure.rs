@@ -1,8 +1,8 @@
 //! Delays the attempts that would make a full log grow.
 //!
 //! **Invariant:** a task is held only for other tasks of its own account: those that wait for a retry, and those whose results
-//! are expected or still needed. If the consumers of these results wait for held tasks themselves, a few of the held tasks are
-//! exempted at a time, so the hold cannot deadlock.
+//! are expected or still needed. A step is also held for the results of its run's account. If the consumers of these results wait
+//! for held tasks themselves, a few of the held tasks are exempted at a time, so the hold cannot deadlock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use clock::Instant;
 use proto::TaskId;
 use proto::finding::{Finding, finding};
 use proto::task::{Limit, TaskState};
+use proto::worker::RESULT_BYTES_MAX;
 use task_store::{Account, Task};
 
 use super::Core;
@@ -52,21 +53,29 @@ pub(super) struct Backpressure {
 #[derive(Debug)]
 struct Demand {
     bytes: u64,
+    /// Each task, with the account for which it is held.
     blockers: Vec<(Account, TaskId)>,
 }
 
 impl Core {
-    fn hold_cause(&self, task: &Task) -> Option<Cause> {
+    /// Returns the reason for holding a task, and the account of the tasks that it waits for.
+    fn hold_cause(&self, task: &Task) -> Option<(Cause, Account)> {
         let space = self.space()?;
-        let account = || self.db.balance(Account::in_log(&task.spec));
+        let own = || Account::in_log(&task.spec);
         if space.used > space.budget
             && task.attempt_count == 0
-            && space.is_exceeded_by(account().retrying_bytes)
+            && space.is_exceeded_by(self.db.balance(own()).retrying_bytes)
         {
-            return Some(Cause::Retries);
+            return Some((Cause::Retries, own()));
         }
         self.db.expected_result_bytes(task)?;
-        self.has_excess_results(Account::in_log(&task.spec)).then_some(Cause::Results)
+        let mut accounts = self.account_of_needed_run(task).into_iter().chain([own()]);
+        accounts.find(|account| self.has_excess_results(*account)).map(|account| (Cause::Results, account))
+    }
+
+    /// Returns true if a task may start, or a run may create its first step, although the log has no space for it.
+    pub(super) fn is_exempt(&self, id: TaskId) -> bool {
+        self.backpressure.exempt.contains(&id)
     }
 
     fn has_excess_results(&self, id: Account) -> bool {
@@ -78,9 +87,9 @@ impl Core {
     /// Returns the limit under which a queued task has to wait for space in the log, if it has to.
     pub(super) fn hold_for_space(&mut self, id: TaskId) -> Option<Limit> {
         let task = self.db.get(id)?;
-        let cause = self.hold_cause(task).filter(|_| !self.backpressure.exempt.contains(&id))?;
+        let (cause, account) = self.hold_cause(task).filter(|_| !self.is_exempt(id))?;
         // The key of a lock cannot contain a control character.
-        let key = format!("\u{1}{cause:?} {:?}", Account::in_log(&task.spec));
+        let key = format!("\u{1}{cause:?} {account:?}");
         self.backpressure.holds.insert(key.clone());
         Some(Limit { key, max: 1 })
     }
@@ -113,6 +122,10 @@ impl Core {
         let exempt = self.choose_exempt(&demands, space);
         let before = std::mem::replace(&mut self.backpressure.exempt, exempt.clone());
         for id in exempt.difference(&before) {
+            if let Some(run) = self.db.get(*id).filter(|task| task.run.is_some()) {
+                self.runs.wake(run);
+                continue;
+            }
             // The task has to leave the lane in which it waits behind other held tasks.
             self.stop_waiting(*id);
             self.enqueue(now, *id);
@@ -150,6 +163,10 @@ impl Core {
             let holders = |lock: &Limit| Vec::from_iter(self.waiting.holders(&lock.key).map(|it| it.task));
             match task.state {
                 TaskState::Blocked => stack.extend(task.waits_for.iter().map(|dependency| dependency.task)),
+                // Held steps of other runs may occupy the space that the first step needs.
+                TaskState::Running if task.run.is_some() && self.db.steps_of(task).next().is_none() => {
+                    blockers.push((Account::in_log(&task.spec), id))
+                }
                 TaskState::Running => stack.extend(self.runs.open_tasks(id)),
                 TaskState::Queued if task.run.is_some() => {
                     stack.extend(self.run_lock(task).iter().flat_map(holders))
@@ -157,9 +174,7 @@ impl Core {
                 TaskState::Queued | TaskState::Retrying if self.waiting.delayed_until(id).is_none() => {
                     match self.exhausted(&task.spec.rules().limits) {
                         Some(lock) => stack.extend(holders(lock)),
-                        None => {
-                            blockers.extend(self.hold_cause(task).map(|_| (Account::in_log(&task.spec), id)))
-                        }
+                        None => blockers.extend(self.hold_cause(task).map(|(_, account)| (account, id))),
                     }
                 }
                 _ => {}
@@ -177,10 +192,14 @@ impl Core {
         let blockers = stuck.flat_map(|(_, demands)| demands).flat_map(|demand| &demand.blockers);
         let (mut exempt, mut added) = (BTreeSet::new(), BTreeMap::new());
         for (account, id) in blockers.filter(|(account, _)| !draining.contains(account)) {
-            let added = added.entry(account).or_insert_with(|| self.db.balance(*account).expected_bytes);
+            let Some(task) = self.db.get(*id) else { continue };
+            let running = || self.db.balance(Account::in_log(&task.spec)).expected_bytes;
+            let added = added.entry(account).or_insert_with(running);
             if *added <= bytes_max && exempt.insert(*id) {
-                *added +=
-                    self.db.get(*id).and_then(|it| self.db.expected_result_bytes(it)).map_or(0, u64::from);
+                *added += match task.run {
+                    Some(_) => RESULT_BYTES_MAX as u64,
+                    None => self.db.expected_result_bytes(task).map_or(0, u64::from),
+                };
             }
         }
         exempt
@@ -188,8 +207,8 @@ impl Core {
 
     /// Explains that a queued task waits for space in the log. Returns `None` if it does not.
     pub(super) fn why_no_space(&self, task: &Task) -> Option<Reason> {
-        let cause = self.hold_cause(task).filter(|_| !self.backpressure.exempt.contains(&task.id()))?;
-        let (account, kind) = (Account::in_log(&task.spec), &task.spec.kind);
+        let (cause, account) = self.hold_cause(task).filter(|_| !self.is_exempt(task.id()))?;
+        let kind = &task.spec.kind;
         let largest =
             self.db.pinned_results().find(|(id, _)| *id == account).and_then(|(_, mut it)| it.next());
         let consumer = largest.and_then(|(_, id)| self.db.consumer_of(self.db.get(id)?));

@@ -76,7 +76,7 @@ impl Space {
 }
 
 impl Core {
-    /// Adapts retention and trimming to the present size of the log. Call this only if that size reflects all earlier purges.
+    /// Adapts retention and trimming to the present size of the log. Purges that this size does not reflect yet cause further ones.
     pub(crate) fn measure(&mut self, log: LogStatus, reserve_bytes: u64) {
         self.measured = Some((self.db.log_status(log), self.db.fit(self.settings.retention, &log)));
         self.reserve_bytes = reserve_bytes;
@@ -159,18 +159,25 @@ impl Core {
 
     /// Returns true if a result of `bytes` can be stored. Backpressure ensures this unless results are much larger than expected.
     pub(super) fn has_room_for_result(&self, task: &Task, bytes: usize) -> bool {
-        // Retention bounds all results except those that unfinished work needs.
-        let is_counted = bytes > NEGLIGIBLE_BYTES && self.db.consumer_of(task).is_some();
+        // Retention bounds all results except those that unfinished work needs. A run's result replaces those of its steps.
+        let is_counted =
+            bytes > NEGLIGIBLE_BYTES && task.run.is_none() && self.db.consumer_of(task).is_some();
         let Some(space) = self.space().filter(|_| is_counted) else { return true };
         let pinned = |account: Balance| account.pinned_bytes + self.unwritten_result_bytes;
+        let of_runs = self.account_of_needed_run(task).map_or(0, |it| self.db.balance(it).pinned_bytes);
         // Submissions may have taken the space since the attempt started.
         let is_expected = task.expects_result_of(bytes)
             && space.used <= space.budget.saturating_mul(2)
             && self.measured.is_some_and(|(log, _)| log.limit.is_none());
         is_expected || !space.plus(bytes as u64).is_beyond(3)
-            || !space.is_exceeded_by(pinned(self.db.balance(Account::in_log(&task.spec))))
+            || !space.is_exceeded_by(pinned(self.db.balance(Account::in_log(&task.spec))) + of_runs)
             // The log may be far beyond its budget for other reasons, for example because the budget was lowered.
             || pinned(self.db.total_balance()) <= (space.reserve / 2).max(INPUTS_BYTES_MAX as u64)
+    }
+
+    /// Returns the account of a step's run, if an unfinished task needs the result of that run.
+    pub(super) fn account_of_needed_run(&self, step: &Task) -> Option<Account> {
+        self.db.run_of(step).filter(|run| self.db.is_input(run.id())).map(|run| Account::in_log(&run.spec))
     }
 
     /// Counts a result until it is written, so that later results of the same turn see it. Returns false if it does not fit.

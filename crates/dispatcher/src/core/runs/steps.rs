@@ -243,9 +243,10 @@ impl Core {
             })?;
             // The space of a run's finished steps is freed only if the run continues.
             let has_steps = || self.db.get(parent.id).is_some_and(|it| self.db.steps_of(it).next().is_some());
+            let must_continue = || has_steps() || self.is_exempt(parent.id);
             let left = self.admit_bytes(*room, &spec, record_bytes(&spec) + bytes);
             *room = left
-                .or_else(|| (run.open().len() == 0 && has_steps()).then_some(0))
+                .or_else(|| (run.open().len() == 0 && must_continue()).then_some(0))
                 .ok_or(Obstacle::LogFull)?;
             *work -= 1;
             self.create_step(now, run, (step, index), spec, problem);

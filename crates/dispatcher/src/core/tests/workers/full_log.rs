@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use proto::TaskId;
 use proto::api::{Submission, Submitted};
+use proto::config::{ConfigRevision, Workload};
+use proto::job::{Job, JobStep};
 use proto::level::{self, Levels};
 use proto::task::{TaskSpec, TaskState};
 use proto::worker::{RESULT_BYTES_MAX, TaskError, Unavailable, WorkerOutcome};
 
 use super::fixture::{FENCE_MS, Leader, Worker, task};
 use crate::attempt::attempt_id;
-use crate::core::Unmet;
 use crate::core::tests::bounds::set_budget;
+use crate::core::{Configuration, Unmet};
 
 fn retried() -> TaskSpec {
     let mut spec = task(&[]);
@@ -123,6 +125,43 @@ fn groups_finish_even_if_their_first_members_fill_the_log() {
     leader.core.cancel_task(leader.now(), idle).unwrap();
     leader.commit(usize::MAX);
     assert_eq!((leader.core.db.required_bytes(), leader.core.db.total_balance()), Default::default());
+}
+
+#[test]
+fn the_results_of_runs_reach_consumers_that_start_late() {
+    const BUDGET: u64 = 4 << 20;
+    let (mut leader, mut worker) = (with_large_results(), Worker::new("w", 8));
+    let spec = TaskSpec { owner: None, payload: format!("{:?}", "p".repeat(3_000)).into(), ..task(&[]) };
+    let step = JobStep { name: "only".to_owned(), after: Vec::new(), for_each: None, task: spec };
+    let jobs = [("j".parse().unwrap(), Job { steps: vec![step], ..Job::default() })].into();
+    let (revision, workload) =
+        (ConfigRevision { number: 1, applied_ms: 1 }, Workload { jobs, ..Workload::default() });
+    let configuration = Configuration { revision, owner: None, workload, again: false };
+    leader.core.configure(leader.now(), configuration, &mut 1_000_000).unwrap();
+    let mut run = TaskSpec { owner: task(&[]).owner, ..TaskSpec::new("job", Vec::new()) };
+    run.rules.get_or_insert_default().job = Some("j".parse().unwrap());
+    // The steps of the single runs take the job's allowance before the second members of the pairs can create theirs.
+    let [first, single, second] = [(); 3].map(|()| [(); 150].map(|()| leader.submit(run.clone())));
+    let groups = (0..150).flat_map(|n| [vec![first[n], second[n]], vec![single[n]]]);
+    let consumers =
+        Vec::from_iter(groups.map(|runs| leader.submit(TaskSpec { kind: "late".to_owned(), ..task(&runs) })));
+    for turn in 0..3_000 {
+        if turn == 300 {
+            worker.request.kinds.push("late".to_owned());
+        }
+        set_budget(&mut leader.core, BUDGET);
+        leader.core.advance_runs(leader.now(), &mut 0);
+        for start in leader.sync(&mut worker).starts {
+            assert!(start.inputs.iter().all(|input| input.result.is_some()), "an input was lost");
+            worker.succeed(start.attempt, &"1".repeat(if start.kind == "late" { 1 } else { 30_000 }));
+        }
+        leader.pass(100);
+        assert!(leader.core.db.required_bytes() < BUDGET + BUDGET / 8);
+        if consumers.iter().all(|id| leader.state(*id) == TaskState::Succeeded) {
+            return;
+        }
+    }
+    panic!("unfinished: {:?}", leader.core.db.counts());
 }
 
 #[test]
