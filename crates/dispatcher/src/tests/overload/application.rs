@@ -66,6 +66,8 @@ pub(super) struct Worker {
     request: SyncRequest,
     rng: StdRng,
     pub(super) is_outage: bool,
+    /// Whether errors are as short as release 0.3.0 made them in a nearly full log.
+    pub(super) has_short_errors: bool,
     /// The kind of each task whose handler has succeeded or failed permanently.
     pub(super) finished: BTreeMap<TaskId, String>,
 }
@@ -74,7 +76,7 @@ impl Worker {
     pub(super) fn new(rng: StdRng) -> Self {
         let kinds = [FAILING, PRODUCER, CONSUMER, LIGHT, SCHEDULED, LIGHT_STEP].map(str::to_owned).to_vec();
         let request = SyncRequest { name: "w".to_owned(), kinds, slots: 16, ..SyncRequest::default() };
-        Self { request, rng, is_outage: true, finished: BTreeMap::new() }
+        Self { request, rng, is_outage: true, has_short_errors: false, finished: BTreeMap::new() }
     }
 
     pub(super) fn count(&self, kind: &str) -> usize {
@@ -107,6 +109,10 @@ impl Worker {
             outcome == WorkerOutcome::Failed && start.kind == FAILING && self.rng.random_ratio(1, 40);
         let mut error = TaskError::default();
         (error.message, error.traceback) = ("connection refused ".repeat(10), Some("t".repeat(1_500)));
+        if self.has_short_errors {
+            error.message.truncate(64);
+            error.traceback = None;
+        }
         let result_bytes = if start.kind == PRODUCER { self.rng.random_range(1_000..6_000) } else { 100 };
         if !fails || permanent {
             self.finished.insert(start.attempt.task, start.kind);

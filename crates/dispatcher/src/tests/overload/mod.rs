@@ -2,6 +2,7 @@
 
 mod application;
 mod cluster;
+mod release_3;
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use rand::{RngExt, SeedableRng};
 use self::application::{
     CONSUMER, FAILING, LIGHT, LIGHT_STEP, PRODUCER, SCHEDULED, Worker, run_of, task, workload,
 };
-use self::cluster::{ARCHIVE_BACKLOG, BUDGET, RESERVE, take_over};
+use self::cluster::{ARCHIVE_BACKLOG, BUDGET, RESERVE, SpaceRules, take_over};
 use super::{Term, sized};
 use crate::Configuration;
 
@@ -28,6 +29,7 @@ const STORED_BYTES_MAX: u64 = (BUDGET + RESERVE + ARCHIVE_BACKLOG + BUDGET / 8) 
 
 struct World {
     service: Service,
+    rules: SpaceRules,
     clock: TokioClock,
     epoch: u64,
     term: Term,
@@ -41,15 +43,17 @@ struct World {
 }
 
 impl World {
-    async fn new(seed: u64) -> Self {
+    async fn new(seed: u64, rules: SpaceRules) -> Self {
         let (service, clock) = (Service::default(), TokioClock::start());
-        let term = take_over(&service, clock, 1).await;
+        let term = take_over(&service, rules, clock, 1).await;
         let revision = ConfigRevision { number: 1, applied_ms: 1 };
         let configuration = Configuration { revision, owner: None, workload: workload(), again: false };
         assert_eq!(term.handle.configure(configuration).await, Ok(Vec::new()));
-        let (worker, rng) = (Worker::new(StdRng::seed_from_u64(!seed)), StdRng::seed_from_u64(seed));
+        let (mut worker, rng) = (Worker::new(StdRng::seed_from_u64(!seed)), StdRng::seed_from_u64(seed));
+        worker.has_short_errors = rules == SpaceRules::Release3;
         Self {
             service,
+            rules,
             clock,
             epoch: 1,
             term,
@@ -64,7 +68,10 @@ impl World {
 
     async fn submit(&mut self, spec: TaskSpec) -> Option<TaskId> {
         let (id, is_for_worker) = (TaskId::from_u128(self.rng.random()), spec.rules().worker);
-        match self.term.handle.submit(vec![Submission { id, spec }]).await.map(|mut all| all.remove(0)) {
+        match promptly(self.term.handle.submit(vec![Submission { id, spec }]))
+            .await
+            .map(|mut all| all.remove(0))
+        {
             Ok(Submitted::Refused(error)) | Err(error) => {
                 assert_eq!(error.kind, ApiErrorKind::Full, "{error}");
                 self.rejected += 1;
@@ -106,7 +113,7 @@ impl World {
                     for _ in 0..delay {
                         tokio::task::yield_now().await;
                     }
-                    take_over(&self.service, self.clock, self.epoch).await
+                    take_over(&self.service, self.rules, self.clock, self.epoch).await
                 };
                 self.term = tokio::join!(self.worker.sync(&self.term.handle), next).1;
             }
@@ -114,16 +121,19 @@ impl World {
             tokio::time::sleep(Duration::from_millis(100)).await;
             assert!(self.service.bytes() <= STORED_BYTES_MAX, "{:?}", self.term.handle.stats().await);
         }
-        let list = self.term.handle.list(ListFilter::default());
-        tokio::time::timeout(Duration::from_secs(1), list).await.expect("the leader responds").unwrap();
+        promptly(self.term.handle.list(ListFilter::default())).await.unwrap();
         let (_, counts) = self.term.handle.stats().await.unwrap();
         counts.into_iter().filter(|(state, _)| !state.is_final()).map(|(_, count)| count).sum()
     }
 }
 
-async fn simulate(seed: u64) {
+async fn promptly<T>(request: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(1), request).await.expect("the leader does not respond")
+}
+
+async fn simulate(seed: u64, rules: SpaceRules) {
     println!("seed {seed}");
-    let mut world = World::new(seed).await;
+    let mut world = World::new(seed, rules).await;
     // Plain tasks fill the log, results do, runs do, or only the retries do.
     let (groups, runs, plain) =
         [(20, 20, 800), (300, 10, 100), (10, 400, 100), (10, 10, 450)][seed as usize % 4];
@@ -169,6 +179,13 @@ async fn simulate(seed: u64) {
 #[tokio::test(start_paused = true)]
 async fn every_accepted_task_finishes_once_the_failures_stop() {
     for seed in 0..sized(4, 40) {
-        Box::pin(simulate(seed)).await;
+        Box::pin(simulate(seed, SpaceRules::Current)).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "the leader does not respond")]
+async fn the_rules_of_release_3_freeze_the_leader() {
+    // With this seed, only the retries fill the log.
+    Box::pin(simulate(3, SpaceRules::Release3)).await;
 }
