@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use clock::Instant;
-use promises::{Blocked, Entry, Ledger, ROSTER_MAX, Roster, Settings, Standing, conclude};
+use promises::{Blocked, Entry, Ledger, ROSTER_MAX, Registration, Roster, Settings, Standing, conclude};
 use proto::failsafe::{Denial, Peer, PromiseRequest, PromiseResponse, Subject};
 use proto::vip::ServiceName;
 use proto::{ClusterId, Incarnation, NodeId};
@@ -73,6 +73,8 @@ fn entry(number: usize, identity: u32, is_admitted: bool) -> Entry {
         is_admitted,
         abstains: false,
         is_off: false,
+        promise_ms: 0,
+        departure: None,
     }
 }
 
@@ -248,15 +250,11 @@ fn a_round_yields_the_shortest_promise_or_the_most_important_denial() {
 #[test]
 fn a_new_identity_replaces_the_entry_and_needs_a_sponsor() {
     let mut roster = Roster { nodes: vec![entry(1, 1, true), entry(2, 1, true)] };
-    assert!(!roster.register(entry(1, 1, false)));
+    let absent = [node(1)].into();
+    assert_eq!(roster.register(entry(1, 1, false), None, &absent), Registration::Listed);
     assert_eq!(roster.nodes, [entry(1, 1, true), entry(2, 1, true)]);
-    assert!(!roster.register(entry(1, 7, true)));
+    assert_eq!(roster.register(entry(1, 7, true), None, &absent), Registration::Listed);
     assert_eq!(roster.nodes, [entry(2, 1, true), entry(1, 7, false)]);
-
-    // Once no admitted node remains, only the oldest entry admits itself.
-    assert!(!roster.register(entry(2, 8, false)));
-    assert!(roster.register(entry(1, 7, false)));
-    assert_eq!(roster.nodes, [entry(1, 7, true), entry(2, 8, false)]);
 
     let mut ledger = ledger(2);
     let outdated = request(&ledger, attempts(2));

@@ -155,7 +155,10 @@ impl Rules {
         let mut roster = Roster { nodes: table.iter().flatten().map(|row| self.entry(row)).collect() };
         let mut is_orphaned = false;
         match edit {
-            Edit::Register(own) => is_orphaned = roster.register(self.entry(&own)),
+            Edit::Register(own) => {
+                let registration = roster.register(self.entry(&own), None, &self.names.clone().into());
+                is_orphaned = matches!(registration, promises::Registration::Succeeded(_));
+            }
             Edit::Admit { sponsor, node } => roster.admit(&self.names[sponsor], &self.names[node]),
             Edit::Forget { witness, node } => roster.forget(&self.names[witness], &self.names[node]),
             Edit::Release(node) => roster.release(&self.names[node]),
@@ -223,6 +226,8 @@ impl Rules {
             is_admitted: row.is_admitted,
             abstains: row.abstains,
             is_off: row.abstains,
+            promise_ms: 0,
+            departure: None,
         }
     }
 
