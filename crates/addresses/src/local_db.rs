@@ -19,7 +19,6 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use atomic_file::AtomicFile;
 use ipnet::IpNet;
 use proto::vip::ServiceName;
 use serde::{Deserialize, Serialize};
@@ -160,8 +159,7 @@ impl Inner {
             let wanted = locked(&self.wanted);
             (wanted.version, Arc::clone(&wanted.entries))
         };
-        AtomicFile::new(&self.path, &self.path.with_extension("tmp"))
-            .replace(&encode(&entries))
+        atomic_file::replace_with_spare(&self.path, &self.path.with_extension("tmp"), &encode(&entries))
             .map_err(|source| WriteError { path: self.path.clone(), source })?;
         *written = newest;
         Ok(())
@@ -191,6 +189,8 @@ fn open(path: PathBuf) -> Result<LocalDb, OpenError> {
             }
         },
     };
+    // The first write may be a takeover on a full disk.
+    atomic_file::allocate_spare(&path, 0);
     let wanted = Mutex::new(Wanted { version: 0, entries: Arc::new(entries) });
     Ok(LocalDb(Arc::new(Inner { path, lost, wanted, writer: Mutex::new(0) })))
 }

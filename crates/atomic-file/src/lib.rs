@@ -14,6 +14,7 @@
 //! The caller names the temporary file, because cleanup code has to recognize what a crash leaves. The next write removes such a
 //! file, so writes that use the same temporary name must not run concurrently.
 
+mod spare;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,8 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
+
+pub use spare::{allocate_spare, replace_with_spare};
 
 /// A file to be written atomically. By default, it belongs to the process's user, and no other user can access it.
 #[derive(Clone, Copy, Debug)]

@@ -69,3 +69,17 @@ fn after_a_failure_only_commit_retains_the_temporary_file() {
 fn the_parent_of_a_bare_name_is_the_working_directory() {
     sync_parent(Path::new("state")).unwrap();
 }
+
+#[test]
+fn an_exchange_with_the_spare_file_creates_no_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let [path, temporary, spare] = ["a.json", "a.tmp", "a.spare"].map(|name| dir.path().join(name));
+    replace_with_spare(&path, &temporary, b"[1,2,3]").unwrap();
+    let inodes = || [&path, &spare].map(|it| std::os::unix::fs::MetadataExt::ino(&fs::metadata(it).unwrap()));
+    for content in ["[4]", "[5]", "[6,7,8,9]"] {
+        let [first, second] = inodes();
+        spare::exchange(&path, &spare, content.as_bytes()).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap().trim_end(), content);
+        assert_eq!(inodes(), [second, first]);
+    }
+}

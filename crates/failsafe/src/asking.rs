@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::handle::Handle;
 
 /// The timeout of one request, including a new connection.
-const TIMEOUT: Duration = Duration::from_millis(900);
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The timeout of a request while a test plants [`Bug::MajorityPromise`], which must not wait for silent nodes.
 const MAJORITY_TIMEOUT: Duration = Duration::from_millis(100);
@@ -41,7 +41,12 @@ impl Promisers for Handle {
             let promises =
                 promises.unwrap_or_else(|_| denied(subjects.len(), "the request for promises timed out"));
             let denial = promises.iter().find_map(|promise| promise.as_ref().err());
-            self.published().failure = denial.map(|denial| (denial.reason.clone(), now));
+            let mut published = self.published();
+            published.failure = denial.map(|denial| (denial.reason.clone(), now));
+            if denial.is_none() && published.verified.as_ref().is_some_and(|it| it.problem.is_some()) {
+                self.changes().notify_one();
+            }
+            drop(published);
             promises
         })
     }
@@ -107,10 +112,21 @@ impl Handle {
         sent: Instant,
         within: Duration,
     ) -> Result<PromiseResponse, Denial> {
-        let options = self.options();
-        if *node == options.settings.node {
+        if *node == self.options().settings.node {
             return Ok(self.ledger().lock().promise_own(request, sent));
         }
+        self.send(node, address, request, within).await
+    }
+
+    /// Sends a request to another node.
+    pub(crate) async fn send(
+        &self,
+        node: &NodeId,
+        address: &str,
+        request: &PromiseRequest,
+        within: Duration,
+    ) -> Result<PromiseResponse, Denial> {
+        let options = self.options();
         let error = match timeout(within, options.transport.promise(address, request.clone())).await {
             Ok(Ok(response)) if response.node == *node => return Ok(response),
             Ok(Ok(response)) => format!("{} responded at its address", response.node),

@@ -1,23 +1,23 @@
-//! The owner loop: keeps this node's entry on the roster and its copy on disk up to date, and admits new nodes.
+//! The owner loop: keeps this node's entry on the roster and its copy up to date, and admits new nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use clock::{Instant, LogLimiter};
 use coord::NodeFollower;
-use futures::future::join;
-use promises::{Entry, ROSTER_MAX, Roster, Standing};
-use proto::failsafe::{Peer, Peers};
-use proto::{ClusterId, NodeId, level};
+use futures::future::join3;
+use promises::{Entry, ROSTER_MAX, Registration, Roster, SERVICE_GRACE, SERVICE_PROMISE, Standing};
+use proto::failsafe::Peer;
+use proto::{NodeId, level};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::backoff::Backoff;
-use crate::file::{File, Stored};
 use crate::handle::Handle;
+use crate::local::Local;
 use crate::options::Session;
-use crate::revision;
 use crate::store::{Found, StoreError};
+use crate::{leave, revision, verify};
 
 /// The interval at which the loop checks for expired promises and repeats failed writes to the disk.
 const TICK: Duration = Duration::from_secs(1);
@@ -32,32 +32,35 @@ const ABSENCE_MAX: Duration = Duration::from_secs(1_800);
 /// The number of admitted members that must remain after such a removal. The removed node needs one of them to return.
 const SPONSORS_MIN: usize = 2;
 
-/// The number of attempts to abstain during a stop, when other nodes may be stopping too.
-const STOP_TRIES: usize = 4;
+/// The time for which an admitted node must be absent before another node replaces it. Its addresses are gone by then, so the new
+/// node can promise them.
+const VACANCY_MIN: Duration = SERVICE_PROMISE.saturating_add(SERVICE_GRACE);
+
+/// The number of its own memberships that a daemon recognizes. Older ones have expired.
+const MEMBERSHIPS_MAX: usize = 16;
 
 /// Runs until `stop` is cancelled.
 pub(crate) async fn run(handle: Handle, stop: CancellationToken) {
-    let file = File::open(&handle.options().data_dir).await;
-    let mut driver = Driver::new(handle.clone(), file);
-    stop.run_until_cancelled(join(driver.follow(), revision::follow(&handle))).await;
+    let Some(local) = stop.run_until_cancelled(Local::load(&handle)).await else { return };
+    let mut driver = Driver::new(handle.clone(), local);
+    stop.run_until_cancelled(join3(driver.follow(), revision::follow(&handle), verify::run(&handle))).await;
     handle.options().failpoints.hold("failsafe.stop").await;
-    driver.leave().await;
+    leave::run(&handle, driver.local).await;
 }
 
 struct Driver {
     handle: Handle,
-    file: File,
-    identity: u32,
-    /// The copy of the roster that belongs on disk. Not set while the node abstains.
-    copy: Option<(ClusterId, Peers)>,
-    /// The longest promise that may be in force, in milliseconds.
-    promise_ms: u64,
-    /// True if the file makes the next daemon wait for this daemon's promises.
-    may_promise: bool,
+    local: Local,
+    /// The memberships of this daemon, latest last.
+    memberships: VecDeque<String>,
     /// The pending nodes in the stored copy, each with the time at which it may be admitted.
     sponsored: BTreeMap<(NodeId, u32), Instant>,
     /// The time since which each absent node has been absent, by its name and its last membership.
     absent: BTreeMap<(NodeId, String), Instant>,
+    /// The last membership of the node that this one is to replace, and the time since which it is known to have ended.
+    vacancy: Option<(String, Instant)>,
+    /// The time at which this daemon first found the roster of a restored cluster empty.
+    restored_at: Option<Instant>,
     sweep_at: Instant,
     backoff: Backoff,
     was_active: bool,
@@ -65,33 +68,20 @@ struct Driver {
 }
 
 impl Driver {
-    fn new(handle: Handle, file: File) -> Self {
-        let (options, stored) = (handle.options(), file.stored());
-        let now = options.clock.now();
-        let promise_ms = stored.map_or(0, |stored| stored.promise_ms);
-        if promise_ms > 0 {
-            handle.ledger().lock().assume_promises(Duration::from_millis(promise_ms), now);
-        }
-        if let Some(stored) = stored {
-            let mut ledger = handle.ledger().lock();
-            // The virtual IP manager may have read the current revision already.
-            if ledger.revision() == 0 {
-                ledger.set_revision(stored.revision);
-            }
-        }
+    fn new(handle: Handle, local: Local) -> Self {
+        let options = handle.options();
         Self {
-            identity: stored.map_or(options.identity, |stored| stored.identity),
-            copy: stored.and_then(|stored| stored.roster.clone()).filter(|_| options.is_enabled),
-            promise_ms,
-            may_promise: false,
+            local,
+            memberships: VecDeque::new(),
             sponsored: BTreeMap::new(),
             absent: BTreeMap::new(),
-            sweep_at: now + SWEEP_INTERVAL,
+            vacancy: None,
+            restored_at: None,
+            sweep_at: options.clock.now() + SWEEP_INTERVAL,
             backoff: Backoff::new(options.identity),
             was_active: false,
             warnings: LogLimiter::new(Duration::from_secs(60)),
             handle,
-            file,
         }
     }
 
@@ -99,17 +89,16 @@ impl Driver {
         self.handle.options().clock.now()
     }
 
-    fn is_bound(&self) -> bool {
-        self.now() < self.handle.ledger().lock().bound_until()
-    }
-
     async fn follow(&mut self) {
-        let mut sessions = self.handle.sessions();
+        let mut observations = self.handle.observations();
         loop {
-            let session = sessions.borrow_and_update().clone();
+            let observed = observations.borrow_and_update().clone();
+            if observed.is_replaced {
+                self.local.copy = None;
+            }
             tokio::select! {
-                _ = sessions.changed() => {}
-                () = self.follow_session(session) => {}
+                _ = observations.changed() => {}
+                () = self.follow_session(observed.session) => {}
             }
         }
     }
@@ -122,6 +111,11 @@ impl Driver {
         self.sponsored.clear();
         self.absent.clear();
         self.backoff.reset();
+        self.handle.published().awaited.clear();
+        if let Some(session) = session.as_ref().filter(|it| !self.memberships.contains(&it.member)) {
+            self.memberships.drain(..usize::from(self.memberships.len() == MEMBERSHIPS_MAX));
+            self.memberships.push_back(session.member.clone());
+        }
         loop {
             self.handle.options().failpoints.hold("failsafe.run").await;
             self.handle.options().heartbeat.step();
@@ -172,60 +166,13 @@ impl Driver {
         }
     }
 
-    fn content(&self, promise_ms: u64) -> Stored {
-        let revision = self.handle.ledger().lock().revision();
-        Stored { identity: self.identity, roster: self.copy.clone(), promise_ms, revision }
-    }
-
-    /// Passes the copy of the roster to the ledger and the file. Returns true if it is on disk.
+    /// Applies the copy of the roster. Returns true if it is on disk.
     async fn store(&mut self) -> bool {
-        self.may_promise &= self.copy.is_some();
-        // The ledger comes first, so that it demands new nodes and stops promising before the file says so.
-        self.handle.ledger().lock().set_roster(self.copy.clone().filter(|_| self.may_promise));
-        let (now, settings) = (self.now(), &self.handle.options().settings);
-        let own = if self.copy.is_some() { settings.fence } else { Duration::ZERO };
-        let own_ms = u64::try_from(own.as_millis()).unwrap_or(u64::MAX);
-        let bound_for = self.handle.ledger().lock().bound_until().since(now);
-        let is_covered = bound_for.is_zero() || self.copy.is_some() && bound_for <= own + settings.drift;
-        self.promise_ms = if is_covered { own_ms } else { own_ms.max(self.promise_ms) };
-
-        let content = self.content(self.promise_ms);
-        let error = self.file.write(content).await.err().map(|error| error.to_string());
-        self.handle.published().disk_error.clone_from(&error);
-        if let Some(error) = error {
+        let is_stored = self.local.store().await;
+        if !is_stored {
             self.sponsored.clear();
-            self.warn(&format!("cannot store the roster for failsafe mode: {error}"));
-            return false;
         }
-        self.may_promise = self.copy.is_some();
-        self.handle.ledger().lock().set_roster(self.copy.clone());
-        true
-    }
-
-    /// Returns `roster` with this node's entry up to date.
-    async fn registered(&mut self, session: &Session, roster: &Roster, wants_to_promise: bool) -> Roster {
-        if !wants_to_promise {
-            self.copy = None;
-        }
-        let abstains = !wants_to_promise && self.store().await && !self.is_bound();
-        let options = self.handle.options();
-        let own = Entry {
-            node: options.settings.node.clone(),
-            peer: Peer { address: options.address.clone(), identity: self.identity },
-            member: session.member.clone(),
-            is_admitted: false,
-            abstains,
-            is_off: !wants_to_promise,
-        };
-        let mut roster = roster.clone();
-        if roster.register(own) {
-            self.sponsored.clear();
-            let fence = options.settings.fence;
-            self.handle.ledger().lock().assume_promises(fence, self.now());
-            self.promise_ms = self.promise_ms.max(u64::try_from(fence.as_millis()).unwrap_or(u64::MAX));
-            self.store().await;
-        }
-        roster
+        is_stored
     }
 
     async fn reconcile(&mut self, session: &Session, found: &Found) -> Result<(), StoreError> {
@@ -233,18 +180,32 @@ impl Driver {
         let (options, link) = (handle.options(), &session.link);
         let node = &options.settings.node;
         self.publish(&found.roster, session.level);
-        let own = found.roster.get(node).filter(|own| own.member == session.member);
-        let standing = match own {
-            None => Standing::Unknown,
-            Some(own) if own.is_admitted => Standing::Admitted,
-            Some(_) => Standing::Pending,
-        };
-        handle.set_standing(&session.member, standing);
-
+        let listed = found.roster.get(node).filter(|own| own.peer.identity == self.local.identity());
+        let own = listed.filter(|own| own.member == session.member && own.departure.is_none());
+        let is_admitted = own.is_some_and(|own| own.is_admitted);
+        if own.is_some() {
+            handle.set_standing(
+                &session.member,
+                if is_admitted { Standing::Admitted } else { Standing::Pending },
+            );
+            self.local.former = None;
+        } else if !handle.published().is_rejected {
+            handle.set_standing(&session.member, Standing::Unknown);
+        }
         let wants_to_promise = options.is_enabled && session.level >= level::THIRD;
-        let mut roster = self.registered(session, &found.roster, wants_to_promise).await;
+        if !wants_to_promise || listed.is_none() {
+            // A node that was removed or replaced has an outdated copy, which may lack the nodes that are taking over.
+            self.local.copy = None;
+            self.store().await;
+        }
+
+        let absent = if is_admitted { BTreeSet::new() } else { found.absent(link, &options.layout).await? };
+        let Some(mut roster) = self.registered(session, &found.roster, &absent, wants_to_promise).await
+        else {
+            return Ok(());
+        };
         if roster == found.roster {
-            self.copy = wants_to_promise.then(|| (session.cluster, roster.peers()));
+            self.local.copy = wants_to_promise.then(|| (session.cluster, roster.peers()));
             if self.store().await {
                 self.sponsor(&mut roster);
                 self.sweep(session, found, &mut roster).await?;
@@ -259,12 +220,85 @@ impl Driver {
         written
     }
 
+    /// Returns `found` with this node's entry up to date, or `None` if the node may not write its entry yet.
+    async fn registered(
+        &mut self,
+        session: &Session,
+        found: &Roster,
+        absent: &BTreeSet<NodeId>,
+        wants_to_promise: bool,
+    ) -> Option<Roster> {
+        let (handle, now) = (self.handle.clone(), self.now());
+        let options = handle.options();
+        let own = Entry {
+            node: options.settings.node.clone(),
+            peer: Peer { address: options.owner.address.clone(), identity: self.local.identity() },
+            member: session.member.clone(),
+            is_admitted: false,
+            abstains: !wants_to_promise && self.store().await && self.local.bound_for().is_zero(),
+            is_off: !wants_to_promise,
+            promise_ms: u64::try_from(self.local.promise_max().as_millis()).unwrap_or(u64::MAX),
+            departure: None,
+        };
+        let mut roster = found.clone();
+        let vacant = found.get(&own.node).filter(|it| self.is_vacant(it, absent)).map(|it| it.node.clone());
+        let mut registration =
+            roster.register(own, self.local.former.as_ref(), &vacant.into_iter().collect());
+        let is_rejected = registration == Registration::Rejected;
+        {
+            let is_admitted = !is_rejected && roster.is_admitted(&options.settings.node);
+            let mut published = handle.published();
+            published.awaited = if is_admitted { Vec::new() } else { found.awaited(absent) };
+            published.is_rejected = is_rejected;
+        }
+        if let Some(delay) = session.restore_delay.filter(|_| found.nodes.is_empty()) {
+            // The nodes of the replaced cluster keep promising until they notice the restore.
+            if now < *self.restored_at.get_or_insert(now) + delay {
+                return None;
+            }
+            registration = Registration::Succeeded(Duration::ZERO);
+            roster.nodes.iter_mut().for_each(|own| own.abstains = false);
+        }
+        match registration {
+            Registration::Listed => Some(roster),
+            Registration::Succeeded(longest) => {
+                self.sponsored.clear();
+                self.local.assume_promises(longest.max(options.settings.fence));
+                self.store().await.then_some(roster)
+            }
+            Registration::Rejected => {
+                handle.set_standing(&session.member, Standing::Pending);
+                self.local.copy = None;
+                self.store().await;
+                None
+            }
+        }
+    }
+
+    /// Returns true if this node may overwrite `namesake`, the entry with its name, as far as that node's presence is concerned.
+    fn is_vacant(&mut self, namesake: &Entry, absent: &BTreeSet<NodeId>) -> bool {
+        if self.memberships.contains(&namesake.member) {
+            return true;
+        }
+        let is_own = namesake.peer.identity == self.local.identity();
+        if !absent.contains(&namesake.node) || is_own || !namesake.is_admitted || namesake.departure.is_some()
+        {
+            return absent.contains(&namesake.node);
+        }
+        let now = self.now();
+        self.vacancy.take_if(|(member, _)| *member != namesake.member);
+        now >= self.vacancy.get_or_insert_with(|| (namesake.member.clone(), now)).1 + VACANCY_MIN
+    }
+
     fn publish(&self, roster: &Roster, level: u32) {
         let previous = {
             let mut published = self.handle.published();
             published.level = Some(level);
             std::mem::replace(&mut published.roster, roster.clone())
         };
+        if previous != *roster {
+            self.handle.changes().notify_one();
+        }
         // A node that has rejoined learns from the current leader which of its attempts were abandoned.
         for node in rejoined(&previous, roster) {
             self.handle.ledger().lock().reconciled(node);
@@ -310,29 +344,6 @@ impl Driver {
         }
         Ok(())
     }
-
-    /// Stops promising. Abstains if no promise is in force, so that new nodes and the next daemon need not wait.
-    async fn leave(&mut self) {
-        let handle = self.handle.clone();
-        handle.ledger().lock().set_roster(None);
-        if self.is_bound() {
-            return;
-        }
-        let session = handle.sessions().borrow().clone();
-        let Some(session) = session.filter(Session::is_connected) else {
-            // The next daemon needs the copy if ZooKeeper is still unavailable.
-            let content = self.content(0);
-            return drop(self.file.write(content).await);
-        };
-        let layout = &handle.options().layout;
-        for _ in 0..STOP_TRIES {
-            let Ok(found) = Found::read(&session.link, layout).await else { return };
-            let roster = self.registered(&session, &found.roster, false).await;
-            if !matches!(found.replace(&session.link, layout, &roster).await, Err(StoreError::Contended)) {
-                return;
-            }
-        }
-    }
 }
 
 /// Returns the nodes that have a new membership, including those that had been removed from the roster.
@@ -361,6 +372,8 @@ mod tests {
             is_admitted: true,
             abstains: false,
             is_off: false,
+            promise_ms: 0,
+            departure: None,
         };
         Roster { nodes: members.iter().map(entry).collect() }
     }

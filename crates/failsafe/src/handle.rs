@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use clock::Instant;
 use promises::{Access, Ledger, ROSTER_MAX, Roster, SharedLedger, Standing};
-use proto::failsafe::{FailsafeStatus, PromiseRequest, PromiseResponse};
-use proto::{NodeId, level};
-use tokio::sync::watch;
+use proto::failsafe::{FailsafeStatus, Peers, PromiseRequest, PromiseResponse};
+use proto::{ClusterId, NodeId, level};
+use tokio::sync::{Notify, watch};
 
 use crate::options::{Observation, Options, Session};
 use crate::store::{Found, StoreError};
+use crate::verify::Verified;
 
 /// The number of attempts to change the roster while other nodes are changing it.
 const TRIES_MAX: usize = 8;
@@ -25,18 +26,32 @@ pub(crate) struct Published {
     pub(crate) roster: Roster,
     /// The cluster's feature level, once it is known.
     pub(crate) level: Option<u32>,
+    /// True if the roster's entry with this node's name belongs to another node.
+    pub(crate) is_rejected: bool,
+    /// The nodes whose absence prevents this node's admission.
+    pub(crate) awaited: Vec<NodeId>,
     pub(crate) disk_error: Option<String>,
+    pub(crate) verified: Option<Verified>,
     /// The reason why the latest request for promises failed, and the time of the request.
     pub(crate) failure: Option<(String, Instant)>,
     /// The address of the leader that responded to the latest request.
     pub(crate) leader: Option<String>,
 }
 
+/// The part of an [`Observation`] that the driver follows.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Observed {
+    pub(crate) session: Option<Session>,
+    pub(crate) is_replaced: bool,
+}
+
 #[derive(Debug)]
 struct Shared {
     options: Options,
     ledger: SharedLedger,
-    session: watch::Sender<Option<Session>>,
+    observed: watch::Sender<Observed>,
+    /// Signals that the last verification may be outdated.
+    changes: Notify,
     published: Mutex<Published>,
 }
 
@@ -50,7 +65,8 @@ impl Handle {
         Self(Arc::new(Shared {
             options,
             ledger,
-            session: watch::Sender::default(),
+            observed: watch::Sender::default(),
+            changes: Notify::new(),
             published: Mutex::default(),
         }))
     }
@@ -67,20 +83,25 @@ impl Handle {
 
     /// Updates the state of the node. Call this before any other component receives a new session or term.
     pub fn observe(&self, observation: Observation) {
-        let Observation { session, is_rolled_back, is_serving } = observation;
+        let Observation { session, is_replaced, is_rolled_back, is_serving } = observation;
+        let session = session.filter(|_| !is_replaced);
         let now = self.options().clock.now();
         if session.as_ref().is_some_and(Session::is_connected) {
             self.published().leader = None;
         }
-        self.0.session.send_if_modified(|known| {
+        self.0.observed.send_if_modified(|known| {
             let mut ledger = self.ledger().lock();
             ledger.set_rolled_back(is_rolled_back);
             ledger.set_serving(is_serving, now);
-            if known.as_ref().map(|it| &it.member) != session.as_ref().map(|it| &it.member) {
+            if is_replaced {
+                ledger.set_roster(None);
+            }
+            if known.session.as_ref().map(|it| &it.member) != session.as_ref().map(|it| &it.member) {
                 ledger.set_standing(Standing::Unknown);
             }
-            let is_changed = known.as_ref().map(Session::key) != session.as_ref().map(Session::key);
-            *known = session;
+            let is_changed = known.is_replaced != is_replaced
+                || known.session.as_ref().map(Session::key) != session.as_ref().map(Session::key);
+            *known = Observed { session, is_replaced };
             is_changed
         });
     }
@@ -97,8 +118,8 @@ impl Handle {
         self.published().leader.clone()
     }
 
-    /// Removes a node from the roster because the operator has stated that it is powered off. Does nothing if it is a member or
-    /// is not listed.
+    /// Removes a node from the roster because the operator has stated that it is powered off. Does nothing if the listed node is
+    /// a member, or if none is listed.
     ///
     /// # Errors
     /// ZooKeeper is unavailable. Repeating the call is safe.
@@ -106,14 +127,13 @@ impl Handle {
     /// # Cancel safety
     /// The node may still be removed.
     pub async fn release(&self, node: &NodeId) -> Result<(), StoreError> {
-        let link = self.0.session.borrow().as_ref().map(|session| session.link.clone());
+        let link = self.0.observed.borrow().session.as_ref().map(|session| session.link.clone());
         let link = link.ok_or(StoreError::Write(coord::WriteError::Unknown))?;
-        let Options { layout, settings, .. } = self.options();
+        let layout = &self.options().layout;
         for _ in 0..TRIES_MAX {
             let found = Found::read(&link, layout).await?;
             let mut roster = found.roster.clone();
-            // An empty roster would admit the next node without waiting for the released node's promises.
-            if roster.get(&settings.node).is_some() && found.absent(&link, layout).await?.contains(node) {
+            if found.absent(&link, layout).await?.contains(node) {
                 roster.release(node);
             }
             match found.replace(&link, layout, &roster).await {
@@ -128,27 +148,41 @@ impl Handle {
     pub fn status(&self) -> FailsafeStatus {
         let now = self.options().clock.now();
         let mut status = FailsafeStatus::default();
-        let copy: Vec<NodeId> = {
+        let is_replaced = self.0.observed.borrow().is_replaced;
+        let (copy, is_rolled_back) = {
             let ledger = self.ledger().lock();
             status.active = ledger.is_active(now);
-            ledger.roster().iter().flat_map(|(_, peers)| peers.keys().cloned()).collect()
+            (ledger.roster().map(|(_, peers)| peers.clone()), ledger.is_rolled_back())
         };
         let published = self.published();
         let entries = || published.roster.nodes.iter();
-        let is_new = published.level.is_none() && copy.is_empty();
         let has_level = published.level.is_none_or(|level| level >= level::THIRD);
         status.enabled = self.options().is_enabled && has_level;
-        status.roster = if copy.is_empty() { published.roster.peers().into_keys().collect() } else { copy };
+        status.roster = copy.clone().unwrap_or_else(|| published.roster.peers()).into_keys().collect();
         status.pending = entries().filter(|it| !it.is_admitted).map(|it| it.node.clone()).collect();
+        let own = &self.options().settings.node;
+        if published.is_rejected && !status.pending.contains(own) {
+            status.pending.push(own.clone());
+        }
+        status.awaited.clone_from(&published.awaited);
         let off = level::names(entries().filter(|it| it.is_off).map(|it| &it.node));
         let failure = published.failure.as_ref().filter(|(_, at)| now.since(*at) < FAILURE_SHOWN);
+        let verified = match (&copy, &published.verified) {
+            (None, _) => Some("this node has not joined the roster yet".to_owned()),
+            (Some(peers), _) if peers.len() == 1 => None,
+            (Some(peers), Some(verified)) if verified.peers == *peers => verified.problem.clone(),
+            (Some(_), _) => Some("the other nodes have not confirmed the roster yet".to_owned()),
+        };
         let problems = [
-            published.disk_error.as_ref().map(|error| format!("this node cannot store the roster: {error}")),
-            is_new.then(|| "this node has not joined the roster yet".to_owned()),
+            is_replaced.then(|| "ZooKeeper now contains a different cluster".to_owned()),
+            is_rolled_back.then(|| "a rollback is unresolved".to_owned()),
+            published.disk_error.clone(),
+            published.is_rejected.then(|| format!("the roster lists a different node named {own}")),
             (status.roster.len() > ROSTER_MAX)
                 .then(|| format!("the roster has more than {ROSTER_MAX} nodes")),
             (!off.is_empty()).then(|| format!("it is off on {off}")),
             failure.map(|(reason, _)| reason.clone()),
+            verified,
         ];
         status.problem = problems.into_iter().flatten().next().filter(|_| status.enabled);
         status
@@ -162,14 +196,28 @@ impl Handle {
         self.0.published.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn sessions(&self) -> watch::Receiver<Option<Session>> {
-        self.0.session.subscribe()
+    pub(crate) fn observations(&self) -> watch::Receiver<Observed> {
+        self.0.observed.subscribe()
+    }
+
+    pub(crate) fn changes(&self) -> &Notify {
+        &self.0.changes
+    }
+
+    /// Replaces the ledger's copy of the roster. A node whose cluster was replaced has none.
+    pub(crate) fn set_copy(&self, copy: Option<(ClusterId, Peers)>) {
+        let observed = self.0.observed.borrow();
+        let (copy, mut ledger) = (copy.filter(|_| !observed.is_replaced), self.ledger().lock());
+        if ledger.roster() != copy.as_ref() {
+            ledger.set_roster(copy);
+            self.0.changes.notify_one();
+        }
     }
 
     /// Sets the node's standing, unless the membership `member` has been replaced.
     pub(crate) fn set_standing(&self, member: &str, standing: Standing) {
-        let session = self.0.session.borrow();
-        if session.as_ref().is_some_and(|session| session.member == member) {
+        let observed = self.0.observed.borrow();
+        if observed.session.as_ref().is_some_and(|session| session.member == member) {
             self.ledger().lock().set_standing(standing);
         }
     }

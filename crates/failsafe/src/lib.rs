@@ -17,17 +17,23 @@
 //!
 //! **Invariant:** the node sponsors another one only after its file lists that node.
 //!
-//! **Invariant:** the roster shows the node as abstaining only while its file has no copy of the roster.
+//! **Invariant:** the roster shows the node as abstaining or withdrawn only while its file has no copy of the roster.
+//!
+//! **Invariant:** a node that learns that its entry or its cluster was replaced deletes its copy, and so neither makes nor uses
+//! promises.
 
 mod asking;
 mod backoff;
 mod driver;
 mod file;
 mod handle;
+mod leave;
+mod local;
 mod options;
 mod phase;
 mod revision;
 mod store;
+mod verify;
 
 pub use handle::Handle;
 pub use options::{Observation, Options, RevisionDecoder, Session, Transport};

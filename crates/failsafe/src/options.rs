@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clock::SharedClock;
 use coord::{Layout, Link, Node};
@@ -17,11 +18,11 @@ use proto::failsafe::{PromiseRequest, PromiseResponse};
 pub struct Options {
     /// The node's name and the durations of its promises.
     pub settings: promises::Settings,
-    /// The address at which other nodes reach this one.
-    pub address: String,
+    /// The node's address, and the evidence by which it recognizes its own data directory.
+    pub owner: promises::Owner,
     /// False if the node neither makes nor requests promises. It is on the roster in either case.
     pub is_enabled: bool,
-    /// The node's data directory, in which only `roster.json` is used.
+    /// The node's data directory, in which only `roster.json` and its spare file are used.
     pub data_dir: PathBuf,
     /// A random number that becomes the node's identity if the data directory has none.
     pub identity: u32,
@@ -63,6 +64,8 @@ pub trait Transport: Debug + Send + Sync {
 pub struct Observation {
     /// The node's membership, if it has one.
     pub session: Option<Session>,
+    /// True if ZooKeeper contains another cluster than the node's own, as after a restore.
+    pub is_replaced: bool,
     /// True while a rollback is unresolved.
     pub is_rolled_back: bool,
     /// True if the node is the leader, its dispatcher is running and its lease is valid.
@@ -80,6 +83,8 @@ pub struct Session {
     pub cluster: ClusterId,
     /// The feature level of the cluster.
     pub level: u32,
+    /// Set in a restored cluster: the time within which a node of the replaced cluster notices the restore, if it can reach ZooKeeper.
+    pub restore_delay: Option<Duration>,
 }
 
 impl Session {

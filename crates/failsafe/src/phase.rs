@@ -72,7 +72,7 @@ mod machine {
             self.phase.owner.has_ended()
         }
 
-        /// Stops promising and, if possible, records that the next daemon and new nodes need not wait. Returns after at most
+        /// Stops promising and, if possible, records the stop for the next daemon and for new nodes. Returns after at most
         /// `within`. Call this before the session is closed.
         #[edge(to = Stopped)]
         pub async fn stop(self, within: Duration) -> Failsafe<Stopped> {
@@ -84,7 +84,7 @@ mod machine {
                     "failsafe mode did not stop in time; the next daemon may wait for its promises"
                 );
             }
-            handle.ledger().lock().set_roster(None);
+            handle.set_copy(None);
             Failsafe { phase: Stopped }
         }
     }

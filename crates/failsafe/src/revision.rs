@@ -8,9 +8,9 @@ use crate::handle::Handle;
 /// Records each revision in the ledger. Returns immediately if another component does that, and otherwise never.
 pub(crate) async fn follow(handle: &Handle) {
     let Some(decode) = handle.options().decode_revision else { return };
-    let mut sessions = handle.sessions();
+    let mut sessions = handle.observations();
     loop {
-        let session = sessions.borrow_and_update().clone();
+        let session = sessions.borrow_and_update().session.clone();
         let record = async {
             let Some(session) = session else { return };
             let mut follower = session.link.follow_node(handle.options().layout.config());

@@ -12,18 +12,22 @@
 //! **Invariant:** a node promises only to a holder that also asks every node in its copy of the [`Roster`].
 //!
 //! **Invariant:** a node takes nothing until it is admitted in its current session.
+//!
+//! **Invariant:** no change of the roster removes its last admitted node, unless that node has stopped promising.
 
 mod access;
 mod ledger;
 mod roster;
 mod round;
+mod succession;
 
 use std::time::Duration;
 
 pub use access::{Access, Promisers, Promises, SharedLedger};
 pub use ledger::{Blocked, Ledger, Settings, Standing};
-pub use roster::{Entry, Roster};
+pub use roster::{Departure, Entry, Registration, Roster};
 pub use round::conclude;
+pub use succession::{Owner, Succession};
 
 /// The duration of a promise for a virtual IP service.
 pub const SERVICE_PROMISE: Duration = Duration::from_secs(2);

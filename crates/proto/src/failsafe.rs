@@ -84,8 +84,11 @@ pub struct FailsafeStatus {
     pub active: bool,
     /// The nodes that must all respond for virtual IPs and running tasks to survive an outage of ZooKeeper.
     pub roster: Vec<NodeId>,
-    /// The nodes on the roster that may not yet take over virtual IPs or tasks from other nodes.
+    /// The nodes that may not yet take over virtual IPs or tasks from other nodes.
     pub pending: Vec<NodeId>,
+    /// The absent nodes that must return or be released before a pending node can be admitted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub awaited: Vec<NodeId>,
     /// The reason why failsafe mode cannot protect virtual IPs and running tasks, if one is known.
     pub problem: Option<String>,
 }

@@ -75,6 +75,8 @@ impl Base {
             unrecorded: None,
             trouble: None,
             barrier: None,
+            is_restored: false,
+            is_replaced: false,
             exposed: None,
             clock_off_ms: None,
         });

@@ -81,6 +81,8 @@ pub(crate) struct Driver {
     seen_epoch: Option<Epoch>,
     trouble: Option<String>,
     barrier: Option<String>,
+    /// See [`View::is_replaced`](crate::View::is_replaced).
+    is_replaced: bool,
     cancel: CancellationToken,
     stop: Option<StopBy>,
     left: bool,
@@ -189,6 +191,7 @@ impl Driver {
             seen_epoch: None,
             trouble: None,
             barrier: None,
+            is_replaced: false,
             cancel: CancellationToken::new(),
             stop: None,
             left: false,

@@ -180,6 +180,11 @@ pub enum JoinError {
 }
 
 impl JoinError {
+    /// Returns true if a different cluster has taken the place of the node's own.
+    pub const fn is_replaced(&self) -> bool {
+        matches!(self, Self::Foreign { .. })
+    }
+
     /// Returns whether a retry can succeed without a change to the configuration or the ensemble.
     pub fn is_transient(&self) -> bool {
         match self {

@@ -6,7 +6,6 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-use atomic_file::AtomicFile;
 use coord::SessionId;
 use election::MemberUuid;
 use proto::ClusterId;
@@ -102,7 +101,7 @@ impl IdentityStore for FileIdentity {
 
     fn store(&self, identity: &Identity) -> io::Result<()> {
         let new = self.0.with_extension("new");
-        let write = || AtomicFile::new(&self.0, &new).replace(&serde_json::to_vec(identity)?);
+        let write = || atomic_file::replace_with_spare(&self.0, &new, &serde_json::to_vec(identity)?);
         write().map_err(|error| self.said(error))
     }
 }

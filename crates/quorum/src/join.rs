@@ -296,7 +296,9 @@ pub(crate) fn check_cluster(
         _ if level > FEATURE_LEVEL => Err(JoinError::Level { found: level, path }),
         _ => {
             let opened = is_opened(&node.data);
-            Ok(ClusterSeen { uuid, format, level, opened, version: node.stat.version })
+            let fields = serde_json::from_slice::<serde_json::Value>(&node.data);
+            let is_restored = fields.is_ok_and(|fields| fields.get("restored_from").is_some());
+            Ok(ClusterSeen { uuid, format, level, opened, is_restored, version: node.stat.version })
         }
     }
 }

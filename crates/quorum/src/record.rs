@@ -53,6 +53,8 @@ pub(crate) struct ClusterSeen {
     pub(crate) level: u32,
     /// True if an operator wants every client of the ensemble to be able to use the cluster's data.
     pub(crate) opened: bool,
+    /// True if the cluster was created from a snapshot.
+    pub(crate) is_restored: bool,
     /// Version of the record's ZooKeeper node, by which a write notices changes that other nodes have made.
     pub(crate) version: i32,
 }

@@ -183,6 +183,10 @@ pub struct View {
     pub generation: Generation,
     /// Id of the cluster; `None` until it is known.
     pub cluster: Option<ClusterId>,
+    /// True if the cluster was created from a snapshot.
+    pub is_restored: bool,
+    /// True if the node has found a different cluster in ZooKeeper, and has not found its own since.
+    pub is_replaced: bool,
     /// Present [level](proto::level) of the cluster, which says which features it uses. A node may learn of a new level
     /// with a delay, and then does without the new features for as long.
     pub level: u32,

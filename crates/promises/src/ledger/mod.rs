@@ -149,6 +149,11 @@ impl Ledger {
         self.is_rolled_back = is_rolled_back;
     }
 
+    /// Returns true while a rollback is unresolved.
+    pub const fn is_rolled_back(&self) -> bool {
+        self.is_rolled_back
+    }
+
     /// Records the revision of the cluster configuration that this node has read last. A newer revision may have moved a promised
     /// address to another service, so each promise for a service then applies to all services.
     pub fn set_revision(&mut self, revision: u64) {

@@ -36,6 +36,15 @@ impl Ledger {
         Ok(if until == Instant::default() { now } else { now.max(until + SERVICE_GRACE) })
     }
 
+    /// Returns the earliest time for adding an address to any service, including one that this node already holds. Until then, a
+    /// holder with an older configuration may have the address in another service.
+    pub fn addresses_free_at(&self) -> Instant {
+        if self.assumed_services == Instant::default() {
+            return Instant::default();
+        }
+        self.assumed_services + SERVICE_GRACE
+    }
+
     /// Records the version of the term under which this node has taken a claimed service.
     pub fn claimed(&mut self, service: &ServiceName, term: i32) {
         self.claims.insert(service.clone(), Claim { term: Some(term), is_superseded: false });

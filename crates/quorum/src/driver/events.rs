@@ -126,11 +126,14 @@ impl Driver {
                 if seen.level != known.level {
                     tracing::info!("cluster feature level changed from {} to {}", known.level, seen.level);
                 }
-                calls.member.cluster = seen;
+                (calls.member.cluster, self.is_replaced) = (seen, false);
                 // Whether the data are protected may have changed too.
                 self.members_due = self.members_due.min(soon);
             }
-            Err(_) => self.feed_seen(self.election.generation(), Seen::Stir),
+            Err(error) => {
+                self.is_replaced |= error.is_replaced();
+                self.feed_seen(self.election.generation(), Seen::Stir);
+            }
         }
     }
 

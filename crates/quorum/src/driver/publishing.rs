@@ -29,6 +29,7 @@ impl Driver {
             view.unrecorded.clone_from(&self.marks.borrow().unrecorded);
             view.trouble.clone_from(&self.trouble);
             view.barrier.clone_from(&self.barrier);
+            view.is_replaced = self.is_replaced;
             view.exposed.clone_from(&self.exposed);
             let limit = self.held.as_ref().and_then(|held| *held.calls.limit.borrow());
             if let Some(limit) = limit {
@@ -53,6 +54,7 @@ impl Driver {
                 view.link = *link.state().borrow();
                 let cluster = held.calls.member.cluster;
                 (view.cluster, view.level) = (Some(cluster.uuid), cluster.level);
+                view.is_restored = cluster.is_restored;
                 view.me = Some(held.calls.me());
             }
             let epoch = self.seen_epoch;

@@ -1,0 +1,42 @@
+//! The rule that decides whether a daemon continues the roster entry of its data directory's previous owner.
+
+use proto::NodeId;
+use serde::{Deserialize, Serialize};
+
+/// The daemon that uses a data directory.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Owner {
+    /// The name of the node.
+    pub node: NodeId,
+    /// The address at which other nodes reach the node.
+    pub address: String,
+    /// A text that identifies the machine's current boot and the directory's lock file. A copy of the directory has another one.
+    pub lock: Option<String>,
+    /// True if the directory also contains the coordination service, and thus the roster.
+    pub has_keeper: bool,
+}
+
+/// The relation of a daemon to the previous [`Owner`] of its data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Succession {
+    /// The same node has restarted.
+    Restarted,
+    /// The previous owner has stopped, and had another name. The daemon takes over its entry.
+    Renamed,
+    /// The directory may be a copy whose original is still in use. The daemon is a new node.
+    Copied,
+}
+
+impl Owner {
+    /// Returns how this daemon relates to `previous`.
+    pub fn succession(&self, previous: &Self) -> Succession {
+        let has_stopped = self.has_keeper || self.lock.is_some() && self.lock == previous.lock;
+        match (self.node == previous.node, has_stopped) {
+            (true, true) => Succession::Restarted,
+            // Two running nodes cannot have the same address.
+            (true, false) if self.address == previous.address => Succession::Restarted,
+            (false, true) => Succession::Renamed,
+            (_, false) => Succession::Copied,
+        }
+    }
+}
