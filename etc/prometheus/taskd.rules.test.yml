@@ -167,6 +167,27 @@ tests:
         runbook: docs/guides/monitoring.md#taskdnodelost
   - {eval_time: 3m, alertname: TaskdNodeLost, exp_alerts: []}
 
+# n2 cannot promise for 12 minutes. The second cluster has failsafe mode off.
+- interval: 1m
+  input_series:
+  - {series: 'taskd_failsafe_enabled{job="taskd",instance="n1"}', values: '1x20'}
+  - {series: 'taskd_failsafe_ready{job="taskd",instance="n1"}', values: '1x20'}
+  - {series: 'taskd_failsafe_enabled{job="taskd",instance="n2"}', values: '1x20'}
+  - {series: 'taskd_failsafe_ready{job="taskd",instance="n2"}', values: '0x11 1x8'}
+  - {series: 'taskd_failsafe_enabled{job="taskd-b",instance="m1"}', values: '0x20'}
+  - {series: 'taskd_failsafe_ready{job="taskd-b",instance="m1"}', values: '0x20'}
+  alert_rule_test:
+  - {eval_time: 9m, alertname: TaskdFailsafeUnavailable, exp_alerts: []}
+  - eval_time: 11m
+    alertname: TaskdFailsafeUnavailable
+    exp_alerts:
+    - exp_labels: {job: taskd, severity: warning}
+      exp_annotations:
+        summary: Cluster taskd would not survive an outage of ZooKeeper
+        description: Virtual IPs would be removed, and running tasks terminated. Run taskd cluster status to find the cause.
+        runbook: docs/guides/monitoring.md#taskdfailsafeunavailable
+  - {eval_time: 13m, alertname: TaskdFailsafeUnavailable, exp_alerts: []}
+
 # n2 is unhealthy for three minutes with one interruption, and n3 only briefly.
 - interval: 15s
   input_series:

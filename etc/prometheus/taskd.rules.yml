@@ -36,6 +36,15 @@ groups:
         Restart taskd on the affected nodes.
       runbook: docs/guides/monitoring.md#taskdnodelost
 
+  - alert: TaskdFailsafeUnavailable
+    expr: min by (job) (taskd_failsafe_ready and taskd_failsafe_enabled == 1) == 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: Cluster {{ $labels.job }} would not survive an outage of ZooKeeper
+      description: Virtual IPs would be removed, and running tasks terminated. Run taskd cluster status to find the cause.
+      runbook: docs/guides/monitoring.md#taskdfailsafeunavailable
+
   - alert: TaskdLogStalled
     expr: max by (job) (taskd_log_stalled_seconds) > 0
     for: 30s

@@ -138,7 +138,7 @@ pub fn main() -> Exit {
             NodeCommand::Drain(args) => node::drain(client, output, args).await,
             NodeCommand::Undrain(args) => node::undrain(client, output, &args.node).await,
             NodeCommand::Forget(args) => node::forget(client, output, &args.node).await,
-            NodeCommand::Release(args) => node::release(client, output, &args.node).await,
+            NodeCommand::Release(args) => node::release(client, output, &args.nodes).await,
         }),
         Command::Worker(args) => on_client(&args.common, async |client, output| match &args.command {
             WorkerCommand::List => worker::list(client, output).await,

@@ -190,15 +190,19 @@ pub(super) async fn forget(client: &Client, output: Output, node: &NodeId) -> Re
     Ok(Exit::Ok)
 }
 
-pub(super) async fn release(client: &Client, output: Output, node: &NodeId) -> Result<Exit, Failure> {
-    let released = client.release_node(node.clone()).await?;
-    let attempts = match released.attempts {
-        0 => format!("node {node} has no unfinished attempts"),
-        1 => format!("released 1 attempt on node {node}"),
-        count => format!("released {count} attempts on node {node}"),
-    };
-    let text = || format!("{attempts}\nnote: unless {node} is a member, it is now off the failsafe roster");
-    output.either(|| json!(released), text)?;
+pub(super) async fn release(client: &Client, output: Output, nodes: &[NodeId]) -> Result<Exit, Failure> {
+    let (mut total, mut lines) = (proto::operate::NodeReleased::default(), Vec::new());
+    for node in nodes {
+        let released = client.release_node(node.clone()).await?;
+        total.attempts += released.attempts;
+        lines.push(match released.attempts {
+            0 => format!("node {node} has no unfinished attempts"),
+            1 => format!("released 1 attempt on node {node}"),
+            count => format!("released {count} attempts on node {node}"),
+        });
+        lines.push(format!("note: unless {node} is a member, it is now off the failsafe roster"));
+    }
+    output.either(|| json!(total), || lines.join("\n"))?;
     Ok(Exit::Ok)
 }
 

@@ -32,7 +32,9 @@ pub fn failsafe_status(mut status: FailsafeStatus, present: &[&NodeId], has_lead
 
 /// Returns the state of failsafe mode, taking the members' responses into account.
 pub(crate) fn status(input: &StatusInput) -> Option<FailsafeStatus> {
-    let present = input.members.iter().filter(|member| member.phase != UNREACHABLE);
+    // Only the leader has a current list of the members, unless they were asked.
+    let is_current = input.asked || input.serving_leader().is_some_and(|(leader, _)| *leader == input.node);
+    let present = input.members.iter().filter(|member| is_current && member.phase != UNREACHABLE);
     let present: Vec<_> = present.map(|member| &member.node).collect();
     Some(failsafe_status(input.failsafe.clone()?, &present, input.serving_leader().is_some()))
 }
@@ -56,7 +58,9 @@ pub(crate) fn during_outage(input: &StatusInput, mut finding: Finding) -> Findin
         _ if !status.enabled => format!("failsafe mode is off, {lost}"),
         Some(problem) => format!("failsafe mode is unavailable because {problem}, {lost}"),
         None => {
-            if let Some(remedy) = finding.remedy.as_mut().filter(|_| status.roster.len() > 1) {
+            // A node that cannot join may have to be stopped.
+            let needs_all = status.roster.len() > 1 && input.own.barrier.is_none();
+            if let Some(remedy) = finding.remedy.as_mut().filter(|_| needs_all) {
                 remedy.words.push_str(
                     "; do not stop any node in the meantime, because failsafe mode needs all of them",
                 );
@@ -84,26 +88,29 @@ pub(crate) fn pending_leader(input: &StatusInput) -> Option<&NodeId> {
 
 /// Reports members that cannot take over because they are not admitted to the roster.
 pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
-    let FailsafeStatus { roster, pending, .. } = input.failsafe.as_ref()?;
+    let FailsafeStatus { pending, awaited, .. } = input.failsafe.as_ref()?;
     let is_member = |node: &&NodeId| input.member(node).is_some();
-    let admitted: Vec<_> = roster.iter().filter(|node| !pending.contains(node)).collect();
     let waiting = pending.iter().filter(is_member);
     let effect = "cannot take over virtual IPs or the tasks of failed nodes";
-    if let Some(first) = admitted.first().filter(|_| !admitted.iter().any(is_member)) {
-        let waiting: Vec<_> = waiting.collect();
-        let absent = names(admitted.iter().copied());
-        let words = format!(
-            "{} {effect}: only {absent} can admit new nodes to the failsafe roster, and {} absent",
-            names(waiting.iter().copied()),
-            if admitted.len() == 1 { "it is" } else { "they are" }
-        );
-        let remedy = Remedy::typed(format!("taskd node release {first}"), |release| match admitted.len() {
-            1 => format!("start taskd on {first} or, if it is powered off, run {release}"),
-            _ => format!(
-                "start taskd on one of {absent} or, if all are powered off, run {release} and repeat for the others"
-            ),
+    if !awaited.is_empty() {
+        let waiting = names(waiting.chain((!pending.contains(&input.node)).then_some(&input.node)));
+        let describe =
+            |node| if is_member(&node) { format!("the previous {node}") } else { NodeId::to_string(node) };
+        let absent = text::and(&awaited.iter().map(describe).collect::<Vec<_>>());
+        let line =
+            awaited.iter().fold("taskd node release".to_owned(), |line, node| format!("{line} {node}"));
+        let is_replaced = awaited.iter().all(|node| is_member(&node));
+        let remedy = Remedy::typed(line, |release| match (is_replaced, awaited.len()) {
+            (true, 1) => format!("make sure that {absent} is powered off, and then run {release}"),
+            (true, _) => format!("make sure that {absent} are powered off, and then run {release}"),
+            (false, 1) => format!("start taskd on {absent} or, if it is powered off, run {release}"),
+            (false, _) => format!("start taskd on one of {absent} or, if all are powered off, run {release}"),
         });
-        return (!waiting.is_empty()).then(|| Finding::new(words, remedy));
+        let words = format!(
+            "{waiting} {effect}: only {absent} can admit new nodes to the failsafe roster, and {} absent",
+            if awaited.len() == 1 { "it is" } else { "they are" }
+        );
+        return Some(Finding::new(words, remedy));
     }
     let waited = |node| input.pending_for.get(node).copied().filter(|waited| *waited > PENDING_MAX);
     let overdue: Vec<_> = waiting.filter_map(|node| Some((node, waited(node)?))).collect();

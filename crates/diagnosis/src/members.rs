@@ -26,15 +26,24 @@ pub(crate) fn sessionless(node: &NodeId) -> String {
     format!("{node} is running but has no ZooKeeper session")
 }
 
-/// Records that a node on the roster has responded with failsafe mode off. The roster does not show that while the node
-/// cannot reach ZooKeeper.
+/// Records why failsafe mode is unavailable on a member. While this node takes part in promises, only a member that has the mode
+/// off counts, because other problems may concern only that member's own services.
 fn merge_failsafe(input: &mut StatusInput, theirs: &ClusterStatus) {
     let node = &theirs.answered_by;
-    if theirs.failsafe.as_ref().is_some_and(|status| !status.enabled)
-        && let Some(ours) = input.failsafe.as_mut().filter(|ours| ours.enabled && ours.roster.contains(node))
-    {
-        ours.problem.get_or_insert_with(|| format!("it is off on {node}"));
-    }
+    let (Some(ours), Some(theirs)) = (input.failsafe.as_mut().filter(|it| it.enabled), &theirs.failsafe)
+    else {
+        return;
+    };
+    let problem = match &theirs.problem {
+        _ if !theirs.enabled => ours.roster.contains(node).then(|| format!("it is off on {node}")),
+        Some(_) if ours.active => None,
+        Some(problem) if problem.starts_with("this node") => {
+            Some(problem.replacen("this node", node.as_str(), 1))
+        }
+        Some(problem) => Some(format!("{problem} (reported by {node})")),
+        None => None,
+    };
+    ours.problem = ours.problem.take().or(problem);
 }
 
 /// True if the node that gave this answer leads and serves now.

@@ -7,6 +7,7 @@
 //!            identity.json  what the node's session in ZooKeeper owned, fsynced before it was created
 //!            mark           the newest epoch and log position that the node has seen, by which it detects a rollback
 //!            roster.json    the nodes whose promises are required in failsafe mode, and this node's identity among them
+//!            *.spare        space for replacing the file of the same name on a full disk
 //!            access         exists if the node was private when it began, see `config::Access::open`
 //!            applied-config the settings that `taskd serve` has applied from its file, for `taskd doctor`
 //!            audit/         who changed what, and who was refused
@@ -20,7 +21,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use atomic_file::AtomicFile;
@@ -89,7 +90,7 @@ pub enum DataDirError {
 pub(crate) struct DataDir {
     path: PathBuf,
     machine_id: String,
-    _lock: Flock<File>,
+    lock: Flock<File>,
 }
 
 impl DataDir {
@@ -121,11 +122,18 @@ impl DataDir {
             tracing::debug!(%error, "cannot change the permissions of the data directory");
         }
         let machine_id = claim_machine(&path)?;
-        Ok(Self { path, machine_id, _lock: lock })
+        Ok(Self { path, machine_id, lock })
     }
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Returns a text that identifies the lock among all machines and boots. A daemon that recorded the same text has stopped.
+    pub(crate) fn lock_id(&self) -> Option<String> {
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let file = self.lock.metadata().ok()?;
+        Some(format!("{}/{}/{}", boot.trim(), file.dev(), file.ino()))
     }
 
     /// Decides whether a node without access rules is open: as configured, or else as the directory remembers it. A directory that
@@ -238,6 +246,16 @@ mod tests {
         assert!(second.to_string().contains("another taskd"), "{second}");
         drop(first);
         DataDir::open(&dir.path().join("n1")).expect("the lock ends with its holder");
+    }
+
+    #[test]
+    fn only_the_same_directory_has_the_same_lock_id() {
+        let dir = tempfile::tempdir().unwrap();
+        let id = |name| DataDir::open(&dir.path().join(name)).unwrap().lock_id().unwrap();
+        let first = id("n1");
+        fs::rename(dir.path().join("n1"), dir.path().join("moved")).unwrap();
+        assert_eq!(id("moved"), first);
+        assert_ne!(id("n1"), first);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use crate::api_server::ApiServer;
 use crate::encryption::Encryption;
 use crate::guard::{Bearer, Gate, Guard, Hop};
 use crate::metrics::Metrics;
+use crate::outage::OutageProbe;
 
 /// Parts of the node that serve HTTP requests.
 #[derive(Debug)]
@@ -22,6 +23,7 @@ pub(crate) struct NodeParts {
     pub(crate) gate: Gate,
     pub(crate) encryption: Encryption,
     pub(crate) metrics: Metrics,
+    pub(crate) outage: OutageProbe,
 }
 
 /// The node as one HTTP connection sees it.
@@ -48,7 +50,14 @@ impl HttpConnection {
 
 impl Backend for HttpConnection {
     fn check(&self, check: Check<'_>) -> Result<String, String> {
-        self.node.api.options.status.check(check)
+        let NodeParts { api, outage, .. } = &self.node;
+        if matches!(check, Check::Ready) && outage.is_outage() {
+            return Ok(format!(
+                "{} accepts workers' renewals during an outage of ZooKeeper",
+                api.options.node
+            ));
+        }
+        api.options.status.check(check)
     }
 
     fn metrics(&self) -> BoxFuture<'_, String> {

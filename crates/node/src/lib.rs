@@ -33,6 +33,7 @@
 //! | `archiving` | chooses the archive and supplies its data |
 //! | `progress` | measures the dispatcher's responses and commits, and the heartbeats of other components |
 //! | `promising` | the settings and connections of failsafe mode |
+//! | `outage` | detects a cluster-wide outage of ZooKeeper, during which the node stays ready |
 //! | `guard` | access control in front of the API |
 //! | `http`, `http_backend` | the HTTP port, and the node behind the crate `web` |
 //! | `api_server`, `links` | calls of clients, and of runners to the leader |
@@ -62,6 +63,7 @@ mod metrics;
 mod node_state;
 mod notifier;
 mod open_files;
+mod outage;
 mod owner;
 mod peer_history;
 mod progress;

@@ -1,13 +1,14 @@
-//! The node's side of failsafe mode: the durations of its promises, and the connections over which it requests them.
+//! The node's side of failsafe mode: the durations of its promises, its status, and the connections over which it requests them.
 
 use std::time::Duration;
 
 use client::net::Peers;
 use futures::future::BoxFuture;
 use proto::Incarnation;
-use proto::failsafe::{PromiseRequest, PromiseResponse};
+use proto::failsafe::{FailsafeStatus, PromiseRequest, PromiseResponse};
 
 use crate::config::Config;
+use crate::node_state::NodeState;
 
 /// The time for which a serving leader continues to promise. It covers the reconnection of all nodes after an outage.
 const PATIENCE_MAX: Duration = Duration::from_secs(15);
@@ -25,6 +26,17 @@ pub(crate) fn settings(config: &Config, incarnation: Incarnation) -> promises::S
         drift: config.tasks.drift,
         patience: (fence / 2).clamp(PATIENCE_MIN, PATIENCE_MAX),
     }
+}
+
+/// Returns the state of failsafe mode on this node, taking its virtual IP services into account.
+pub(crate) fn status(failsafe: &failsafe::Handle, state: &NodeState) -> FailsafeStatus {
+    let mut status = failsafe.status();
+    if let Some(vips) = state.vips.as_ref().filter(|_| status.enabled && status.problem.is_none()) {
+        // During an outage, the status describes all services and tasks. `taskd vip why` explains a single service.
+        status.problem =
+            Some(&**vips.view().borrow()).filter(|view| view.connected).and_then(vip::unprotected);
+    }
+    status
 }
 
 /// Sends requests for promises. The pool must not be shared, so that they neither wait behind other calls nor disconnect them.

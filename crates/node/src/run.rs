@@ -27,6 +27,7 @@ use crate::listeners::{Accepted, Listeners};
 use crate::metrics::{Connections, Entrance, Metrics};
 use crate::node_state::StateWatch;
 use crate::notifier::Notifiers;
+use crate::outage::OutageProbe;
 use crate::reach::Prober;
 use crate::settler::Settler;
 use crate::standby::Reader;
@@ -145,6 +146,7 @@ pub(crate) struct Servers {
     pub(crate) http: web::Server,
     pub(crate) connections: Connections,
     pub(crate) metrics: Metrics,
+    pub(crate) outage: OutageProbe,
 }
 
 impl Servers {
@@ -166,8 +168,13 @@ impl Servers {
             Origin::Unix { .. } => self.http.clone().for_unix_socket(),
             Origin::Tcp { .. } | Origin::Other => self.http.clone(),
         };
-        let parts =
-            NodeParts { api: self.api, gate: self.gate, encryption: self.encryption, metrics: self.metrics };
+        let parts = NodeParts {
+            api: self.api,
+            gate: self.gate,
+            encryption: self.encryption,
+            metrics: self.metrics,
+            outage: self.outage,
+        };
         server.serve(stream, Arc::new(HttpConnection::new(parts, opener, origin, encrypted)), slot).await;
     }
 

@@ -28,7 +28,9 @@ use crate::listeners::Listeners;
 use crate::metrics::{self, Counters, Metrics};
 use crate::node_state::{NodeState, StateWatch};
 use crate::notifier::{self, NotifierHandle};
+use crate::outage::OutageProbe;
 use crate::progress::{self, Heartbeats};
+use crate::promising::ToRoster;
 use crate::reach::{CoordinationProbe, MemberProbe, Prober};
 use crate::reload::Reloader;
 use crate::run::{Exclusive, NodeTask, Servers};
@@ -59,6 +61,8 @@ pub(crate) struct Resources {
     /// Shared by all sessions of this node.
     pub(crate) protection: coord::Protection,
     pub(crate) data_dir: DataDir,
+    /// True if the previous daemon in the data directory had another name.
+    pub(crate) is_renamed: bool,
     pub(crate) audit: audit::Writer,
     /// `None` if the node has no archive.
     pub(crate) archive: Option<archiving::Settings>,
@@ -146,7 +150,9 @@ impl Resources {
         });
 
         // Servers of incoming connections.
-        let prober = self.prober(&node_state, heartbeats);
+        let to_roster = ToRoster(roster_peers.clone());
+        let outage = OutageProbe::new(node_state.clone(), failsafe.clone(), to_roster, Arc::clone(clock));
+        let prober = self.prober(&node_state, heartbeats, outage);
         let metrics =
             self.metrics(&node_state, &prober, settler.targets(), archive_handle.clone(), &failsafe);
         let handles = (standby.clone(), settles, notifier, &prober, &failsafe);
@@ -282,10 +288,11 @@ impl Resources {
             http: web::Server::new(&crate::http::names(config), crate::http::limits()),
             connections: self.counters.connections.clone(),
             metrics,
+            outage: prober.outage.clone(),
         }
     }
 
-    fn prober(&self, node_state: &StateWatch, heartbeats: Heartbeats) -> Prober {
+    fn prober(&self, node_state: &StateWatch, heartbeats: Heartbeats, outage: OutageProbe) -> Prober {
         let options = self.coord_options(&self.stalls.quorum);
         let (node, unit) = (self.config.node.id.clone(), reachability::unit(self.config.tasks.fence_after));
         Prober {
@@ -307,6 +314,7 @@ impl Resources {
             },
             coordination: CoordinationProbe::new(options, Arc::clone(&self.runtime), Arc::clone(&self.clock)),
             stalls: watch::Sender::default(),
+            outage,
         }
     }
 

@@ -86,6 +86,6 @@ pub use handle::{Handle, OrderError};
 pub use holder::timing::{ThinTiming, TimingRefusal, check_timing, valid_s};
 pub use metrics::Metrics;
 pub use options::{Control, Facts, Options};
-pub use page::{Trouble, findings, page, troubles, why};
+pub use page::{Trouble, findings, page, troubles, unprotected, why};
 pub use phase::{Cleaning, EDGES, Edge, MERMAID, Phase, PhaseId, Releasing, Report, Serving, Stopped, Vip};
 pub use view::{Documents, EVENTS_MAX, View};

@@ -82,14 +82,21 @@ node is also removed from the roster of failsafe mode. Do not start it again
 while it cannot reach ZooKeeper.
 
 The command is rejected while the node is a member or is sending heartbeats. A
-node remains a member for a few seconds after it loses power. The exception is
-an attempt with a disconnect tolerance that the running node has no record of,
-after a restore or with a new data directory. The command then releases only
-such attempts; make sure that their processes have exited.
+node remains a member for a few seconds after it loses power. If a new node has
+the same name, the command applies to its predecessor: it removes that node from
+the roster, and releases its attempts that have a disconnect tolerance. Make
+sure that their processes have exited.
 
 The command is safe to repeat. If the node returns, it terminates the released
 attempts and accepts new tasks.")]
-    Release(NodeName),
+    Release(NodeNames),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NodeNames {
+    /// Names of the nodes
+    #[arg(value_name = "NODE", required = true)]
+    pub(crate) nodes: Vec<NodeId>,
 }
 
 #[derive(Debug, Args)]

@@ -74,10 +74,26 @@ fn a_pending_node_is_reported_after_a_minute_or_without_a_sponsor() {
 
     let diagnosis = diagnose(&with_roster(healthy(), |it| {
         it.pending = it.roster.clone();
-        it.roster.push(node("old"));
+        it.awaited = vec![node("old1"), node("old2")];
+        it.roster.extend(it.awaited.clone());
     }));
     assert_eq!(diagnosis.health, Health::Degraded);
-    assert_eq!(diagnosis.remedy.unwrap().command.unwrap().line, "taskd node release old");
+    assert_eq!(diagnosis.remedy.unwrap().command.unwrap().line, "taskd node release old1 old2");
+}
+
+#[test]
+fn a_node_that_waits_for_its_namesake_is_not_told_to_start_it() {
+    let diagnosis = diagnose(&with_roster(healthy(), |it| it.awaited = vec![node("n2")]));
+    assert!(diagnosis.summary.contains("n2 cannot take over"), "{}", diagnosis.summary);
+    let expected = "make sure that the previous n2 is powered off, and then run taskd node release n2";
+    assert_eq!(diagnosis.remedy.unwrap().words, expected);
+}
+
+#[test]
+fn a_node_that_cannot_join_is_not_told_to_keep_running() {
+    let mut input = outage(|it| it.active = true);
+    input.own.barrier = Some("ZooKeeper contains a different cluster: stop this node".to_owned());
+    assert!(!diagnose(&input).remedy.unwrap().words.contains("do not stop any node"));
 }
 
 #[test]

@@ -60,3 +60,21 @@ fn a_starting_member_is_not_reported_as_lacking_a_certificate() {
         ["n3 has no certificate, so some connections between nodes are not encrypted"]
     );
 }
+
+#[test]
+fn a_problem_of_any_member_makes_failsafe_mode_unavailable() {
+    let rows = [
+        ("this node cannot store the roster", "n3 cannot store the roster"),
+        ("n1 did not respond", "n1 did not respond (reported by n3)"),
+    ];
+    for (problem, expected) in rows {
+        let mut failsafe = proto::failsafe::FailsafeStatus::default();
+        failsafe.enabled = true;
+        let mut input = StatusInput { failsafe: Some(failsafe.clone()), ..healthy() };
+        failsafe.problem = Some(problem.to_owned());
+        let theirs = ClusterStatus { failsafe: Some(Box::new(failsafe)), ..response("n3", Vec::new()) };
+        let address = input.members[2].address.clone();
+        members::merge_response(&mut input, &mut response("n2", Vec::new()), &address, Ok(theirs));
+        assert_eq!(input.failsafe.unwrap().problem.as_deref(), Some(expected));
+    }
+}

@@ -9,7 +9,7 @@ use proto::status::{ClusterStatus, Health, MachineStatus, is_serving};
 use crate::report::{Finding, Report};
 
 pub(crate) fn cluster(status: &ClusterStatus) -> Report {
-    let parts = [health(status), releases(status), machines(status)];
+    let parts = [health(status), failsafe(status), releases(status), machines(status)];
     Report::all(parts)
 }
 
@@ -64,6 +64,25 @@ fn health(status: &ClusterStatus) -> Report {
         )),
     };
     Report::of("cluster", finding.into_iter().collect(), &status.summary)
+}
+
+/// Reports whether the cluster would survive an outage of ZooKeeper. Without a leader, the cluster's summary says so already.
+fn failsafe(status: &ClusterStatus) -> Report {
+    let failsafe = status.failsafe.as_ref().filter(|it| it.enabled && status.health != Health::NoLeader);
+    let Some(failsafe) = failsafe else { return Report::default() };
+    let finding = failsafe.problem.as_ref().map(|problem| {
+        Finding::warning(
+            "failsafe-unavailable",
+            format!("failsafe mode is unavailable because {problem}"),
+            "an outage of ZooKeeper would remove virtual IPs, and terminate running tasks when their fence expires",
+            "correct the cause; if a node on the roster will not return, power it off and run taskd node release NODE",
+        )
+    });
+    Report::of(
+        "failsafe mode",
+        finding.into_iter().collect(),
+        "virtual IPs and tasks would survive an outage of ZooKeeper",
+    )
 }
 
 fn releases(status: &ClusterStatus) -> Report {

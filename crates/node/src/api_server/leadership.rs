@@ -20,13 +20,21 @@ impl ApiServer {
     }
 
     /// Abandons the attempts on an absent node, and removes it from the roster. A name that has no attempts and is not known is
-    /// rejected as a likely typing error.
+    /// rejected as a likely typing error. If a member waits to replace the node of its name, releases that earlier node.
     pub(super) async fn release(
         &self,
         dispatcher: &dispatcher::Handle,
         node: &NodeId,
     ) -> Result<NodeReleased, ApiError> {
-        let released = dispatcher.release_node(node.clone()).await?;
+        let is_awaited = self.options.failsafe.status().awaited.contains(node);
+        let is_member =
+            self.node_state.view().is_some_and(|view| view.members.iter().any(|it| it.node == *node));
+        let released = match dispatcher.release_node(node.clone()).await {
+            Err(error) if error.kind == ApiErrorKind::Conflict && is_member && is_awaited => {
+                NodeReleased::default()
+            }
+            released => released?,
+        };
         let is_absent =
             self.node_state.view().is_none_or(|view| view.absent.iter().any(|absent| absent.node == *node));
         if released.attempts == 0 && !is_absent && !self.options.failsafe.status().roster.contains(node) {

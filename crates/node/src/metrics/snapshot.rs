@@ -141,10 +141,11 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
         let services = view.own.services.iter().filter(move |(service, _)| enabled(service));
         services.map(|(service, local)| (service.as_str().to_owned(), yes(local.phase == LocalPhase::Held)))
     });
-    let members: Vec<_> = view.iter().flat_map(|view| &view.members).map(|member| &member.node).collect();
-    let has_leader =
-        view.is_some_and(|view| connected(view) && view.leader.as_ref().is_some_and(|it| it.serving));
-    let failsafe = diagnosis::failsafe_status(sources.failsafe.status(), &members, has_leader);
+    // Only the leader has a current list of the members.
+    let members = view.filter(|view| leads(view)).into_iter().flat_map(|view| &view.members);
+    let members: Vec<_> = members.map(|member| &member.node).collect();
+    let failsafe =
+        diagnosis::failsafe_status(crate::promising::status(&sources.failsafe, published), &members, true);
     vec![
         by("build_info", "Version of the running taskd binary", "version", [(client::net::VERSION, 1.0)]),
         one(
@@ -168,9 +169,10 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
             "1 while this node makes or uses promises that keep virtual IPs or tasks without a leader",
             Some(yes(failsafe.active)),
         ),
+        one("failsafe_enabled", "1 if failsafe mode is enabled on this node", Some(yes(failsafe.enabled))),
         one(
             "failsafe_ready",
-            "1 if failsafe mode is enabled and this node knows of nothing that prevents it",
+            "1 if this node's virtual IPs, tasks and workers would survive an outage of ZooKeeper",
             Some(yes(failsafe.enabled && failsafe.problem.is_none())),
         ),
         one(

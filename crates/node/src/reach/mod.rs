@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::probes::{CoordinationProbe, MemberProbe};
 use crate::guard::{Gate, Mode};
 use crate::node_state::StateWatch;
+use crate::outage::OutageProbe;
 use crate::progress;
 
 /// Number of turns of the loop per unit of [`reachability`].
@@ -52,6 +53,7 @@ pub(crate) struct Prober {
     /// Receives the failures of the probes that this node sends as the leader.
     pub(crate) stalls: watch::Sender<Stalls>,
     pub(crate) progress: progress::Monitor,
+    pub(crate) outage: OutageProbe,
 }
 
 impl Prober {
@@ -60,6 +62,7 @@ impl Prober {
         tokio::select! {
             () = stop.cancelled() => {}
             () = self.measure() => {}
+            () = self.outage.run() => {}
             () = self.progress.run(&self.node_state) => {}
         }
         self.coordination.close().await;

@@ -32,7 +32,7 @@ use crate::coordination;
 use crate::encryption::Encryption;
 use crate::guard::Gate;
 use crate::node_state::{NodeState, StateWatch};
-use crate::progress;
+use crate::{progress, promising};
 
 /// Timeout of asking one member for its state.
 const MEMBER_WITHIN: Duration = Duration::from_millis(700);
@@ -239,7 +239,7 @@ impl Reporter {
 
     /// Returns what this node knows without asking other nodes.
     fn input(&self, published: &NodeState, now: Instant) -> StatusInput {
-        collect::input(&self.identity, published, self.failsafe.status(), now)
+        collect::input(&self.identity, published, promising::status(&self.failsafe, published), now)
     }
 }
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use coord::LinkState;
 use failsafe::{Observation, Session};
-use quorum::{Role, View};
+use quorum::{JoinFailure, Role, View};
 
 use super::slot::Slot;
+use super::transitions::QuorumFailure;
 use super::{Part, Returned, Supervisor, VIPS_BY};
 
 /// Part of the stop deadline, in percent, that failsafe mode may use. It needs one write to the disk and one to ZooKeeper.
@@ -15,6 +16,9 @@ const STOP_SHARE: u32 = 15;
 
 /// The interval at which the list of pending nodes is read.
 const PENDING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time within which a node that has abandoned its session reads the cluster's record, if it can reach ZooKeeper.
+const REJOIN_MAX: Duration = Duration::from_secs(4);
 
 impl Supervisor {
     /// Starts failsafe mode. The previous daemon's addresses must be gone, because a promise tells a holder that this machine does
@@ -32,16 +36,29 @@ impl Supervisor {
             &view.role,
             Role::Elected(term) if Some(term.token.epoch) == self.term && term.lease.holds()
         );
+        // A replaced cluster with an embedded keeper had this node on its roster, and so has no promises.
+        let may_have_rivals = view.is_restored && !matches!(self.keeper, Slot::Running(_));
+        let restore_delay = may_have_rivals.then(|| view.session_timeout + REJOIN_MAX);
         self.options.failsafe.observe(Observation {
             session: session.map(|((link, member), cluster)| Session {
                 link,
                 member,
                 cluster,
                 level: view.level,
+                restore_delay,
             }),
+            is_replaced: view.is_replaced,
             is_rolled_back: view.rollback.is_some(),
             is_serving: holds_lease && matches!(self.dispatcher, Slot::Running(_)),
         });
+    }
+
+    /// Makes failsafe mode delete its copy of the roster if the node has found a different cluster at its start.
+    pub(super) fn report_failed_join(&self, failure: &QuorumFailure) {
+        if matches!(failure, QuorumFailure::Join(JoinFailure::Failed { source, .. }) if source.is_replaced())
+        {
+            self.options.failsafe.observe(Observation { is_replaced: true, ..Observation::default() });
+        }
     }
 
     /// Publishes the leader that has responded to a request for promises, while ZooKeeper cannot name one.

@@ -426,6 +426,7 @@ impl Supervisor {
             }
             Returned::QuorumBooted(Err(failure)) if failure.is_permanent() || self.stopping.is_some() => {
                 self.quorum = Slot::Done;
+                self.report_failed_join(&failure);
                 if self.stopping.is_none() {
                     self.begin_stop(StopCause::Refused(text::with_causes(&failure)));
                 }

@@ -70,7 +70,12 @@ impl Resources {
     ) -> failsafe::Options {
         failsafe::Options {
             settings: promising::settings(&self.config, self.incarnation),
-            address: self.config.node.address(),
+            owner: promises::Owner {
+                node: self.config.node.id.clone(),
+                address: self.config.node.address(),
+                lock: self.data_dir.lock_id(),
+                has_keeper: self.config.coordination.embedded,
+            },
             is_enabled: self.config.coordination.failsafe,
             data_dir: self.data_dir.path().to_owned(),
             identity,
@@ -114,6 +119,8 @@ impl Resources {
                 .map(|dir| absolute(dir).unwrap_or_else(|_| dir.clone())),
             seed: Some(rand::rng().random()),
             exit_policy: Some(self.exit_policy.clone()),
+            // The leader would reschedule the attempts of the previous name, regardless of this node's promises.
+            adopt: !self.is_renamed,
             failsafe: Some(failsafe.access()),
             pulse: self.stalls.runner.clone(),
             drill: self.failpoints.clone(),

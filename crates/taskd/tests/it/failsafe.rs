@@ -1,4 +1,4 @@
-//! Failsafe mode: tasks and workers' leases during an outage of the coordination service, and admission to the roster.
+//! Failsafe mode: tasks and workers' leases during an outage of the coordination service.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -18,16 +18,16 @@ use crate::support::{Cluster, NodeConfig, SOON, free_addresses, lines, none_left
 const FENCE: Duration = Duration::from_secs(6);
 
 /// The time after which every deadline from before an outage has passed.
-const PAST_THE_FENCE: Duration = Duration::from_secs(8);
+pub(crate) const PAST_THE_FENCE: Duration = Duration::from_secs(8);
 
-fn short_fence(config: &mut NodeConfig) {
+pub(crate) fn short_fence(config: &mut NodeConfig) {
     config.set_quoted("tasks.heartbeat", "250ms");
     config.set_quoted("tasks.kill_grace", "500ms");
     config.set_quoted("tasks.fence_after", format!("{}s", FENCE.as_secs()));
 }
 
 /// Waits until the running nodes report `expected` as the status of failsafe mode, apart from `active`.
-async fn reports(cluster: &Cluster, expected: Value) {
+pub(crate) async fn reports(cluster: &Cluster, expected: Value) {
     for node in cluster.nodes.iter().filter(|node| node.runs()) {
         until(&format!("{} reports {expected}", node.id), SOON, async || {
             let status = node.status().await?;
@@ -39,7 +39,7 @@ async fn reports(cluster: &Cluster, expected: Value) {
 }
 
 /// Waits until all of `roster` are admitted, and the running nodes have stored it.
-async fn ready(cluster: &Cluster, roster: &[&str]) {
+pub(crate) async fn ready(cluster: &Cluster, roster: &[&str]) {
     reports(cluster, json!({ "enabled": true, "roster": roster, "pending": [], "problem": null })).await;
     for node in cluster.nodes.iter().filter(|node| node.runs()) {
         until("the roster is on disk", SOON, async || {
@@ -51,7 +51,7 @@ async fn ready(cluster: &Cluster, roster: &[&str]) {
 }
 
 /// Waits until the summary of the first node contains `text`, and returns the status as text.
-async fn summary_with(cluster: &Cluster, text: &str) -> String {
+pub(crate) async fn summary_with(cluster: &Cluster, text: &str) -> String {
     until(&format!("the summary contains {text:?}"), SOON, async || {
         let status = run_at(&cluster.nodes[0].address, &["cluster", "status"]).await.stdout;
         status.lines().next()?.contains(text).then_some(status)
@@ -60,13 +60,13 @@ async fn summary_with(cluster: &Cluster, text: &str) -> String {
 }
 
 /// A task that appends a line to a file ten times per second, until it is told to finish.
-struct Ticker {
+pub(crate) struct Ticker {
     id: String,
     ticks: PathBuf,
 }
 
 impl Ticker {
-    async fn start(cluster: &Cluster, node: &str) -> Self {
+    pub(crate) async fn start(cluster: &Cluster, node: &str) -> Self {
         let ticks = cluster.dir.path().join(format!("ticks-{node}"));
         let script = format!("until [ -e {0}.end ]; do echo >>{0}; sleep 0.1; done", ticks.display());
         let id = cluster.submit(&["--require", &format!("node={node}"), "--", "sh", "-c", &script]).await;
@@ -75,14 +75,14 @@ impl Ticker {
     }
 
     /// Checks that the task is still running after `span`.
-    async fn outlasts(&self, span: Duration) {
+    pub(crate) async fn outlasts(&self, span: Duration) {
         tokio::time::sleep(span).await;
         let before = lines(&self.ticks).len();
         until("the task is still running", SOON, async || (lines(&self.ticks).len() > before).then_some(()))
             .await;
     }
 
-    async fn is_terminated(&self) {
+    pub(crate) async fn is_terminated(&self) {
         none_left(self.ticks.to_str().unwrap(), SOON).await;
     }
 
@@ -165,43 +165,6 @@ async fn tasks_and_leases_survive_an_outage_longer_than_the_fence() {
     for task in &tasks {
         task.succeeds_in_its_first_attempt(&cluster).await;
     }
-}
-
-#[tokio::test]
-#[ignore = "long: slow scenario"]
-async fn a_new_node_is_pending_after_a_crash_but_not_after_a_graceful_stop() {
-    let mut cluster = Cluster::prepare(3, short_fence).await;
-    cluster.nodes[0].spawn();
-    ready(&cluster, &["n1"]).await;
-    cluster.nodes[0].kill();
-    cluster.nodes[1].spawn();
-    until("n2 reports that it has no sponsor", SOON, async || {
-        let status = cluster.nodes[1].status().await?;
-        (status["command"]["line"] == "taskd node release n1" && status["health"] == "degraded").then_some(())
-    })
-    .await;
-    reports(&cluster, json!({ "pending": ["n2"], "problem": "n1 is absent" })).await;
-    let release = async |cluster: &Cluster, node: &str| {
-        until("the node is released", SOON, async || {
-            (cluster.cli(&["node", "release", node]).await.code == 0).then_some(())
-        })
-        .await;
-    };
-    release(&cluster, "n1").await;
-    ready(&cluster, &["n2"]).await;
-
-    // A node cannot abstain while it assumes that the released node's promises are in force: for the fence and the drift.
-    tokio::time::sleep(PAST_THE_FENCE).await;
-    cluster.nodes[1].stop().await;
-    cluster.nodes[2].spawn();
-    reports(&cluster, json!({ "roster": ["n2", "n3"], "pending": [], "problem": "n2 is absent" })).await;
-    until("n2 is forgotten", SOON, async || {
-        (cluster.cli(&["node", "forget", "n2"]).await.code == 0).then_some(())
-    })
-    .await;
-    // Only the roster still lists n2.
-    release(&cluster, "n2").await;
-    ready(&cluster, &["n3"]).await;
 }
 
 #[tokio::test]

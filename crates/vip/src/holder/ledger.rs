@@ -3,8 +3,16 @@
 use std::time::Duration;
 
 use clock::Instant;
-use promises::{Blocked, SharedLedger, Standing};
+use promises::{Blocked, SERVICE_PROMISE, SharedLedger, Standing};
 use proto::vip::ServiceName;
+
+use super::timing::{RTT_MAX, Remaining};
+
+/// Returns true if a promise lasts long enough for the shortest lifetime of an address, given the service's takeover grace.
+pub(crate) fn can_be_promised(grace: Duration) -> bool {
+    let promise = Remaining { lease: Duration::ZERO, promise: SERVICE_PROMISE.saturating_sub(RTT_MAX) };
+    promise.valid_s(grace).is_some()
+}
 
 /// The node's [`promises::Ledger`], restricted to one service.
 #[derive(Clone, Debug)]
@@ -34,6 +42,10 @@ impl ServiceLedger {
             Some(until) => Err(Blocked::Promised(until)),
             None => ledger.claim(&self.service, now),
         }
+    }
+
+    pub(super) fn addresses_free_at(&self) -> Instant {
+        self.ledger.lock().addresses_free_at()
     }
 
     /// Records that ZooKeeper has confirmed this node as the holder, at this version of the term.

@@ -26,7 +26,7 @@ use proto::failsafe::Denial;
 use uuid::Uuid;
 
 pub(crate) use self::core::{Core, Settings};
-pub(crate) use self::ledger::ServiceLedger;
+pub(crate) use self::ledger::{ServiceLedger, can_be_promised};
 
 use crate::net::Foreign;
 use crate::store::Term;

@@ -4,8 +4,22 @@ use proto::NodeId;
 use proto::vip::{Backend, LocalPhase, ServiceState};
 
 use super::diagnosis::{Diagnosis, StatusInput, unknown};
-use crate::holder::{FAILSAFE_DENIED, FAILSAFE_HOLDING, FAILSAFE_PROMISED, LOST, SUPERSEDED};
+use crate::holder::{
+    FAILSAFE_DENIED, FAILSAFE_HOLDING, FAILSAFE_PROMISED, LOST, SUPERSEDED, can_be_promised,
+};
 use crate::store::Term;
+use crate::view::View;
+
+/// Returns the reason why this node could not keep a service during an outage, although all nodes would respond.
+pub fn unprotected(view: &View) -> Option<String> {
+    if view.config_trouble.is_some() {
+        return Some("this node cannot parse the cluster configuration".to_owned());
+    }
+    let mut services = view.config.services.iter();
+    let (name, _) =
+        services.find(|(_, service)| service.enabled && !can_be_promised(service.takeover_grace))?;
+    Some(format!("the takeover_grace of service {name} is too short for it"))
+}
 
 /// Returns this node if it has the addresses under a promise.
 pub(super) fn holder<'a>(input: &StatusInput<'a>) -> Option<&'a NodeId> {

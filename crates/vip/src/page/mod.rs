@@ -5,6 +5,8 @@ mod failsafe;
 #[cfg(test)]
 mod tests;
 
+pub use self::failsafe::unprotected;
+
 use std::collections::BTreeMap;
 
 use proto::NodeId;

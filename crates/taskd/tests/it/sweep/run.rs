@@ -318,6 +318,7 @@ pub(crate) fn is_known(file: &str) -> bool {
     match (file, attempts) {
         ("lock" | "machine-id" | "identity.json" | "mark" | "owner.json" | "vips.json", _) => true,
         ("applied-config" | "roster.json" | "runner/lock" | "runner/incarnations.json", _) => true,
+        ("identity.spare" | "roster.spare" | "vips.spare", _) => true,
         ("runner/refused/current" | "runner/refused/previous", _) => true,
         (_, Some((_, name))) => {
             ["exit.json", "done.json", "start.json", "start.called-off", "shim.json", "ctl"].contains(&name)

@@ -15,8 +15,8 @@ pub(super) const ADMISSION_POLL: Duration = Duration::from_millis(50);
 pub(super) const LEDGER_POLL: Duration = Duration::from_millis(250);
 
 /// The reason why a pending node is unfit.
-pub(super) const PENDING: &str = "the node is waiting for an admitted node to admit it to the failsafe roster; if all \
-     admitted nodes are powered off, run for each of them: taskd node release NODE";
+pub(super) const PENDING: &str =
+    "the node is waiting for admission to the failsafe roster; if that persists, run taskd cluster status";
 
 impl Core {
     /// Claims the service, and returns the earliest time for adding its addresses. Returns `None` and schedules the next attempt if

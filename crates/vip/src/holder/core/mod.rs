@@ -76,7 +76,7 @@ enum Disk {
         since: Instant,
     },
     Written,
-    /// The entries describe an earlier definition of the service.
+    /// The entries are incomplete, or describe an earlier definition of the service.
     Outdated,
     Clearing {
         ticket: Ticket,
@@ -232,11 +232,12 @@ impl Core {
 
     /// Returns why this node cannot hold the service; none if it can.
     pub(crate) fn unfit(&self) -> Option<&str> {
-        self.unfit.as_deref().or(self.backoff_reason()).or(self.is_pending.then_some(claim::PENDING))
+        self.fault().or(self.is_pending.then_some(claim::PENDING))
     }
 
-    fn backoff_reason(&self) -> Option<&str> {
-        self.backoff.as_ref().map(|(_, why)| why.as_str())
+    /// Returns the failed check or the recent local failure that keeps this node from having the addresses.
+    fn fault(&self) -> Option<&str> {
+        self.unfit.as_deref().or(self.backoff.as_ref().map(|(_, why)| why.as_str()))
     }
 
     /// Returns another machine that claims one of the addresses, if there is one.
@@ -304,8 +305,8 @@ impl Core {
             Event::Recorded(ticket, answer) if self.disk.writes(ticket) => match answer {
                 Ok(()) => self.disk = Disk::Written,
                 Err(why) => {
-                    // Part of the entries may be on disk: they have to be removed.
-                    self.disk = Disk::Written;
+                    // Part of the entries may be on disk: they have to be removed or written again.
+                    self.disk = Disk::Outdated;
                     self.back_off(format!("cannot write the local address database: {why}"), now);
                 }
             },

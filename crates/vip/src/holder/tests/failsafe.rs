@@ -70,6 +70,30 @@ fn a_promise_delays_the_take_and_the_addresses_even_if_the_term_is_free() {
 }
 
 #[test]
+fn an_address_that_moves_to_a_held_service_waits_for_promises_made_to_its_previous_holder() {
+    let (ledger, settings) = admitted();
+    let mut core = holding_with(settings);
+    // The promise may be for the service that had the address before.
+    ledger.lock().assume_promises(Duration::from_secs(30), at(10_100));
+    let mut effects = core.step(Event::Redefined, at(10_100));
+    for ms in (10_100..=14_100).step_by(10) {
+        while let Some(effect) = effects.pop() {
+            effects.extend(match effect {
+                Effect::Remove => core.step(Event::Removed(Ok(())), at(ms)),
+                Effect::Record(ticket) => core.step(Event::Recorded(ticket, Ok(())), at(ms)),
+                Effect::Probe(ticket) => core.step(Event::Probed(ticket, Ok(None)), at(ms)),
+                Effect::Put { .. } => {
+                    return assert_eq!(ms, 14_100, "the promise lasts 2 s, and its addresses 2 s more");
+                }
+                _ => Vec::new(),
+            });
+        }
+        effects = core.step(Event::Tick, at(ms + 10));
+    }
+    panic!("the addresses were never added");
+}
+
+#[test]
 fn a_better_node_has_its_turn_after_the_last_promise() {
     let (ledger, settings) = admitted();
     let mut core = first_in_line(Settings { me: node("n2"), ..settings });
@@ -88,7 +112,7 @@ fn only_an_admitted_node_takes_a_service_and_only_a_pending_one_is_unfit() {
         ledger.lock().set_standing(standing);
         let mut core = first_in_line(settings);
         assert_eq!(core.step(Event::Holder(None), at(10_000)), []);
-        assert_eq!(core.unfit().is_some_and(|why| why.contains("taskd node release")), is_unfit);
+        assert_eq!(core.unfit().is_some_and(|why| why.contains("failsafe roster")), is_unfit);
         ledger.lock().set_standing(Standing::Admitted);
         let effects = core.step(Event::Tick, core.wake().expect("the core polls its standing"));
         assert!(matches!(effects[..], [Effect::Take { .. }]), "{effects:?}");
@@ -144,6 +168,64 @@ fn a_failed_check_removes_the_addresses_until_it_passes_and_releases_only_with_a
     let resumed = Taken { term_version: 4, sent: at(30_000), ..taken() };
     let effects = core.step(Event::Taken(resume, Ok(resumed)), at(30_010));
     assert!(matches!(effects[..], [.., Effect::Release { term_version: 4, free: true, .. }]), "{effects:?}");
+}
+
+/// Promises the service at `ms`, completes the record and the probe that follow, and returns true if the core adds the addresses.
+fn adds_when_promised(core: &mut Core, ms: u64, must_record: bool) -> bool {
+    let effects = core.step(answer(core, Ok(at(ms + 2_000))), at(ms));
+    let probe = ticket(&only(&effects, |effect| matches!(effect, Effect::Probe(_))));
+    let mut last = core.step(Event::Probed(probe, Ok(None)), at(ms + 80));
+    if must_record {
+        assert_eq!(last, [], "the addresses are not on disk yet");
+        let record = ticket(&only(&effects, |effect| matches!(effect, Effect::Record(_))));
+        last = core.step(Event::Recorded(record, Ok(())), at(ms + 90));
+    }
+    last == [Effect::Put { grace: GRACE }]
+}
+
+#[test]
+fn a_recreated_interface_gets_its_addresses_back_even_if_a_write_noticed_the_loss_first() {
+    let (ledger, settings) = admitted();
+    let mut disconnected = holding_with(settings);
+    disconnected.step(Event::Connected(false), at(10_500));
+    for (ledger, mut core) in [(ledger, disconnected), detached()] {
+        let end = PutEnd::Refused("interface eth1 not found".to_owned());
+        core.step(Event::Put(PutDone { written: Some((at(11_100), 1)), end }), at(11_100));
+        core.step(Event::Removed(Ok(())), at(11_100));
+        core.step(Event::Fitness(Some("interface eth1 not found".to_owned())), at(11_110));
+        core.step(Event::Session(None), at(11_500));
+        assert!(core.wanted_promise().is_none() && !promises(&ledger, 1, 11_500), "the claim remains");
+        for event in [Event::Redefined, Event::LinkUp, Event::Fitness(None)] {
+            core.step(event, at(13_000));
+        }
+        assert!(adds_when_promised(&mut core, 13_010, true));
+    }
+}
+
+#[test]
+fn a_local_failure_without_a_lease_is_retried_after_the_backoff() {
+    type Failure = fn(&mut Core) -> Event;
+    let failures: [(Failure, bool); 2] = [
+        (|_| Event::Put(PutDone { written: None, end: PutEnd::Refused("no memory".to_owned()) }), false),
+        (
+            |core| {
+                let effects = core.step(Event::Redefined, at(11_100));
+                let record = ticket(&only(&effects, |effect| matches!(effect, Effect::Record(_))));
+                Event::Recorded(record, Err("the disk is full".to_owned()))
+            },
+            true,
+        ),
+    ];
+    for (failure, must_record) in failures {
+        let (_, mut core) = detached();
+        let event = failure(&mut core);
+        core.step(event, at(11_100));
+        core.step(Event::Removed(Ok(())), at(11_100));
+        core.step(Event::Tick, at(16_099));
+        assert_eq!((core.phase(at(16_099)), core.wanted_promise()), (LocalPhase::Waiting, None));
+        core.step(Event::Tick, at(16_100));
+        assert!(adds_when_promised(&mut core, 16_110, must_record));
+    }
 }
 
 #[test]

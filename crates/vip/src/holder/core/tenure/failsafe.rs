@@ -1,9 +1,9 @@
 //! Keeps a service by promises while its lease is not being renewed.
 //!
 //! ```text
-//!          probe overdue, connection or session lost          a check fails without a lease
+//!          probe overdue, connection or session lost          a local fault without a lease
 //!   Leased ─────────────────────────────────────────▶ Asking ◀─────────────────────────────▶ Suspended
-//!      ▲                                                 │            the check passes           │
+//!      ▲                                                 │            the fault ends             │
 //!      └───────── the lease is renewed, or the tenure is resumed in a new session ◀──────────────┘
 //! ```
 //!
@@ -19,8 +19,9 @@ use proto::failsafe::Denial;
 use super::Tenure;
 use crate::holder::core::claim::LEDGER_POLL;
 use crate::holder::core::{Core, State};
-use crate::holder::timing::{RTT_MAX, Remaining};
-use crate::holder::{Effect, FAILSAFE_DENIED, FAILSAFE_HOLDING, PromiseWanted, SUPERSEDED, Ticket};
+use crate::holder::{
+    Effect, FAILSAFE_DENIED, FAILSAFE_HOLDING, PromiseWanted, SUPERSEDED, Ticket, can_be_promised,
+};
 
 /// The time without authority after which a tenure ends. It must be shorter than the absence after which a node is removed from the
 /// roster, so that a dormant tenure always asks the node that has taken the service in the meantime.
@@ -63,7 +64,7 @@ impl Status {
 }
 
 impl Tenure {
-    /// Returns true if a failed check keeps the addresses down, but does not release the service yet.
+    /// Returns true if a failed check or a local failure keeps the addresses down, but does not release the service yet.
     pub(super) fn is_suspended(&self) -> bool {
         self.failsafe.mode == Mode::Suspended
     }
@@ -94,11 +95,10 @@ impl Core {
     /// Returns true if the node has a tenure that may outlast its lease and its session.
     pub(in crate::holder::core) fn is_protected(&self) -> bool {
         let State::Taken(tenure) = &self.state else { return false };
-        let promise = Remaining { lease: Duration::ZERO, promise: SERVICE_PROMISE.saturating_sub(RTT_MAX) };
         tenure.waited
             && !tenure.inherited
             && tenure.leaving.is_none()
-            && promise.valid_s(tenure.grace).is_some()
+            && can_be_promised(tenure.grace)
             && self.settings.ledger.as_ref().is_some_and(|ledger| ledger.has_roster())
     }
 
@@ -128,6 +128,7 @@ impl Core {
     /// The tenure must end, for this reason.
     pub(super) fn advance_failsafe(&mut self, now: Instant) -> Result<(), String> {
         let (is_protected, is_connected) = (self.is_protected(), self.connected_since.is_some());
+        let fault = self.fault().map(str::to_owned);
         let State::Taken(tenure) = &mut self.state else { return Ok(()) };
         if !is_protected {
             if tenure.is_detached() {
@@ -161,14 +162,14 @@ impl Core {
         }
         tenure.promised_until.take_if(|until| *until <= now);
         let denied = |why: &String| Status::Denied(format!("{FAILSAFE_DENIED}{why}"));
-        let status = if let Some(unfit) = self.unfit.as_ref().filter(|_| is_cut_off) {
+        let status = if let Some(fault) = fault.as_ref().filter(|_| is_cut_off) {
             if tenure.up {
                 self.effects.push_back(Effect::StopAnnouncing);
             }
             tenure.down(now);
             (tenure.failsafe.mode, tenure.failsafe.denial, tenure.promised_until) =
                 (Mode::Suspended, None, None);
-            Some(denied(unfit))
+            Some(denied(fault))
         } else {
             tenure.failsafe.mode = Mode::Asking;
             match tenure.promised_until {

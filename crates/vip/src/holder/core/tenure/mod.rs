@@ -260,6 +260,8 @@ impl Core {
                 tenure.contested = Some((foreign, now));
             }
             Event::LinkUp if tenure.may_have_addresses() => self.effects.push_back(Effect::Announce),
+            // No other node can take over, and the failure was probably due to the interface.
+            Event::LinkUp if tenure.is_suspended() => self.backoff = None,
             Event::Redefined if tenure.leaving.is_none() => {
                 // The old entries stay on disk until the whole service is forgotten.
                 tenure.down(now);
@@ -431,6 +433,9 @@ impl Core {
         let (takes, written, ticket) = (self.settings.probe_takes, self.disk == Disk::Written, self.ticket());
         let gone = self.in_kernel.is_none();
         let State::Taken(tenure) = &mut self.state else { return };
+        if let Some(ledger) = &self.settings.ledger {
+            tenure.wait_until = tenure.wait_until.max(ledger.addresses_free_at());
+        }
         let mut ask = false;
         match tenure.probe {
             // The probe runs at the end of the wait, so that both finish together.

@@ -35,8 +35,7 @@ impl Core {
         if self.stopping {
             return Some("this node is stopping".to_owned());
         }
-        let unfit = if tenure.is_suspended() { self.backoff_reason() } else { self.unfit() };
-        if let Some(unfit) = unfit {
+        if let Some(unfit) = self.unfit().filter(|_| !tenure.is_suspended()) {
             return Some(unfit.to_owned());
         }
         match &self.assigned {

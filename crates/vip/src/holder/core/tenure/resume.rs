@@ -60,9 +60,6 @@ impl Core {
         if self.stopping {
             return Err("this node is stopping".to_owned());
         }
-        if let Some((_, why)) = &self.backoff {
-            return Err(why.clone());
-        }
         if self.assigned == Some(None) {
             return Err("the assignment was removed".to_owned());
         }

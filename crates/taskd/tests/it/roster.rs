@@ -1,0 +1,209 @@
+//! Admission to the roster of failsafe mode when machines stop, return, are renamed or are replaced.
+
+use std::fs;
+use std::time::Duration;
+
+use harness::{Disk, Keeper, until};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::failsafe::{PAST_THE_FENCE, Ticker, ready, reports, short_fence};
+use crate::support::{Cluster, Node, SOON, run, run_at};
+
+/// Gives a stopped node another name. It keeps its address, its configuration file and its data directory.
+fn rename(node: &mut Node, name: &str) {
+    node.configure(|config| config.set_quoted("node.id", name)).unwrap();
+}
+
+/// Waits until the status of `node` is degraded and prints `expected`, and then runs that command.
+async fn follow_status(node: &Node, expected: &str) {
+    until(&format!("the status prints {expected}"), SOON, async || {
+        let status = node.status().await?;
+        (status["command"]["line"] == expected && status["health"] == "degraded").then_some(())
+    })
+    .await;
+    let args: Vec<_> = expected.split(' ').skip(1).collect();
+    until(expected, SOON, async || (run_at(&node.address, &args).await.code == 0).then_some(())).await;
+}
+
+/// Returns the content of the node's `roster.json`.
+fn stored(node: &Node) -> Value {
+    serde_json::from_slice(&fs::read(node.data_dir.join("roster.json")).unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn a_node_that_is_renamed_after_a_crash_retains_its_place() {
+    let mut cluster = Cluster::start_with(1, short_fence).await;
+    ready(&cluster, &["n1"]).await;
+    cluster.nodes[0].kill();
+    rename(&mut cluster.nodes[0], "n7");
+    cluster.nodes[0].spawn();
+    ready(&cluster, &["n7"]).await;
+}
+
+#[tokio::test]
+async fn new_nodes_wait_for_the_one_command_that_releases_crashed_nodes() {
+    let mut cluster = Cluster::prepare(3, short_fence).await;
+    cluster.nodes[..2].iter_mut().for_each(Node::spawn);
+    ready(&cluster, &["n1", "n2"]).await;
+    cluster.nodes[..2].iter_mut().for_each(Node::kill);
+    cluster.nodes[2].spawn();
+    let line = until("n3 awaits both", SOON, async || {
+        let line = cluster.nodes[2].status().await?["command"]["line"].as_str()?.to_owned();
+        ["taskd node release n1 n2", "taskd node release n2 n1"].contains(&line.as_str()).then_some(line)
+    })
+    .await;
+    reports(&cluster, json!({ "pending": ["n3"], "problem": "n1 and n2 are absent" })).await;
+    follow_status(&cluster.nodes[2], &line).await;
+    ready(&cluster, &["n3"]).await;
+}
+
+#[tokio::test]
+async fn the_replacement_of_the_last_node_waits_for_its_release_even_under_the_same_name() {
+    let mut cluster = Cluster::prepare(2, short_fence).await;
+    cluster.nodes[0].spawn();
+    ready(&cluster, &["n1"]).await;
+    cluster.nodes[0].kill();
+    rename(&mut cluster.nodes[1], "n1");
+    cluster.nodes[1].spawn();
+    reports(&cluster, json!({ "pending": ["n1"], "awaited": ["n1"] })).await;
+    // Longer than any wait after which a node replaces its namesake.
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    follow_status(&cluster.nodes[1], "taskd node release n1").await;
+    ready(&cluster, &["n1"]).await;
+}
+
+#[tokio::test]
+async fn a_successor_is_admitted_after_a_graceful_stop_while_promises_are_in_force() {
+    let mut cluster = Cluster::prepare(2, |config| config.set_quoted("tasks.fence_after", "5m")).await;
+    cluster.nodes[0].spawn();
+    ready(&cluster, &["n1"]).await;
+    // After a crash, n1 assumes that it has made promises for five minutes.
+    cluster.nodes[0].kill();
+    cluster.nodes[0].spawn();
+    cluster.healthy(1).await;
+    cluster.nodes[0].stop().await;
+    cluster.nodes[1].spawn();
+    reports(&cluster, json!({ "roster": ["n1", "n2"], "pending": [], "problem": "n1 is absent" })).await;
+    let doctor = run_at(&cluster.nodes[1].address, &["doctor", "-o", "json"]).await.stdout;
+    assert!(doctor.contains("failsafe-unavailable") && doctor.contains("n1 is absent"), "{doctor}");
+    for command in ["forget", "release"] {
+        until(command, SOON, async || (cluster.cli(&["node", command, "n1"]).await.code == 0).then_some(()))
+            .await;
+    }
+    ready(&cluster, &["n2"]).await;
+}
+
+#[tokio::test]
+async fn a_second_node_with_the_same_name_leaves_the_roster_unchanged() {
+    let mut cluster = Cluster::prepare(3, short_fence).await;
+    cluster.nodes[..2].iter_mut().for_each(Node::spawn);
+    ready(&cluster, &["n1", "n2"]).await;
+    let before = stored(&cluster.nodes[0])["roster"].take();
+    rename(&mut cluster.nodes[2], "n2");
+    cluster.nodes[2].spawn();
+    until("the second n2 is rejected", SOON, async || {
+        let problem = cluster.nodes[2].status().await?["failsafe"]["problem"].take();
+        (problem == "the roster lists a different node named n2").then_some(())
+    })
+    .await;
+    assert_eq!(stored(&cluster.nodes[0])["roster"], before);
+    assert_eq!(stored(&cluster.nodes[2])["roster"], Value::Null);
+
+    cluster.nodes[1].stop().await;
+    ready(&cluster, &["n1", "n2"]).await;
+    assert_eq!(stored(&cluster.nodes[0])["roster"][1]["n2"]["address"], cluster.nodes[2].address);
+}
+
+#[tokio::test]
+async fn a_node_that_stopped_gracefully_promises_when_it_returns_during_an_outage() {
+    let mut keeper = Keeper::start().await;
+    let mut cluster = Cluster::on(&keeper.hosts(), 2, |config| {
+        short_fence(config);
+        config.set_quoted("tasks.fence_after", "10s");
+    })
+    .started()
+    .await;
+    ready(&cluster, &["n1", "n2"]).await;
+    let task = Ticker::start(&cluster, "n1").await;
+    cluster.nodes[1].stop().await;
+    keeper.kill().await;
+    cluster.nodes[1].spawn();
+    task.outlasts(Duration::from_secs(12)).await;
+}
+
+#[tokio::test]
+async fn a_slow_first_read_does_not_change_the_identity() {
+    let mut cluster = Cluster::start_with(1, short_fence).await;
+    ready(&cluster, &["n1"]).await;
+    cluster.nodes[0].kill();
+    let (path, before) = (cluster.nodes[0].data_dir.join("roster.json"), stored(&cluster.nodes[0]));
+    let pipe = path.with_extension("pipe");
+    nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
+    fs::remove_file(&path).unwrap();
+    fs::hard_link(&pipe, &path).unwrap();
+    cluster.nodes[0].spawn();
+    cluster.nodes[0].logged("cannot read roster.json", 1, SOON).await;
+    fs::remove_file(&path).unwrap();
+    fs::write(&path, before.to_string()).unwrap();
+    fs::write(&pipe, before.to_string()).unwrap();
+    ready(&cluster, &["n1"]).await;
+    assert_eq!(stored(&cluster.nodes[0])["identity"], before["identity"]);
+}
+
+#[tokio::test]
+async fn a_node_on_a_full_disk_rejoins_and_admits_another_node() {
+    let mut keeper = Keeper::start().await;
+    let mut cluster = Cluster::on(&keeper.hosts(), 2, short_fence);
+    let Some(disk) = Disk::mount_or_skip(&cluster.nodes[0].data_dir, 16 * 1024) else { return };
+    cluster.nodes[0].spawn();
+    ready(&cluster, &["n1"]).await;
+    disk.fill().unwrap();
+    keeper.kill().await;
+    until("the session has expired", SOON, async || {
+        (cluster.nodes[0].status().await?["condition"]["kind"] == "rejoining").then_some(())
+    })
+    .await;
+    keeper.start_again().await;
+    cluster.nodes[1].spawn();
+    ready(&cluster, &["n1", "n2"]).await;
+}
+
+#[tokio::test]
+async fn failsafe_mode_is_not_ready_while_a_node_could_not_promise() {
+    let cluster =
+        Cluster::start_with(2, |config| config.set_quoted("coordination.session_timeout", "30s")).await;
+    ready(&cluster, &["n1", "n2"]).await;
+    cluster.nodes[1].signal(Signal::SIGSTOP);
+    until("n1 reports n2", SOON, async || {
+        cluster.nodes[0].status().await?["failsafe"]["problem"].as_str()?.contains("n2").then_some(())
+    })
+    .await;
+    cluster.nodes[1].signal(Signal::SIGCONT);
+    ready(&cluster, &["n1", "n2"]).await;
+}
+
+#[tokio::test]
+async fn nodes_that_find_a_restored_cluster_stop_promising() {
+    let mut keeper = Keeper::start().await;
+    let (empty, target) = (keeper.backup(), format!("{}/taskd", keeper.hosts()));
+    let cluster = Cluster::on(&keeper.hosts(), 2, short_fence).started().await;
+    ready(&cluster, &["n1", "n2"]).await;
+    let task = Ticker::start(&cluster, "n1").await;
+    let file = cluster.dir.path().join("snapshot");
+    let snapshot = async |command| {
+        let ran = run(&["snapshot", command, file.to_str().unwrap(), "--coordination", &target]).await;
+        assert_eq!(ran.code, 0, "{ran:?}");
+    };
+    snapshot("save").await;
+    keeper.restore(empty.path()).await;
+    task.outlasts(PAST_THE_FENCE).await;
+
+    snapshot("restore").await;
+    task.is_terminated().await;
+    reports(&cluster, json!({ "problem": "ZooKeeper now contains a different cluster" })).await;
+    for node in &cluster.nodes {
+        assert_eq!(stored(node)["roster"], Value::Null);
+        assert!(!node.status().await.unwrap()["remedy"].to_string().contains("do not stop"));
+    }
+}
