@@ -64,11 +64,21 @@ impl Task {
         }
         let history = self.history.get_or_insert_default();
         if history.steps.len() >= KEPT {
-            history.steps.remove(FIRST);
+            let decisive = decisive_steps(&history.steps);
+            history
+                .steps
+                .remove((FIRST..KEPT).find(|index| !decisive.contains(&Some(*index))).unwrap_or(FIRST));
             history.forgotten = history.forgotten.saturating_add(1);
         }
         history.steps.push(step);
     }
+}
+
+/// Returns the positions of the steps that are never dropped, because runs and dependent tasks act on them: the first final state and
+/// the first success.
+pub(super) fn decisive_steps(steps: &[Step]) -> [Option<usize>; 2] {
+    let states = || steps.iter().map(|step| step.state);
+    [states().position(TaskState::is_final), states().position(|state| state == TaskState::Succeeded)]
 }
 
 #[cfg(test)]
@@ -126,6 +136,20 @@ mod tests {
             Record::Task(read) => assert_eq!(*read, task),
             other => panic!("{other:?}"),
         }
+    }
+
+    #[test]
+    fn the_first_outcome_and_a_success_outlast_many_retries_and_trimming() {
+        use TaskState::{Failed, Queued, Retrying, Succeeded};
+        let mut task = task();
+        let retries = [Retrying, Queued].repeat(KEPT);
+        for state in [&retries[..], &[Failed, Queued, Succeeded, Queued], &retries[..]].concat() {
+            task.push_step(Step { at_ms: 1, state, until_ms: None });
+        }
+        assert_eq!((task.first_outcome(), task.has_left_success()), (Failed, true));
+        task.trim();
+        let states: Vec<_> = task.history.unwrap().steps.iter().map(|step| step.state).collect();
+        assert_eq!(states, [Failed, Succeeded, Queued]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use proto::task::{Attempt, AttemptEnd};
 
 use super::failure::pattern;
+use super::history::decisive_steps;
 use super::{NEVER_STARTED, Returned, Task};
 
 /// Prefix of the reason for a loss that a worker reports. The rest is the worker's text, which is not for every reader.
@@ -39,8 +40,10 @@ impl Task {
         // `forgotten` is not increased, because it means that a final state may have been dropped.
         if let Some(history) = self.history.as_deref_mut() {
             let last = history.steps.pop();
-            let outcome = history.steps.drain(..).find(|step| step.state.is_final());
-            history.steps = outcome.into_iter().chain(last).collect();
+            let decisive = decisive_steps(&history.steps);
+            let steps =
+                history.steps.drain(..).enumerate().filter(|(index, _)| decisive.contains(&Some(*index)));
+            history.steps = steps.map(|(_, step)| step).chain(last).collect();
         }
     }
 }
