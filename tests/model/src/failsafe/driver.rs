@@ -1,38 +1,51 @@
-//! The events of sessions, daemons and the roster. Methods are named after their counterparts in `failsafe::driver`.
+//! The events of sessions and the roster. Methods are named after their counterparts in `failsafe::driver`.
 
-use promises::Standing;
+use promises::{Registration, Standing};
 
 use super::event::NODES;
-use super::rules::{Call, Edit, History, NO_NODES, Row, Table};
+use super::rules::{Call, Edit, NO_NODES, Row, Table};
 use super::scenario::{Bug, Goal};
-use super::world::Stepper;
+use super::world::{Cluster, Stepper};
 
 impl Stepper<'_> {
-    /// Returns a node's entry on the roster in ZooKeeper.
-    pub(super) fn row(&self, node: usize) -> Option<Row> {
-        find(&self.world.roster, node)
+    /// Returns the entry with this name on the roster in ZooKeeper.
+    pub(super) fn row(&self, name: usize) -> Option<Row> {
+        find(&self.world.roster, name)
+    }
+
+    /// Returns the entry that names a machine's current membership.
+    pub(super) fn own_row(&self, index: usize) -> Option<Row> {
+        self.row(self.world.nodes[index].name).filter(|row| row.member == Some(index))
     }
 
     /// Runs `reconcile` once. A write that succeeds has the same effect as if it had immediately followed its read.
     pub(super) fn sync(&mut self, index: usize) -> Option<()> {
         let node = &mut self.world.nodes[index];
         node.is_up.then_some(())?;
+        if node.cluster != Cluster::Current {
+            node.cluster = Cluster::Foreign;
+            if !self.has(Bug::IgnoredRestore) {
+                self.set_copy(index, NO_NODES);
+            }
+            return Some(());
+        }
         node.has_session = true;
         let lagging = node.lagging.take();
         let found = lagging.unwrap_or(self.world.roster);
-        node.history.standing = match find(&found, index).filter(|own| own.is_present) {
-            None => Standing::Unknown,
-            Some(own) if own.is_admitted => Standing::Admitted,
-            Some(_) => Standing::Pending,
-        };
+        let listed = find(&found, node.name).filter(|own| own.identity == node.identity);
+        let own = listed.filter(|own| own.member == Some(index));
+        // A ledger treats a pending node like one of unknown standing.
+        let is_admitted = own.is_some_and(|own| own.is_admitted);
+        node.history.standing = if is_admitted { Standing::Admitted } else { Standing::Unknown };
+        node.former = node.former.filter(|_| own.is_none());
         let wants_to_promise = node.is_enabled;
-        let mut roster = self.registered(index, found, wants_to_promise);
+        if !wants_to_promise || listed.is_none() {
+            self.set_copy(index, NO_NODES);
+        }
+        let Some(mut roster) = self.registered(index, found) else { return Some(()) };
         if roster == found {
-            if wants_to_promise {
-                let copy = std::array::from_fn(|node| find(&roster, node).map_or(0, |row| row.identity));
-                self.set_copy(index, copy);
-            }
-            self.store(index);
+            let copy = std::array::from_fn(|name| find(&roster, name).map_or(0, |row| row.identity));
+            self.set_copy(index, if wants_to_promise { copy } else { NO_NODES });
             roster = self.sponsor(index, roster);
         }
         if lagging.is_none() {
@@ -52,158 +65,135 @@ impl Stepper<'_> {
         (node.has_session, node.history.standing) = (false, Standing::Unknown);
         (node.sponsored, node.lagging) = ([None; NODES], None);
         self.world.holder = self.world.holder.filter(|holder| *holder != index);
-        for row in self.world.roster.iter_mut().flatten().filter(|row| row.node == index) {
-            row.is_present = false;
+        for row in self.world.roster.iter_mut().flatten().filter(|row| row.member == Some(index)) {
+            row.member = None;
         }
         Some(())
     }
 
-    /// Ends the daemon and its session. The address stays until its lifetime ends, and the attempt until its deadline.
-    pub(super) fn crash(&mut self, index: usize) -> Option<()> {
-        self.world.nodes[index].is_up.then_some(())?;
-        self.expire(index);
-        let node = &mut self.world.nodes[index];
-        (node.is_up, node.tenure, node.round) = (false, None, None);
-        node.history = History::new(node.history.copy);
+    pub(super) fn forget(&mut self, index: usize, name: usize) -> Option<()> {
+        let is_due = self.has(Bug::EarlyForget) || Some(self.world.absence[name]) > self.scenario.gap_max;
+        (is_due && self.row(name)?.member.is_none()).then_some(())?;
+        self.apply(Edit::Forget { witness: self.own_row(index)?.name, name });
         Some(())
     }
 
-    /// Runs `leave`, in the stop mode that keeps the attempt running.
-    pub(super) fn stop(&mut self, index: usize) -> Option<()> {
-        self.world.nodes[index].is_up.then_some(())?;
-        self.release(index);
-        if self.bound_for(index) == 0 {
-            if self.world.nodes[index].has_session {
-                let roster = self.registered(index, self.world.roster, false);
-                self.write(roster);
-            } else {
-                self.world.nodes[index].must_wait = false;
-            }
-        }
-        self.crash(index)
-    }
-
-    pub(super) fn start(&mut self, index: usize, is_toggled: bool) -> Option<()> {
-        let (skips_wait, skips_cleanup) = (self.has(Bug::NoRestartWait), self.has(Bug::NoCleanup));
-        let node = &mut self.world.nodes[index];
-        (!node.is_up && node.identity != 0).then_some(())?;
-        node.is_up = true;
-        node.is_enabled ^= is_toggled;
-        if !skips_cleanup {
-            node.address = 0;
-        }
-        if node.must_wait && !skips_wait {
-            node.history.assumed = Some(0);
-        }
-        if !node.is_enabled {
-            node.history.copy = NO_NODES;
-        }
-        self.store(index);
-        Some(())
-    }
-
-    /// Replaces the machine, with its data directory and its addresses, at most once for each node.
-    pub(super) fn wipe(&mut self, index: usize) -> Option<()> {
-        self.crash(index);
-        let node = &mut self.world.nodes[index];
-        (node.identity == 1).then_some(())?;
-        (node.identity, node.history.copy, node.must_wait, node.address) = (2, NO_NODES, false, 0);
-        Some(())
-    }
-
-    pub(super) fn forget(&mut self, witness: usize, node: usize) -> Option<()> {
-        let is_due =
-            self.has(Bug::EarlyForget) || Some(self.world.nodes[node].absence) > self.scenario.gap_max;
-        (is_due && self.world.nodes[witness].has_session && !self.row(node)?.is_present).then_some(())?;
-        let (roster, _) = self.rules.edit(self.world.roster, Edit::Forget { witness, node });
+    /// Changes the roster in ZooKeeper.
+    pub(super) fn apply(&mut self, edit: Edit) {
+        let roster = self.rules.edit(self.world.roster, edit).0;
         self.write(roster);
-        Some(())
     }
 
-    /// Permanently powers off a stopped node, and removes it from the roster.
-    pub(super) fn retire(&mut self, by: usize, index: usize) -> Option<()> {
-        (self.row(by)?.is_present && !self.world.nodes[index].is_up).then_some(self.row(index)?)?;
+    pub(super) fn bound_for(&mut self, index: usize) -> u8 {
+        self.call(index, Call::BoundFor).unwrap_or_default()
+    }
+
+    /// Replaces the copy and stores it. A wait for a pending node applies to one identity.
+    pub(super) fn set_copy(&mut self, index: usize, copy: [u8; NODES]) {
+        let must_wait = copy != NO_NODES || self.world.nodes[index].must_wait && self.bound_for(index) > 0;
         let node = &mut self.world.nodes[index];
-        (node.identity, node.history.copy, node.must_wait, node.address) = (0, NO_NODES, false, 0);
-        if index == 0 {
-            (self.world.attempt, self.world.countdown) = (0, 0);
+        if node.history.copy != copy {
+            node.sponsored =
+                std::array::from_fn(|it| node.sponsored[it].filter(|_| node.history.copy[it] == copy[it]));
         }
-        let (roster, _) = self.rules.edit(self.world.roster, Edit::Release(index));
-        self.write(roster);
-        Some(())
+        (node.history.copy, node.must_wait) = (copy, must_wait);
     }
 
-    fn bound_for(&mut self, node: usize) -> u8 {
-        self.call(node, Call::BoundFor).unwrap_or_default()
-    }
-
-    /// Replaces the copy. A wait for a pending node applies to one identity.
-    fn set_copy(&mut self, index: usize, copy: [u8; NODES]) {
-        let node = &mut self.world.nodes[index];
-        node.sponsored =
-            std::array::from_fn(|it| node.sponsored[it].filter(|_| node.history.copy[it] == copy[it]));
-        node.history.copy = copy;
-    }
-
-    fn store(&mut self, index: usize) {
-        let has_copy = self.world.nodes[index].history.copy != NO_NODES;
-        let must_wait = has_copy || self.world.nodes[index].must_wait && self.bound_for(index) > 0;
-        self.world.nodes[index].must_wait = must_wait;
-    }
-
-    fn registered(&mut self, index: usize, found: Table, wants_to_promise: bool) -> Table {
-        if !wants_to_promise {
-            self.world.nodes[index].history.copy = NO_NODES;
-            self.store(index);
+    /// Returns `found` with the machine's entry up to date, or `None` if it may not write its entry.
+    fn registered(&mut self, index: usize, mut found: Table) -> Option<Table> {
+        let node = self.world.nodes[index];
+        let abstains = !node.is_enabled && (self.has(Bug::EarlyAbstention) || self.bound_for(index) == 0);
+        let own = Row { is_admitted: false, abstains, ..Row::new(index, node.name, node.identity) };
+        let namesake = find(&found, node.name);
+        let is_vacant = namesake.is_some_and(|namesake| self.is_vacant(namesake, own));
+        // The node has no copy while it waits for the vacancy, which ends a tenure without a lease.
+        if namesake.is_some_and(|namesake| needs_vacancy(namesake, own))
+            && self.world.holder != Some(index)
+            && !self.has(Bug::RetainedTenure)
+        {
+            self.release(index);
         }
-        let abstains = !wants_to_promise && (self.has(Bug::EarlyAbstention) || self.bound_for(index) == 0);
-        let identity = self.world.nodes[index].identity;
-        let own = Row { node: index, identity, is_present: true, is_admitted: false, abstains };
-        let (mut roster, is_orphaned) = self.rules.edit(found, Edit::Register(own));
-        if is_orphaned && !self.has(Bug::NoOrphanWait) {
+        let edit = Edit::Register { own, former: node.former, is_vacant };
+        if self.has(Bug::ReplacedLastNode)
+            && is_vacant
+            && self.rules.edit(found, edit).1 == Registration::Rejected
+        {
+            found = self.rules.edit(found, Edit::Release(node.name)).0;
+        }
+        let (mut roster, registration) = self.rules.edit(found, edit);
+        // Only a restore empties the roster.
+        let is_first = found[0].is_none() && self.world.restore_delay.is_some();
+        if is_first && self.world.restore_delay > Some(0) && !self.has(Bug::NoRestoreDelay) {
+            return None;
+        }
+        if registration == Registration::Rejected {
+            self.reach_if(true, Goal::Rejected);
+            self.set_copy(index, NO_NODES);
+            return None;
+        }
+        let has_succeeded = is_first || registration != Registration::Listed;
+        if has_succeeded && !self.has(Bug::NoSuccessorWait) {
             let node = &mut self.world.nodes[index];
             (node.history.assumed, node.must_wait, node.sponsored) = (Some(0), true, [None; NODES]);
         }
-        let is_admitted = |table| find(&table, index).is_some_and(|row| row.is_admitted);
-        self.reach_if(is_orphaned, Goal::AdmittedAsLast);
-        self.reach_if(!is_orphaned && !is_admitted(found) && is_admitted(roster), Goal::AdmittedByAbstention);
-        if self.has(Bug::NoSponsor) {
-            roster
-                .iter_mut()
-                .flatten()
-                .filter(|row| row.node == index)
-                .for_each(|row| row.is_admitted = true);
+        if roster != found {
+            let was_admitted =
+                found.iter().flatten().any(|it| it.identity == node.identity && it.is_admitted);
+            let own = roster.iter_mut().flatten().find(|row| row.name == node.name)?;
+            self.reach_if(has_succeeded, Goal::Succeeds);
+            self.reach_if(!has_succeeded && !was_admitted && own.is_admitted, Goal::AdmittedByAbstention);
+            self.reach_if(
+                was_admitted && own.is_admitted && node.former.is_some(),
+                Goal::KeepsEntryAfterRename,
+            );
+            own.is_admitted |= self.has(Bug::NoSponsor);
+            own.abstains &= !is_first;
         }
-        roster
+        Some(roster)
     }
 
-    fn sponsor(&mut self, sponsor: usize, mut roster: Table) -> Table {
-        for node in 0..NODES {
-            let wait = match self.world.nodes[sponsor].sponsored[node] {
-                _ if find(&roster, node).is_none_or(|row| row.is_admitted) => None,
+    /// Counts a vacancy from the end of the membership, which is the earliest time at which a driver can notice it.
+    fn is_vacant(&self, namesake: Row, own: Row) -> bool {
+        if namesake.member.is_some() {
+            return self.has(Bug::ReplacedMember);
+        }
+        !needs_vacancy(namesake, own)
+            || self.world.absence[namesake.name] >= self.scenario.vacancy
+            || self.has(Bug::NoVacancyWait)
+    }
+
+    fn sponsor(&mut self, index: usize, mut roster: Table) -> Table {
+        for name in 0..NODES {
+            let wait = match self.world.nodes[index].sponsored[name] {
+                _ if find(&roster, name).is_none_or(|row| row.is_admitted) => None,
                 _ if self.has(Bug::NoSponsorWait) => Some(0),
-                None => Some(self.bound_for(sponsor)),
+                None => Some(self.bound_for(index)),
                 wait => wait,
             };
-            self.world.nodes[sponsor].sponsored[node] = wait;
+            self.world.nodes[index].sponsored[name] = wait;
             if wait == Some(0) {
-                roster = self.rules.edit(roster, Edit::Admit { sponsor, node }).0;
+                roster =
+                    self.rules.edit(roster, Edit::Admit { sponsor: self.world.nodes[index].name, name }).0;
             }
         }
         roster
     }
 
-    fn write(&mut self, roster: Table) {
+    pub(super) fn write(&mut self, roster: Table) {
         self.world.roster = roster;
-        for node in (0..NODES).filter(|node| find(&roster, *node).is_none_or(|row| row.is_present)) {
-            self.world.nodes[node].absence = 0;
+        for name in (0..NODES).filter(|name| find(&roster, *name).is_none_or(|row| row.member.is_some())) {
+            self.world.absence[name] = 0;
         }
     }
 }
 
-fn find(table: &Table, node: usize) -> Option<Row> {
+fn needs_vacancy(namesake: Row, own: Row) -> bool {
+    namesake.identity != own.identity && namesake.is_admitted && namesake.departure.is_none()
+}
+
+fn find(table: &Table, name: usize) -> Option<Row> {
     match *table {
-        [Some(row), _, _] | [_, Some(row), _] | [_, _, Some(row)] if row.node == node => Some(row),
+        [Some(row), _, _] | [_, Some(row), _] | [_, _, Some(row)] if row.name == name => Some(row),
         _ => None,
     }
 }

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-/// The number of nodes. They are named `n1` to `n3`, and `n1` is the first holder.
+/// The number of machines, `m1` to `m3`, and of names, `n1` to `n3`. At first, `m1` runs `n1` and is the holder.
 pub(super) const NODES: usize = 3;
 
-/// One step. The numbers are indexes of nodes, and the first one is the node that acts.
+/// One step. The numbers are indexes of machines unless stated otherwise, and the first one is the machine that acts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Event {
     Tick,
@@ -28,37 +28,50 @@ pub(super) enum Event {
     Crash(usize),
     Stop(usize),
     Start(usize),
+    /// A start under another name, which is the second number.
+    StartAs(usize, usize),
     Switch(usize),
+    PowerOff(usize),
     Wipe(usize),
+    CopyDisk(usize, usize),
+    /// The second number is a name.
     Forget(usize, usize),
-    Retire(usize, usize),
+    /// The number is a name.
+    Retire(usize),
+    Restore,
 }
 
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (node, text, other) = match *self {
+        let (machine, text, other) = match *self {
             Self::Tick => return f.write_str("time passes"),
-            Self::Heartbeat => return f.write_str("a leader responds to n1's heartbeat"),
-            Self::Round(node) => (node, "obtains promises", None),
-            Self::Send(node) => (node, "requests promises", None),
-            Self::Deliver(holder, node) => (node, "promises to", Some(holder)),
-            Self::Conclude(node) => (node, "accepts the responses", None),
-            Self::Take(node) => (node, "takes the service", None),
-            Self::Release(node) => (node, "releases the service", None),
-            Self::Resume(node) => (node, "resumes the service in a new session", None),
-            Self::Abandon(node) => (node, "leads and replaces the attempt of", Some(0)),
-            Self::Sync(node) => (node, "reconciles the roster", None),
-            Self::Lag(node) => (node, "reads the roster and stalls", None),
-            Self::Expire(node) => (node, "loses its session", None),
-            Self::Crash(node) => (node, "crashes", None),
-            Self::Stop(node) => (node, "stops gracefully", None),
-            Self::Start(node) => (node, "starts", None),
-            Self::Switch(node) => (node, "starts with coordination.failsafe toggled", None),
-            Self::Wipe(node) => (node, "crashes and loses its data directory", None),
-            Self::Forget(node, other) => (node, "forgets", Some(other)),
-            Self::Retire(node, other) => (node, "runs `taskd node release` for", Some(other)),
+            Self::Heartbeat => return f.write_str("a leader responds to m1's heartbeat"),
+            Self::Retire(name) => return write!(f, "`taskd node release n{}`", name + 1),
+            Self::Restore => return f.write_str("the cluster is restored from a backup"),
+            Self::Round(machine) => (machine, "obtains promises", None),
+            Self::Send(machine) => (machine, "requests promises", None),
+            Self::Deliver(holder, machine) => (machine, "promises to m", Some(holder)),
+            Self::Conclude(machine) => (machine, "accepts the responses", None),
+            Self::Take(machine) => (machine, "takes the service", None),
+            Self::Release(machine) => (machine, "releases the service", None),
+            Self::Resume(machine) => (machine, "resumes the service in a new session", None),
+            Self::Abandon(machine) => (machine, "leads and replaces the attempt on m1", None),
+            Self::Sync(machine) => (machine, "reconciles the roster", None),
+            Self::Lag(machine) => (machine, "reads the roster and stalls", None),
+            Self::Expire(machine) => (machine, "loses its session", None),
+            Self::Crash(machine) => (machine, "crashes", None),
+            Self::Stop(machine) => (machine, "stops gracefully", None),
+            Self::Start(machine) => (machine, "starts", None),
+            Self::StartAs(machine, name) => (machine, "starts as n", Some(name)),
+            Self::Switch(machine) => (machine, "starts with coordination.failsafe toggled", None),
+            Self::PowerOff(machine) => (machine, "loses power", None),
+            Self::Wipe(machine) => (machine, "crashes and loses its data directory", None),
+            Self::CopyDisk(machine, original) => {
+                (machine, "receives a copy of the disk of m", Some(original))
+            }
+            Self::Forget(machine, name) => (machine, "forgets n", Some(name)),
         };
-        write!(f, "n{} {text}", node + 1)?;
-        other.map_or(Ok(()), |other| write!(f, " n{}", other + 1))
+        write!(f, "m{} {text}", machine + 1)?;
+        other.map_or(Ok(()), |other| write!(f, "{}", other + 1))
     }
 }

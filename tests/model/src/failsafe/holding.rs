@@ -1,9 +1,11 @@
 //! The events of the service, the attempt and the rounds of promises.
 
+use promises::Departure;
+
 use super::event::NODES;
 use super::rules::{Call, NO_NODES};
 use super::scenario::{Bug, Goal};
-use super::world::{Round, Stepper, Tenure};
+use super::world::{Cluster, Round, Stepper, Tenure};
 
 /// The number of trials in `failsafe::asking`.
 const TRIALS_MAX: usize = 3;
@@ -12,7 +14,7 @@ impl Stepper<'_> {
     /// Returns true if the node has something to request promises for. An attempt whose deadline has passed is never extended.
     pub(super) fn has_subject(&self, node: usize) -> bool {
         let holder = &self.world.nodes[node];
-        holder.is_up && (holder.tenure.is_some() || node == 0 && self.world.attempt > 0)
+        holder.is_up && (holder.tenure.is_some() || holder.owns_attempt() && self.world.attempt > 0)
     }
 
     pub(super) fn round(&mut self, holder: usize) -> Option<()> {
@@ -31,9 +33,9 @@ impl Stepper<'_> {
         for _ in 0..TRIALS_MAX {
             let trial = asked;
             for (index, node) in self.world.nodes.iter().enumerate() {
-                if node.is_up && trial[index] != 0 {
+                if node.is_up && trial[node.name] == node.identity {
                     let call = Call::Promise { asked: trial, is_own: index == holder };
-                    let unasked = self.rules.call(index, node.history, call).unasked;
+                    let unasked = self.rules.call(node, call).unasked;
                     asked = std::array::from_fn(|it| if unasked[it] == 0 { asked[it] } else { unasked[it] });
                 }
             }
@@ -48,8 +50,10 @@ impl Stepper<'_> {
     /// Delivers a request. A denial has the same effect as a lost message, so it is no event.
     pub(super) fn deliver(&mut self, holder: usize, node: usize) -> Option<()> {
         let mut round = self.world.nodes[holder].round?;
-        (self.world.nodes[node].is_up && round.asked[node] != 0 && round.answers[node] == 0).then_some(())?;
-        round.answers[node] =
+        let name = self.world.nodes[node].name;
+        // Any machine with the name may respond, because it may have taken over the address.
+        (self.world.nodes[node].is_up && round.asked[name] != 0 && round.answers[name] == 0).then_some(())?;
+        round.answers[name] =
             self.call(node, Call::Promise { asked: round.asked, is_own: node == holder })?;
         self.world.nodes[node].history.promised = Some(0);
         self.world.nodes[holder].round = Some(round);
@@ -59,12 +63,15 @@ impl Stepper<'_> {
     pub(super) fn conclude(&mut self, holder: usize) -> Option<()> {
         let round = self.world.nodes[holder].round.take()?;
         self.has_subject(holder).then_some(())?;
-        let asked = (0..NODES).filter(|node| round.asked[*node] != 0);
-        let answers: Vec<u8> = asked.map(|node| round.answers[node]).collect();
+        let asked = (0..NODES).filter(|name| round.asked[*name] != 0);
+        let answers: Vec<u8> = asked.map(|name| round.answers[name]).collect();
         let required = if self.has(Bug::Majority) { answers.len() / 2 + 1 } else { answers.len() };
         let left = self.rules.conclude(round.age, &answers, required)?;
         self.reach_if(round.age > 0, Goal::LateResponse);
         self.reach_if(round.asked != self.world.nodes[holder].history.copy, Goal::LearnsOfNode);
+        let has_stopped =
+            self.world.roster.iter().flatten().any(|row| row.departure == Some(Departure::Stopped));
+        self.reach_if(has_stopped, Goal::PromisesAfterStop);
 
         let node = &mut self.world.nodes[holder];
         if let Some(tenure) = &mut node.tenure {
@@ -128,7 +135,9 @@ impl Stepper<'_> {
     }
 
     pub(super) fn heartbeat(&mut self) -> Option<()> {
-        (self.has_subject(0) && self.world.nodes.iter().any(|node| node.has_session)).then_some(())?;
+        let is_current = self.world.nodes[0].cluster == Cluster::Current;
+        (self.has_subject(0) && is_current && self.world.nodes.iter().any(|node| node.has_session))
+            .then_some(())?;
         self.world.countdown = self.rules.fence + self.scenario.tolerance();
         self.world.attempt = self.world.attempt.max(self.world.countdown);
         Some(())
@@ -144,6 +153,7 @@ impl Stepper<'_> {
 
     fn took_over(&mut self, node: usize) {
         self.reach_if(node != 0 && self.world.was_kept, Goal::TakesOverAfterPromises);
-        self.reach_if(node >= self.scenario.members, Goal::NewNodeTakesOver);
+        let is_new = usize::from(self.world.nodes[node].identity) > self.scenario.members;
+        self.reach_if(is_new, Goal::NewNodeTakesOver);
     }
 }

@@ -1,9 +1,10 @@
-//! Failsafe mode (ADR 25): three nodes, and one virtual IP service or one attempt.
+//! Failsafe mode (ADR 25): three machines, and one virtual IP service or one attempt.
 //!
 //! ```text
-//!  search ── World ── holding   the service, the attempt and rounds of promises; mirrors `failsafe::asking`
-//!                  └─ driver    sessions, restarts and the roster; mirrors `failsafe::driver`
-//!                        both call `rules`: the production `Ledger`, `Roster` and `conclude`
+//!  search ── World ─┬─ holding    the service, the attempt and rounds of promises; mirrors `failsafe::asking`
+//!     │             ├─ driver     sessions and the roster; mirrors `failsafe::driver`
+//!     └─ recovery   └─ machine    daemons, disks and operators; mirrors `failsafe::local` and `failsafe::leave`
+//!                        all call `rules`: the production `Ledger`, `Roster`, `Owner` and `conclude`
 //! ```
 //!
 //! Every event is optional. A node that cannot reach ZooKeeper or a peer simply does not perform the events that need it, so the
@@ -14,10 +15,13 @@
 //! member may be the leader at any step and continue its predecessor's countdown without delay. It omits clock drift, paused
 //! machines, failed disk writes and workers. `crates/promises/tests/rules.rs` tests the rules that only cause further denials.
 
+mod catalog;
 mod driver;
 mod event;
 mod hash;
 mod holding;
+mod machine;
+mod recovery;
 mod rules;
 mod scenario;
 mod search;

@@ -3,24 +3,31 @@
 //! A [`Ledger`] contains absolute times, so equal situations would be different states. The model instead stores how long ago
 //! each call that still has an effect was made, and replays those calls on a new ledger. The results are cached.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clock::Instant;
-use promises::{Entry, Ledger, Roster, SERVICE_GRACE, SERVICE_PROMISE, Settings, Standing, conclude};
+use promises::{
+    Departure, Entry, Ledger, Owner, Registration, Roster, SERVICE_GRACE, SERVICE_PROMISE, Settings,
+    Standing, Succession, conclude,
+};
 use proto::failsafe::{Denial, Peer, Peers, PromiseRequest, PromiseResponse, Subject};
 use proto::vip::ServiceName;
 use proto::{ClusterId, Incarnation, NodeId};
 
 use super::event::NODES;
 use super::hash::Map;
+use super::world::Node;
 
 /// The present, on every node's clock.
 const NOW: Instant = Instant::from_nanos(1_000_000_000_000);
 const FENCE: Duration = Duration::from_secs(4);
 const CLUSTER: ClusterId = ClusterId::from_u128(1);
+
+/// The incarnation that started the attempt. Each identity has one incarnation.
 const INCARNATION: Incarnation = Incarnation::from_u128(1);
 
-/// The identity of each node in a set, or zero for a node that is not in it.
+/// The identity of each name in a set, or zero for a name that is not in it.
 pub(super) type Identities = [u8; NODES];
 
 /// The empty set. As a copy of the roster, it means that the node has none.
@@ -65,23 +72,32 @@ pub(super) struct Reply {
 /// An entry of the roster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Row {
-    pub(super) node: usize,
+    pub(super) name: usize,
     pub(super) identity: u8,
-    /// True if the entry names the node's current membership.
-    pub(super) is_present: bool,
+    /// The machine whose current membership the entry names. Not set if the node is absent.
+    pub(super) member: Option<usize>,
     pub(super) is_admitted: bool,
     pub(super) abstains: bool,
+    pub(super) departure: Option<Departure>,
+}
+
+impl Row {
+    /// Returns the entry of an admitted member.
+    pub(super) const fn new(machine: usize, name: usize, identity: u8) -> Self {
+        Self { name, identity, member: Some(machine), is_admitted: true, abstains: false, departure: None }
+    }
 }
 
 /// The roster, oldest entry first.
 pub(super) type Table = [Option<Row>; NODES];
 
-/// A change of the roster.
+/// A change of the roster. Nodes are identified by their names.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Edit {
-    Register(Row),
-    Admit { sponsor: usize, node: usize },
-    Forget { witness: usize, node: usize },
+    Register { own: Row, former: Option<usize>, is_vacant: bool },
+    Admit { sponsor: usize, name: usize },
+    Depart { name: usize, has_copy: bool, bound_for: u8 },
+    Forget { witness: usize, name: usize },
     Release(usize),
 }
 
@@ -91,8 +107,8 @@ pub(super) struct Rules {
     subject: Subject,
     service: ServiceName,
     names: [NodeId; NODES],
-    replies: Map<(usize, History, Call), Reply>,
-    edits: Map<(Table, Edit), (Table, bool)>,
+    replies: Map<(usize, u8, History, Call), Reply>,
+    edits: Map<(Table, Edit), (Table, Registration)>,
     /// [`SERVICE_GRACE`] in ticks. The service's configured takeover grace is the same.
     pub(super) grace: u8,
     /// The fence in ticks.
@@ -124,11 +140,12 @@ impl Rules {
     }
 
     /// Returns what the node's ledger responds. The caller records the call in the history.
-    pub(super) fn call(&mut self, node: usize, history: History, call: Call) -> Reply {
-        if let Some(reply) = self.replies.get(&(node, history, call)) {
+    pub(super) fn call(&mut self, node: &Node, call: Call) -> Reply {
+        let key = (node.name, node.identity, node.history, call);
+        if let Some(reply) = self.replies.get(&key) {
             return *reply;
         }
-        let (mut ledger, mut unasked) = (self.replay(node, history), NO_NODES);
+        let (mut ledger, mut unasked) = (self.replay(node), NO_NODES);
         let span = match call {
             Call::Promise { asked, is_own } => {
                 let respond = if is_own { Ledger::promise_own } else { Ledger::promise };
@@ -143,29 +160,57 @@ impl Rules {
             Call::BoundFor => Some(ledger.bound_until().since(NOW)),
         };
         let reply = Reply { ticks: span.map(|span| ticks(span, self.tick)), unasked };
-        self.replies.insert((node, history, call), reply);
+        self.replies.insert(key, reply);
         reply
     }
 
     /// Returns the changed roster, and the result of [`Roster::register`].
-    pub(super) fn edit(&mut self, table: Table, edit: Edit) -> (Table, bool) {
+    pub(super) fn edit(&mut self, table: Table, edit: Edit) -> (Table, Registration) {
         if let Some(result) = self.edits.get(&(table, edit)) {
             return *result;
         }
-        let mut roster = Roster { nodes: table.iter().flatten().map(|row| self.entry(row)).collect() };
-        let mut is_orphaned = false;
+        let (mut roster, mut registration, names) = (self.roster(table), Registration::Listed, &self.names);
         match edit {
-            Edit::Register(own) => {
-                let registration = roster.register(self.entry(&own), None, &self.names.clone().into());
-                is_orphaned = matches!(registration, promises::Registration::Succeeded(_));
+            Edit::Register { own, former, is_vacant } => {
+                let vacant = is_vacant.then(|| names[own.name].clone()).into_iter().collect();
+                registration = roster.register(self.entry(&own), former.map(|it| &names[it]), &vacant);
             }
-            Edit::Admit { sponsor, node } => roster.admit(&self.names[sponsor], &self.names[node]),
-            Edit::Forget { witness, node } => roster.forget(&self.names[witness], &self.names[node]),
-            Edit::Release(node) => roster.release(&self.names[node]),
+            Edit::Admit { sponsor, name } => roster.admit(&names[sponsor], &names[name]),
+            Edit::Depart { name, has_copy, bound_for } => {
+                roster.depart(&names[name], has_copy, self.span(bound_for))
+            }
+            Edit::Forget { witness, name } => roster.forget(&names[witness], &names[name]),
+            Edit::Release(name) => roster.release(&names[name]),
         }
         let edited = std::array::from_fn(|index| roster.nodes.get(index).map(|entry| self.row(entry)));
-        self.edits.insert((table, edit), (edited, is_orphaned));
-        (edited, is_orphaned)
+        self.edits.insert((table, edit), (edited, registration));
+        (edited, registration)
+    }
+
+    /// Returns true if a node is admitted, and no other running node is.
+    pub(super) fn is_last_sponsor(&self, table: Table, name: usize) -> bool {
+        let (roster, name) = (self.roster(table), &self.names[name]);
+        roster.is_admitted(name) && !roster.has_other_sponsor(name, &self.absent(table))
+    }
+
+    /// Returns the names that the status tells the operator to release.
+    pub(super) fn awaited(&self, table: Table) -> Vec<usize> {
+        self.roster(table).awaited(&self.absent(table)).iter().map(|name| self.index(name)).collect()
+    }
+
+    /// Returns how a daemon with this name relates to the previous owner of a machine's disk. Each machine has its own address.
+    pub(super) fn succession(&self, machine: usize, name: usize, previous: &Node) -> Succession {
+        let owner = |machine: usize, name: usize, is_locked_now: bool| Owner {
+            node: self.names[name].clone(),
+            address: machine.to_string(),
+            lock: Some(is_locked_now.to_string()),
+            has_keeper: false,
+        };
+        owner(machine, name, true).succession(&owner(
+            previous.written_on,
+            previous.name,
+            previous.has_same_lock,
+        ))
     }
 
     /// Returns the remaining ticks of a round that began `age` ticks ago. Each answer is a duration, or zero if there is none.
@@ -184,10 +229,11 @@ impl Rules {
         Some(ticks(until.since(NOW), self.tick))
     }
 
-    fn replay(&self, node: usize, history: History) -> Ledger {
+    fn replay(&self, node: &Node) -> Ledger {
+        let history = node.history;
         let mut ledger = Ledger::new(Settings {
-            node: self.names[node].clone(),
-            incarnation: INCARNATION,
+            node: self.names[node.name].clone(),
+            incarnation: Incarnation::from_u128(node.identity.into()),
             fence: FENCE,
             drift: Duration::ZERO,
             patience: Duration::MAX,
@@ -218,26 +264,37 @@ impl Rules {
         listed.map(|(name, identity)| (name.clone(), peer(identity))).collect()
     }
 
+    fn roster(&self, table: Table) -> Roster {
+        Roster { nodes: table.iter().flatten().map(|row| self.entry(row)).collect() }
+    }
+
+    fn absent(&self, table: Table) -> BTreeSet<NodeId> {
+        let absent = table.iter().flatten().filter(|row| row.member.is_none());
+        absent.map(|row| self.names[row.name].clone()).collect()
+    }
+
+    /// All nodes have the same fence, so `promise_ms` never lengthens a wait.
     fn entry(&self, row: &Row) -> Entry {
         Entry {
-            node: self.names[row.node].clone(),
+            node: self.names[row.name].clone(),
             peer: peer(row.identity),
-            member: if row.is_present { "current" } else { "expired" }.to_owned(),
+            member: row.member.map(|machine| machine.to_string()).unwrap_or_default(),
             is_admitted: row.is_admitted,
             abstains: row.abstains,
             is_off: row.abstains,
             promise_ms: 0,
-            departure: None,
+            departure: row.departure,
         }
     }
 
     fn row(&self, entry: &Entry) -> Row {
         Row {
-            node: self.index(&entry.node),
+            name: self.index(&entry.node),
             identity: entry.peer.identity as u8,
-            is_present: entry.member == "current",
+            member: entry.member.parse().ok(),
             is_admitted: entry.is_admitted,
             abstains: entry.abstains,
+            departure: entry.departure,
         }
     }
 

@@ -1,9 +1,8 @@
-//! The bounds of each search, the situations that it must reach, and the planted bugs.
+//! The parameters of a search, the situations that it must reach, and the planted bugs.
 
 use std::time::Duration;
 
-use super::event::Event::{self, *};
-use super::event::NODES;
+use super::event::Event;
 
 /// The size of a scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,13 +13,13 @@ pub enum Size {
     Large,
 }
 
-/// A situation that a search must reach, which shows that the invariants do not hold vacuously.
+/// A situation that a search must reach, which shows that the checks do not pass vacuously.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
     /// The address outlives the lease and the grace, or the attempt its fence and tolerance.
     KeptByPromises,
     /// The same, for a holder that is no longer on the roster.
-    KeptWhileForgotten,
+    KeptWhileUnlisted,
     /// The attempt runs into its tolerance.
     KeptByTolerance,
     /// Another node takes over from a holder that promises had kept.
@@ -37,8 +36,16 @@ pub enum Goal {
     NewNodeTakesOver,
     /// A node admits itself because another one abstains.
     AdmittedByAbstention,
-    /// A node admits itself because no admitted node remains.
-    AdmittedAsLast,
+    /// A node admits itself and waits, because an admitted node has withdrawn or was released, or after a restore.
+    Succeeds,
+    /// A node may not write its entry.
+    Rejected,
+    /// A renamed node remains admitted.
+    KeepsEntryAfterRename,
+    /// A node that has stopped gracefully promises again without a session.
+    PromisesAfterStop,
+    /// A state recovers only after `taskd node release`. A scenario without this goal must always recover unaided.
+    RecoversAfterRelease,
 }
 
 /// The removal of one rule, which the search must detect.
@@ -60,16 +67,36 @@ pub enum Bug {
     NoSponsorWait,
     /// A node abstains before its promises have expired.
     EarlyAbstention,
-    /// The last remaining node admits itself without a wait.
-    NoOrphanWait,
+    /// A node that succeeds a withdrawn or released one does not wait for its promises.
+    NoSuccessorWait,
     /// A node is forgotten while an earlier holder may still restore its address.
     EarlyForget,
+    /// The last sponsor retains its copy when it stops, so new nodes have to wait for it.
+    NoWithdrawal,
+    /// The last sponsor records its withdrawal, but retains its copy.
+    WithdrawalWithCopy,
+    /// A renamed node always joins as a new one.
+    IgnoredRename,
+    /// A node takes over the entry of its disk's previous owner without evidence that the owner has stopped.
+    TrustedCopy,
+    /// A node replaces the last admitted one without `taskd node release`.
+    ReplacedLastNode,
+    /// A node replaces a member that has its name.
+    ReplacedMember,
+    /// A node replaces an absent one whose address may remain.
+    NoVacancyWait,
+    /// A node that was replaced retains its dormant tenure when it returns to the roster.
+    RetainedTenure,
+    /// The first node of a restored cluster does not wait for the earlier nodes to notice.
+    NoRestoreDelay,
+    /// A node keeps promising after it has noticed a restore.
+    IgnoredRestore,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Subject {
     Service,
-    /// An attempt on n1, with a tolerance in ticks.
+    /// An attempt on m1, with a tolerance in ticks.
     Attempt {
         tolerance: u8,
     },
@@ -78,7 +105,7 @@ pub(super) enum Subject {
 /// The bounds of one search.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    pub(super) name: &'static str,
+    pub(super) name: String,
     pub(super) subject: Subject,
     pub(super) tick: Duration,
     /// The number of nodes that are running and admitted at first. The others may join.
@@ -91,31 +118,13 @@ pub struct Scenario {
     /// The longest gap after which a holder restores its address, in ticks. A node is forgotten only after a longer absence. Not
     /// set if no node is forgotten.
     pub(super) gap_max: Option<u8>,
+    /// The absence after which an admitted node can be replaced, in ticks. Zero allows more than the driver does, with fewer states.
+    pub(super) vacancy: u8,
     pub(super) goals: Vec<Goal>,
     pub(super) bug: Option<Bug>,
 }
 
 impl Scenario {
-    /// Returns all scenarios of a size.
-    pub fn all(size: Size) -> Vec<Self> {
-        let (service, attempt) = (Subject::Service, Subject::Attempt { tolerance: 0 });
-        vec![
-            messages("service/messages", service, size),
-            messages("attempt/messages", attempt, size),
-            messages("tolerance/messages", Subject::Attempt { tolerance: 1 }, size),
-            restarts("service/restarts", service, size),
-            restarts("attempt/restarts", attempt, size),
-            joining("service/joining", service, size),
-            joining("attempt/joining", attempt, size),
-            abstaining("service/abstaining", service, size),
-            abstaining("attempt/abstaining", attempt, size),
-            forgetting("service/forgetting", service, size),
-            forgetting("attempt/forgetting", attempt, size),
-            growing("service/growing", service, size),
-            growing("attempt/growing", attempt, size),
-        ]
-    }
-
     /// Returns the small scenario of this name, with a planted bug.
     pub fn planted(name: &str, bug: Bug) -> Option<Self> {
         let scenario = Self::all(Size::Small).into_iter().find(|scenario| scenario.name == name)?;
@@ -132,172 +141,5 @@ impl Scenario {
             Subject::Service => 0,
             Subject::Attempt { tolerance } => tolerance,
         }
-    }
-
-    /// Returns a scenario in which n1 may lose its session, and in which `takers` may take over.
-    fn new(name: &'static str, subject: Subject, members: usize, takers: &[usize]) -> Self {
-        let events = match subject {
-            Subject::Service => [vec![Tick, Expire(0)], on(takers, &[Take])].concat(),
-            Subject::Attempt { .. } => [vec![Tick, Heartbeat], on(takers, &[Abandon])].concat(),
-        };
-        let (tick, goals) = (Duration::from_secs(2), vec![Goal::KeptByPromises]);
-        Self {
-            name,
-            subject,
-            tick,
-            members,
-            events,
-            faults: vec![],
-            faults_max: 0,
-            gap_max: None,
-            goals,
-            bug: None,
-        }
-    }
-
-    fn events(mut self, nodes: &[usize], kinds: &[fn(usize) -> Event]) -> Self {
-        for event in on(nodes, kinds) {
-            if !self.events.contains(&event) {
-                self.events.push(event);
-            }
-        }
-        self
-    }
-
-    fn faults(mut self, faults_max: u8, nodes: &[usize], kinds: &[fn(usize) -> Event]) -> Self {
-        self.faults.extend(on(nodes, kinds).into_iter().filter(|event| !self.events.contains(event)));
-        Self { faults_max, ..self }
-    }
-
-    fn goals(mut self, goals: &[Goal]) -> Self {
-        self.goals.extend(goals);
-        self
-    }
-
-    /// Applies `change` if the subject is the service.
-    fn for_service(self, change: impl FnOnce(Self) -> Self) -> Self {
-        if self.subject == Subject::Service { change(self) } else { self }
-    }
-
-    /// Lets `holders` run rounds whose messages are delayed or lost.
-    fn with_delays(mut self, holders: &[usize]) -> Self {
-        self.events.extend(pairs(holders, ALL, Deliver));
-        self.events(holders, &[Send, Conclude])
-    }
-}
-
-const ALL: &[usize] = &[0, 1, 2];
-
-fn on(nodes: &[usize], kinds: &[fn(usize) -> Event]) -> Vec<Event> {
-    kinds.iter().flat_map(|kind| nodes.iter().map(|node| kind(*node))).collect()
-}
-
-fn pairs(actors: &[usize], others: &[usize], kind: fn(usize, usize) -> Event) -> Vec<Event> {
-    let pairs = actors.iter().flat_map(|actor| others.iter().map(move |other| (*actor, *other)));
-    pairs.filter(|(actor, other)| actor != other).map(|(actor, other)| kind(actor, other)).collect()
-}
-
-/// Delayed and lost messages on a fixed roster, while the service moves between nodes.
-fn messages(name: &'static str, subject: Subject, size: Size) -> Scenario {
-    let scenario = Scenario::new(name, subject, NODES, &[1, 2])
-        .with_delays(&[0])
-        .goals(&[Goal::TakesOverAfterPromises])
-        .for_service(|it| {
-            let goals = [Goal::RestoresAfterOtherHolder, Goal::Resumes];
-            it.events(&[1, 2], &[Release]).events(&[0], &[Resume]).goals(&goals)
-        });
-    let scenario = match size {
-        Size::Small if subject == Subject::Service => return scenario,
-        Size::Small => scenario,
-        Size::Large => Scenario { tick: Duration::from_secs(1), ..scenario }
-            .for_service(|it| it.with_delays(&[1, 2]).events(&[0], &[Take, Release])),
-    };
-    let goals = if scenario.tolerance() > 0 { &[Goal::KeptByTolerance][..] } else { &[] };
-    scenario.goals(&[Goal::LateResponse]).goals(goals)
-}
-
-/// Crashes and graceful stops on a fixed roster.
-fn restarts(name: &'static str, subject: Subject, size: Size) -> Scenario {
-    match size {
-        Size::Small => Scenario::new(name, subject, NODES, &[1])
-            .events(&[0], &[Round])
-            .events(&[1], &[Crash, Stop, Expire, Start, Sync]),
-        Size::Large => Scenario::new(name, subject, NODES, ALL)
-            .with_delays(&[0])
-            .events(ALL, &[Round, Start, Sync, Expire])
-            .for_service(|it| it.events(ALL, &[Release, Resume]))
-            .faults(2, ALL, &[Crash, Stop]),
-    }
-}
-
-/// A third node joins and needs a sponsor.
-fn joining(name: &'static str, subject: Subject, size: Size) -> Scenario {
-    let scenario = Scenario::new(name, subject, 2, &[2])
-        .events(&[0], &[Round])
-        .events(&[2], &[Start])
-        .events(ALL, &[Sync])
-        .goals(&[Goal::LearnsOfNode, Goal::NewNodeTakesOver]);
-    match size {
-        Size::Small => scenario.events(&[1], &[Start]).faults(1, &[1], &[Crash, Lag, Wipe]),
-        Size::Large => scenario
-            .with_delays(&[0])
-            .events(ALL, &[Start])
-            .for_service(|it| it.events(&[2], &[Release, Round]).events(&[0], &[Resume]))
-            .faults(1, ALL, &[Crash, Lag, Expire, Wipe]),
-    }
-}
-
-/// A third node joins while another one stops or is switched off.
-fn abstaining(name: &'static str, subject: Subject, size: Size) -> Scenario {
-    let scenario = Scenario::new(name, subject, 2, &[2])
-        .events(&[0], &[Round])
-        .events(&[1, 2], &[Start, Sync])
-        .goals(&[Goal::AdmittedByAbstention, Goal::NewNodeTakesOver]);
-    match size {
-        Size::Small => scenario.faults(2, &[1], &[Stop, Switch]),
-        Size::Large => scenario.events(&[0], &[Start, Sync]).faults(2, ALL, &[Stop, Switch, Crash, Wipe]),
-    }
-}
-
-/// A third node joins while nodes are forgotten, released or replaced.
-fn forgetting(name: &'static str, subject: Subject, size: Size) -> Scenario {
-    let mut scenario = Scenario::new(name, subject, 2, &[2])
-        .events(&[0], &[Round, Expire])
-        .events(&[2], &[Start])
-        .events(&[1, 2], &[Sync])
-        .goals(&[Goal::KeptWhileForgotten, Goal::NewNodeTakesOver]);
-    scenario.gap_max = Some(1);
-    match (size, subject) {
-        (Size::Small, Subject::Service) => {
-            scenario.events.extend(pairs(&[1], ALL, Forget));
-            scenario.faults(1, &[2], &[Expire])
-        }
-        (Size::Small, Subject::Attempt { .. }) => {
-            scenario.events.extend([Forget(1, 0), Retire(2, 1)]);
-            scenario.faults(1, &[1], &[Crash]).goals(&[Goal::AdmittedAsLast])
-        }
-        (Size::Large, _) => {
-            scenario.events.extend([pairs(ALL, ALL, Forget), pairs(ALL, ALL, Retire)].concat());
-            scenario
-                .events(ALL, &[Start])
-                .for_service(|it| it.events(&[2], &[Round, Release]).events(&[0, 2], &[Resume]))
-                .faults(2, &[0], &[Sync])
-                .faults(2, ALL, &[Expire, Crash, Wipe])
-                .goals(&[Goal::AdmittedAsLast])
-        }
-    }
-}
-
-/// Two nodes join a single one, so that one of them may sponsor the other.
-fn growing(name: &'static str, subject: Subject, size: Size) -> Scenario {
-    let scenario = Scenario::new(name, subject, 1, &[2])
-        .events(&[0], &[Round])
-        .events(ALL, &[Start, Sync])
-        .goals(&[Goal::NewNodeTakesOver]);
-    match size {
-        Size::Small => scenario,
-        Size::Large => scenario
-            .for_service(|it| it.events(&[2], &[Round, Release]).events(&[0], &[Resume]))
-            .faults(1, ALL, &[Crash, Stop, Wipe, Lag, Expire]),
     }
 }

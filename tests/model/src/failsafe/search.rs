@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::event::Event;
 use super::hash::{Map, fingerprint};
+use super::recovery::Recovering;
 use super::rules::Rules;
 use super::scenario::{Goal, Scenario, Subject};
 use super::world::{Stepper, World};
@@ -14,12 +15,12 @@ use super::world::{Stepper, World};
 #[derive(Debug)]
 pub struct Report {
     /// The name of the scenario.
-    pub scenario: &'static str,
+    pub scenario: String,
     /// The number of different states.
     pub states: usize,
     /// The duration of the search.
     pub time: Duration,
-    /// A shortest trace that violates an invariant. The search is exhaustive if there is none.
+    /// A shortest trace that violates an invariant or ends in a state that does not recover. The search is exhaustive if there is none.
     pub violation: Option<String>,
     /// The scenario's goals that no step has reached.
     pub unreached: Vec<Goal>,
@@ -35,7 +36,7 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { scenario, states, time, violation, unreached } = self;
-        write!(f, "failsafe {scenario:<22} {states:>9} states {:>5.1} s  ", time.as_secs_f64())?;
+        write!(f, "failsafe {scenario:<20} {states:>9} states {:>5.1} s  ", time.as_secs_f64())?;
         match violation {
             Some(trace) => write!(f, "VIOLATED\n{trace}"),
             None if unreached.is_empty() => f.write_str("holds"),
@@ -57,7 +58,7 @@ pub fn explore(scenario: &Scenario) -> Report {
     // For each visit, the index of its predecessor and of the event between them.
     let mut origins = vec![(0_u32, 0_u8)];
     let mut queue = VecDeque::from([(0, first, scenario.faults_max)]);
-    let mut violation = None;
+    let (mut violation, mut recovering) = (None, Recovering::default());
     'search: while let Some((parent, world, faults)) = queue.pop_front() {
         let possible = if faults > 0 { events.len() } else { scenario.events.len() };
         for (index, event) in events[..possible].iter().enumerate() {
@@ -72,18 +73,29 @@ pub fn explore(scenario: &Scenario) -> Report {
             }
             seen.insert(key, faults);
             origins.push((parent, index as u8));
-            if stepper.world.violation().is_some() {
-                violation = Some(trace(&mut stepper, first, &path(&origins, &events)));
+            let next = stepper.world;
+            let problem = next.violation().map(str::to_owned).or_else(|| {
+                let reason = stepper.recover(&mut recovering).err()?;
+                Some(format!("      {:<46}{}\n{reason}", "the faults end", describe(&stepper.world)))
+            });
+            if let Some(problem) = problem {
+                violation = Some(trace(&mut stepper, first, &path(&origins, &events)) + &problem);
                 break 'search;
             }
             // Nothing restarts an attempt that has ended, so the rest is safe.
-            if !stepper.world.is_replaced {
-                queue.push_back((origins.len() as u32 - 1, stepper.world, faults));
+            if !next.is_replaced {
+                queue.push_back((origins.len() as u32 - 1, next, faults));
             }
         }
     }
     let unreached = scenario.goals.iter().filter(|goal| !stepper.reached.contains(goal)).copied().collect();
-    Report { scenario: scenario.name, states: seen.len(), time: begun.elapsed(), violation, unreached }
+    Report {
+        scenario: scenario.name.clone(),
+        states: seen.len(),
+        time: begun.elapsed(),
+        violation,
+        unreached,
+    }
 }
 
 /// Returns the events that lead to the last state.
@@ -110,17 +122,20 @@ fn trace(stepper: &mut Stepper<'_>, first: World, path: &[Event]) -> String {
         let _ =
             writeln!(text, "{:>2} s  {:<46}{}", time.as_secs(), event.to_string(), describe(&stepper.world));
     }
-    text + stepper.world.violation().unwrap_or_default()
+    text
 }
 
+/// Describes a state. The number after a name is the node's identity.
 fn describe(world: &World) -> String {
     let mut text = "roster".to_owned();
     for row in world.roster.iter().flatten() {
-        let pending = if row.is_admitted { "" } else { " (pending)" };
-        let _ = write!(text, " n{}{pending}{}", row.node + 1, if row.abstains { " (abstains)" } else { "" });
+        let _ = write!(text, " n{}#{}", row.name + 1, row.identity);
+        text += if row.is_admitted { "" } else { " (pending)" };
+        text += if row.abstains { " (abstains)" } else { "" };
+        text.extend(row.departure.map(|departure| format!(" ({departure:?})").to_lowercase()));
     }
     for (index, _) in world.nodes.iter().enumerate().filter(|(_, node)| node.address > 0) {
-        let _ = write!(text, "; address on n{}", index + 1);
+        let _ = write!(text, "; address on m{}", index + 1);
     }
-    text + if world.attempt > 0 { "; attempt on n1" } else { "" }
+    text + if world.attempt > 0 { "; attempt on m1" } else { "" }
 }

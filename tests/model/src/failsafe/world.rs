@@ -11,11 +11,15 @@ use super::scenario::{Bug, Goal, Scenario, Subject};
 pub(super) struct World {
     pub(super) nodes: [Node; NODES],
     pub(super) roster: Table,
+    /// For each name, the time since the membership in its entry ended. Counted only as far as a rule of the scenario reads it.
+    pub(super) absence: [u8; NODES],
+    /// The rest of the restore delay. Not set before a restore.
+    pub(super) restore_delay: Option<u8>,
     /// The node whose session owns the service's `holder` znode.
     pub(super) holder: Option<usize>,
     /// True if the service's `term` makes the next holder wait for the grace.
     pub(super) is_held: bool,
-    /// The time for which the attempt on n1 still runs.
+    /// The time for which the attempt on m1 still runs.
     pub(super) attempt: u8,
     /// The rest of the fence and the tolerance, as the leaders count them.
     pub(super) countdown: u8,
@@ -25,13 +29,27 @@ pub(super) struct World {
     pub(super) was_kept: bool,
 }
 
+/// A machine with its disk and its daemon.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Node {
     pub(super) is_up: bool,
     pub(super) is_enabled: bool,
     pub(super) has_session: bool,
-    /// Zero for a node that an operator has released, which stays off.
+    /// True if an operator has released the node, so that the machine remains off.
+    pub(super) is_released: bool,
+    /// The name of the latest daemon that used the disk.
+    pub(super) name: usize,
+    /// That daemon's previous name, until its entry has the new one.
+    pub(super) former: Option<usize>,
+    /// The machine on which that daemon ran.
+    pub(super) written_on: usize,
+    /// True if the disk has not been copied, and the machine not rebooted, since that daemon started.
+    pub(super) has_same_lock: bool,
+    /// Zero for an empty disk.
     pub(super) identity: u8,
+    /// An unused identity. Each machine has its own residue modulo [`NODES`].
+    pub(super) next_identity: u8,
+    pub(super) cluster: Cluster,
     /// The ledger. Its copy of the roster is also the one on disk.
     pub(super) history: History,
     /// True if the file makes the next daemon wait.
@@ -40,12 +58,51 @@ pub(super) struct Node {
     pub(super) sponsored: [Option<u8>; NODES],
     /// The version of the roster that the driver's next pass uses, if it lags.
     pub(super) lagging: Option<Table>,
-    /// The time since the membership in the node's entry ended. Counted only if nodes can be forgotten.
-    pub(super) absence: u8,
     pub(super) tenure: Option<Tenure>,
     /// The time for which the address stays in the kernel without a renewal.
     pub(super) address: u8,
     pub(super) round: Option<Round>,
+}
+
+impl Node {
+    /// Returns a machine that has never run a daemon.
+    pub(super) const fn blank(index: usize) -> Self {
+        Self {
+            is_up: false,
+            is_enabled: true,
+            has_session: false,
+            is_released: false,
+            name: index,
+            former: None,
+            written_on: index,
+            has_same_lock: false,
+            identity: 0,
+            next_identity: index as u8 + 1,
+            cluster: Cluster::Current,
+            history: History::new(NO_NODES),
+            must_wait: false,
+            sponsored: [None; NODES],
+            lagging: None,
+            tenure: None,
+            address: 0,
+            round: None,
+        }
+    }
+
+    /// Returns true if the daemon may extend the attempt. A daemon with another name or disk does not adopt it.
+    pub(super) const fn owns_attempt(&self) -> bool {
+        self.name == 0 && self.identity == 1 && self.written_on == 0
+    }
+}
+
+/// The relation of a disk's cluster to the one in ZooKeeper.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Cluster {
+    Current,
+    /// A restore has replaced the cluster, and the node has not noticed.
+    Replaced,
+    /// The node has noticed the restore. It cannot join with this disk.
+    Foreign,
 }
 
 /// A node's right to a service that it has taken and not released.
@@ -71,31 +128,28 @@ pub(super) struct Round {
 }
 
 impl World {
-    /// Returns a cluster at rest, in which n1 has the subject.
+    /// Returns a cluster at rest, in which m1 has the subject.
     pub(super) fn new(scenario: &Scenario, rules: &Rules) -> Self {
-        let copy = std::array::from_fn(|node| u8::from(node < scenario.members));
-        let nodes = copy.map(|identity| identity != 0).map(|is_member| Node {
-            is_up: is_member,
-            is_enabled: true,
-            has_session: is_member,
-            identity: 1,
-            history: if is_member {
-                History { standing: Standing::Admitted, ..History::new(copy) }
-            } else {
-                History::new(NO_NODES)
-            },
-            must_wait: is_member,
-            sponsored: [None; NODES],
-            lagging: None,
-            absence: 0,
-            tenure: None,
-            address: 0,
-            round: None,
-        });
-        let row = |node| Row { node, identity: 1, is_present: true, is_admitted: true, abstains: false };
+        let copy = std::array::from_fn(|index| if index < scenario.members { index as u8 + 1 } else { 0 });
+        let member = |index: usize| Node {
+            is_up: true,
+            has_session: true,
+            has_same_lock: true,
+            identity: copy[index],
+            next_identity: copy[index] + NODES as u8,
+            history: History { standing: Standing::Admitted, ..History::new(copy) },
+            must_wait: true,
+            ..Node::blank(index)
+        };
         let mut world = Self {
-            nodes,
-            roster: std::array::from_fn(|node| (node < scenario.members).then(|| row(node))),
+            nodes: std::array::from_fn(
+                |index| if copy[index] == 0 { Node::blank(index) } else { member(index) },
+            ),
+            roster: std::array::from_fn(|index| {
+                (copy[index] != 0).then(|| Row::new(index, index, copy[index]))
+            }),
+            absence: [0; NODES],
+            restore_delay: None,
             holder: None,
             is_held: false,
             attempt: 0,
@@ -154,11 +208,15 @@ impl Stepper<'_> {
             Event::Expire(node) => self.expire(node)?,
             Event::Crash(node) => self.crash(node)?,
             Event::Stop(node) => self.stop(node)?,
-            Event::Start(node) => self.start(node, false)?,
-            Event::Switch(node) => self.start(node, true)?,
+            Event::Start(node) => self.start(node, self.world.nodes[node].name)?,
+            Event::StartAs(node, name) => self.start(node, name)?,
+            Event::Switch(node) => self.switch(node)?,
+            Event::PowerOff(node) => self.power_off(node),
             Event::Wipe(node) => self.wipe(node)?,
-            Event::Forget(witness, node) => self.forget(witness, node)?,
-            Event::Retire(by, node) => self.retire(by, node)?,
+            Event::CopyDisk(node, original) => self.copy_disk(node, original)?,
+            Event::Forget(witness, name) => self.forget(witness, name)?,
+            Event::Retire(name) => self.retire(name)?,
+            Event::Restore => self.restore()?,
         }
         self.renew_addresses();
         Some(())
@@ -176,15 +234,14 @@ impl Stepper<'_> {
 
     /// Calls a node's ledger. Returns `None` if the call is denied.
     pub(super) fn call(&mut self, node: usize, call: Call) -> Option<u8> {
-        self.rules.call(node, self.world.nodes[node].history, call).ticks
+        self.rules.call(&self.world.nodes[node], call).ticks
     }
 
-    fn tick(&mut self) {
+    pub(super) fn tick(&mut self) {
         let (horizon, gap_max) = (self.rules.horizon, self.scenario.gap_max);
         let older = |age: Option<u8>| age.map(|age| age + 1).filter(|age| *age < horizon);
         let mut is_kept = self.world.attempt > 1 && self.world.countdown <= 1;
         for index in 0..NODES {
-            let is_absent = self.row(index).is_some_and(|row| !row.is_present);
             let has_lease = self.world.holder == Some(index);
             let node = &mut self.world.nodes[index];
             is_kept |= !has_lease && node.address > self.rules.grace;
@@ -194,24 +251,29 @@ impl Stepper<'_> {
             node.sponsored = node.sponsored.map(|wait| wait.map(|wait| wait.saturating_sub(1)));
             // A round ends when its own promise does, because the responses can no longer extend anything.
             node.round = node.round.map(|round| Round { age: round.age + 1, ..round });
-            node.round = node.round.filter(|round| round.age < round.answers[index]);
+            node.round = node.round.filter(|round| round.age < round.answers[node.name]);
             if let Some(tenure) = &mut node.tenure {
                 tenure.gap += u8::from(gap_max.is_some() && !has_lease && tenure.promised == 0);
                 tenure.wait = tenure.wait.saturating_sub(1);
                 tenure.promised = tenure.promised.saturating_sub(1);
             }
-            if let Some(gap_max) = gap_max {
-                node.absence = (node.absence + u8::from(is_absent)).min(gap_max + 1);
-                if node.tenure.is_some_and(|tenure| tenure.gap > gap_max) {
-                    self.release(index);
-                }
+            if gap_max.is_some() && node.tenure.map(|tenure| tenure.gap) > gap_max {
+                self.release(index);
             }
+        }
+        let absence_max = gap_max.map_or(0, |gap_max| gap_max + 1).max(self.scenario.vacancy);
+        for row in self.world.roster.iter().flatten().filter(|row| row.member.is_none()) {
+            self.world.absence[row.name] = absence_max.min(self.world.absence[row.name] + 1);
         }
         self.world.attempt = self.world.attempt.saturating_sub(1);
         self.world.countdown = self.world.countdown.saturating_sub(1);
+        self.count_restore_delay();
         self.world.was_kept |= is_kept && self.scenario.goals.contains(&Goal::TakesOverAfterPromises);
         self.reach_if(is_kept, Goal::KeptByPromises);
-        self.reach_if(is_kept && self.row(0).is_none() && self.has_subject(0), Goal::KeptWhileForgotten);
+        self.reach_if(
+            is_kept && self.row(0).is_none_or(|row| row.identity != 1) && self.has_subject(0),
+            Goal::KeptWhileUnlisted,
+        );
         let is_tolerated = (1..=self.scenario.tolerance()).contains(&self.world.countdown);
         self.reach_if(is_tolerated && self.world.attempt > 0, Goal::KeptByTolerance);
     }
