@@ -1,11 +1,11 @@
-//! The rules of the ledger and the roster that the model in `tests/model` does not exercise.
+//! The rules of the ledger that the model in `tests/model` does not exercise.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of tests may panic")]
 
 use std::time::Duration;
 
 use clock::Instant;
-use promises::{Blocked, Entry, Ledger, ROSTER_MAX, Registration, Roster, Settings, Standing, conclude};
+use promises::{Blocked, Ledger, ROSTER_MAX, Settings, Standing, conclude};
 use proto::failsafe::{Denial, Peer, PromiseRequest, PromiseResponse, Subject};
 use proto::vip::ServiceName;
 use proto::{ClusterId, Incarnation, NodeId};
@@ -63,19 +63,6 @@ fn ask(ledger: &mut Ledger, subject: Subject, seconds: u64) -> Result<u64, Denia
 
 fn denied(reason: &str) -> Result<u64, Denial> {
     Err(Denial { reason: reason.to_owned(), is_superseded: false })
-}
-
-fn entry(number: usize, identity: u32, is_admitted: bool) -> Entry {
-    Entry {
-        node: node(number),
-        peer: peer(identity),
-        member: String::new(),
-        is_admitted,
-        abstains: false,
-        is_off: false,
-        promise_ms: 0,
-        departure: None,
-    }
 }
 
 #[test]
@@ -145,6 +132,21 @@ fn a_promise_under_an_older_configuration_delays_every_service() {
     ledger.set_revision(7);
     assert_eq!(ledger.claim(&other, at(1)), Err(Blocked::Promised(at(2))));
     assert_eq!(ledger.claim(&other, at(2)), Ok(at(4)));
+}
+
+#[test]
+fn no_address_is_free_until_the_grace_after_older_or_unknown_promises() {
+    let mut ledger = ledger(2);
+    ledger.set_revision(5);
+    assert!(ask(&mut ledger, service(1, 5), 0).is_ok() && ask(&mut ledger, attempts(2), 1).is_ok());
+    ledger.set_revision(5);
+    assert_eq!(ledger.addresses_free_at(), Instant::default(), "the configuration is unchanged");
+    ledger.set_revision(6);
+    assert_eq!(ledger.addresses_free_at(), at(4));
+    assert!(ask(&mut ledger, service(1, 6), 3).is_ok());
+    assert_eq!(ledger.addresses_free_at(), at(4), "a promise under the new configuration covers one service");
+    ledger.assume_promises(Duration::from_secs(30), at(10));
+    assert_eq!(ledger.addresses_free_at(), at(14));
 }
 
 #[test]
@@ -248,31 +250,11 @@ fn a_round_yields_the_shortest_promise_or_the_most_important_denial() {
 }
 
 #[test]
-fn a_new_identity_replaces_the_entry_and_needs_a_sponsor() {
-    let mut roster = Roster { nodes: vec![entry(1, 1, true), entry(2, 1, true)] };
-    let absent = [node(1)].into();
-    assert_eq!(roster.register(entry(1, 1, false), None, &absent), Registration::Listed);
-    assert_eq!(roster.nodes, [entry(1, 1, true), entry(2, 1, true)]);
-    assert_eq!(roster.register(entry(1, 7, true), None, &absent), Registration::Listed);
-    assert_eq!(roster.nodes, [entry(2, 1, true), entry(1, 7, false)]);
-
+fn a_request_to_an_earlier_identity_is_denied() {
     let mut ledger = ledger(2);
     let outdated = request(&ledger, attempts(2));
     ledger.set_roster(Some((CLUSTER, [(node(1), peer(1)), (node(2), peer(8))].into())));
     let response = ledger.promise(&outdated, at(0));
     assert_eq!(response.answers, [denied("n1 has a different roster")]);
     assert_eq!(response.unasked, [(node(2), peer(8))].into());
-}
-
-#[test]
-fn only_an_admitted_node_admits_or_forgets_another_one() {
-    let before = Roster { nodes: vec![entry(1, 1, true), entry(2, 1, false), entry(3, 1, false)] };
-    let mut roster = before.clone();
-    roster.admit(&node(2), &node(3));
-    roster.forget(&node(2), &node(1));
-    roster.forget(&node(1), &node(1));
-    assert_eq!(roster, before);
-    roster.admit(&node(1), &node(3));
-    roster.forget(&node(3), &node(1));
-    assert_eq!(roster.nodes, [entry(2, 1, false), entry(3, 1, true)]);
 }
