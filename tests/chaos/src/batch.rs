@@ -13,14 +13,15 @@ use rand::rngs::StdRng;
 
 use crate::Options;
 use crate::history::{self, Timing};
-use crate::kind::FaultSchedule;
+use crate::kind::{FaultSchedule, Plan};
 use crate::lab::Lab;
+use crate::lateness::{Lateness, Pass, WAIT_FACTOR};
 use crate::load::Load;
 use crate::node::Program;
 use crate::noise::Noise;
 use crate::report::{FaultResults, name};
 use crate::round::{self, Outcome};
-use crate::time::boot_ns;
+use crate::time::{between, boot_ns};
 
 /// The fence of an attempt whose node stays silent (10 s), and what is queued behind it.
 const FINAL: Duration = Duration::from_secs(60);
@@ -28,6 +29,8 @@ const FINAL: Duration = Duration::from_secs(60);
 const PRAISED: Duration = Duration::from_secs(1);
 /// Between two faults: a moment of work.
 const PEACE: Duration = Duration::from_millis(300);
+/// The offset of the number of a batch that repeats faults from the number of their first batch.
+const REPEAT_OFFSET: usize = 10_000;
 
 /// Faults for one cluster.
 #[derive(Clone, Debug)]
@@ -36,9 +39,23 @@ pub(crate) struct Batch {
     pub(crate) number: usize,
     pub(crate) faults: usize,
     pub(crate) timing: Timing,
+    /// The inconclusive faults of another batch, which are played instead of random ones.
+    pub(crate) repeated: Vec<Plan>,
 }
 
-/// Plays a batch. `scratch` is a folder of its own.
+impl Batch {
+    pub(crate) fn lateness(&self) -> Lateness {
+        Lateness::new(if self.repeated.is_empty() { Pass::First } else { Pass::Repeat })
+    }
+
+    /// Returns the batch that repeats the inconclusive faults of this one, if there are any.
+    pub(crate) fn repetition(&self, repeated: Vec<Plan>) -> Option<Self> {
+        let (number, faults) = (self.number + REPEAT_OFFSET, repeated.len());
+        (faults > 0).then_some(Self { number, faults, timing: self.timing, repeated })
+    }
+}
+
+/// Plays a batch, and returns the results and a batch of the inconclusive faults, if any. `scratch` is a folder of its own.
 pub(crate) fn run(
     batch: &Batch,
     options: &Options,
@@ -46,7 +63,7 @@ pub(crate) fn run(
     scratch: &Path,
     noise: &Noise,
     interrupt: &Interrupt,
-) -> Result<FaultResults> {
+) -> Result<(FaultResults, Option<Batch>)> {
     let number = batch.number;
     let dir = scratch.join(number.to_string());
     fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
@@ -68,42 +85,52 @@ pub(crate) fn run(
     }
     // The whole scratch folder goes in the end; this one is large, and there may be many.
     let _ = removal::remove(&dir);
-    played.map(|()| results)
+    Ok((results, batch.repetition(played?)))
 }
 
+/// Returns the faults that were inconclusive.
 fn play(
     mut lab: Lab,
     batch: &Batch,
     options: &Options,
     noise: &Noise,
     results: &mut FaultResults,
-) -> Result<()> {
+) -> Result<Vec<Plan>> {
     let seed = options.seed.wrapping_mul(1_000_003).wrapping_add(batch.number as u64);
     let mut random = StdRng::seed_from_u64(seed);
     let mut schedule = FaultSchedule::new(options.kinds());
     let mut load = Load::start(&lab.client, &lab.dir, seed)?;
     let mut known = BTreeSet::new();
+    let (mut inconclusive, mut last_conclusive) = (Vec::new(), None);
     for fault in 1..=batch.faults {
         lab.interrupt.sleep(PEACE)?;
         let place = format!("seed {} lab {} fault {fault}", options.seed, batch.number);
-        let leader = match round::healthy(&mut lab, 0, noise)? {
+        let mut lateness = batch.lateness();
+        let leader = match round::healthy(&mut lab, 0, noise, &mut lateness)? {
             Ok(health) => health.leader,
             Err(last) => {
                 results.close(&place, &[format!("not healthy before the fault: {last}")], 0, 0, 0);
                 break;
             }
         };
-        let plan = schedule.deal(lab.timing.timeout, &mut random);
+        let plan = batch.repeated.get(fault - 1).cloned();
+        let plan = plan.unwrap_or_else(|| schedule.deal(lab.timing.timeout, &mut random));
         let begun = Instant::now();
-        let outcome = round::play(&mut lab, &plan, leader, noise, &mut known)
+        let outcome = round::play(&mut lab, &plan, leader, noise, &mut lateness, &mut known)
             .with_context(|| format!("{place}: {plan:?}"))?;
         println!("{}", line(batch.number, fault, &outcome, begun.elapsed()));
         for violation in &outcome.violations {
             println!("  VIOLATION at {}: {violation}", boot_ns());
         }
         results.add(&outcome, &format!("{place} ({}: {})", name(plan.kind), outcome.what));
+        last_conclusive = (!outcome.is_inconclusive).then(|| plan.clone());
+        inconclusive.extend(outcome.is_inconclusive.then_some(plan));
     }
-    finish(lab, &mut load, batch, options, noise, &mut known, results)
+    // The end of a batch is repeated with the fault that preceded it.
+    if finish(lab, &mut load, batch, options, noise, &mut known, results)?.is_inconclusive() {
+        inconclusive.extend(last_conclusive);
+    }
+    Ok(inconclusive)
 }
 
 /// Ends a batch: every acknowledged task becomes final, every node stops, nothing is left, and the histories are checked once
@@ -116,22 +143,21 @@ fn finish(
     noise: &Noise,
     known: &mut BTreeSet<String>,
     results: &mut FaultResults,
-) -> Result<()> {
-    let mut wrong = Vec::new();
+) -> Result<Lateness> {
+    let (mut wrong, mut lateness) = (Vec::new(), batch.lateness());
     let (acknowledged, failed) = load.finish();
     let (mut tasks, over_ns) = (None, boot_ns());
-    let mut all_final = || {
+    let all_final = || {
         let Ok(known) = lab.client.tasks() else { return Ok(None) };
         let unfinished = known.iter().filter(|task| !task.is_final()).count();
         tasks = Some(known);
         Ok((unfinished == 0).then_some(()))
     };
-    let mut done = lab.interrupt.until(FINAL, &mut all_final)?;
-    if done.is_none() {
-        done = lab.interrupt.until(noise.within(over_ns, boot_ns()), &mut all_final)?;
-    }
-    if done.is_none() {
-        wrong.push(format!("not every task is final {FINAL:?} after the last fault"));
+    if lab.interrupt.until(FINAL * WAIT_FACTOR, all_final)?.is_some() {
+        let (took, lost) = (between(over_ns, boot_ns()), noise.within(over_ns, boot_ns()));
+        wrong.extend(lateness.check("finishing all tasks", took, FINAL, lost));
+    } else {
+        wrong.push(format!("not every task is final {:?} after the last fault", FINAL * WAIT_FACTOR));
     }
     match (load.trace.read(), &tasks) {
         (Ok(runs), Some(tasks)) => wrong.extend(trace::check(&runs, tasks, &acknowledged)),
@@ -144,7 +170,7 @@ fn finish(
     }
     for node in lab.nodes.iter_mut().filter(|node| node.runs()) {
         let stopped = node.wait(at_ns, told)?;
-        wrong.extend(round::wrong_stop(&node.name, &stopped, noise));
+        wrong.extend(round::wrong_stop(&node.name, &stopped, noise, &mut lateness));
         if !stopped.status.is_some_and(|status| status.success()) {
             wrong.push(format!("{} ended with {:?} in the end", node.name, stopped.status));
         }
@@ -163,7 +189,7 @@ fn finish(
     );
     let place = format!("seed {} lab {}, in the end", options.seed, batch.number);
     results.close(&place, &wrong, acknowledged.len() as u64, report.effects, report.epochs);
-    Ok(())
+    Ok(lateness)
 }
 
 fn line(lab: usize, fault: usize, outcome: &Outcome, took: Duration) -> String {
@@ -186,8 +212,8 @@ fn line(lab: usize, fault: usize, outcome: &Outcome, took: Duration) -> String {
             outcome.praised.as_secs_f64()
         );
     }
-    if let Some(noise) = outcome.noise {
-        text += &format!("; late, and this machine lost {:.2} s", noise.as_secs_f64());
+    if outcome.is_inconclusive {
+        text += "; inconclusive";
     }
     text + &format!(" ({:.1} s)", took.as_secs_f64())
 }

@@ -14,8 +14,8 @@
 //!   without it, the healing. A node that hears nothing, and is heard, keeps its session until its client gives the
 //!   connection up after 2 T / 3: that is the cause's end then. A leader with a wrong clock goes on leading, and hands over
 //!   seconds later: the time counts from there. Where ZooKeeper elects anew although the fault would not have it to, as on a
-//!   machine that stood still, its election is a cause of its own, and is printed. Allowed are T + tick + 0.5 s; beyond that
-//!   only what this machine itself lost in the meantime, which a thread measures that does nothing else and which is printed;
+//!   machine that stood still, its election is a cause of its own, and is printed. The bound is T + tick + 0.5 s. A fault
+//!   that misses it on a loaded machine is inconclusive, and is repeated alone (`lateness`);
 //! - every stop, at random moments within faults, ends within 5 s and leaves no process;
 //! - every acknowledged task becomes final, and no two attempts of one overlap.
 
@@ -26,10 +26,12 @@ pub mod failsafe;
 pub mod history;
 mod kind;
 mod lab;
+mod lateness;
 mod load;
 mod machine;
 mod node;
 mod noise;
+mod pace;
 pub mod planted;
 pub mod progress;
 mod report;
@@ -149,21 +151,27 @@ pub fn run(options: &Options) -> Result<FaultResults> {
     let faketime = Some(harness::faketime().context("libfaketime has gone")?);
     let failpoints = options.failpoints.clone();
     let program = Program { taskd, failpoints, faketime, retention: None, holds_addresses: false };
-    let done = batches(options, &program, &scratch, &interrupt);
+    let noise = Noise::start();
+    let done = batches(options, &interrupt, &|batch| {
+        if !batch.repeated.is_empty() {
+            pace::admit_repetition(&format!("{} faults, in lab {}", batch.faults, batch.number), &interrupt)?;
+        }
+        batch::run(batch, options, &program, &scratch, &noise, &interrupt)
+    });
     if let Err(error) = removal::remove(&scratch) {
         eprintln!("warning: failed to remove {}: {error}", scratch.display());
     }
     done
 }
 
-fn batches(
-    options: &Options,
-    program: &Program,
-    scratch: &Path,
-    interrupt: &Interrupt,
-) -> Result<FaultResults> {
+/// Plays a batch, and returns its results and the batch that repeats its inconclusive faults.
+type Play<'a> = &'a (dyn Fn(&Batch) -> Result<(FaultResults, Option<Batch>)> + Sync);
+
+/// Plays all batches concurrently, and then the repetitions one at a time.
+fn batches(options: &Options, interrupt: &Interrupt, play: Play<'_>) -> Result<FaultResults> {
     let queue = Mutex::new(deal(options));
-    let (noise, results, failure) = (Noise::start(), Mutex::new(FaultResults::default()), Mutex::new(None));
+    let (results, failure) = (Mutex::new(FaultResults::default()), Mutex::new(None));
+    let repeats = Mutex::new(Vec::new());
     thread::scope(|scope| {
         for _ in 0..options.labs.max(1) {
             // The processes of a cluster end with the thread that started them.
@@ -171,8 +179,11 @@ fn batches(
                 // Not locked while a batch is played.
                 let next = || lock(&queue).pop_front();
                 while let Some(batch) = next() {
-                    match batch::run(&batch, options, program, scratch, &noise, interrupt) {
-                        Ok(part) => lock(&results).merge(part),
+                    match play(&batch) {
+                        Ok((part, repeat)) => {
+                            lock(&results).merge(part);
+                            lock(&repeats).extend(repeat);
+                        }
                         Err(error) => {
                             // The others end, too.
                             interrupt.set();
@@ -184,10 +195,15 @@ fn batches(
             });
         }
     });
-    match failure.into_inner().unwrap_or_default() {
-        Some(error) => Err(error),
-        None => Ok(results.into_inner().unwrap_or_default()),
+    if let Some(error) = failure.into_inner().unwrap_or_default() {
+        return Err(error);
     }
+    let mut results = results.into_inner().unwrap_or_default();
+    for batch in repeats.into_inner().unwrap_or_default() {
+        let (part, _) = play(&batch).with_context(|| format!("lab {} failed", batch.number))?;
+        results.merge(part);
+    }
+    Ok(results)
 }
 
 /// Splits the faults into clusters.
@@ -213,13 +229,61 @@ fn deal(options: &Options) -> VecDeque<Batch> {
             number: index + 1,
             faults: before(index + 1) - before(index),
             timing: if index < options.default_timing { default } else { quick },
+            repeated: Vec::new(),
         })
         .collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use rand::SeedableRng as _;
+    use rand::rngs::StdRng;
+
     use super::*;
+    use crate::kind::FaultSchedule;
+
+    #[test]
+    fn an_inconclusive_fault_is_repeated_alone_and_the_repetition_decides() {
+        let s = Duration::from_secs;
+        let options = Options { faults: 3, labs: 3, batch: 1, ..Options::default() };
+        let plan = FaultSchedule::new(options.kinds()).deal(s(2), &mut StdRng::seed_from_u64(1));
+        // Each row has the durations of the first pass and the repetition in lab 1, the batches, and the violation.
+        let rows: [(_, _, &[_], _); 4] = [
+            (3, 9, &[1, 2, 3], None),
+            (9, 3, &[1, 2, 3, 10_001], None),
+            (9, 4, &[1, 2, 3, 10_001], Some("lab 10001: late when repeated alone")),
+            (99, 3, &[1, 2, 3], Some("lab 1: a failover took 99")),
+        ];
+        for (first, repetition, expected, violation) in rows {
+            let finished = Mutex::new(Vec::new());
+            let play = |batch: &Batch| {
+                let took = match batch.number {
+                    1 => first,
+                    2 | 3 => 3,
+                    _ => {
+                        assert_eq!(
+                            lock(&finished).len(),
+                            3,
+                            "the repetition must run after all other batches"
+                        );
+                        repetition
+                    }
+                };
+                let (mut lateness, mut results) = (batch.lateness(), FaultResults::default());
+                let late = lateness.check("a failover", s(took), s(3), s(60));
+                results.close(&format!("lab {}", batch.number), late.as_slice(), 0, 0, 0);
+                lock(&finished).push(batch.number);
+                let inconclusive = lateness.is_inconclusive().then(|| plan.clone());
+                Ok((results, batch.repetition(inconclusive.into_iter().collect())))
+            };
+            let results = batches(&options, &Interrupt::default(), &play).unwrap();
+            lock(&finished).sort_unstable();
+            assert_eq!(*lock(&finished), expected);
+            let found = results.violations();
+            assert_eq!(found.len(), usize::from(violation.is_some()), "{found:?}");
+            assert!(violation.is_none_or(|text| found[0].starts_with(text)), "{found:?}");
+        }
+    }
 
     #[test]
     fn every_fault_is_dealt_to_some_cluster() {

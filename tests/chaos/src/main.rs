@@ -146,7 +146,7 @@ enum Part {
     Progress,
     /// A long outage of ZooKeeper, which neither a client of a virtual IP nor a running task may notice
     Outage,
-    /// Short outages combined with partitions, kills, pauses, restarts and joins, one for each seed from `--seed` on
+    /// Short outages combined with partitions, kills, pauses, restarts and changes of the machines, one for each seed from `--seed` on
     Failsafe,
     /// Every state that the election can reach, within large bounds
     Model,

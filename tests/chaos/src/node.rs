@@ -139,6 +139,14 @@ impl Node {
         self.node.configure(change)
     }
 
+    /// Mounts `source` at `target` for every start. Only the node sees it, because `ip netns exec` creates a mount namespace.
+    pub(crate) fn bind(&mut self, source: &Path, target: &Path) {
+        let script = Path::new(r#"mount -n --bind "$0" "$1" && shift && exec "$@""#);
+        let program = std::mem::replace(&mut self.node.program, "sh".into());
+        let prefix = [Path::new("-c"), script, source, target, &program];
+        self.node.arguments.splice(..0, prefix.map(|argument| argument.display().to_string()));
+    }
+
     /// Removes the variables that a production build rejects.
     pub(crate) fn disable_failpoints(&mut self) {
         self.records_history = false;

@@ -1,4 +1,4 @@
-//! Measures how much this machine itself delays things, so that its load is not taken for lateness of what is measured.
+//! Measures how much this machine itself delays things, which decides whether a missed bound is [inconclusive](crate::lateness).
 //!
 //! Two measures, and the larger counts. A thread sleeps for [`BEAT`] again and again and notes by how much each sleep was
 //! too long: what even a thread that has next to nothing to do loses. And the kernel counts the time in which some thread

@@ -28,7 +28,7 @@ struct Row {
     violations: u64,
     back: Vec<Duration>,
     bounds: Vec<Duration>,
-    excused: u64,
+    inconclusive: u64,
     slowest_stop: Duration,
     stops: u64,
 }
@@ -41,7 +41,7 @@ impl FaultResults {
         row.violations += outcome.violations.len() as u64;
         row.back.push(outcome.back);
         row.bounds.push(outcome.bound);
-        row.excused += u64::from(outcome.noise.is_some());
+        row.inconclusive += u64::from(outcome.is_inconclusive);
         for (_, stopped) in &outcome.stops {
             row.stops += 1;
             row.slowest_stop = row.slowest_stop.max(stopped.took);
@@ -79,8 +79,8 @@ impl FaultResults {
     /// Renders the results as a table, with a last line that sums them up.
     pub fn table(&self) -> String {
         let mut text = format!(
-            "{:<17} {:>6} {:>10}   {:>24}   {:>7} {:>14}\n",
-            "kind", "faults", "violations", "leader back: median, max", "excused", "stops, slowest"
+            "{:<17} {:>6} {:>10}   {:>24}   {:>12} {:>14}\n",
+            "kind", "faults", "violations", "leader back: median, max", "inconclusive", "stops, slowest"
         );
         let seconds = |time: Duration| format!("{:.2} s", time.as_secs_f64());
         let (mut all, mut faults) = (Vec::new(), 0);
@@ -95,11 +95,11 @@ impl FaultResults {
             };
             let _ = writeln!(
                 text,
-                "{kind:<17} {:>6} {:>10}   {:>24}   {:>7} {stopped:>14}",
+                "{kind:<17} {:>6} {:>10}   {:>24}   {:>12} {stopped:>14}",
                 row.faults,
                 row.violations,
                 format!("{}, {}", seconds(median), seconds(most)),
-                row.excused,
+                row.inconclusive,
             );
             all.extend(&row.back);
             bounds.extend(row.bounds.iter().copied());
@@ -112,7 +112,7 @@ impl FaultResults {
         let bounds: Vec<_> = bounds.into_iter().map(seconds).collect();
         let _ = writeln!(
             text,
-            "\nexcused: later than the bound by no more than what this machine lost in that time\n\
+            "\ninconclusive: late on a loaded machine; the repetition alone decides, and counts as another fault\n\
              {} tasks acknowledged and final; {} leader effects in {} epochs checked; {stops} stops; {} nodes ended by themselves{}",
             self.tasks,
             self.effects,
@@ -143,7 +143,7 @@ impl FaultResults {
             mine.violations += row.violations;
             mine.back.extend(row.back);
             mine.bounds.extend(row.bounds);
-            mine.excused += row.excused;
+            mine.inconclusive += row.inconclusive;
             mine.slowest_stop = mine.slowest_stop.max(row.slowest_stop);
             mine.stops += row.stops;
         }
@@ -215,7 +215,7 @@ mod tests {
             what: String::new(),
             back: Duration::from_millis(back_ms),
             bound: Duration::from_secs(3),
-            noise: None,
+            is_inconclusive: false,
             stops: Vec::new(),
             ended: Vec::new(),
             cpu: None,

@@ -10,6 +10,7 @@ use crate::act::{self, Cause, Injected};
 use crate::history::{self, Gap, STOP_MAX, Term};
 use crate::kind::{Kind, Plan};
 use crate::lab::{HEALTHY, Health, Lab};
+use crate::lateness::{Lateness, WAIT_FACTOR};
 use crate::node::Stopped;
 use crate::noise::Noise;
 use crate::time::{between, boot_ns};
@@ -29,8 +30,8 @@ pub(crate) struct Outcome {
     /// Time from the cause's end until a leader served; zero if one did all the time.
     pub(crate) back: Duration,
     pub(crate) bound: Duration,
-    /// Time that this machine itself lost meanwhile, if it was longer than the bound.
-    pub(crate) noise: Option<Duration>,
+    /// True if a bound was missed on a loaded machine, so that the fault has to be repeated.
+    pub(crate) is_inconclusive: bool,
     pub(crate) stops: Vec<(String, Stopped)>,
     /// Nodes that ended although nobody told them to.
     pub(crate) ended: Vec<String>,
@@ -47,6 +48,7 @@ pub(crate) fn play(
     plan: &Plan,
     leader: usize,
     noise: &Noise,
+    lateness: &mut Lateness,
     known: &mut BTreeSet<String>,
 ) -> Result<Outcome> {
     let mut outcome = Outcome {
@@ -54,7 +56,7 @@ pub(crate) fn play(
         what: String::new(),
         back: Duration::ZERO,
         bound: lab.timing.failover(),
-        noise: None,
+        is_inconclusive: false,
         stops: Vec::new(),
         ended: Vec::new(),
         cpu: None,
@@ -84,22 +86,28 @@ pub(crate) fn play(
         node.start()?;
     }
     let over_ns = over(lab, &injected, healed_ns)?.max(begun_ns);
-    let healthy = healthy(lab, over_ns.max(healed_ns), noise)?;
+    let healthy = healthy(lab, over_ns.max(healed_ns), noise, lateness)?;
     note_ended(lab, &mut outcome)?;
     outcome.praised = healthy.as_ref().map_or(Duration::ZERO, |health| health.praised);
     if let Err(last) = healthy {
-        outcome.violations.push(format!("not healthy {HEALTHY:?} after the healing: {last}"));
+        outcome.violations.push(format!("not healthy in time after the healing: {last}"));
     }
-    judge(lab, over_ns, &elections.seen(), noise, known, &mut outcome);
+    judge(lab, over_ns, &elections.seen(), noise, lateness, known, &mut outcome);
+    outcome.is_inconclusive = lateness.is_inconclusive();
     Ok(outcome)
 }
 
-/// Waits until the cluster is [whole](Lab::healthy) again. What this machine loses meanwhile comes on top of the time for that.
-pub(crate) fn healthy(lab: &mut Lab, since_ns: u64, noise: &Noise) -> Result<Result<Health, String>> {
+/// Waits until the cluster is [whole](Lab::healthy) again, and checks the time that this took.
+pub(crate) fn healthy(
+    lab: &mut Lab,
+    since_ns: u64,
+    noise: &Noise,
+    lateness: &mut Lateness,
+) -> Result<Result<Health, String>> {
     let from_ns = boot_ns();
-    let healthy = lab.healthy(since_ns, HEALTHY)?;
-    let lost = noise.within(from_ns, boot_ns());
-    if healthy.is_ok() || lost.is_zero() { Ok(healthy) } else { lab.healthy(since_ns, lost) }
+    let healthy = lab.healthy(since_ns, HEALTHY * WAIT_FACTOR)?;
+    let (took, lost) = (between(from_ns, boot_ns()), noise.within(from_ns, boot_ns()));
+    Ok(healthy.and_then(|health| lateness.check("the recovery", took, HEALTHY, lost).map_or(Ok(health), Err)))
 }
 
 /// Waits for the end of the fault's time; tells a node to stop in it, if that is planned.
@@ -187,6 +195,7 @@ fn judge(
     over_ns: u64,
     elected_ns: &[u64],
     noise: &Noise,
+    lateness: &mut Lateness,
     known: &mut BTreeSet<String>,
     outcome: &mut Outcome,
 ) {
@@ -212,30 +221,25 @@ fn judge(
     if from_ns > over_ns && elected_ns.contains(&from_ns) {
         outcome.what.push_str(", and ZooKeeper elected anew");
     }
-    if back > outcome.bound {
-        let lost = noise.within(from_ns, at_ns);
-        outcome.noise = Some(lost);
-        if back > outcome.bound + lost {
-            outcome.violations.push(format!(
-                "a leader served after {back:.2?} only; allowed are {:?}, and this machine lost {lost:.2?}",
-                outcome.bound
-            ));
-        }
-    }
+    let lost = noise.within(from_ns, at_ns);
+    outcome.violations.extend(lateness.check("the return of a leader", back, outcome.bound, lost));
     for (name, stopped) in &outcome.stops {
-        outcome.violations.extend(wrong_stop(name, stopped, noise));
+        outcome.violations.extend(wrong_stop(name, stopped, noise, lateness));
     }
 }
 
 /// Returns the violations of a stop.
-pub(crate) fn wrong_stop(name: &str, stopped: &Stopped, noise: &Noise) -> Vec<String> {
+pub(crate) fn wrong_stop(
+    name: &str,
+    stopped: &Stopped,
+    noise: &Noise,
+    lateness: &mut Lateness,
+) -> Vec<String> {
     let mut wrong = Vec::new();
     let took = stopped.took;
     let lost =
         noise.within(stopped.at_ns, stopped.at_ns + u64::try_from(took.as_nanos()).unwrap_or_default());
-    if took > STOP_MAX + STOP_SLACK + lost {
-        wrong.push(format!("{name} took {took:.2?} to stop; this machine lost {lost:.2?}"));
-    }
+    wrong.extend(lateness.check(&format!("the stop of {name}"), took, STOP_MAX + STOP_SLACK, lost));
     if stopped.status.is_none() {
         wrong.push(format!("{name} did not stop and was killed"));
     }

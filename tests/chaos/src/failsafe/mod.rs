@@ -1,7 +1,11 @@
-//! Failsafe mode: one long [`outage`] of ZooKeeper, and many short [`runs`] that combine an outage with other faults.
+//! Failsafe mode: one long [`outage`] of ZooKeeper, and many short [`runs`] that combine an outage with other faults
+//! and with changes of the set of machines.
 //!
 //! Both use the network and the observer of [`crate::vips`], and the checker of [`crate::tasks`].
 
+mod change;
+mod machines;
+mod operator;
 mod outage;
 mod plan;
 mod run;
@@ -17,17 +21,18 @@ use anyhow::Result;
 use failpoints::Bug;
 use harness::{Interrupt, lock};
 
+use self::change::Change;
 use self::plan::Plan;
 use self::run::{COUNTS, Outcome};
 use crate::batch::copy_logs;
 use crate::node::Program;
-use crate::progress::pace;
+use crate::pace;
 use crate::tasks::{Options, TaskResults, in_scratch_dir};
 
 /// The default upper bound on concurrent runs. A run mostly waits, but [`pace`] admits fewer for a debug build.
 const LABS: usize = 16;
 /// The number of runs from which each of the [`COUNTS`] must be positive.
-const REPRESENTATIVE: usize = 16;
+const REPRESENTATIVE: usize = 50;
 
 /// Stops all servers of an ensemble for `length`, and checks that neither a client of a virtual IP nor a task notices.
 ///
@@ -118,6 +123,9 @@ fn summarize(runs: &[(Plan, Outcome)], plants_bug: bool, took: Duration) -> Task
             violations.push(format!("the runs had no {name}"));
         }
     }
+    let changes =
+        Change::ALL.map(|change| format!("{} {change:?}", count(&|plan, _| plan.change == Some(change))));
+    table += &format!("runs that changed the set of machines: {}\n", changes.join(", ").to_lowercase());
     let (doubled, overlapped) = (count(&|_, it| it.has_double_address), count(&|_, it| it.has_overlap));
     if plants_bug {
         violations.clear();

@@ -69,7 +69,7 @@ pub(super) fn run(
     violations
         .extend(site.healthy(NEW_NODE)?.err().map(|reason| format!("not healthy in the end: {reason}")));
     violations.extend(site.cluster.whole(&eyes)?.err());
-    violations.append(&mut site.exits);
+    violations.extend(site.exits.iter().cloned());
     let repeated = views.iter().filter(|view| view.attempt_count != 1);
     violations
         .extend(repeated.clone().map(|view| format!("task {} had {} attempts", view.id, view.attempt_count)));

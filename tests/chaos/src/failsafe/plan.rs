@@ -7,7 +7,9 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// The index of the node that may join during a run. The nodes before it are running from the start.
+use super::change::{self, Change};
+
+/// The index of the spare machine, whose node may join during a run. The nodes before it are running from the start.
 pub(super) const NEW_NODE: usize = 3;
 /// The shortest time without further faults after which an attempt has outlived the fence.
 pub(super) const UNDISTURBED_MS: u64 = 8_500;
@@ -33,11 +35,11 @@ impl Outage {
     }
 }
 
-/// A fault or a repair. The arguments are nodes.
+/// A fault or a repair. The arguments are machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Ends the outage.
-    Restore,
+    EndOutage,
     /// Drops the calls from the first node to the second. Calls in the other direction still work.
     Block(usize, usize),
     /// Removes all blocks.
@@ -54,6 +56,22 @@ pub(super) enum Step {
     Start(usize),
     /// Requests a new leader.
     Handover,
+    /// Kills all processes and removes the virtual IPs. The machine returns with another boot ID.
+    PowerOff(usize),
+    /// Moves the machine to a network with only the other isolated machines.
+    Isolate(usize),
+    /// Gives the node a new name.
+    Rename(usize),
+    /// Empties the data directory.
+    Wipe(usize),
+    /// Prepares the spare machine, optionally with the disk and the name of another one.
+    Install { from: usize, copies_disk: bool, keeps_name: bool },
+    /// Repeats `taskd node release` until it succeeds or the faults end.
+    Release(usize),
+    /// Ends the outage with a coordination service that has lost its data.
+    LoseData,
+    /// Restores the snapshot from before the outage.
+    LoadSnapshot,
 }
 
 /// A run. The outage begins at time zero, and everything is repaired at `end_ms`.
@@ -69,6 +87,11 @@ pub(super) struct Plan {
     /// The steps with their times in milliseconds, earliest first.
     pub(super) steps: Vec<(u64, Step)>,
     pub(super) end_ms: u64,
+    pub(super) change: Option<Change>,
+    /// The machines that the repair reconnects and starts. The operator eventually retires all others.
+    pub(super) in_service: Vec<usize>,
+    /// True if no admitted node may remain. Otherwise, the cluster must recover without an operator.
+    pub(super) may_need_release: bool,
 }
 
 impl Plan {
@@ -101,7 +124,7 @@ impl Plan {
             }
         };
         if random.random_ratio(3, 4) {
-            steps.push((from_ms + random.random_range(0..length_ms / 2), Step::Restore));
+            steps.push((from_ms + random.random_range(0..length_ms / 2), Step::EndOutage));
         }
         if random.random_ratio(1, 3) {
             steps.push((from_ms + random.random_range(0..length_ms / 2), Step::Start(NEW_NODE)));
@@ -132,20 +155,28 @@ impl Plan {
             }
         }
         steps.sort_by_key(|(at_ms, _)| *at_ms);
-        Self {
+        let joins = steps.iter().any(|(_, step)| *step == Step::Start(NEW_NODE));
+        let mut plan = Self {
             has_zookeeper: seed.is_multiple_of(11),
             leaves_tasks: random.random_ratio(1, 3),
             leader: random.random_range(0..NEW_NODE),
             outage,
             steps,
             end_ms: from_ms + length_ms,
+            change: None,
+            in_service: (0..NEW_NODE + usize::from(joins)).collect(),
+            may_need_release: false,
+        };
+        if let Some(change) = change::deal(seed) {
+            change::add(&mut plan, change, from_ms + random.random_range(0..2_000), &mut random);
         }
+        plan
     }
 
     /// Returns the duration of the outage.
     pub(super) fn outage_length(&self) -> Duration {
-        let restore = self.steps.iter().find(|(_, step)| *step == Step::Restore);
-        Duration::from_millis(restore.map_or(self.end_ms, |(at_ms, _)| *at_ms))
+        let end = self.steps.iter().find(|(_, step)| matches!(step, Step::EndOutage | Step::LoseData));
+        Duration::from_millis(end.map_or(self.end_ms, |(at_ms, _)| *at_ms))
     }
 
     /// Returns true if a total outage is the only fault for longer than the fence.
@@ -170,7 +201,7 @@ impl fmt::Display for Plan {
         for (at_ms, step) in &self.steps {
             write!(f, "; {:.1} ", *at_ms as f64 / 1e3)?;
             match *step {
-                Step::Restore => f.write_str("restore"),
+                Step::EndOutage => f.write_str("end-outage"),
                 Step::Block(from, to) => write!(f, "block n{}>n{}", from + 1, to + 1),
                 Step::Unblock => f.write_str("unblock"),
                 Step::Kill(node) => write!(f, "kill n{}", node + 1),
@@ -181,9 +212,21 @@ impl fmt::Display for Plan {
                 }
                 Step::Start(node) => write!(f, "start n{}", node + 1),
                 Step::Handover => f.write_str("handover"),
+                Step::PowerOff(node) => write!(f, "power-off n{}", node + 1),
+                Step::Isolate(node) => write!(f, "isolate n{}", node + 1),
+                Step::Rename(node) => write!(f, "rename n{}", node + 1),
+                Step::Wipe(node) => write!(f, "wipe n{}", node + 1),
+                Step::Install { from, copies_disk, keeps_name } => {
+                    let verb = if copies_disk { "clone" } else { "replace" };
+                    write!(f, "{verb} n{} as n{}", from + 1, if keeps_name { from } else { NEW_NODE } + 1)
+                }
+                Step::Release(node) => write!(f, "release n{}", node + 1),
+                Step::LoseData => f.write_str("lose-data"),
+                Step::LoadSnapshot => f.write_str("restore"),
             }?;
         }
-        write!(f, "; {:.1} repair", self.end_ms as f64 / 1e3)
+        write!(f, "; {:.1} repair", self.end_ms as f64 / 1e3)?;
+        self.in_service.iter().try_for_each(|node| write!(f, " n{}", node + 1))
     }
 }
 
@@ -193,13 +236,25 @@ mod tests {
 
     #[test]
     fn a_seed_determines_its_plan_and_the_default_seeds_cover_every_fault() {
-        let plans: Vec<_> = (1..=200).map(Plan::new).collect();
+        let plans: Vec<_> = (1..=100).map(Plan::new).collect();
         assert_eq!(plans[6], Plan::new(7));
         assert!(plans.iter().all(|plan| plan.steps.iter().all(|(at_ms, _)| *at_ms < plan.end_ms)));
         let words = "ZooKeeper,keeper killed,keeper paused,cut from n1 n2 n3,cut from n2;,block,unblock,kill n,kill-all,pause n,\
-                     stop n,leave n,start n1,start n4,handover";
+                     stop n,leave n,start n1,start n4,handover,power-off,isolate,rename,wipe,release,lose-data,restore";
         for word in words.split(',') {
             assert!(plans.iter().any(|plan| plan.to_string().contains(word)), "{word}");
+        }
+        for expected in [(false, false), (false, true), (true, false), (true, true)] {
+            let mut steps = plans.iter().flat_map(|plan| &plan.steps);
+            assert!(steps.any(|(_, step)| matches!(*step, Step::Install { copies_disk, keeps_name, .. } if (copies_disk, keeps_name) == expected)));
+        }
+        assert_eq!(plans.iter().filter(|plan| plan.change.is_some()).count(), 65);
+        for change in [Change::Rename, Change::Wipe, Change::Replace, Change::Clone] {
+            for may_need_release in [false, true] {
+                let is_covered =
+                    |plan: &Plan| plan.change == Some(change) && plan.may_need_release == may_need_release;
+                assert!(plans.iter().any(is_covered), "{change:?} {may_need_release}");
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! One seeded run: injects the faults of a plan, repairs them, and checks the observations.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -8,6 +9,8 @@ use harness::Interrupt;
 use harness::cluster::{Kind, NodeConfig};
 use nix::sys::signal::Signal;
 
+use super::change::Change;
+use super::operator;
 use super::plan::{NEW_NODE, Outage, Plan, Step, UNDISTURBED_MS};
 use super::site::{Attempt, Site, TOLERANT};
 use crate::node::{PORT, Program};
@@ -25,9 +28,11 @@ const TOLERANCE: &str = "5s";
 const LEASE_MS: u64 = 4_500;
 /// The interval at which the addresses of all nodes are read.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval at which exited daemons are restarted and a release is tried again, while the faults last.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The names of the events that prove that the runs exercise failsafe mode, in the order of [`Outcome::counts`].
-pub(super) const COUNTS: [&str; 7] = [
+pub(super) const COUNTS: [&str; 9] = [
     "services kept beyond the lease",
     "attempts kept beyond the fence by promises",
     "attempts kept by their tolerance",
@@ -35,6 +40,8 @@ pub(super) const COUNTS: [&str; 7] = [
     "replaced attempts",
     "leader changes",
     "joins",
+    "releases during the faults",
+    "recoveries by the command in the status",
 ];
 
 /// The result of a run.
@@ -81,29 +88,37 @@ pub(super) fn run(
     let epoch = |site: &Site| site.status()["leader"]["epoch"].as_u64().unwrap_or_default();
     let first_epoch = epoch(&site);
 
+    let restores = plan.change == Some(Change::Restore);
+    if restores {
+        operator::save_snapshot(&mut site)?;
+    }
+
     begin(&mut site, plan.outage)?;
     let (begun_ns, begun) = (boot_ns(), SystemTime::now());
-    let joins = plan.steps.iter().any(|(_, step)| *step == Step::Start(NEW_NODE));
-    let nodes = NEW_NODE + usize::from(joins);
-    let repairs = [Step::Restore, Step::Unblock].into_iter().chain((0..nodes).map(Step::Start));
-    for (at_ms, step) in plan.steps.iter().copied().chain(repairs.map(|step| (plan.end_ms, step))) {
-        interrupt.sleep(between(boot_ns(), begun_ns + at_ms * MS))?;
-        apply(&mut site, step)?;
+    let releases = inject(&mut site, plan, begun_ns)?;
+    let repaired_ns = repair(&mut site, plan)?;
+    let (mut outcome, mut commands) = (Outcome::default(), BTreeSet::new());
+    let recovered = operator::recover(&mut site, plan, &eyes, &mut commands)?;
+    let with: String = commands.iter().map(|line| format!(" with `{line}`")).collect();
+    match &recovered {
+        Ok(()) => outcome.notes.push(format!("recovered in {:.1?}{with}", between(repaired_ns, boot_ns()))),
+        Err(reason) => outcome.violations.push(format!("no recovery after the repair{with}: {reason}")),
     }
-    let repaired_ns = boot_ns();
-    let recovered = match site.healthy(nodes)? {
-        Ok(()) => site.held(&eyes)?,
-        error => error,
-    };
-    let mut outcome = Outcome::default();
-    outcome.notes.push(format!("recovered in {:.1?}", between(repaired_ns, boot_ns())));
-    outcome
-        .violations
-        .extend(recovered.err().map(|reason| format!("no recovery after the repair: {reason}")));
-    let changes = usize::try_from(epoch(&site).saturating_sub(first_epoch))?;
+    if commands.len() > 1 {
+        outcome.violations.push(format!("the recovery needed more than one command: {commands:?}"));
+    }
+    // A restore skips epochs.
+    let changes = if restores { 0 } else { usize::try_from(epoch(&site).saturating_sub(first_epoch))? };
     let (report, _) = site.finish(&mut outcome.violations)?;
     outcome.has_overlap = report.breaks(Rule::Overlap) || report.breaks(Rule::KeyOverfull);
-    outcome.notes.append(&mut site.exits);
+    if recovered.is_ok() {
+        let healthy = match operator::retire(&mut site, plan)? {
+            Ok(()) => site.held(&eyes)?,
+            error => error,
+        };
+        outcome.violations.extend(healthy.err().map(|reason| format!("not healthy in the end: {reason}")));
+    }
+    outcome.notes.extend(site.exits.iter().cloned());
 
     let (record, attempts) = (eyes.record()?, site.attempts()?);
     for (vip, address) in VIPS.iter().enumerate() {
@@ -118,8 +133,18 @@ pub(super) fn run(
     let (services, promised) = kept(LEASE_MS, FENCE_MS + 1_000);
     outcome.kept_everything = kept(UNDISTURBED_MS, UNDISTURBED_MS - 500) == (ASKED.len(), NEW_NODE);
     let replaced = attempts.iter().filter(|it| !it.is_finished).count();
-    outcome.counts =
-        [services, promised, tolerated(&attempts), takeovers(&record), replaced, changes, usize::from(joins)];
+    let joins = usize::from(plan.in_service.contains(&NEW_NODE));
+    outcome.counts = [
+        services,
+        promised,
+        tolerated(&attempts),
+        takeovers(&record),
+        replaced,
+        changes,
+        joins,
+        releases,
+        commands.len(),
+    ];
 
     let sights = record
         .sights
@@ -143,11 +168,42 @@ fn begin(site: &mut Site, outage: Outage) -> Result<()> {
     }
 }
 
+/// Applies the steps of a plan until its end. Returns the number of nodes that were released.
+fn inject(site: &mut Site, plan: &Plan, begun_ns: u64) -> Result<usize> {
+    let (mut unreleased, mut releases) = (Vec::<String>::new(), 0);
+    for (at_ms, step) in plan.steps.iter().copied().chain([(plan.end_ms, Step::Unblock)]) {
+        let remaining = || between(boot_ns(), begun_ns + at_ms * MS);
+        while remaining() > RETRY_INTERVAL {
+            site.cluster.interrupt.sleep(RETRY_INTERVAL)?;
+            site.supervise()?;
+            let before = unreleased.len();
+            unreleased.retain(|name| !site.succeeds(&["node", "release", name], RETRY_INTERVAL));
+            releases += before - unreleased.len();
+        }
+        site.cluster.interrupt.sleep(remaining())?;
+        if let Step::Release(node) = step {
+            unreleased.push(site.machines[node].name.clone());
+        }
+        apply(site, step)?;
+    }
+    Ok(releases)
+}
+
+/// Ends the outage, reconnects and starts the machines in service, and returns the time.
+fn repair(site: &mut Site, plan: &Plan) -> Result<u64> {
+    apply(site, Step::EndOutage)?;
+    for &node in &plan.in_service {
+        site.isolate(node, false)?;
+        site.start_daemon(node)?;
+    }
+    Ok(boot_ns())
+}
+
 fn apply(site: &mut Site, step: Step) -> Result<()> {
     let cluster = &mut site.cluster;
     let ground = &cluster.ground;
     match step {
-        Step::Restore => {
+        Step::EndOutage => {
             ground.restore_servers()?;
             cluster.servers.spawn()?;
             cluster.servers[0].process.signal(Signal::SIGCONT)
@@ -157,16 +213,27 @@ fn apply(site: &mut Site, step: Step) -> Result<()> {
             ground.net.filter(&ground.nodes[to].0, &[("in", &rule)])
         }
         Step::Unblock => ground.nodes.iter().try_for_each(|(name, _)| ground.net.pass(name)),
-        Step::Kill(node) => cluster.nodes[node].kill(),
-        Step::KillAll(node) => cluster.kill_all(node),
-        Step::Pause(node) => cluster.nodes[node].signal(Signal::SIGSTOP),
-        Step::Stop(node) => cluster.nodes[node].signal(Signal::SIGTERM),
-        Step::Start(node) if site.restart(node)? => site.cluster.nodes[node].signal(Signal::SIGCONT),
-        Step::Start(_) => Ok(()),
+        Step::Kill(node) => site.signal(node, Signal::SIGKILL),
+        Step::KillAll(node) => site.kill_all(node),
+        Step::Pause(node) => site.signal(node, Signal::SIGSTOP),
+        Step::Stop(node) => site.signal(node, Signal::SIGTERM),
+        Step::Start(node) => site.start_daemon(node),
         Step::Handover => {
             site.query(&["cluster", "handover"], Duration::from_secs(1));
             Ok(())
         }
+        Step::PowerOff(node) => site.power_off(node),
+        Step::Isolate(node) => site.isolate(node, true),
+        Step::Rename(node) => site.rename(node),
+        Step::Wipe(node) => site.wipe(node),
+        Step::Install { from, copies_disk, keeps_name } => site.install(from, copies_disk, keeps_name),
+        // The caller repeats the command.
+        Step::Release(_) => Ok(()),
+        Step::LoseData => {
+            removal::remove(cluster.dir.join("keeper"))?;
+            cluster.servers.spawn()
+        }
+        Step::LoadSnapshot => operator::restore_snapshot(site),
     }
 }
 

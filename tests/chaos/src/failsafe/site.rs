@@ -1,5 +1,6 @@
 //! A cluster with virtual IPs and long commands, which both suites use.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::Write as _;
 use std::net::SocketAddrV4;
@@ -13,19 +14,23 @@ use harness::{Interrupt, process};
 use nix::sys::stat::Mode;
 use serde_json::{Value, json};
 
+use super::machines::Machine;
 use super::plan::NEW_NODE;
 use crate::lab::{PEOPLE, ZOOKEEPER_PORT};
 use crate::node::{Node, Program};
 use crate::progress::SCRIPT;
 use crate::tasks::{self, Evidence, Job, Lost, Report, View, facts};
+use crate::time::{between, boot_ns};
 use crate::vips::cluster::{Cluster, Services};
 use crate::vips::ground::{Ground, VIPS};
 use crate::vips::observer::Observer;
 
 /// The timeout of each wait for the cluster. It includes TCP's backoff after a partition.
-const WITHIN: Duration = Duration::from_secs(90);
+pub(super) const WITHIN: Duration = Duration::from_secs(90);
 /// The interval between two queries. Each starts the command line, in up to 16 clusters.
 const QUERY_INTERVAL: Duration = Duration::from_millis(700);
+/// The longest time between two lines of a running attempt, which writes five per second.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// The prefix of the names of tasks with a disconnect tolerance.
 pub(super) const TOLERANT: &str = "tolerant";
 
@@ -43,8 +48,11 @@ pub(super) struct Attempt {
 #[derive(Debug)]
 pub(super) struct Site {
     pub(super) cluster: Cluster,
-    /// The daemons that have exited with an error, and were restarted.
-    pub(super) exits: Vec<String>,
+    pub(super) machines: Vec<Machine>,
+    /// The binary.
+    pub(super) taskd: PathBuf,
+    /// The exits of daemons with an error.
+    pub(super) exits: BTreeSet<String>,
     jobs: Vec<Job>,
 }
 
@@ -68,19 +76,23 @@ impl Site {
             Kind::ZooKeeper => Service::zookeeper(dir, &places, people.clone(), Settings::DEFAULT)?,
         };
         servers.start(interrupt)?;
-        let mut nodes = Vec::new();
+        net.ip("net", "link add br2 type bridge\nlink set br2 up\n")?;
+        let (mut nodes, mut machines) = (Vec::new(), Vec::new());
         for host in &ground.nodes {
             let mut node =
                 Node::prepare(dir, &program, host, Host::on(net, &host.0), servers.hosts(), timing)?;
             node.configure(configure)?;
+            machines.push(Machine::prepare(&mut node, dir)?);
             nodes.push(node);
         }
-        nodes[..NEW_NODE].iter_mut().try_for_each(Node::start)?;
         let addresses = nodes[..NEW_NODE].iter().map(|node| node.listen().to_owned()).collect();
         let client = people.client(&program.taskd, addresses, WITHIN);
         let (dir, interrupt, services) = (dir.to_owned(), interrupt.clone(), Services::Both);
         let cluster = Cluster { dir, timing, nodes, servers, client, interrupt, services, ground };
-        Ok(Self { cluster, exits: Vec::new(), jobs: Vec::new() })
+        let mut site =
+            Self { cluster, machines, taskd: program.taskd, exits: BTreeSet::new(), jobs: Vec::new() };
+        (0..NEW_NODE).try_for_each(|node| site.start_daemon(node))?;
+        Ok(site)
     }
 
     /// Applies the services, and waits until they are held and the tasks are running. A second task waits for each lock.
@@ -177,23 +189,21 @@ impl Site {
         self.query(&["cluster", "status"], Duration::from_secs(10))
     }
 
-    /// Starts a node again if its daemon has exited or was killed, as an init system would. Returns true if it was running.
-    pub(super) fn restart(&mut self, node: usize) -> Result<bool> {
-        let node = &mut self.cluster.nodes[node];
-        if let Some(status) = node.ended()?.filter(|status| !status.success()) {
-            self.exits.push(format!("{} exited ({status})", node.name));
-        }
-        if node.runs() { Ok(true) } else { node.start().map(|()| false) }
+    /// Runs a command and returns true if it succeeds.
+    pub(super) fn succeeds(&self, args: &[&str], within: Duration) -> bool {
+        let client = &self.cluster.client;
+        process::ask(&mut client.command(&client.addresses, args), within).is_some_and(|(code, _)| code == 0)
     }
 
-    /// Repeats `check` until it succeeds, or returns its last complaint at the timeout.
-    fn wait(
+    /// Repeats `check` until it succeeds, or returns its last complaint at the timeout. Supervises the daemons meanwhile.
+    pub(super) fn wait(
         &mut self,
         check: &mut dyn FnMut(&mut Self) -> Result<Result<(), String>>,
     ) -> Result<Result<(), String>> {
         let begun = Instant::now();
         loop {
             self.cluster.interrupt.sleep(QUERY_INTERVAL)?;
+            self.supervise()?;
             let result = check(self)?;
             if result.is_ok() || begun.elapsed() >= WITHIN {
                 return Ok(result);
@@ -201,27 +211,39 @@ impl Site {
         }
     }
 
-    /// Waits until the first `nodes` nodes form a healthy cluster, and all of them are admitted to the roster.
+    /// Waits until the cluster is [healthy](Self::check_healthy).
     pub(super) fn healthy(&mut self, nodes: usize) -> Result<Result<(), String>> {
-        self.wait(&mut |site| {
-            (0..nodes).try_for_each(|node| site.restart(node).map(drop))?;
-            let status = site.status();
-            let failsafe = &status["failsafe"];
-            let counts = [&status["members"], &failsafe["roster"], &failsafe["pending"]];
-            let counts = counts.map(|list| list.as_array().map_or(0, Vec::len));
-            let is_healthy = status["health"] == "healthy" && counts == [nodes, nodes, 0];
-            Ok(if is_healthy { Ok(()) } else { Err(format!("{}; failsafe: {failsafe}", status["summary"])) })
-        })
+        self.wait(&mut |site| Ok(Self::check_healthy(&site.status(), nodes)))
     }
 
-    /// Waits until each configured address is on exactly one node.
+    /// Checks that a status reports a healthy cluster with this number of nodes, all of which are admitted to the roster.
+    pub(super) fn check_healthy(status: &Value, nodes: usize) -> Result<(), String> {
+        let failsafe = &status["failsafe"];
+        let counts = [&status["members"], &failsafe["roster"], &failsafe["pending"]];
+        let counts = counts.map(|list| list.as_array().map_or(0, Vec::len));
+        let is_healthy = status["health"] == "healthy" && counts == [nodes, nodes, 0];
+        if is_healthy { Ok(()) } else { Err(format!("{}; failsafe: {failsafe}", status["summary"])) }
+    }
+
+    /// Waits until the addresses are [held](Self::check_held).
     pub(super) fn held(&mut self, eyes: &Observer) -> Result<Result<(), String>> {
+        self.wait(&mut |site| Ok(site.check_held(eyes)))
+    }
+
+    /// Checks that each configured address is on exactly one machine.
+    pub(super) fn check_held(&self, eyes: &Observer) -> Result<(), String> {
         let mask = self.cluster.services.mask();
-        self.wait(&mut |_| {
-            let wrong = (0..VIPS.len()).find(|vip| mask & (1 << vip) != 0 && eyes.owners(*vip).len() != 1);
-            Ok(wrong
-                .map_or(Ok(()), |vip| Err(format!("{} is on the nodes {:?}", VIPS[vip], eyes.owners(vip)))))
-        })
+        let wrong = (0..VIPS.len()).find(|vip| mask & (1 << vip) != 0 && eyes.owners(*vip).len() != 1);
+        wrong.map_or(Ok(()), |vip| Err(format!("{} is on the machines {:?}", VIPS[vip], eyes.owners(vip))))
+    }
+
+    /// Checks that an attempt is running under each lock.
+    pub(super) fn check_running(&self) -> Result<Result<(), String>> {
+        let (now_ns, mut attempts) = (boot_ns(), self.attempts()?);
+        attempts.retain(|attempt| between(attempt.last_seen_ns, now_ns) <= SILENCE_MAX);
+        let mut locks = self.jobs.iter().flat_map(|job| &job.limits);
+        let idle = locks.find(|(lock, _)| !attempts.iter().any(|attempt| attempt.job.ends_with(lock)));
+        Ok(idle.map_or(Ok(()), |(lock, _)| Err(format!("no task runs under the lock {lock}"))))
     }
 
     /// Returns the attempts that have started so far.

@@ -14,7 +14,6 @@ mod disk;
 mod lab;
 mod network;
 mod oracle;
-pub(crate) mod pace;
 mod play;
 mod record;
 mod report;
@@ -40,7 +39,9 @@ use self::rules::Rule;
 use self::site::Site;
 pub(crate) use self::user::SCRIPT;
 use crate::batch::copy_logs;
+use crate::lateness::Pass;
 use crate::noise::Noise;
+use crate::pace;
 
 /// The sample: for each rule of the product, the bug that disables it, and the case and the check that detect the bug.
 const SAMPLE: [(Bug, &str, Rule); 7] = [
@@ -177,7 +178,7 @@ impl Suite<'_> {
         let work = || {
             let mut site = None;
             while let Some((number, trial)) = next() {
-                let outcome = self.trial(number, trial, &mut site);
+                let outcome = self.trial(number, trial, Pass::First, &mut site);
                 if !self.interrupt.is_set() {
                     println!("{}", lock(&results).add(trial, &outcome));
                 }
@@ -188,11 +189,18 @@ impl Suite<'_> {
                 scope.spawn(work);
             }
         });
-        results.into_inner().unwrap_or_default().finish(begun.elapsed(), self.logs)
+        let mut results = results.into_inner().unwrap_or_default();
+        for (number, trial) in (trials.len()..).zip(results.inconclusive()) {
+            if pace::admit_repetition(&trial.to_string(), self.interrupt).is_err() {
+                break;
+            }
+            println!("{}", results.add(&trial, &self.trial(number, &trial, Pass::Repeat, &mut None)));
+        }
+        results.finish(begun.elapsed(), self.logs)
     }
 
     /// Runs a trial on the site in `spare` or on a new one. Leaves the site there unless the fault may still be in effect.
-    fn trial(&self, number: usize, trial: &Trial, spare: &mut Option<Site>) -> Result<Outcome> {
+    fn trial(&self, number: usize, trial: &Trial, pass: Pass, spare: &mut Option<Site>) -> Result<Outcome> {
         let mut options = self.options.clone();
         if let Some((bug, _)) = trial.bug {
             options.failpoints = format!("plant:{}", bug.name());
@@ -204,7 +212,7 @@ impl Suite<'_> {
         let outcome = site.net.on(Peer::Client.name(), || {
             let name = format!("case-{number}");
             let mut lab = Lab::prepare(&name, trial.case, &options, &site, self.scratch, self.interrupt)?;
-            let outcome = play::play(trial.case, &mut lab, options.fence(), &self.noise);
+            let outcome = play::play(trial.case, &mut lab, options.fence(), &self.noise, pass);
             let passed = outcome.as_ref().is_ok_and(|outcome| trial.passed(outcome));
             if options.keep_logs.is_some() || !passed && !self.interrupt.is_set() {
                 let logs = self.logs.join(trial.to_string().replace(['/', ' '], "_"));

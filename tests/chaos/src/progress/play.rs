@@ -14,6 +14,7 @@ use super::record::Record;
 use super::rules::{Rule, Rules, Violation};
 use super::user::{User, Work};
 use crate::history::Timing;
+use crate::lateness::Pass;
 use crate::noise::Noise;
 use crate::tasks::facts;
 use crate::time::{between, boot_ns};
@@ -41,6 +42,8 @@ const OVERLOAD: f64 = 0.8;
 pub(super) struct Outcome {
     pub(super) record: Record,
     pub(super) violations: Vec<Violation>,
+    /// Time bounds that were missed by no more than the pauses of the machine.
+    pub(super) inconclusive: Vec<Violation>,
     /// Time from the healing until every node was healthy and had run a task.
     pub(super) recovery: Duration,
     /// Time that the machine lost during the fault.
@@ -59,7 +62,7 @@ fn duration(case: Case, fence: Duration) -> Duration {
 }
 
 /// Runs a case. The calling thread must be on the client's host.
-pub(super) fn play(case: Case, lab: &mut Lab, fence: Duration, noise: &Noise) -> Result<Outcome> {
+pub(super) fn play(case: Case, lab: &mut Lab, fence: Duration, noise: &Noise, pass: Pass) -> Result<Outcome> {
     let mut user = User::new(lab)?;
     start(lab, &mut user)?;
     lab.inject()?;
@@ -77,14 +80,16 @@ pub(super) fn play(case: Case, lab: &mut Lab, fence: Duration, noise: &Noise) ->
 
     let record = Record::collect(&user, &views, (&lab.histories(), TIMING), (begun_ns, healed_ns))?;
     let instant = |seconds: f64| begun_ns + (seconds * 1e9) as u64;
-    let lost = |from, to| noise.paused(instant(from), instant(to)).as_secs_f64();
+    let lost = |from, to| match pass {
+        Pass::First => noise.paused(instant(from), instant(to)).as_secs_f64(),
+        Pass::Repeat => 0.0,
+    };
     let expected = oracle::expect(case);
     let rules =
         Rules { case, expected: &expected, record: &record, fence_s: fence.as_secs_f64(), lost: &lost };
     let mut violations = rules.check();
-    let strict = Rules { lost: &|_, _| 0.0, ..rules }.check();
-    let excused = strict.iter().filter(|found| violations.iter().all(|other| other.rule != found.rule));
-    notes.extend(excused.map(|found| format!("{:?} is excused by the lost time", found.rule)));
+    let mut inconclusive = Rules { lost: &|_, _| 0.0, ..rules }.check();
+    inconclusive.retain(|found| violations.iter().all(|other| other.rule != found.rule));
     violations.extend(recovered.and(finished).err().map(|text| Violation {
         rule: Rule::Recovery,
         text: format!("{:.0?} after the healing, {text}", between(healed_ns, boot_ns())),
@@ -100,7 +105,7 @@ pub(super) fn play(case: Case, lab: &mut Lab, fence: Duration, noise: &Noise) ->
         lab.cluster.dir().join("timeline"),
         format!("{case}: {expected}\n{found}began at {begun}; {record}"),
     )?;
-    Ok(Outcome { record, violations, recovery, lost: noise.paused(begun_ns, healed_ns), notes })
+    Ok(Outcome { record, violations, inconclusive, recovery, lost: noise.paused(begun_ns, healed_ns), notes })
 }
 
 /// Starts the nodes one by one, which fixes their roles, and a long task on each.

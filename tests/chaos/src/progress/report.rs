@@ -17,6 +17,7 @@ pub(super) const HEADER: &str = "case                                 first star
 #[derive(Debug, Default)]
 pub struct ProgressResults {
     cases: usize,
+    inconclusive: Vec<Trial>,
     failed: Vec<String>,
     violations: Vec<String>,
     summary: String,
@@ -33,8 +34,20 @@ impl ProgressResults {
         &self.summary
     }
 
-    /// Counts a case and returns its lines.
+    /// Returns the inconclusive trials so far, which have to be repeated.
+    pub(super) fn inconclusive(&self) -> Vec<Trial> {
+        self.inconclusive.clone()
+    }
+
+    /// Counts a case and returns its lines. An inconclusive case counts when it is repeated.
     pub(super) fn add(&mut self, trial: &Trial, outcome: &Result<Outcome>) -> String {
+        if let Some(outcome) = outcome.as_ref().ok().filter(|outcome| trial.is_inconclusive(outcome)) {
+            self.inconclusive.push(*trial);
+            return outcome
+                .inconclusive
+                .iter()
+                .fold(line(trial, outcome), |line, late| format!("{line}\n    {late}"));
+        }
         self.cases += 1;
         let (mut line, details) = match outcome {
             Ok(outcome) => {
@@ -63,6 +76,10 @@ impl ProgressResults {
         self.violations.sort();
         self.summary =
             format!("{} of {} cases passed in {took:.0?}", self.cases - self.failed.len(), self.cases);
+        if !self.inconclusive.is_empty() {
+            let _ =
+                write!(self.summary, "; {} were inconclusive and repeated alone", self.inconclusive.len());
+        }
         if !self.failed.is_empty() {
             let (logs, failed) = (logs.display(), self.failed.join(","));
             let _ =
@@ -79,6 +96,7 @@ fn line(trial: &Trial, outcome: &Outcome) -> String {
     let longest =
         record.stream().map(|task| task.started().min(record.healed) - task.submitted).fold(0.0, f64::max);
     let verdict = match (trial.bug, trial.passed(outcome)) {
+        _ if trial.is_inconclusive(outcome) => "INCONCLUSIVE".to_owned(),
         (None, true) => "ok".to_owned(),
         (None, false) => "FAILED".to_owned(),
         (Some((bug, _)), true) => format!("detected {}", bug.name()),
@@ -100,7 +118,15 @@ impl Trial {
     pub(super) fn passed(&self, outcome: &Outcome) -> bool {
         match self.bug {
             Some((_, rule)) => outcome.violations.iter().any(|violation| violation.rule == rule),
-            None => outcome.violations.is_empty(),
+            None => outcome.violations.is_empty() && outcome.inconclusive.is_empty(),
+        }
+    }
+
+    /// Returns whether the verdict depends on a time bound that was missed while the machine was paused.
+    fn is_inconclusive(&self, outcome: &Outcome) -> bool {
+        match self.bug {
+            Some((_, rule)) => outcome.inconclusive.iter().any(|late| late.rule == rule),
+            None => outcome.violations.is_empty() && !outcome.inconclusive.is_empty(),
         }
     }
 }
@@ -109,5 +135,32 @@ impl fmt::Display for Trial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.case)?;
         self.bug.map_or(Ok(()), |(bug, _)| write!(f, " with {}", bug.name()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::case::Case;
+    use super::super::record::Record;
+    use super::super::rules::{Rule, Violation};
+    use super::*;
+
+    #[test]
+    fn an_inconclusive_case_counts_with_the_verdict_of_its_repetition() {
+        let trial = Trial { case: Case::named("leader-zookeeper/out/mtu").unwrap(), bug: None };
+        let late = || vec![Violation { rule: Rule::Progress, text: String::new() }];
+        let outcome = |violations, inconclusive| {
+            let (record, zero) = (Record::default(), Duration::ZERO);
+            Ok(Outcome { record, violations, inconclusive, recovery: zero, lost: zero, notes: Vec::new() })
+        };
+        for (violations, summary) in [(Vec::new(), "1 of 1 cases"), (late(), "0 of 1 cases")] {
+            let mut results = ProgressResults::default();
+            assert!(results.add(&trial, &outcome(Vec::new(), late())).contains("INCONCLUSIVE"));
+            assert_eq!(results.inconclusive(), [trial]);
+            results.add(&trial, &outcome(violations.clone(), Vec::new()));
+            let results = results.finish(Duration::ZERO, Path::new("logs"));
+            assert_eq!(results.violations().len(), violations.len());
+            assert!(results.summary().starts_with(summary), "{}", results.summary());
+        }
     }
 }

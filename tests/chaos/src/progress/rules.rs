@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_is_excused_only_by_the_machine_or_by_the_lack_of_a_possible_leader() {
+    fn a_stall_is_a_violation_unless_the_machine_was_paused_or_no_leader_is_possible() {
         let stalled =
             of(&[task(Work::Large, Peer::Third, 1.0, 23.0), task(Work::Small, Peer::Third, 2.0, 2.0)]);
         assert_eq!(broken("leader-zookeeper/out/mtu", stalled.clone(), 1.0), [Rule::Progress]);

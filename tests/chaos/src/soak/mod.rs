@@ -241,6 +241,7 @@ fn conclude(
     for (name, _) in counts.iter().filter(|(_, count)| *count == 0) {
         journal.violation(format!("Stalled: the run had no {name}"));
     }
+    journal.tolerate("repeat the inconclusive stops", site.repeat_stops(journal));
     let levels = &lock(&monitor.resources).levels;
     for name in
         ["n1 memory (MiB)", "ZooKeeper znodes"].into_iter().filter(|name| levels.latest(name).is_nan())

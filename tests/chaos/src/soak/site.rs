@@ -17,8 +17,10 @@ use serde_json::Value;
 use super::journal::Journal;
 use crate::history::STOP_MAX;
 use crate::lab::{Lab, PEOPLE, ZOOKEEPER_PORT};
+use crate::lateness::{Lateness, Pass};
 use crate::node::{Node, Program};
 use crate::noise::Noise;
+use crate::pace;
 use crate::time::boot_ns;
 use crate::vips::DEFAULT;
 use crate::vips::cluster::Services;
@@ -60,6 +62,9 @@ pub(super) struct Site {
     token_hash: String,
     new_release: PathBuf,
     noise: Noise,
+    pass: Pass,
+    /// The stops that were late while the machine was paused, with their nodes.
+    inconclusive: Vec<(usize, Signal)>,
 }
 
 impl Site {
@@ -110,6 +115,8 @@ impl Site {
             token_hash,
             new_release,
             noise: Noise::start(),
+            pass: Pass::First,
+            inconclusive: Vec::new(),
         };
         site.apply("")?;
         site.eventually(|| site.healthy())?;
@@ -256,21 +263,39 @@ impl Site {
     }
 
     /// Stops a node and checks the shutdown. SIGTERM leaves its commands running, and SIGINT terminates them.
-    pub(super) fn stop(&mut self, node: usize, signal: Signal, journal: &Journal) -> Result<()> {
-        let (node, at_ns, begun) = (&mut self.lab.nodes[node], boot_ns(), Instant::now());
+    pub(super) fn stop(&mut self, index: usize, signal: Signal, journal: &Journal) -> Result<()> {
+        let (node, at_ns, begun) = (&mut self.lab.nodes[index], boot_ns(), Instant::now());
         node.signal(signal)?;
         let stopped = node.wait(at_ns, begun)?;
         let (name, took) = (&node.name, stopped.took);
         journal.note(&format!("{name} stopped {took:.2?} after {signal}"));
         self.slowest_stop = self.slowest_stop.max(took);
-        if took > STOP_MAX + STOP_ALLOWANCE + self.noise.paused(at_ns, boot_ns()) {
-            journal.violation(format!("Stop: {name} took {took:.2?} to stop after {signal}"));
+        let (mut lateness, lost) = (Lateness::new(self.pass), self.noise.paused(at_ns, boot_ns()));
+        if let Some(text) =
+            lateness.check(&format!("Stop: {signal} for {name}"), took, STOP_MAX + STOP_ALLOWANCE, lost)
+        {
+            journal.violation(text);
         }
+        self.inconclusive.extend(lateness.is_inconclusive().then_some((index, signal)));
         if let Some(status) = stopped.status.filter(|status| !status.success()) {
             journal.violation(format!("Stop: {name} exited ({status}) {took:.2?} after {signal}"));
         }
         if signal == Signal::SIGINT && !stopped.left.is_empty() {
             journal.violation(format!("Stop: {name} left processes behind: {}", stopped.left.join(", ")));
+        }
+        Ok(())
+    }
+
+    /// Repeats each inconclusive stop. Call this after the load has ended.
+    pub(super) fn repeat_stops(&mut self, journal: &Journal) -> Result<()> {
+        self.pass = Pass::Repeat;
+        for (node, signal) in std::mem::take(&mut self.inconclusive) {
+            self.wait_healthy(journal)?;
+            pace::admit_repetition(
+                &format!("{signal} for {}", self.lab.nodes[node].name),
+                &self.lab.interrupt,
+            )?;
+            self.stop(node, signal, journal)?;
         }
         Ok(())
     }

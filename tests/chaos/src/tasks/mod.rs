@@ -23,6 +23,7 @@ pub mod pipelines;
 mod purged;
 pub(crate) mod workload;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -37,10 +38,11 @@ use serde::Deserialize;
 
 use crate::history::{self, Timing};
 use crate::lab::Lab;
-use crate::machine;
+use crate::lateness::{Lateness, Pass, WAIT_FACTOR};
 use crate::node::Program;
 use crate::noise::Noise;
 use crate::time::{between, boot_ns};
+use crate::{machine, pace};
 
 use fault::FaultSchedule;
 use workload::{Shared, Workload};
@@ -57,7 +59,7 @@ const TIMING: Timing = Timing {
     margin: Duration::from_millis(600),
     tick: Duration::from_millis(500),
 };
-/// No task may take longer than this from the last fault on, beyond what its own job takes and this machine loses.
+/// No task may take longer than this from the last fault on, beyond what its own job takes.
 const STUCK: Duration = Duration::from_secs(30);
 /// Time that the longest chain of jobs takes by itself: delays, pauses between attempts, and the attempts.
 const OWN_WORK: Duration = Duration::from_secs(20);
@@ -117,7 +119,26 @@ impl TaskResults {
 /// # Errors
 /// The cluster could not be brought up or taken down, or somebody pressed Ctrl-C ([`Interrupted`](crate::Interrupted)).
 pub fn run(options: &Options) -> Result<TaskResults> {
-    in_scratch_dir(options, &play)
+    repeated_if_late(options, play)
+}
+
+/// Runs a suite whose only case is the whole run, and repeats it if it is inconclusive.
+fn repeated_if_late(
+    options: &Options,
+    play: fn(&Options, &Program, &Path, &Interrupt, &mut Lateness) -> Result<TaskResults>,
+) -> Result<TaskResults> {
+    let lateness = RefCell::new(Lateness::new(Pass::First));
+    let play: Suite<'_> = &|options, program, dir, interrupt| {
+        play(options, program, dir, interrupt, &mut lateness.borrow_mut())
+    };
+    let results = in_scratch_dir(options, play)?;
+    if !results.violations.is_empty() || !lateness.replace(Lateness::new(Pass::Repeat)).is_inconclusive() {
+        return Ok(results);
+    }
+    in_scratch_dir(options, &|options, program, dir, interrupt| {
+        pace::admit_repetition(&format!("seed {}", options.seed), interrupt)?;
+        play(options, program, dir, interrupt)
+    })
 }
 
 /// A suite, which receives its temporary directory.
@@ -152,7 +173,13 @@ pub(crate) fn in_scratch_dir(options: &Options, play: Suite<'_>) -> Result<TaskR
     played
 }
 
-fn play(options: &Options, program: &Program, dir: &Path, interrupt: &Interrupt) -> Result<TaskResults> {
+fn play(
+    options: &Options,
+    program: &Program,
+    dir: &Path,
+    interrupt: &Interrupt,
+    lateness: &mut Lateness,
+) -> Result<TaskResults> {
     let noise = Noise::start();
     let begun = Instant::now();
     let say = |text: &str| println!("{:>7.1} s  {text}", begun.elapsed().as_secs_f64());
@@ -170,10 +197,7 @@ fn play(options: &Options, program: &Program, dir: &Path, interrupt: &Interrupt)
     let mut random = StdRng::seed_from_u64(options.seed);
     let mut schedule = FaultSchedule::new(&options.only);
     while !workload.shared.is_done() {
-        let Some(leader) = leader(&lab, &noise)? else {
-            violations.push(format!("nobody led for {STUCK:?} although nothing was the matter"));
-            break;
-        };
+        let Some(leader) = leader(&lab, &noise, lateness, &mut violations)? else { break };
         lab.interrupt.sleep(Duration::from_millis(random.random_range(500..PEACE_MS_MAX)))?;
         list(&lab.client, &workload.shared);
         let fault = schedule.deal(&mut random);
@@ -196,7 +220,9 @@ fn play(options: &Options, program: &Program, dir: &Path, interrupt: &Interrupt)
     }
     let healed_ns = boot_ns();
     say("the last fault is over, and nobody submits any more");
-    let drained = drained(&mut lab, &mut workload, &noise, healed_ns, &mut violations)?;
+    let drained = drained(&mut lab, &mut workload, healed_ns, &mut violations)?;
+    let lost = noise.within(healed_ns, boot_ns());
+    violations.extend(lateness.check("Stuck: finishing all tasks", drained, STUCK + OWN_WORK, lost));
     say(&format!("everything is over {drained:.1?} after the last fault"));
     if let Some(lister) = lister {
         drop(lister);
@@ -238,20 +264,32 @@ fn play(options: &Options, program: &Program, dir: &Path, interrupt: &Interrupt)
     Ok(TaskResults { violations, table: format!("{table}\n{summary}") })
 }
 
-/// The index of the node that leads, once one does.
-fn leader(lab: &Lab, noise: &Noise) -> Result<Option<usize>> {
+/// Waits for a leader and returns its index. Adds a violation if there is none in time.
+fn leader(
+    lab: &Lab,
+    noise: &Noise,
+    lateness: &mut Lateness,
+    violations: &mut Vec<String>,
+) -> Result<Option<usize>> {
     let from = boot_ns();
     loop {
         lab.interrupt.check()?;
         let status = lab.client.status().ok();
+        let took = between(from, boot_ns());
         let led = status.as_ref().and_then(|status| status.leader.as_ref().filter(|leader| leader.serving));
         if let Some(led) = led
             && let Some(index) = lab.nodes.iter().position(|node| node.name == led.node)
         {
+            violations.extend(lateness.check(
+                "Stuck: the election of a leader",
+                took,
+                STUCK,
+                noise.within(from, boot_ns()),
+            ));
             return Ok(Some(index));
         }
-        let now = boot_ns();
-        if between(from, now) > STUCK + noise.within(from, now) {
+        if took > STUCK * WAIT_FACTOR {
+            violations.push(format!("Stuck: no node has led for {took:.0?} without a fault"));
             return Ok(None);
         }
         std::thread::sleep(POLL);
@@ -302,7 +340,6 @@ fn list(client: &Client, shared: &Shared) {
 fn drained(
     lab: &mut Lab,
     workload: &mut Workload,
-    noise: &Noise,
     healed_ns: u64,
     violations: &mut Vec<String>,
 ) -> Result<Duration> {
@@ -334,13 +371,11 @@ fn drained(
             workload.shared.seen(found);
         }
         let open = workload.shared.open();
-        let now = boot_ns();
-        let took = between(healed_ns, now);
+        let took = between(healed_ns, boot_ns());
         if open.is_empty() && workload.is_over() {
             return Ok(took);
         }
-        let lost = noise.within(healed_ns, now);
-        if !late && took > STUCK + OWN_WORK + lost {
+        if !late && took > (STUCK + OWN_WORK) * WAIT_FACTOR {
             late = true;
             for view in open.iter().take(10) {
                 let args = ["task", "why", &view.id];
@@ -348,14 +383,15 @@ fn drained(
                 let why = process::ask(&mut command, STUCK).map(|(_, text)| text).unwrap_or_default();
                 let name = view.spec.name.as_deref().unwrap_or_default();
                 violations.push(format!(
-                    "Stuck: {name} ({}) is {} {took:.0?} after the last fault, in which this machine lost {lost:.0?}: {}",
+                    "Stuck: {name} ({}) is {} {took:.0?} after the last fault: {}",
                     view.id,
                     view.state,
                     why.trim()
                 ));
             }
         }
-        if took > GIVE_UP + lost {
+        if took > GIVE_UP {
+            violations.push(format!("Stuck: the workload has not finished {took:.0?} after the last fault"));
             workload.give_up();
             return Ok(took);
         }

@@ -12,8 +12,8 @@
 //! notes every hardware address that answers; and the nodes' address tables are read every 5 ms. In each run
 //!
 //! - no two nodes ever have an address, whether both are heard or not;
-//! - a client's gap, and the time until the addresses are gone, are within what `docs/concepts/virtual-ips.md` promises (`scenario`), except for
-//!   what this machine itself lost in that time;
+//! - a client's gap, and the time until the addresses are gone, are within what `docs/concepts/virtual-ips.md` promises (`scenario`); a run
+//!   that is late on a loaded machine is repeated alone;
 //! - a service that nothing was done to does not notice;
 //! - no black hole follows the healing, nobody takes back what another has, and nothing is left behind.
 //!
@@ -36,18 +36,21 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
-use harness::{Interrupt, Interrupted, process};
+use harness::{Interrupt, Interrupted, lock, process};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::history::Timing;
+use crate::lateness::Pass;
 use crate::noise::Noise;
+use crate::pace;
 
 use cluster::Cluster;
 use ground::{Ground, VIPS};
@@ -60,6 +63,8 @@ pub use scenario::Scenario;
 
 /// Longest that a fault lasts after another node has taken over.
 const HOLD_MS_MAX: u64 = 700;
+/// The offset of the number of a stage that repeats runs from the number of their first stage.
+const REPEAT_OFFSET: usize = 100;
 /// keepalived's adverts that are compared.
 const ADVERTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(50)];
 
@@ -124,6 +129,8 @@ struct Stage {
     number: usize,
     side: Sided,
     scenarios: Vec<Scenario>,
+    /// The hold time of each scenario, if the stage repeats inconclusive runs.
+    repeated: Vec<Duration>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -138,6 +145,8 @@ struct Bench<'a> {
     scratch: PathBuf,
     taskd: PathBuf,
     noise: Noise,
+    /// The stages that repeat inconclusive runs.
+    repeats: Mutex<Vec<Stage>>,
     interrupt: Interrupt,
 }
 
@@ -152,7 +161,14 @@ pub fn run(options: &Options) -> Result<VipResults> {
     let base = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
     let scratch = base.join(format!("faults-{}", std::process::id()));
     fs::create_dir_all(&scratch).with_context(|| format!("failed to create {}", scratch.display()))?;
-    let bench = Bench { options, taskd: scratch.join("taskd"), scratch, noise: Noise::start(), interrupt };
+    let bench = Bench {
+        options,
+        taskd: scratch.join("taskd"),
+        scratch,
+        noise: Noise::start(),
+        repeats: Mutex::default(),
+        interrupt,
+    };
     if let Some(taskd) = &options.taskd {
         // Another build in the same folder must not swap the program under the clusters.
         fs::copy(taskd, &bench.taskd).with_context(|| format!("failed to copy {}", taskd.display()))?;
@@ -184,7 +200,7 @@ fn stages(options: &Options) -> Vec<Vec<Stage>> {
     let mut number = 0;
     let mut stage = |side, scenarios| {
         number += 1;
-        Stage { number, side, scenarios }
+        Stage { number, side, scenarios, repeated: Vec::new() }
     };
     let Some(rounds) = options.compare else {
         let kinds = options.chosen(Scenario::value_variants());
@@ -230,6 +246,12 @@ impl Bench<'_> {
                 return Err(first);
             }
             done.into_iter().flatten().for_each(|part| results.merge(part));
+        }
+        let repeats = std::mem::take(&mut *lock(&self.repeats));
+        for stage in repeats {
+            let names: Vec<_> = stage.scenarios.iter().map(|scenario| scenario.name()).collect();
+            pace::admit_repetition(&names.join(", "), &self.interrupt)?;
+            results.merge(self.stage(&stage)?);
         }
         Ok(results)
     }
@@ -300,12 +322,16 @@ impl Bench<'_> {
         let seed = self.options.seed.wrapping_mul(1_000_003).wrapping_add(stage.number as u64);
         let mut random = StdRng::seed_from_u64(seed);
         let name = side.name();
+        let pass = if stage.repeated.is_empty() { Pass::First } else { Pass::Repeat };
+        let mut inconclusive = Vec::new();
         for (run, scenario) in (1..).zip(&stage.scenarios) {
             self.interrupt.check()?;
             let begun = Instant::now();
             let hold = Duration::from_millis(random.random_range(0..HOLD_MS_MAX));
+            let hold = stage.repeated.get(run - 1).copied().unwrap_or(hold);
             self.interrupt.sleep(Duration::from_millis(random.random_range(0..300)))?;
-            let outcome = play::play(side, *scenario, eyes, hold, &self.noise)?;
+            let outcome = play::play(side, *scenario, eyes, hold, &self.noise, pass)?;
+            inconclusive.extend(outcome.is_inconclusive.then_some((*scenario, hold)));
             println!("{} ({:.1} s)", line(&name, run, &outcome), begun.elapsed().as_secs_f64());
             after(side, run, &outcome)?;
             results.add(
@@ -313,6 +339,15 @@ impl Bench<'_> {
                 &format!("seed {} {name} run {run} {}", self.options.seed, scenario.name()),
                 outcome,
             );
+        }
+        if !inconclusive.is_empty() {
+            let (scenarios, repeated) = inconclusive.into_iter().unzip();
+            lock(&self.repeats).push(Stage {
+                number: stage.number + REPEAT_OFFSET,
+                side: stage.side,
+                scenarios,
+                repeated,
+            });
         }
         Ok(())
     }
@@ -346,8 +381,8 @@ fn line(side: &str, run: usize, outcome: &Outcome) -> String {
             text += &format!(", {what} {}", ms(time));
         }
     }
-    if let Some(lost) = outcome.excused {
-        text += &format!("; late, and this machine lost {}", ms(lost));
+    if outcome.is_inconclusive {
+        text += "; inconclusive";
     }
     for violation in &outcome.violations {
         text += &format!("\n  VIOLATION: {violation}\n ");

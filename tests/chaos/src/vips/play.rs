@@ -9,6 +9,7 @@ use super::ground::{ASKED, FIRST, Ground, VIPS};
 use super::observer::Observer;
 use super::record::{Gap, Record};
 use super::scenario::{BLACK_HOLE, Bounds, Scenario};
+use crate::lateness::{Lateness, Pass};
 use crate::noise::Noise;
 use crate::time::{between, boot_ns};
 
@@ -78,8 +79,8 @@ pub(crate) struct Outcome {
     pub(crate) back: Option<Duration>,
     /// The longest time without an answer that began after the healing.
     pub(crate) black_hole: Duration,
-    /// Time that this machine itself lost, if a bound was exceeded.
-    pub(crate) excused: Option<Duration>,
+    /// True if a bound was missed on a loaded machine, so that the run has to be repeated.
+    pub(crate) is_inconclusive: bool,
     pub(crate) violations: Vec<String>,
 }
 
@@ -90,6 +91,7 @@ pub(crate) fn play(
     eyes: &Observer,
     hold: Duration,
     noise: &Noise,
+    pass: Pass,
 ) -> Result<Outcome> {
     if let Err(last) = side.settle(eyes)? {
         anyhow::bail!("{} is not whole before {}: {last}", side.name(), scenario.name());
@@ -109,10 +111,17 @@ pub(crate) fn play(
         side.interrupt().until(Duration::from_secs(15), || Ok(eyes.steady(*vip, STEADY)))?;
     }
     let record = eyes.record()?;
-    Ok(judge(side, scenario, &played, &record, noise))
+    Ok(judge(side, scenario, &played, &record, noise, pass))
 }
 
-fn judge(side: &dyn Side, scenario: Scenario, played: &Played, record: &Record, noise: &Noise) -> Outcome {
+fn judge(
+    side: &dyn Side,
+    scenario: Scenario,
+    played: &Played,
+    record: &Record,
+    noise: &Noise,
+    pass: Pass,
+) -> Outcome {
     let bounds = side.bounds(scenario);
     let Played { fault_ns, healed_ns, victim, .. } = *played;
     let first = ASKED[0];
@@ -138,7 +147,7 @@ fn judge(side: &dyn Side, scenario: Scenario, played: &Played, record: &Record, 
             Scenario::AddressRemoved => Some(record.lacked(victim, FIRST, fault_ns, healed_ns)),
             _ => back(&record.gaps(first), healing_ns, played.repair_ns.unwrap_or(healed_ns), healed_ns),
         },
-        excused: None,
+        is_inconclusive: false,
         violations: played.wrong.clone(),
     };
     let Some(bounds) = bounds else { return outcome };
@@ -155,35 +164,22 @@ fn judge(side: &dyn Side, scenario: Scenario, played: &Played, record: &Record, 
         record.longest(ASKED[1], fault_ns, healing_ns)
     };
     let timed = [
-        ("a client heard nothing", Some(outcome.gap), bounds.gap, fault_ns),
-        ("the addresses were gone", outcome.gone, bounds.gone, gone_from_ns),
-        ("somebody answered again", outcome.back, bounds.back, healed_ns),
+        ("the gap for a client", Some(outcome.gap), bounds.gap, fault_ns),
+        ("the removal of the addresses", outcome.gone, bounds.gone, gone_from_ns),
+        ("the return of the addresses", outcome.back, bounds.back, healed_ns),
         ("a black hole after the healing", Some(outcome.black_hole), Some(BLACK_HOLE), healed_ns),
-        (
-            "a client of the service that nothing was done to heard nothing",
-            Some(bystander),
-            Some(BLACK_HOLE),
-            fault_ns,
-        ),
+        ("the gap for a client of the unaffected service", Some(bystander), Some(BLACK_HOLE), fault_ns),
     ];
+    let mut lateness = Lateness::new(pass);
     for (what, took, bound, from_ns) in timed {
         let Some(bound) = bound else { continue };
         let Some(took) = took else {
             outcome.violations.push(format!("{what}: never"));
             continue;
         };
-        if took <= bound {
-            continue;
-        }
-        let lost = lost(took, from_ns);
-        if took <= bound + lost {
-            outcome.excused = Some(outcome.excused.unwrap_or_default().max(lost));
-        } else {
-            outcome
-                .violations
-                .push(format!("{what}: {took:.3?}, bound {bound:.3?}, this machine lost {lost:.3?}"));
-        }
+        outcome.violations.extend(lateness.check(what, took, bound, lost(took, from_ns)));
     }
+    outcome.is_inconclusive = lateness.is_inconclusive();
     outcome
 }
 

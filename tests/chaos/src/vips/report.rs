@@ -56,7 +56,7 @@ struct Row {
     black_hole: Option<Figure>,
     back: Option<Figure>,
     back_bound_ms: Option<f64>,
-    excused: usize,
+    inconclusive: usize,
     violations: Vec<String>,
 }
 
@@ -113,7 +113,7 @@ impl VipResults {
                     black_hole: figure(&|one| Some(one.black_hole)),
                     back: figure(&|one| one.back),
                     back_bound_ms: bounds.back.map(ms),
-                    excused: outcomes.iter().filter(|one| one.excused.is_some()).count(),
+                    inconclusive: outcomes.iter().filter(|one| one.is_inconclusive).count(),
                     violations: outcomes.iter().flat_map(|one| one.violations.clone()).collect(),
                 });
             }
@@ -144,7 +144,7 @@ impl VipResults {
                 "black hole",
                 "back",
                 "bound",
-                "late",
+                "inconclusive",
             ]
             .map(str::to_owned),
         ];
@@ -169,7 +169,7 @@ impl VipResults {
                     Figure::text(row.black_hole),
                     Figure::text(row.back),
                     bound(row.back_bound_ms),
-                    row.excused.to_string(),
+                    row.inconclusive.to_string(),
                 ]);
             }
         }
@@ -178,7 +178,7 @@ impl VipResults {
         let ours = || all().filter(|one| one.bounds.is_some());
         let _ = write!(
             text,
-            "late: later than the bound by no more than what this machine lost in that time\n\
+            "inconclusive: late on a loaded machine; the repetition alone decides, and counts as another run\n\
              {} runs of taskd: two nodes answered for {:?} at most, two had an address for {:?} at most; {} violations",
             ours().count(),
             ours().map(|one| one.dual).max().unwrap_or_default(),
@@ -292,7 +292,7 @@ mod tests {
             overlap: Duration::ZERO,
             black_hole: Duration::ZERO,
             back: None,
-            excused: None,
+            is_inconclusive: false,
             violations: violations.iter().map(|text| (*text).to_owned()).collect(),
         }
     }

@@ -24,6 +24,7 @@ use super::fault::FaultSchedule;
 use super::{GIVE_UP, Options, PEACE_MS_MAX, STUCK, ScheduleView, TIMING, TaskResults, purged};
 use crate::history;
 use crate::lab::{Lab, PEOPLE_ADDRESS};
+use crate::lateness::Lateness;
 use crate::node::Program;
 use crate::noise::Noise;
 
@@ -35,10 +36,16 @@ const SCHEDULES: [(&str, u64, bool); 2] = [("every-tick", 2, true), ("serial", 3
 /// # Errors
 /// The cluster cannot be started or queried, or the suite is [interrupted](crate::Interrupted).
 pub fn run(options: &Options) -> Result<TaskResults> {
-    super::in_scratch_dir(options, &play)
+    super::repeated_if_late(options, play)
 }
 
-fn play(options: &Options, program: &Program, dir: &Path, interrupt: &Interrupt) -> Result<TaskResults> {
+fn play(
+    options: &Options,
+    program: &Program,
+    dir: &Path,
+    interrupt: &Interrupt,
+    lateness: &mut Lateness,
+) -> Result<TaskResults> {
     let begun = Instant::now();
     let mut lab = Lab::start(1, dir, program, TIMING, interrupt)?;
     let webhook = Receiver::bind(&lab, PEOPLE_ADDRESS, receiver::http)?;
@@ -54,7 +61,7 @@ fn play(options: &Options, program: &Program, dir: &Path, interrupt: &Interrupt)
         scope.spawn(|| webhook.serve(options.seed, &stop_receiving));
         scope.spawn(|| mail.serve(!options.seed, &stop_receiving));
         let resumer = scope.spawn(|| resume(&client, dir, &resumed, &stop_resuming));
-        let faults = inject(&mut lab, options, &mut violations)?;
+        let faults = inject(&mut lab, options, lateness, &mut violations)?;
         stop_resuming.set();
         // A panic has already been printed.
         let _ = resumer.join();
@@ -116,15 +123,21 @@ impl Drop for StopOnDrop<'_> {
 }
 
 /// Injects one fault at a time until enough runs have started, and returns the number of faults.
-fn inject(lab: &mut Lab, options: &Options, violations: &mut Vec<String>) -> Result<usize> {
+fn inject(
+    lab: &mut Lab,
+    options: &Options,
+    lateness: &mut Lateness,
+    violations: &mut Vec<String>,
+) -> Result<usize> {
     let (noise, mut random) = (Noise::start(), StdRng::seed_from_u64(options.seed));
     let mut schedule = FaultSchedule::new(&options.only);
     let (mut faults, mut runs, mut progressed) = (0, 0, Instant::now());
     while runs < options.tasks {
-        let Some(leader) = super::leader(lab, &noise)?.filter(|_| progressed.elapsed() < GIVE_UP) else {
-            violations.push("Stuck: the cluster has no leader, or starts no runs".to_owned());
+        let Some(leader) = super::leader(lab, &noise, lateness, violations)? else { break };
+        if progressed.elapsed() >= GIVE_UP {
+            violations.push("Stuck: the cluster starts no runs".to_owned());
             break;
-        };
+        }
         lab.interrupt.sleep(Duration::from_millis(random.random_range(500..PEACE_MS_MAX)))?;
         let fault = schedule.deal(&mut random);
         let description = fault.play(lab, leader, &mut random, violations)?;

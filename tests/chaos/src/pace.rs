@@ -12,23 +12,40 @@ const INTERVAL: Duration = Duration::from_millis(1_500);
 const IDLE_MIN: f64 = 0.25;
 /// Measurements after which a case starts regardless, so that other load cannot stop the suite.
 const MEASUREMENTS_MAX: usize = 10;
+/// The same two limits for an inconclusive case, whose repetition has no allowance for load.
+const REPEAT_IDLE_MIN: f64 = 0.7;
+const REPEAT_MEASUREMENTS_MAX: usize = 40;
 
 /// Waits until the machine has room for another case. Only one thread at a time may call this.
 pub(crate) fn admit(interrupt: &Interrupt) -> Result<()> {
+    wait_for_idle(IDLE_MIN, MEASUREMENTS_MAX, interrupt).map(drop)
+}
+
+/// Announces the repetition of inconclusive `cases`, and waits until the machine is mostly idle.
+pub(crate) fn admit_repetition(cases: &str, interrupt: &Interrupt) -> Result<()> {
+    println!("inconclusive, repeating alone: {cases}");
+    if !wait_for_idle(REPEAT_IDLE_MIN, REPEAT_MEASUREMENTS_MAX, interrupt)? {
+        println!("warning: other processes keep this machine busy, so the repetition may be late too");
+    }
+    Ok(())
+}
+
+/// Returns true as soon as the share of idle CPU time reaches `idle_min`, or false after the last measurement.
+fn wait_for_idle(idle_min: f64, measurements_max: usize, interrupt: &Interrupt) -> Result<bool> {
     let outranks_nice =
         fs::read_to_string("/proc/self/stat").ok().and_then(|text| nice(&text)).is_some_and(|own| own <= 0);
     let read = || fs::read_to_string("/proc/stat").ok().and_then(|text| ticks(&text, outranks_nice));
-    for _ in 0..MEASUREMENTS_MAX {
+    for _ in 0..measurements_max {
         let before = read();
         interrupt.sleep(INTERVAL)?;
         if before
             .zip(read())
-            .is_none_or(|(before, after)| after.0 - before.0 >= IDLE_MIN * (after.1 - before.1))
+            .is_none_or(|(before, after)| after.0 - before.0 >= idle_min * (after.1 - before.1))
         {
-            break;
+            return Ok(true);
         }
     }
-    Ok(())
+    Ok(false)
 }
 
 /// Returns a process's nice value, given the text of its `stat` file.
