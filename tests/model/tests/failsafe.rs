@@ -42,6 +42,7 @@ fn each_removed_rule_of_failsafe_mode_is_detected() {
         (Bug::ReplacedMember, "service/returning", "the roster never stops changing"),
         (Bug::NoVacancyWait, "service/returning", "m3 starts as n2"),
         (Bug::RetainedTenure, "service/returning", "m3 starts as n1"),
+        (Bug::EarlyResume, "service/returning", "m2 resumes the service"),
         (Bug::NoRestoreDelay, "service/restoring", "two nodes have the address"),
         (Bug::NoRestoreDelay, "attempt/restoring", "two attempts are running"),
         (Bug::IgnoredRestore, "service/restoring", "two nodes have the address"),

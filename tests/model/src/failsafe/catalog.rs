@@ -290,20 +290,19 @@ fn replacing(name: String, subject: Subject, size: Size) -> Scenario {
     }
 }
 
-/// A machine takes the name of one of two nodes, which may return. Earlier holders may restore the address, but do not resume the
-/// service: a replaced node that does so can overlap with an earlier holder.
+/// A machine takes the name of one of two nodes, which may return. Earlier holders may restore the address or resume the service.
 fn returning(name: String, subject: Subject, size: Size) -> Scenario {
     let scenario = Scenario::new(name, subject, 2, &[1, 2])
         .events(&[0], &[Round, Expire])
         .events(ALL, &[Sync])
         .events(&[2], &[|it| StartAs(it, 0), |it| StartAs(it, 1)])
         .goals(&[Goal::Rejected, Goal::NewNodeTakesOver])
-        .for_service(|it| Scenario { vacancy: 2, ..it }.events(&[2], &[Round]));
+        .for_service(|it| Scenario { vacancy: 2, ..it }.events(&[2], &[Round]).events(&[1], &[Resume]));
     match size {
         Size::Small => scenario.faults(1, &[1, 2], &[Expire]),
         Size::Large => scenario
             .events(ALL, &[Round, Expire])
-            .for_service(|it| it.events(&[0], &[Take]))
+            .for_service(|it| it.events(&[0], &[Take]).events(&[0, 2], &[Resume]))
             .faults(1, ALL, &[Lag]),
     }
 }

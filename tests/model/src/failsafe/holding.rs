@@ -1,6 +1,6 @@
 //! The events of the service, the attempt and the rounds of promises.
 
-use promises::Departure;
+use promises::{Departure, Standing};
 
 use super::event::NODES;
 use super::rules::{Call, NO_NODES};
@@ -113,10 +113,13 @@ impl Stepper<'_> {
         Some(())
     }
 
-    /// Creates `holder` again if the term is unchanged, even before the node has updated its entry on the roster.
+    /// Creates `holder` again if the term is unchanged, and the node has a promise or was admitted in its new session.
     pub(super) fn resume(&mut self, index: usize) -> Option<()> {
+        let is_admitted =
+            self.world.nodes[index].history.standing == Standing::Admitted || self.has(Bug::EarlyResume);
         let node = &mut self.world.nodes[index];
         let tenure = node.tenure.as_mut().filter(|it| it.is_latest && self.world.holder.is_none())?;
+        (is_admitted || tenure.promised > 0).then_some(())?;
         (tenure.gap, node.has_session, self.world.holder) = (0, true, Some(index));
         let is_seamless = tenure.promised > 0 && node.address > 0;
         self.reach_if(is_seamless, Goal::Resumes);

@@ -61,6 +61,8 @@ pub enum Bug {
     NoGraceAfterPromise,
     /// A holder adds the tolerance to a promise.
     ToleranceAfterPromise,
+    /// A holder resumes its service without a promise, before it has read the roster.
+    EarlyResume,
     /// A new node admits itself.
     NoSponsor,
     /// A sponsor admits a node before its own promises have expired.
