@@ -202,7 +202,9 @@ async fn apply(
 ) -> Result<Option<String>, Failure> {
     if !service::is_installed() {
         report.next.push(
-            "install and start ZooKeeper with this configuration: sudo apt install zookeeperd".to_owned(),
+            "install and start ZooKeeper with this configuration: select a release as described in \
+             docs/guides/install.md, and install the package zookeeperd"
+                .to_owned(),
         );
         return Ok(None);
     }

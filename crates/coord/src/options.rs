@@ -8,6 +8,10 @@ use crate::{Hosts, InvalidHosts, Server};
 /// Minimum by which the lease margin has to exceed one ZooKeeper tick. Covers clock drift and timers that fire late.
 const DRIFT_MIN: Duration = Duration::from_millis(50);
 
+/// Lower bound of [`Options::connection_timeout`]. Servers respond to pings only after earlier writes are on disk, so a shorter
+/// timeout would drop connections whenever a disk is busy.
+const CONNECTION_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+
 /// Settings of a [`Session`](crate::Session) and of the leases on it.
 #[derive(Clone)]
 pub struct Options {
@@ -66,6 +70,26 @@ impl Options {
         let Hosts { servers, path } = self.hosts.parse()?;
         let servers: Vec<_> = servers.iter().map(Server::not_literal).collect();
         Ok(servers.join(",") + path.as_deref().unwrap_or_default())
+    }
+
+    /// Returns the time after which the client leaves a silent server, or `None` if the client's default of 0.4 session timeouts
+    /// is shorter.
+    ///
+    /// A reconnection can wait this long twice, because the client may try the failed server again. With the default, no session
+    /// timeout would be long enough for a lease to outlast that.
+    pub(crate) fn connection_timeout(&self) -> Option<Duration> {
+        let timeout = self.call_deadline.max(CONNECTION_TIMEOUT_MIN);
+        (timeout < self.session_timeout.mul_f64(0.4)).then_some(timeout)
+    }
+
+    /// Returns how long a disconnected session with the timeout `granted` tries to reconnect.
+    ///
+    /// With T as the session timeout, the client gives up 1.4 T after the server's last response. The attempts end at 1.35 T,
+    /// including the time to notice the loss. That leaves time to wait twice for a failed ZooKeeper leader, before and after the
+    /// election of its successor, and then to resume the session on another server.
+    pub(crate) fn reconnect_within(&self, granted: Duration) -> Duration {
+        let noticed = granted.mul_f64(0.4).min(self.connection_timeout().unwrap_or(Duration::MAX));
+        granted.mul_f64(1.35).saturating_sub(noticed)
     }
 
     /// Checks that the root is a valid path and that the timings leave room for a safe lease.
@@ -202,6 +226,25 @@ mod tests {
             spoil(&mut options);
             let error = options.check().expect_err("a spoilt setting is refused");
             assert!(expected(&error), "row {index}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_long_session_leaves_a_silent_server_early_and_reconnects_until_it_has_expired() {
+        // (session timeout, call deadline, connection timeout, time to reconnect), in milliseconds
+        let rows = [
+            (4_000, 2_000, None, 3_800),
+            (10_000, 2_000, Some(2_000), 11_500),
+            (10_000, 500, Some(2_000), 11_500),
+            (10_000, 5_000, None, 9_500),
+            (40_000, 5_000, Some(5_000), 49_000),
+        ];
+        let ms = Duration::from_millis;
+        for (session, call, connection, reconnect) in rows {
+            let options =
+                Options { session_timeout: ms(session), call_deadline: ms(call), ..Options::new("h", "/r") };
+            assert_eq!(options.connection_timeout(), connection.map(ms), "{session} {call}");
+            assert_eq!(options.reconnect_within(ms(session)), ms(reconnect), "{session} {call}");
         }
     }
 

@@ -18,6 +18,9 @@ const SCRIPT: &str = "/etc/init.d/zookeeper";
 /// File with the process id, written by the start script.
 const PID: &str = "/run/zookeeper/zookeeper.pid";
 
+/// Link that systemd keeps while the unit runs. Newer packages have a unit that does not use the start script.
+const INVOCATION: &str = "/run/systemd/units/invocation:zookeeper.service";
+
 /// Link by which `update-alternatives` chooses the configuration.
 const CHOICE: &str = "/etc/alternatives/zookeeper-conf";
 
@@ -38,7 +41,9 @@ pub(super) fn is_installed() -> bool {
 pub(super) fn is_stale() -> bool {
     // Of a link, its own time.
     let changed = |path: &Path| fs::symlink_metadata(path).and_then(|file| file.modified()).ok();
-    let Some(started) = changed(Path::new(PID)) else { return false };
+    let Some(started) = changed(Path::new(PID)).or_else(|| changed(Path::new(INVOCATION))) else {
+        return false;
+    };
     let files = ["zoo.cfg", "myid", "environment", "log4j.properties", UNIT, CHOICE];
     // Joining an absolute path gives that path.
     files.iter().filter_map(|file| changed(&Path::new(OWN).join(file))).any(|changed| changed > started)
@@ -46,7 +51,7 @@ pub(super) fn is_stale() -> bool {
 
 /// True if the server's process runs.
 pub(super) fn runs() -> bool {
-    let pid = fs::read_to_string(PID).unwrap_or_default();
+    let Ok(pid) = fs::read_to_string(PID) else { return Path::new(INVOCATION).is_symlink() };
     let pid = pid.trim();
     !pid.is_empty() && pid.bytes().all(|byte| byte.is_ascii_digit()) && Path::new("/proc").join(pid).exists()
 }

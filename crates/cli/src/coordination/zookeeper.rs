@@ -20,12 +20,15 @@ pub(super) const OWN: &str = "/etc/zookeeper/conf_taskd";
 pub(super) const UNIT: &str = "/etc/systemd/system/zookeeper.service.d/taskd.conf";
 
 /// Settings of the example that Debian's package delivers.
-const EXAMPLE: [(&str, &[&str]); 5] = [
+const EXAMPLE: [(&str, &[&str]); 8] = [
     ("tickTime", &["2000"]),
     ("initLimit", &["10"]),
     ("syncLimit", &["5"]),
     ("dataDir", &["/tmp/zookeeper", "/var/lib/zookeeper"]),
     ("clientPort", &["2181"]),
+    ("admin.enableServer", &["false"]),
+    ("admin.serverAddress", &["127.0.0.1"]),
+    ("admin.serverPort", &["8080"]),
 ];
 
 /// Returns the files of a member in `directory`.
@@ -51,8 +54,11 @@ pub(super) fn files(directory: &Path, plan: &Plan, replace: bool) -> Result<Vec<
             named.join(",")
         ));
     }
-    let wanted = plan.zoo_cfg(parsed.as_ref());
+    let mut wanted = plan.zoo_cfg(parsed.as_ref());
     if let Some(parsed) = &parsed {
+        if !replace {
+            plan.keep_earlier_timing(parsed, &mut wanted);
+        }
         differences.extend(differing(parsed, &wanted));
     }
     add(directory.join("zoo.cfg"), present, wanted.to_string());
@@ -249,6 +255,20 @@ mod tests {
     }
 
     #[test]
+    fn the_timing_of_an_earlier_release_changes_only_with_replace() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut earlier = plan("a,b,c").zoo_cfg(None);
+        earlier.remove("maxSessionTimeout");
+        for (name, value) in [("tickTime", "2000"), ("initLimit", "23"), ("syncLimit", "5")] {
+            earlier.set(name, value);
+        }
+        fs::write(directory.path().join("zoo.cfg"), earlier.to_string()).unwrap();
+        let wanted = |replace| files(directory.path(), &plan("a,b,c"), replace).unwrap().remove(0).wanted;
+        assert_eq!(wanted(false), earlier.to_string());
+        assert!(wanted(true).contains("\ntickTime=1000\n") && wanted(true).contains("\nsyncLimit=2\n"));
+    }
+
+    #[test]
     fn a_repetition_changes_nothing_and_keeps_what_was_added() {
         let directory = tempfile::tempdir().unwrap();
         let write = |replace: bool, members: &str| {
@@ -263,10 +283,10 @@ mod tests {
         let text = fs::read_to_string(&path).unwrap() + "maxClientCnxns=0\n";
         fs::write(&path, &text).unwrap();
         assert_eq!(write(false, "a,b,c").unwrap(), 0);
-        fs::write(&path, text.replace("tickTime=2000", "tickTime=500")).unwrap();
+        fs::write(&path, text.replace("tickTime=1000", "tickTime=500")).unwrap();
         let message = format!("{:?}", write(false, "a,b,d").unwrap_err());
         assert!(
-            message.contains("tickTime is 500, not 2000")
+            message.contains("tickTime is 500, not 1000")
                 && message.contains("server.3 is c:2888:3888, not d"),
             "{message}"
         );
@@ -339,8 +359,7 @@ mod tests {
         assert!(foreign(&link, &own, false).unwrap().is_none(), "there is no package yet");
         fs::create_dir(&example).unwrap();
         std::os::unix::fs::symlink(&example, &link).unwrap();
-        let delivered =
-            "# Debian's\r\ntickTime=2000\r\ninitLimit=10\ndataDir=/tmp/zookeeper\nclientPort=2181\n";
+        let delivered = "# Debian's\r\ntickTime=2000\r\ninitLimit=10\ndataDir=/tmp/zookeeper\nclientPort=2181\nadmin.serverPort=8080\n";
         fs::write(example.join("zoo.cfg"), delivered).unwrap();
         assert!(foreign(&link, &own, false).unwrap().is_some());
         fs::write(example.join("zoo.cfg"), format!("{delivered}server.1=a:2888:3888\n")).unwrap();

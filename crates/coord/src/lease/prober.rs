@@ -56,6 +56,7 @@ impl Prober {
         let mut probed = 0;
         let over = over(self.link.state());
         tokio::pin!(over);
+        let mut link_state = self.link.state();
         loop {
             let (idle, lapse) = {
                 let mut members = self.group.members();
@@ -70,6 +71,12 @@ impl Prober {
             tokio::select! {
                 biased;
                 ended = &mut over => return Some(ended.to_string()),
+                Ok(()) = link_state.changed() => {
+                    // The probes of the lost connection proved nothing, so the lease may be about to lapse.
+                    if link_state.borrow_and_update().connection().is_some() {
+                        ticks.reset_immediately();
+                    }
+                }
                 () = self.group.wake.notified() => {
                     // A new member is proved at once; a dropped one needs no probe.
                     if self.group.members().has_news(probed) {

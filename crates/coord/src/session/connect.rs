@@ -35,6 +35,9 @@ pub(super) async fn open(options: &Options, runtime: &ClientRuntime) -> Result<O
     // Shorter than the client's own deadline, in case the resolver does not know the forms of `Server::not_literal`.
     let within = left(within);
     let mut connector = zk::Client::connector().with_session_timeout(options.session_timeout);
+    if let Some(timeout) = options.connection_timeout() {
+        connector = connector.with_connection_timeout(timeout);
+    }
     if let Some((scheme, credentials)) = &options.auth {
         connector = connector.with_auth(scheme, credentials);
     }

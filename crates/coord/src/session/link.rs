@@ -115,11 +115,9 @@ pub(super) fn start(
         clock,
         failpoints: options.failpoints.clone(),
         state: publish,
-        // With T as the session timeout, the client gives up 1.4 T after it last heard from the server, and may need
-        // 0.4 T of that to notice the loss. An earlier end would give up sessions that can still be resumed. If a busy
-        // machine delays this timer beyond the client's deadline, `Server::not_literal` makes sure that the client
-        // gives up by itself.
-        give_up: session_timeout.mul_f64(0.85),
+        // If a busy machine delays this timer beyond the client's own deadline, `Server::not_literal` makes sure that the
+        // client gives up.
+        give_up: options.reconnect_within(session_timeout),
         closing: closing.clone(),
         release: opened.release.clone(),
     };

@@ -14,12 +14,16 @@ fn timing(link: &Link) -> LeaseTiming {
 
 /// Takes `/test/leader` and a lease on it.
 async fn claim(link: &Link, clock: SharedClock) -> Lease {
+    claim_with(link, clock, timing(link)).await
+}
+
+async fn claim_with(link: &Link, clock: SharedClock, timing: LeaseTiming) -> Lease {
     let sent = clock.now();
     let done = link.write(ephemeral("/test/leader"), SOON).await.expect("nobody else leads");
     assert!(matches!(&done[..], [OpResult::Created { .. }]));
     let authority = vec![Op::Check { path: "/test/leader".into(), version: 0 }];
     let probe = layout().probe(&"n1".parse().expect("a node id"));
-    Lease::start(link.clone(), authority, probe, proto::Epoch(1), sent, timing(link), clock)
+    Lease::start(link.clone(), authority, probe, proto::Epoch(1), sent, timing, clock)
 }
 
 async fn state(lease: &Lease, what: &str, reached: impl Fn(&LeaseState) -> bool) -> LeaseState {
@@ -86,6 +90,22 @@ async fn it_lapses_before_the_server_expires_the_session_and_comes_back() {
     assert!(!flag.holds());
     let _ = session.close(Duration::from_millis(100)).await;
     witness.close(SOON).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_reconnection_renews_it_without_waiting_for_the_next_period() {
+    let coordinator = harness::coordinator().await;
+    let proxy = Proxy::start(coordinator.hosts()).await;
+    let session = session(proxy.hosts()).await;
+    let link = session.link();
+    // Only the first probe is due during this test.
+    let timing = LeaseTiming { period: SOON * 60, ..timing(&link) };
+    let lease = claim_with(&link, BootClock::shared(), timing).await;
+    state(&lease, "lapsed", |state| *state == LeaseState::Lapsed).await;
+    proxy.cut();
+    state(&lease, "held again", |state| *state == LeaseState::Held).await;
+    lease.stop().await;
+    session.close(SOON).await.unwrap();
 }
 
 #[tokio::test]

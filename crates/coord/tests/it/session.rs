@@ -9,6 +9,25 @@ use harness::{Flow, Proxy, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[tokio::test]
+async fn a_long_session_leaves_a_silent_server_after_two_seconds() {
+    let coordinator = harness::coordinator().await;
+    let proxy = Proxy::start(coordinator.hosts()).await;
+    let options = coord::Options { session_timeout: Duration::from_secs(10), ..options(proxy.hosts()) };
+    let runtime = ClientRuntime::start().unwrap();
+    let session = Session::connect(&options, runtime, BootClock::shared()).await.unwrap();
+    let link = session.link();
+    link.sync("/").await.unwrap();
+    proxy.blackhole();
+    let silent = Instant::now();
+    reached(&link, "disconnected", |state| state.connection().is_none()).await;
+    // The client's default would be 4 s.
+    assert!(silent.elapsed() < Duration::from_millis(3_500), "{:?}", silent.elapsed());
+    proxy.replace(|_| ());
+    reached(&link, "connected again", |state| state.connection().is_some()).await;
+    session.close(SOON).await.unwrap();
+}
+
+#[tokio::test]
 async fn every_call_ends_by_its_deadline() {
     let coordinator = harness::coordinator().await;
     let proxy = Proxy::start(coordinator.hosts()).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ensemble::{Mode, PEERS_MAX, Silence, Srvr};
+use ensemble::{Mode, PEERS_MAX, Plan, Silence, Srvr, ZooCfg};
 use node_config::Config;
 
 use crate::facts::zookeeper::Server;
@@ -309,17 +309,37 @@ pub(crate) fn timing(servers: &[Server], config: &Config) -> Report {
             ),
         ));
     }
-    Report::of(
-        CHECK,
-        findings,
-        format!("tickTime is {}, which is compatible with coordination.tick", seconds(tick)),
-    )
+    let fine = format!("tickTime is {}, which is compatible with coordination.tick", seconds(tick));
+    // Not a finding: earlier releases generated such settings, and a finding would change the exit code on all of their clusters.
+    let note = slow_election(servers, config).map(|note| Report::note(CHECK, note));
+    Report::all([Report::of(CHECK, findings, fine), note.unwrap_or_default()])
+}
+
+/// Recommends the generated timing if a server waits longer for a failed leader.
+fn slow_election(servers: &[Server], config: &Config) -> Option<String> {
+    let timing = Plan::timing(config.tasks.log_bytes_budget, config.coordination.tick);
+    let lines = timing.map(|setting| format!("{}={}", setting.name, setting.value));
+    let wait = |conf: &ZooCfg| {
+        Some(Duration::from_millis(conf.number("tickTime")?.saturating_mul(conf.number("syncLimit")?)))
+    };
+    let recommended = wait(&ZooCfg::parse(&lines.join("\n")))?;
+    let members = servers.iter().filter_map(|server| {
+        let conf = server.conf.as_ref().or(server.local.as_ref().map(|local| &local.config))?;
+        Some((wait(conf).filter(|_| conf.peers().len() > 1)?, &server.address))
+    });
+    let (longest, address) = members.max().filter(|(longest, _)| *longest > recommended)?;
+    Some(format!(
+        "ZooKeeper at {address} replaces a failed leader only after {} (tickTime × syncLimit) instead of {}, which \
+         delays failover and can keep virtual IPs down; on one server at a time, repeat taskd coordination setup \
+         with --replace --restart, or set {} in zoo.cfg and restart the server",
+        text::seconds(longest),
+        text::seconds(recommended),
+        text::and(&lines)
+    ))
 }
 
 #[cfg(test)]
 mod tests {
-    use ensemble::ZooCfg;
-
     use super::*;
 
     fn server(port: u16, srvr: Result<Srvr, Silence>) -> Server {
@@ -425,6 +445,23 @@ mod tests {
                 assert_ne!(report.findings.is_empty(), report.fine.is_empty(), "{conf}");
             }
         }
+    }
+
+    #[test]
+    fn an_ensemble_that_replaces_its_leader_slowly_gets_a_note() {
+        let config = Config::new("n1".parse().unwrap(), "zk");
+        let member = |port, timing: &str| {
+            let conf = ZooCfg::parse(&format!("{timing}\nserver.1=a:1:2\nserver.2=b:1:2\nserver.3=c:1:2"));
+            Server { conf: Some(conf), ..serves(port, Mode::Follower) }
+        };
+        let (generated, earlier) = ("tickTime=1000\nsyncLimit=2", "tickTime=2000\nsyncLimit=5");
+        assert_eq!(timing(&[member(1, generated)], &config).notes, []);
+        let report = timing(&[member(1, generated), member(2, earlier)], &config);
+        assert_eq!(ids(&report), [""; 0]);
+        let note = &report.notes[0].message;
+        assert!(note.contains("zk:2") && note.contains("syncLimit=2"), "{note}");
+        let standalone = Server { conf: Some(ZooCfg::parse(earlier)), ..serves(1, Mode::Standalone) };
+        assert_eq!(timing(&[standalone], &config).notes, []);
     }
 
     #[test]
