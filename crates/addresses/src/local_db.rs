@@ -189,8 +189,10 @@ fn open(path: PathBuf) -> Result<LocalDb, OpenError> {
             }
         },
     };
-    // The first write may be a takeover on a full disk.
-    atomic_file::allocate_spare(&path, 0);
+    // A takeover on a full disk needs both the file and its spare. If this write fails, the next one reports the cause.
+    if !path.exists() || !path.with_extension("spare").exists() {
+        let _ = atomic_file::replace_with_spare(&path, &path.with_extension("tmp"), &encode(&entries));
+    }
     let wanted = Mutex::new(Wanted { version: 0, entries: Arc::new(entries) });
     Ok(LocalDb(Arc::new(Inner { path, lost, wanted, writer: Mutex::new(0) })))
 }

@@ -23,7 +23,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
-pub use spare::{allocate_spare, replace_with_spare};
+pub use spare::replace_with_spare;
 
 /// A file to be written atomically. By default, it belongs to the process's user, and no other user can access it.
 #[derive(Clone, Copy, Debug)]

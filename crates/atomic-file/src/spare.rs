@@ -1,4 +1,4 @@
-//! Atomic replacement of a small JSON file on a full disk.
+//! Atomic replacement of a small file on a full disk.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -15,27 +15,26 @@ const BLOCK_BYTES: usize = 4096;
 /// The extension of a spare file.
 const SPARE: &str = "spare";
 
-/// Replaces the JSON file at `path` like [`AtomicFile::replace`], and keeps a file with the extension `spare` next to it. If the
+/// Replaces the file at `path` like [`AtomicFile::replace`], and keeps a file with the extension `spare` next to it. If the
 /// disk is full, overwrites the spare file and exchanges the two, which needs no free space unless the file system copies on write.
-/// The content is then padded with spaces.
 ///
 /// # Errors
 /// As [`AtomicFile::replace`].
-pub fn replace_with_spare(path: &Path, temporary: &Path, json: &[u8]) -> io::Result<()> {
-    match AtomicFile::new(path, temporary).replace(json) {
+pub fn replace_with_spare(path: &Path, temporary: &Path, content: &[u8]) -> io::Result<()> {
+    match AtomicFile::new(path, temporary).replace(content) {
         Ok(()) => {
-            allocate_spare(path, json.len());
+            allocate_spare(path, content.len());
             Ok(())
         }
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-            exchange(path, &path.with_extension(SPARE), json).map_err(|_| error)
+            exchange(path, &path.with_extension(SPARE), content).map_err(|_| error)
         }
         Err(error) => Err(error),
     }
 }
 
 /// Makes the spare file of `path` large enough for `bytes`, if the disk has space. Without it, only writes to a full disk fail.
-pub fn allocate_spare(path: &Path, bytes: usize) {
+fn allocate_spare(path: &Path, bytes: usize) {
     let _ = allocate(&path.with_extension(SPARE), (bytes + 1).next_multiple_of(BLOCK_BYTES));
 }
 
@@ -51,14 +50,12 @@ fn allocate(spare: &Path, bytes: usize) -> io::Result<()> {
     file.write_all_at(&vec![b' '; missing], allocated)
 }
 
-pub(crate) fn exchange(path: &Path, spare: &Path, json: &[u8]) -> io::Result<()> {
+pub(crate) fn exchange(path: &Path, spare: &Path, content: &[u8]) -> io::Result<()> {
     // Until the previous exchange is durable, a crash can give the spare file its former name.
     sync_parent(path)?;
     let file = open(spare)?;
-    let allocated = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
-    let mut padded = json.to_vec();
-    padded.resize(allocated.max(json.len()), b' ');
-    file.write_all_at(&padded, 0)?;
+    file.write_all_at(content, 0)?;
+    file.set_len(content.len() as u64)?;
     sync(&file)?;
     if fs::exists(path)? {
         renameat_with(CWD, spare, CWD, path, RenameFlags::EXCHANGE)?;

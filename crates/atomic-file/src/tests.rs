@@ -79,7 +79,7 @@ fn an_exchange_with_the_spare_file_creates_no_file() {
     for content in ["[4]", "[5]", "[6,7,8,9]"] {
         let [first, second] = inodes();
         spare::exchange(&path, &spare, content.as_bytes()).unwrap();
-        assert_eq!(fs::read_to_string(&path).unwrap().trim_end(), content);
+        assert_eq!(fs::read_to_string(&path).unwrap(), content);
         assert_eq!(inodes(), [second, first]);
     }
 }
