@@ -184,7 +184,7 @@ tests:
     - exp_labels: {job: taskd, severity: warning}
       exp_annotations:
         summary: Cluster taskd would not survive an outage of ZooKeeper
-        description: Virtual IPs would be removed, and running tasks terminated. Run taskd cluster status to find the cause.
+        description: Virtual IPs would be removed or running tasks terminated. Run taskd cluster status to find the cause.
         runbook: docs/guides/monitoring.md#taskdfailsafeunavailable
   - {eval_time: 13m, alertname: TaskdFailsafeUnavailable, exp_alerts: []}
 

@@ -42,7 +42,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: Cluster {{ $labels.job }} would not survive an outage of ZooKeeper
-      description: Virtual IPs would be removed, and running tasks terminated. Run taskd cluster status to find the cause.
+      description: Virtual IPs would be removed or running tasks terminated. Run taskd cluster status to find the cause.
       runbook: docs/guides/monitoring.md#taskdfailsafeunavailable
 
   - alert: TaskdLogStalled

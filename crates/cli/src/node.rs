@@ -190,10 +190,18 @@ pub(super) async fn forget(client: &Client, output: Output, node: &NodeId) -> Re
     Ok(Exit::Ok)
 }
 
+/// Releases each node, even if another one is rejected, and returns the first failure.
 pub(super) async fn release(client: &Client, output: Output, nodes: &[NodeId]) -> Result<Exit, Failure> {
     let (mut total, mut lines) = (proto::operate::NodeReleased::default(), Vec::new());
+    let mut failure = None;
     for node in nodes {
-        let released = client.release_node(node.clone()).await?;
+        let released = match client.release_node(node.clone()).await {
+            Ok(released) => released,
+            Err(error) => {
+                failure.get_or_insert(error);
+                continue;
+            }
+        };
         total.attempts += released.attempts;
         lines.push(match released.attempts {
             0 => format!("node {node} has no unfinished attempts"),
@@ -202,8 +210,10 @@ pub(super) async fn release(client: &Client, output: Output, nodes: &[NodeId]) -
         });
         lines.push(format!("note: unless {node} is a member, it is now off the failsafe roster"));
     }
-    output.either(|| json!(total), || lines.join("\n"))?;
-    Ok(Exit::Ok)
+    if !lines.is_empty() {
+        output.either(|| json!(total), || lines.join("\n"))?;
+    }
+    failure.map_or(Ok(Exit::Ok), |error| Err(error.into()))
 }
 
 pub(super) async fn pause(client: &Client, output: Output, reason: Option<&String>) -> Result<Exit, Failure> {

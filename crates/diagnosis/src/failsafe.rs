@@ -121,7 +121,7 @@ pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
             names(overdue.iter().map(|(node, _)| *node)),
             span(longest)
         ),
-        "check the logs of the other nodes for errors about the roster; a node admits others only if it can write to \
-         its data directory, and no sooner than tasks.fence_after after a crash",
+        "check the logs of the nodes for errors about roster.json, and correct its permissions or delete it; a node admits others \
+         only if it can write to its data directory, and no sooner than tasks.fence_after after a crash",
     ))
 }

@@ -30,6 +30,8 @@ pub(crate) struct Published {
     pub(crate) is_rejected: bool,
     /// The nodes whose absence prevents this node's admission.
     pub(crate) awaited: Vec<NodeId>,
+    /// True while the node cannot read its file, and therefore takes over nothing.
+    pub(crate) is_unread: bool,
     pub(crate) disk_error: Option<String>,
     pub(crate) verified: Option<Verified>,
     /// The reason why the latest request for promises failed, and the time of the request.
@@ -161,7 +163,7 @@ impl Handle {
         status.roster = copy.clone().unwrap_or_else(|| published.roster.peers()).into_keys().collect();
         status.pending = entries().filter(|it| !it.is_admitted).map(|it| it.node.clone()).collect();
         let own = &self.options().settings.node;
-        if published.is_rejected && !status.pending.contains(own) {
+        if (published.is_rejected || published.is_unread) && !status.pending.contains(own) {
             status.pending.push(own.clone());
         }
         status.awaited.clone_from(&published.awaited);

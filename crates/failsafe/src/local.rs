@@ -38,9 +38,13 @@ impl Local {
             if warnings.due(options.clock.now()).is_some() {
                 tracing::warn!(%error, "cannot read roster.json; retrying");
             }
-            handle.published().disk_error = Some(format!("this node cannot read roster.json: {error}"));
+            let path = options.data_dir.join("roster.json");
+            let mut published = handle.published();
+            published.disk_error = Some(format!("this node cannot read {}: {error}", path.display()));
+            published.is_unread = true;
         };
         let file = File::open(&options.data_dir, report).await;
+        handle.published().is_unread = false;
         let stored = file.stored().cloned();
         let mut local = Self {
             handle: handle.clone(),

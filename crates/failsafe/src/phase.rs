@@ -78,7 +78,7 @@ mod machine {
         pub async fn stop(self, within: Duration) -> Failsafe<Stopped> {
             let Running { handle, stop, mut owner } = self.phase;
             stop.cancel();
-            // A stop that is cut short has the same effect as a crash, which is safe.
+            // A stop that is cut short is safe: the other nodes treat it as a crash.
             if owner.end(Instant::now() + within).await != Ended::Reported(()) {
                 tracing::warn!(
                     "failsafe mode did not stop in time; the next daemon may wait for its promises"

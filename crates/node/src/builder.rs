@@ -210,10 +210,10 @@ impl Builder {
         let encryption = Encryption::new(Arc::clone(&network), &config)
             .map_err(|problem| StartError::Config(vec![problem]))?;
         let data_dir = open_data_dir(&config.node.data_dir).await.map_err(StartError::DataDir)?;
-        let previous = Owner::check(data_dir.path(), &encryption.network()).await.map_err(|copied| {
-            StartError::System { action: "claim the data directory", source: std::io::Error::other(copied) }
+        Owner::check(data_dir.path(), &encryption.network()).await.map_err(|copied| StartError::System {
+            action: "claim the data directory",
+            source: std::io::Error::other(copied),
         })?;
-        let is_renamed = previous.is_some_and(|previous| previous.node != config.node.id);
         // Before the first write that needs space. The embedded keeper starts concurrently with the runner.
         runner::make_room(data_dir.path().to_owned()).await;
         data_dir.settle_access(&mut config.access).map_err(StartError::DataDir)?;
@@ -286,7 +286,6 @@ impl Builder {
             auth,
             protection,
             data_dir,
-            is_renamed,
             audit,
             archive,
             clock,

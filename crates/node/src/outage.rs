@@ -72,9 +72,12 @@ impl OutageProbe {
             let ledger = self.failsafe.ledger().lock();
             (ledger.settings().node.clone(), ledger.roster().cloned())
         };
-        let Some((cluster, peers)) = roster else { return false };
+        let Some((cluster, peers)) = roster.filter(|(_, peers)| peers.len() <= promises::ROSTER_MAX) else {
+            return false;
+        };
+        let asked = peers.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect();
         // A request without subjects binds no node.
-        let request = PromiseRequest { cluster, asked: [].into(), is_binding: false, subjects: Vec::new() };
+        let request = PromiseRequest { cluster, asked, is_binding: false, subjects: Vec::new() };
         let others = peers.iter().filter(|(node, _)| **node != own);
         let responses =
             join_all(others.map(|(node, peer)| self.call(node, &peer.address, request.clone()))).await;

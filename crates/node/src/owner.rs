@@ -47,15 +47,15 @@ pub(crate) struct Copied {
 }
 
 impl Owner {
-    /// Returns the previous owner of the data directory at `path`. Fails if the directory is a copy, and the node that uses the
-    /// original still runs. Call it with the directory locked.
+    /// Fails if the data directory at `path` is a copy, and the node that uses the original still runs. Call it with the
+    /// directory locked.
     ///
     /// An unreadable record, or an address at which nothing answers, counts as "does not run", so that restarted and restored
     /// nodes can start.
-    pub(crate) async fn check(path: &Path, network: &SharedNetwork) -> Result<Option<Self>, Copied> {
-        let Some(owner) = read(path) else { return Ok(None) };
+    pub(crate) async fn check(path: &Path, network: &SharedNetwork) -> Result<(), Copied> {
+        let Some(owner) = read(path) else { return Ok(()) };
         let lives = is_locked_elsewhere(path, &owner.directory) || owner.answers(network).await;
-        if lives { Err(Copied { copy: path.to_owned(), owner }) } else { Ok(Some(owner)) }
+        if lives { Err(Copied { copy: path.to_owned(), owner }) } else { Ok(()) }
     }
 
     /// Writes the record into the directory at `path`, atomically.

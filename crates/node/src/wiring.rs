@@ -61,8 +61,6 @@ pub(crate) struct Resources {
     /// Shared by all sessions of this node.
     pub(crate) protection: coord::Protection,
     pub(crate) data_dir: DataDir,
-    /// True if the previous daemon in the data directory had another name.
-    pub(crate) is_renamed: bool,
     pub(crate) audit: audit::Writer,
     /// `None` if the node has no archive.
     pub(crate) archive: Option<archiving::Settings>,

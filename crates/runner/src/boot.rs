@@ -97,7 +97,9 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
         let store = store.clone();
         blocking(move || scan(&store)).await.map_err(disk("read the attempt records"))?
     };
-    let adopted = if options.adopt { adopt(&store, &mut leftovers).await } else { Vec::new() };
+    // The leader reschedules the attempts of a previous name, regardless of the deadlines that this node is granted.
+    let is_renamed = incarnations.node.as_ref().is_some_and(|node| *node != options.node);
+    let adopted = if options.adopt && !is_renamed { adopt(&store, &mut leftovers).await } else { Vec::new() };
     check_cancelled()?;
     if !adopted.is_empty() {
         tracing::info!(attempts = adopted.len(), "adopting attempts left running by the previous daemon");
@@ -124,6 +126,7 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
     };
     check_cancelled()?;
     incarnations.end_predecessors();
+    incarnations.node = Some(options.node.clone());
     let ended = incarnations.ended.clone();
     let refusals = {
         let store = store.clone();

@@ -14,6 +14,9 @@ pub(crate) struct Incarnations {
     pub(crate) history: Vec<Incarnation>,
     /// Earlier incarnations whose attempts have all ended or were adopted.
     pub(crate) ended: Vec<Incarnation>,
+    /// The name under which the attempts in the directory run. Release 0.3 does not record it.
+    #[serde(default)]
+    pub(crate) node: Option<proto::NodeId>,
 }
 
 impl Incarnations {
@@ -28,7 +31,10 @@ impl Incarnations {
             Some(old) if old.machine_id == machine_id => (old, true),
             other => {
                 let machine_id = machine_id.to_owned();
-                (Incarnations { machine_id, history: Vec::new(), ended: Vec::new() }, other.is_none())
+                (
+                    Incarnations { machine_id, history: Vec::new(), ended: Vec::new(), node: None },
+                    other.is_none(),
+                )
             }
         };
         incarnations.history.retain(|earlier| *earlier != incarnation);

@@ -74,7 +74,7 @@ fn failsafe(status: &ClusterStatus) -> Report {
         Finding::warning(
             "failsafe-unavailable",
             format!("failsafe mode is unavailable because {problem}"),
-            "an outage of ZooKeeper would remove virtual IPs, and terminate running tasks when their fence expires",
+            "an outage of ZooKeeper would remove virtual IPs or terminate running tasks",
             "correct the cause; if a node on the roster will not return, power it off and run taskd node release NODE",
         )
     });

@@ -119,8 +119,6 @@ impl Resources {
                 .map(|dir| absolute(dir).unwrap_or_else(|_| dir.clone())),
             seed: Some(rand::rng().random()),
             exit_policy: Some(self.exit_policy.clone()),
-            // The leader would reschedule the attempts of the previous name, regardless of this node's promises.
-            adopt: !self.is_renamed,
             failsafe: Some(failsafe.access()),
             pulse: self.stalls.runner.clone(),
             drill: self.failpoints.clone(),

@@ -32,13 +32,16 @@ fn stored(node: &Node) -> Value {
 }
 
 #[tokio::test]
-async fn a_node_that_is_renamed_after_a_crash_retains_its_place() {
-    let mut cluster = Cluster::start_with(1, short_fence).await;
+async fn a_node_that_is_renamed_after_a_crash_retains_its_place_and_adopts_nothing() {
+    let mut cluster = Cluster::start_with(1, |config| config.set_quoted("tasks.fence_after", "5m")).await;
     ready(&cluster, &["n1"]).await;
+    let task = Ticker::start(&cluster, "n1").await;
     cluster.nodes[0].kill();
     rename(&mut cluster.nodes[0], "n7");
     cluster.nodes[0].spawn();
     ready(&cluster, &["n7"]).await;
+    task.is_terminated().await;
+    assert!(!cluster.nodes[0].log().contains("adopting attempts"));
 }
 
 #[tokio::test]
