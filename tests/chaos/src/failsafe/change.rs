@@ -145,10 +145,8 @@ impl Script<'_> {
         use Fate::{Partitioned, PoweredOff, Running, Stopped, Unreachable};
         self.reserve_victims();
         let keeps_name = self.random.random_bool(0.5);
-        // A copy with the same name is indistinguishable from a moved disk, so its original must respond or be off.
-        let is_twin = copies_disk && keeps_name;
         let fates = [Running, PoweredOff, Stopped, Partitioned, Unreachable, Unreachable];
-        let fate = fates[self.random.random_range(0..if is_twin { 2 } else { fates.len() })];
+        let fate = fates[self.random.random_range(0..fates.len())];
         match fate {
             Running => self
                 .plan
@@ -166,7 +164,7 @@ impl Script<'_> {
         if !old_ones_stay || !copies_disk && !keeps_name {
             self.plan.in_service.push(NEW_NODE);
         }
-        self.plan.may_need_release = !is_twin && self.plan.in_service == [NEW_NODE];
+        self.plan.may_need_release = self.plan.in_service == [NEW_NODE];
     }
 
     fn release(&mut self, node: usize) {

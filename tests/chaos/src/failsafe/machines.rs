@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use harness::process;
 use nix::sys::signal::Signal;
 
@@ -55,8 +55,14 @@ impl Machine {
 }
 
 impl Site {
-    /// Restarts each enabled daemon that has exited, and points the client at the next reachable machine.
+    /// Restarts each enabled daemon that has exited, and points the client at the next reachable machine. Fails if the
+    /// coordination service has exited on its own.
     pub(super) fn supervise(&mut self) -> Result<()> {
+        for server in self.cluster.servers.iter_mut() {
+            if let Some(status) = server.process.ended()? {
+                bail!("{} exited ({status})", server.process.name());
+            }
+        }
         let mut reachable = Vec::new();
         for (node, machine) in self.cluster.nodes.iter_mut().zip(&self.machines) {
             if let Some(status) = node.ended()?.filter(|status| !status.success()) {
