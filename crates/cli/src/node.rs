@@ -182,8 +182,8 @@ pub(super) async fn forget(client: &Client, output: Output, node: &NodeId) -> Re
         || json!({ "forgotten": node }),
         || {
             format!(
-                "removed node {node} from the list of known nodes\nnote: this does not remove {node} from the \
-                 failsafe roster; if it is powered off, run taskd node release {node}"
+                "removed node {node} from the list of known nodes\nnote: if the failsafe roster still \
+                 lists {node} and it is powered off, run taskd node release {node}"
             )
         },
     )?;
@@ -204,11 +204,11 @@ pub(super) async fn release(client: &Client, output: Output, nodes: &[NodeId]) -
         };
         total.attempts += released.attempts;
         lines.push(match released.attempts {
-            0 => format!("node {node} has no unfinished attempts"),
+            0 => format!("released no attempts on node {node}"),
             1 => format!("released 1 attempt on node {node}"),
             count => format!("released {count} attempts on node {node}"),
         });
-        lines.push(format!("note: unless {node} is a member, it is now off the failsafe roster"));
+        lines.push(format!("note: the failsafe roster no longer waits for a stopped node named {node}"));
     }
     if !lines.is_empty() {
         output.either(|| json!(total), || lines.join("\n"))?;

@@ -56,7 +56,15 @@ pub(crate) fn during_outage(input: &StatusInput, mut finding: Finding) -> Findin
     let lost = "so virtual IPs are removed, and running tasks continue only until their fence expires";
     let effect = match &status.problem {
         _ if !status.enabled => format!("failsafe mode is off, {lost}"),
-        Some(problem) => format!("failsafe mode is unavailable because {problem}, {lost}"),
+        Some(problem) => {
+            let silent = input.members.iter().filter(|member| member.phase == UNREACHABLE);
+            let silent = names(silent.map(|member| &member.node));
+            if let Some(remedy) = finding.remedy.as_mut().filter(|_| !silent.is_empty()) {
+                remedy.words +=
+                    &format!("; if taskd has stopped on {silent}, start it so that failsafe mode resumes");
+            }
+            format!("failsafe mode is unavailable because {problem}, {lost}")
+        }
         None => {
             // A node that cannot join may have to be stopped.
             let needs_all = status.roster.len() > 1 && input.own.barrier.is_none();
@@ -121,7 +129,7 @@ pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
             names(overdue.iter().map(|(node, _)| *node)),
             span(longest)
         ),
-        "check the logs of the nodes for errors about roster.json, and correct its permissions or delete it; a node admits others \
-         only if it can write to its data directory, and no sooner than tasks.fence_after after a crash",
+        "a node admits others no sooner than tasks.fence_after after a crash, a restore or an outage; if that time has passed, \
+         check the logs of the nodes for errors about roster.json",
     ))
 }

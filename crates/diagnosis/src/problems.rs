@@ -174,6 +174,15 @@ fn missing(input: &StatusInput) -> Option<Finding> {
     let release = release.map_or_else(String::new, |node| {
         format!("; if {node} is powered off, run taskd node release {node}")
     });
+    if let [absent] = missing.as_slice()
+        && let Some(successor) =
+            input.members.iter().find(|it| it.address == absent.address && it.node != absent.node)
+    {
+        let words =
+            format!("{names} has been missing for {since}, and {} now has its address", successor.node);
+        let forget = |forget: &str| format!("if {names} was renamed or replaced, run {forget}");
+        return Some(Finding::new(words, Remedy::typed(format!("taskd node forget {names}"), forget)));
+    }
     Some(match missing.as_slice() {
         [absent] => Finding::new(
             format!("{names} has been missing for {since}"),

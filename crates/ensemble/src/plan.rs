@@ -109,7 +109,7 @@ impl Plan {
     }
 
     /// Returns the settings that determine how quickly the ensemble detects failures. `tick` is taskd's `coordination.tick`.
-    pub fn timing(log_bytes_budget: u64, tick: Duration) -> [Setting; 4] {
+    pub fn timing(log_bytes_budget: u64, tick: Duration) -> [Setting; 5] {
         let assumed_ms = u64::try_from(tick.as_millis()).unwrap_or(u64::MAX).max(1);
         let tick_ms = assumed_ms.min(TICK_MAX_MS);
         let sync_ms = (log_bytes_budget.div_ceil(MIB).saturating_mul(1_000)) / SYNC_MIB_PER_SECOND;
@@ -129,6 +129,11 @@ impl Plan {
                 "maxSessionTimeout",
                 assumed_ms.saturating_mul(20),
                 "In milliseconds. The longest `coordination.session_timeout` that the server grants",
+            ),
+            setting(
+                "leader.maxTimeToWaitForEpoch",
+                assumed_ms.max(PEER_TIMEOUT_MIN_MS),
+                "In milliseconds. Time after which a new leader repeats the election if its voters failed to connect",
             ),
         ]
     }
@@ -345,11 +350,11 @@ mod tests {
 
     #[test]
     fn a_silent_leader_is_replaced_after_two_seconds_or_one_longer_tick() {
-        // coordination.tick, and tickTime, initLimit, syncLimit and maxSessionTimeout
+        // coordination.tick, and tickTime, initLimit, syncLimit, maxSessionTimeout and leader.maxTimeToWaitForEpoch
         let rows = [
-            (2_000, ["1000", "46", "2", "40000"]),
-            (500, ["500", "92", "4", "10000"]),
-            (4_500, ["1000", "46", "5", "90000"]),
+            (2_000, ["1000", "46", "2", "40000", "2000"]),
+            (500, ["500", "92", "4", "10000", "2000"]),
+            (4_500, ["1000", "46", "5", "90000", "4500"]),
         ];
         for (tick_ms, expected) in rows {
             assert_eq!(Plan::timing(256 * MIB, Duration::from_millis(tick_ms)).map(|it| it.value), expected);

@@ -259,6 +259,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut earlier = plan("a,b,c").zoo_cfg(None);
         earlier.remove("maxSessionTimeout");
+        earlier.remove("leader.maxTimeToWaitForEpoch");
         for (name, value) in [("tickTime", "2000"), ("initLimit", "23"), ("syncLimit", "5")] {
             earlier.set(name, value);
         }

@@ -111,6 +111,23 @@ fn an_absent_node_that_sends_heartbeats_is_not_missing() {
 }
 
 #[test]
+fn a_renamed_node_is_to_be_forgotten_instead_of_started() {
+    let mut input = healthy();
+    let address = input.members[2].address.clone();
+    input.absent = vec![AbsentNode { node: node("old"), address, since_ms: 0, stopped: false }];
+    let diagnosis = diagnose(&input);
+    assert!(diagnosis.summary.ends_with("and n3 now has its address"), "{diagnosis:?}");
+    assert_eq!(diagnosis.remedy.unwrap().command.unwrap().line, "taskd node forget old");
+}
+
+#[test]
+fn an_outage_names_the_node_that_failsafe_mode_needs() {
+    let mut input = outage(|_| ());
+    silent(&mut input.members[2]);
+    assert!(diagnose(&input).remedy.unwrap().words.contains("if taskd has stopped on n3, start it"));
+}
+
+#[test]
 fn the_fences_of_one_node_are_reported_once() {
     let fence = |over_in_ms| FenceStatus { node: node("n3"), attempts: 1, run_again: 1, over_in_ms };
     let mut input = StatusInput { fences: [9_000, 6_600, 31_600].map(fence).into(), ..healthy() };

@@ -70,12 +70,20 @@ fn health(status: &ClusterStatus) -> Report {
 fn failsafe(status: &ClusterStatus) -> Report {
     let failsafe = status.failsafe.as_ref().filter(|it| it.enabled && status.health != Health::NoLeader);
     let Some(failsafe) = failsafe else { return Report::default() };
+    let absent =
+        failsafe.roster.iter().filter(|node| status.members.iter().all(|member| member.node != **node));
+    let absent = absent.map(NodeId::as_str).collect::<Vec<_>>().join(" ");
+    let remedy = if absent.is_empty() {
+        "run taskd doctor again if a node has just started; otherwise, correct the cause".to_owned()
+    } else {
+        format!("start the absent nodes or, if they are powered off, run taskd node release {absent}")
+    };
     let finding = failsafe.problem.as_ref().map(|problem| {
         Finding::warning(
             "failsafe-unavailable",
             format!("failsafe mode is unavailable because {problem}"),
             "an outage of ZooKeeper would remove virtual IPs or terminate running tasks",
-            "correct the cause; if a node on the roster will not return, power it off and run taskd node release NODE",
+            remedy,
         )
     });
     Report::of(

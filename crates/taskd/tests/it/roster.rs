@@ -89,7 +89,7 @@ async fn a_successor_is_admitted_after_a_graceful_stop_while_promises_are_in_for
     cluster.nodes[1].spawn();
     reports(&cluster, json!({ "roster": ["n1", "n2"], "pending": [], "problem": "n1 is absent" })).await;
     let doctor = run_at(&cluster.nodes[1].address, &["doctor", "-o", "json"]).await.stdout;
-    assert!(doctor.contains("failsafe-unavailable") && doctor.contains("n1 is absent"), "{doctor}");
+    assert!(doctor.contains("failsafe-unavailable") && doctor.contains("taskd node release n1"), "{doctor}");
     for command in ["forget", "release"] {
         until(command, SOON, async || (cluster.cli(&["node", command, "n1"]).await.code == 0).then_some(()))
             .await;
