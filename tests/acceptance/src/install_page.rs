@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
+use serde_json::Value;
 use tooling::workspace::{Profile, Workspace};
 
 use self::operator::{Operator, eventually, items};
@@ -32,6 +33,7 @@ const NOT_FOUND: i32 = 4;
 struct Procedure(&'static str, &'static str);
 
 const INSTALL_ONE: Procedure = Procedure("install.md", "One machine");
+const SELECT_RELEASE: Procedure = Procedure("install.md", "Select a ZooKeeper release");
 const INSTALL_THREE: Procedure = Procedure("install.md", "Three machines");
 const ADD_NODE: Procedure = Procedure("install.md", "Add a node");
 const CONNECT: Procedure = Procedure("tls.md", "Connect from another machine");
@@ -99,9 +101,11 @@ pub(super) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
 
 fn cluster(operator: &Operator) -> Result<()> {
     let start = Instant::now();
+    operator.follow(SELECT_RELEASE, THREE)?;
     operator.follow(INSTALL_THREE, THREE)?;
     operator.healthy(THREE)?;
     let took = start.elapsed();
+    recommended_ensemble(operator)?;
     operator.run(1, "cd /usr/share/doc/taskd-node && ls CHANGELOG.md SECURITY.md guides/install.md && ! test -e internals")?;
 
     let workload = Workload::submit(operator, "maintenance", THREE)?;
@@ -117,6 +121,7 @@ fn cluster(operator: &Operator) -> Result<()> {
     let workload = Workload::submit(operator, "replace", THREE)?;
     operator.machines.cut_power(3)?;
     let nodes = &[1, 2, 4];
+    operator.follow(SELECT_RELEASE, &[4])?;
     operator.follow(REPLACE, nodes)?;
     operator.healthy(nodes)?;
     workload.verify(operator, nodes, &[3])?;
@@ -133,6 +138,7 @@ fn grow(operator: &Operator) -> Result<()> {
     restore(operator, RESTORE_ONE, ONE)?;
 
     let workload = Workload::submit(operator, "grow", ONE)?;
+    operator.follow(SELECT_RELEASE, THREE)?;
     operator.follow(GROW_PREPARE, THREE)?;
     operator.follow(GROW_MIGRATE, THREE)?;
     operator.healthy(THREE)?;
@@ -144,6 +150,19 @@ fn grow(operator: &Operator) -> Result<()> {
     operator.healthy(nodes)?;
     operator.run(1, "taskd db verify")?;
     nodes.iter().try_for_each(|&number| runs_a_task(operator, number))
+}
+
+/// Checks that doctor has no note on ZooKeeper's release or timing, that the server logs, and that a repeated setup leaves it running.
+fn recommended_ensemble(operator: &Operator) -> Result<()> {
+    let report = operator.json(1, "taskd doctor -o json")?;
+    let is_zookeeper = |note: &Value| note["check"].as_str().is_none_or(|it| it.starts_with("ZooKeeper"));
+    ensure!(report["notes"].is_array() && !items(&report["notes"]).any(is_zookeeper), "{report:#}");
+    operator.run(1, "test -s /var/log/zookeeper/zookeeper.log")?;
+    let pid = || operator.run(1, "systemctl show --property MainPID zookeeper");
+    let before = pid()?;
+    operator.run(1, "taskd coordination setup --members 10.0.0.1,10.0.0.2,10.0.0.3")?;
+    ensure!(pid()? == before, "repeating the setup restarted ZooKeeper");
+    Ok(())
 }
 
 /// Saves a snapshot and restores it with `procedure`. The result must be a new cluster with the saved state.
@@ -198,6 +217,7 @@ mod tests {
     fn every_procedure_can_be_read() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let cluster = [
+            SELECT_RELEASE,
             INSTALL_THREE,
             ADD_NODE,
             CONNECT,

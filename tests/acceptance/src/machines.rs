@@ -19,6 +19,8 @@ use tooling::install;
 use tooling::shell;
 use tooling::workspace::Workspace;
 
+use crate::guide;
+
 /// The system's release if this machine runs no Debian itself. Otherwise the two are the same: a program that was built here needs
 /// the C library of here, or a newer one.
 const SUITE: &str = "trixie";
@@ -30,7 +32,13 @@ const SSH: &str = "ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519 && \
     cp /root/.ssh/id_ed25519.pub /root/.ssh/authorized_keys && \
     cut -d ' ' -f 1,2 /etc/ssh/ssh_host_ed25519_key.pub | sed 's/^/* /' >/root/.ssh/known_hosts";
 /// What the machines may install.
-const OFFERED: &str = "zookeeper zookeeperd prometheus jq python3-venv cron";
+const OFFERED: &str = "zookeeperd/unstable prometheus jq python3-venv cron";
+/// The page and the heading of the procedure that adds the package source for ZooKeeper.
+const SOURCE: (&str, &str) = ("docs/guides/install.md", "Select a ZooKeeper release");
+/// Makes APT keep the stored index of that source, which the machines cannot reach.
+const OFFLINE: &str = "APT::Get::List-Cleanup \"false\";\nAcquire::Retries \"0\";\n";
+/// The APT settings that the system inherits from this machine.
+const DATE_SETTINGS: [&str; 2] = ["Acquire::Check-Valid-Until", "Acquire::Check-Date"];
 /// The folder of the offered packages, inside.
 const OFFERS: &str = "var/local/debian";
 /// Longest that making the system may take; from a mirror nearby it takes two minutes.
@@ -60,8 +68,10 @@ impl Debian {
         let dir = workspace.target.join("machines");
         let _lock = install::lock_directory(&dir)?;
         let (root, made) = (dir.join("debian"), dir.join("made"));
+        let steps = guide::steps(&fs::read_to_string(workspace.root.join(SOURCE.0))?, SOURCE.1, &[1])?;
+        let source: String = steps.into_iter().map(|step| step.script + "\n").collect();
         // One that was made otherwise is made anew.
-        let recipe = format!("{}\n{PACKAGES}\n{OFFERED}\n{SSH}\n", suite());
+        let recipe = format!("{}\n{PACKAGES}\n{OFFERED}\n{SSH}\n{source}", suite());
         if fs::read_to_string(&made).is_ok_and(|made| made == recipe) {
             return Ok(Self { root });
         }
@@ -71,12 +81,18 @@ impl Debian {
         }
         println!("making a Debian below {}", dir.display());
         fs::create_dir_all(&root)?;
+        // The guide's settings select the packages here. They are removed afterward, so that each machine has to add them.
         let offer = format!(
-            "chroot \"$1\" apt-get install --quiet --quiet --yes --download-only {OFFERED} && \
-             mkdir -p \"$1/{OFFERS}\" && mv \"$1\"/var/cache/apt/archives/*.deb \"$1/{OFFERS}\""
+            "chroot \"$1\" sh -ec \"$ADD_SOURCE\" && chroot \"$1\" apt-get update --quiet --quiet && \
+             chroot \"$1\" apt-get install --quiet --quiet --yes --download-only {OFFERED} && \
+             rm \"$1\"/etc/apt/*.d/zookeeper* && mkdir -p \"$1/{OFFERS}\" && mv \"$1\"/var/cache/apt/archives/*.deb \"$1/{OFFERS}\""
         );
         let mut command = Command::new("mmdebstrap");
         command.args(["--quiet", "--variant=minbase", "--format=directory", "--include", PACKAGES]);
+        command.arg("--skip=cleanup/apt/lists").env("ADD_SOURCE", source);
+        // A host that installs from a snapshot of the archive has APT settings for the snapshot's old dates.
+        let dates = process::run(Command::new("apt-config").arg("dump").args(DATE_SETTINGS), "")?;
+        command.args(dates.lines().map(|setting| format!("--aptopt={setting}")));
         command.arg(format!("--customize-hook={offer}"));
         command.arg(format!("--customize-hook=chroot \"$1\" sh -c \"mkdir -p -m 700 /root/.ssh && {SSH}\""));
         command.arg(suite()).arg(&root);
@@ -87,6 +103,7 @@ impl Debian {
         index.args(["--multiversion", "."]).current_dir(root.join(OFFERS));
         shell::run("dpkg-scanpackages", index.stdout(packages).stderr(Stdio::null()))?;
         fs::write(root.join("etc/apt/sources.list"), format!("deb [trusted=yes] file:/{OFFERS} ./\n"))?;
+        fs::write(root.join("etc/apt/apt.conf.d/offline"), OFFLINE)?;
         // Each machine gets an id of its own at its first start.
         fs::write(root.join("etc/machine-id"), "")?;
         fs::write(made, recipe)?;
