@@ -3,6 +3,7 @@
 //! - [`cluster`] measures a local cluster.
 //! - [`commands`] compares taskd with command runners, [`peers`] with task queues for Node.js, and [`workers`] with those for
 //!   Python.
+//! - [`vip_machines`] compares taskd with keepalived on three machines that also run ZooKeeper.
 //! - [`install`] installs Debian packages, and [`owned`] and [`companion`] manage child processes.
 //! - [`cpu`] measures CPU time, and [`table`] formats figures and goals.
 
@@ -25,6 +26,7 @@ mod install;
 mod owned;
 mod peers;
 mod table;
+mod vip_machines;
 mod workers;
 
 /// What it costs and what it does per second
@@ -113,6 +115,8 @@ enum What {
     Keeper(Forwarded),
     /// Virtual IPs beside keepalived: what a client and the network see while everything happens to the holder
     Vip(Forwarded),
+    /// A virtual IP on three machines that also run ZooKeeper, compared with keepalived: power losses, lost carriers, slow disks
+    VipMachines(vip_machines::Options),
 }
 
 /// Arguments of a benchmark that is part of another suite.
@@ -155,6 +159,7 @@ fn run(what: &What) -> Result<()> {
         What::Commands(options) => commands::run(workspace, options),
         What::Keeper(forwarded) => forwarded.launch(workspace, "conformance"),
         What::Vip(forwarded) => forwarded.launch(workspace, "chaos"),
+        What::VipMachines(options) => vip_machines::run(workspace, options),
     }
 }
 
@@ -180,6 +185,7 @@ mod tests {
             "bench jobs --rounds 1 --taskd taskd",
             "bench history --only queries --records 100000 --rounds 1 --taskd taskd",
             "bench vip --rounds 2",
+            "bench vip-machines --dev --slow-disks --rounds 1 --only taskd,untuned",
         ] {
             assert!(What::try_parse_from(line.split(' ')).is_ok(), "{line}");
         }

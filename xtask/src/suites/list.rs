@@ -107,6 +107,8 @@ pub(super) const SUITES: &[Suite] = &[
         "500 network and node faults"),
     suite("vips", 8, ALONE, Production, "faults --parts vips --runs 100",
         "100 runs of the virtual IP scenarios"),
+    suite("bench-vip-machines", 13, ALONE, Production, "bench vip-machines",
+        "Virtual IP on three machines that also run ZooKeeper, compared with keepalived"),
     suite("tasks", 12, 70, Failpoints, "faults --parts tasks --tasks 10000",
         "10,000 tasks under faults"),
     suite("tasks-purged", 12, 70, Failpoints, "faults --parts tasks --tasks 10000 --retention 10",
