@@ -16,21 +16,21 @@ use crate::vips::observer::Observer;
 const COMMAND_WITHIN: Duration = Duration::from_secs(10);
 
 /// Waits until the nodes in service are admitted, each address is held, and a task runs under each lock. If the plan permits,
-/// runs the `node release` command that the status prints, and adds it to `commands`.
+/// runs the `node release` command that the status prints, and adds it to `commands` or to `failed`.
 pub(super) fn recover(
     site: &mut Site,
     plan: &Plan,
     eyes: &Observer,
     commands: &mut BTreeSet<String>,
+    failed: &mut BTreeSet<String>,
 ) -> Result<Result<(), String>> {
     site.wait(&mut |site| {
         let status = site.status();
         if let Some(line) = release_command(&status).filter(|_| plan.may_need_release) {
             let args: Vec<_> = line.split_whitespace().skip(1).collect();
             power_off_named(site, plan, &args)?;
-            if site.succeeds(&args, COMMAND_WITHIN) {
-                commands.insert(line.to_owned());
-            }
+            let list = if site.succeeds(&args, COMMAND_WITHIN) { &mut *commands } else { &mut *failed };
+            list.insert(line.to_owned());
         }
         let (members, failsafe) = (names(&status["members"]), &status["failsafe"]);
         let (roster, pending) = (names(&failsafe["roster"]), names(&failsafe["pending"]));

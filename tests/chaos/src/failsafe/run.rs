@@ -97,13 +97,15 @@ pub(super) fn run(
     let (begun_ns, begun) = (boot_ns(), SystemTime::now());
     let releases = inject(&mut site, plan, begun_ns)?;
     let repaired_ns = repair(&mut site, plan)?;
-    let (mut outcome, mut commands) = (Outcome::default(), BTreeSet::new());
-    let recovered = operator::recover(&mut site, plan, &eyes, &mut commands)?;
+    let (mut outcome, mut commands, mut failed) = (Outcome::default(), BTreeSet::new(), BTreeSet::new());
+    let recovered = operator::recover(&mut site, plan, &eyes, &mut commands, &mut failed)?;
     let with: String = commands.iter().map(|line| format!(" with `{line}`")).collect();
     match &recovered {
         Ok(()) => outcome.notes.push(format!("recovered in {:.1?}{with}", between(repaired_ns, boot_ns()))),
         Err(reason) => outcome.violations.push(format!("no recovery after the repair{with}: {reason}")),
     }
+    // A command that fails may still have released some of its nodes.
+    outcome.notes.extend(failed.difference(&commands).map(|line| format!("`{line}` failed")));
     if commands.len() > 1 {
         outcome.violations.push(format!("the recovery needed more than one command: {commands:?}"));
     }
