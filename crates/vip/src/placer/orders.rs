@@ -226,10 +226,7 @@ impl Placer {
                     let seconds = ORDER_MAX.as_secs();
                     let what = match holder {
                         Some(holder) => {
-                            format!(
-                                "{name} is assigned to {target}, but {holder} did not release it \
-                                 within {seconds} s"
-                            )
+                            format!("{name} is assigned to {target}, but {holder} holds it after {seconds} s")
                         }
                         None => format!(
                             "{name} is assigned to {target}, which did not acquire it within {seconds} s"

@@ -18,6 +18,8 @@ const CLIENT_PORT: u16 = 2181;
 const WITHIN: Duration = Duration::from_secs(120);
 /// Time by which a fault outlasts the session timeout. It covers a ZooKeeper election and the expiry of sessions.
 const BEYOND_SESSION: Duration = Duration::from_secs(4);
+/// Time for which a node that has restarted after a crash leaves a service to other nodes.
+const AFTER_CRASH: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Taskd {
@@ -154,6 +156,7 @@ impl Group for Taskd {
         // A holder is affected most if it is connected to the server that fails.
         let (_, victim, holder) = pairs.into_iter().max().context("no machine has the role")?;
         if client.holder(|_| true)? != holder {
+            self.cluster.interrupt.sleep(AFTER_CRASH)?;
             self.command(&["vip", "move", "s", "--to", NAMES[holder]])?;
             client.holder(|machine| machine == holder)?;
         }

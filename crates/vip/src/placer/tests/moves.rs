@@ -24,7 +24,7 @@ fn a_move_that_does_not_happen_ends() {
     let answer = desk.after(ORDER_MAX);
     assert_eq!(
         said(&answer),
-        "7 refused: a is assigned to n2, but n1 did not release it within 5 s: see taskd vip why a"
+        "7 refused: a is assigned to n2, but n1 holds it after 5 s: see taskd vip why a"
     );
     assert_eq!(said(&desk.after(MOVE_MAX - ORDER_MAX)), "a:n1,n2");
 }
