@@ -128,7 +128,7 @@ pub(super) const SUITES: &[Suite] = &[
     suite("outage", 6, 20, Production, "faults --parts outage",
         "Five minutes without ZooKeeper"),
     suite("failsafe", 9, 80, Production, "faults --parts failsafe --runs 200",
-        "200 outages combined with other faults"),
+        "200 outages combined with other faults and changes of machines"),
     suite("soak", 48, 50, Production, "faults --parts soak",
         "All features together under faults for 45 minutes, after a rolling upgrade"),
     suite("model", 8, 150, Own, "faults --parts model",
