@@ -29,7 +29,7 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::geteuid;
 
 /// Files directly in the directory, and what they are called while they are written. Other users may not read them.
-const FILES: [&str; 14] = [
+const FILES: [&str; 17] = [
     "lock",
     "machine-id",
     "machine-id.new",
@@ -37,13 +37,16 @@ const FILES: [&str; 14] = [
     "owner.json.new",
     "identity.json",
     "identity.new",
+    "identity.spare",
     "mark",
     "roster.json",
     "roster.tmp",
+    "roster.spare",
     "archive-cursor",
     "archive-seen",
     "vips.json",
     "vips.tmp",
+    "vips.spare",
 ];
 
 use crate::config::Access;

@@ -78,7 +78,10 @@ impl TestNode {
     fn no_half_file(&self, when: &str) {
         let names = std::fs::read_dir(self.dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
         let names: Vec<_> = names.collect();
-        assert!(names.iter().all(|name| name == "identity.json"), "{when}: {names:?}");
+        assert!(
+            names.iter().all(|name| name == "identity.json" || name == "identity.spare"),
+            "{when}: {names:?}"
+        );
     }
 
     /// The node's next life becomes a member and finds nothing of an earlier one; its own end is clean.
