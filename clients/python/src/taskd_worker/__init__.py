@@ -2,7 +2,7 @@
 
 from ._app import App
 from ._context import Context, Input, Origin, RunStep, context
-from ._errors import Fail, RequestError, ResultExpired, Retry, TaskdError, TaskFailed
+from ._errors import Fail, Interrupted, RequestError, ResultExpired, Retry, Snooze, TaskdError, TaskFailed
 from ._graph import Group, Step, chain, group
 from ._handle import Handle, Status
 from ._job import Job
@@ -18,12 +18,14 @@ __all__ = [
     "Group",
     "Handle",
     "Input",
+    "Interrupted",
     "Job",
     "Origin",
     "RequestError",
     "ResultExpired",
     "Retry",
     "RunStep",
+    "Snooze",
     "Status",
     "Step",
     "Task",

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 R = TypeVar("R")
-Startup = TypeVar("Startup", bound=Callable[[], object])
+Hook = TypeVar("Hook", bound=Callable[[], object])
 Around = TypeVar("Around", bound=Callable[[Context], Iterator[object]])
 
 KIND = re.compile(r"[A-Za-z0-9._-]{1,64}")
@@ -60,6 +60,7 @@ class App:
         token: str | None = None,
         ca_file: str | os.PathLike[str] | None = None,
         request_timeout: Duration = 15,
+        capture_logs: bool = False,
     ) -> None:
         if not KIND.fullmatch(name):
             raise ValueError(f"invalid app name {name!r}: expected letters, digits, '.', '_' or '-'")
@@ -68,9 +69,11 @@ class App:
         settings = Settings(url, token, None if ca_file is None else os.fspath(ca_file))
         self._client = Client(settings, seconds(request_timeout, "request_timeout"))
         self._transport: Transport = self._client
+        self._capture_logs = capture_logs
         self._tasks: dict[str, Task[..., Any]] = {}
         self._schedules: dict[str, bytes] = {}
         self._startup_hooks: list[Callable[[], object]] = []
+        self._shutdown_hooks: list[Callable[[], object]] = []
         self._task_hooks: list[Callable[[Context], AbstractContextManager[object]]] = []
 
     def __repr__(self) -> str:
@@ -81,8 +84,12 @@ class App:
     @overload
     def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
     @overload
-    def task(self, /, *, name: str | None = None, **options: Unpack[Options]) -> _Decorator: ...
-    def task(self, function: Any = None, /, *, name: str | None = None, **options: Any) -> Any:
+    def task(
+        self, /, *, name: str | None = None, queue: str = "default", **options: Unpack[Options]
+    ) -> _Decorator: ...
+    def task(
+        self, function: Any = None, /, *, name: str | None = None, queue: str = "default", **options: Any
+    ) -> Any:
         """Defines a task of kind `APP.NAME`. `name` defaults to the name of the function."""
 
         def define(function: Callable[..., Any]) -> Task[..., Any]:
@@ -100,14 +107,19 @@ class App:
                 raise TypeError(f"{kind} is a generator function, which cannot be a task")
             if kind in self._tasks and _origin(self._tasks[kind]._function) != _origin(function):
                 raise ValueError(f"{kind} is already defined: set another name with @app.task(name=...)")
-            self._tasks[kind] = Task(self, kind, function, options)
+            self._tasks[kind] = Task(self, kind, function, options, queue)
             return self._tasks[kind]
 
         return define if function is None else define(function)
 
-    def on_startup(self, hook: Startup) -> Startup:
+    def on_startup(self, hook: Hook) -> Hook:
         """Registers a function that each handler process calls before it accepts tasks. It can be async."""
         self._startup_hooks.append(hook)
+        return hook
+
+    def on_shutdown(self, hook: Hook) -> Hook:
+        """Registers a function that each handler process calls before a graceful exit. It can be async."""
+        self._shutdown_hooks.append(hook)
         return hook
 
     def around_task(self, hook: Around) -> Around:
@@ -176,6 +188,15 @@ class App:
         finally:
             self._transport = previous
             testing._close()
+
+    def _kinds(self, queues: Iterable[str] = ()) -> list[str]:
+        """Returns the kinds in `queues`, or all kinds. Raises `ValueError` if a queue has no tasks."""
+        known = {task._queue for task in self._tasks.values()}
+        selected = set(queues) or known
+        if unknown := selected - known:
+            names = ", ".join(sorted(known))
+            raise ValueError(f"the app {self.name} has no queue {min(unknown)!r}: its queues are {names}")
+        return sorted(kind for kind, task in self._tasks.items() if task._queue in selected)
 
 
 def _origin(function: object) -> tuple[object, object]:

@@ -72,6 +72,8 @@ class Context:
         self._report = report
         self._checkpoint: str | None = start.get("checkpoint")
         self._cancelled = False
+        # The outcome that a cancelled attempt will have, such as `timed_out`.
+        self._stop_reason: str | None = None
 
     def __repr__(self) -> str:
         return f"<Context {self.kind} {self.id}.{self.attempt}>"

@@ -30,6 +30,33 @@ class Fail(Exception):
     __module__ = "taskd_worker"
 
 
+class Snooze(Exception):
+    """Runs the task again after `delay`. It uses no retry and does not increase the backoff."""
+
+    __module__ = "taskd_worker"
+
+    def __init__(self, delay: Duration) -> None:
+        super().__init__(delay)
+        self._after = seconds(delay, "delay")
+
+    def __str__(self) -> str:
+        return f"snoozed for {self._after:g} s (taskd 0.3 counts this as a failed attempt)"
+
+
+class Interrupted(BaseException):
+    """Raised in a handler of the process pool that must stop. `except Exception` does not catch it."""
+
+    __module__ = "taskd_worker"
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason)
+        self.reason = reason
+        """The outcome of the attempt, such as `timed_out` or `cancelled`."""
+
+    def __str__(self) -> str:
+        return f"the attempt was stopped ({self.reason})"
+
+
 class TaskdError(Exception):
     """The base class of the client's errors."""
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import _json, _trace
 from ._context import Context, current
-from ._errors import Fail, Retry
+from ._errors import Fail, Retry, Snooze
 
 if TYPE_CHECKING:
     from ._app import App
@@ -132,9 +132,11 @@ def _failure(context: Context, error: BaseException) -> End:
         "traceback": _shortened("".join(traceback.format_exception(type(error), error, frames))),
     }
     end: End = {"outcome": "failed", "error": details, "permanent": isinstance(error, Fail)}
-    if isinstance(error, Retry) and error._after is not None:
+    if isinstance(error, Retry | Snooze) and error._after is not None:
         end["retry_after_ms"] = round(error._after * 1000)
-    if not context.cancelled:
+    if isinstance(error, Snooze):
+        end["snoozed"] = True
+    elif not context.cancelled:
         attempt = f"{context.kind} {context.id}.{context.attempt}"
         retries = 0 if end["permanent"] else context.retries_left
         if isinstance(error, Retry) and retries:

@@ -26,11 +26,14 @@ R = TypeVar("R")
 class Task(Generic[P, R]):
     """A function with the parameters `P` and the result `R`, as returned by `App.task`."""
 
-    def __init__(self, app: App, kind: str, function: Callable[..., Any], options: Mapping[str, Any]) -> None:
+    def __init__(
+        self, app: App, kind: str, function: Callable[..., Any], options: Mapping[str, Any], queue: str
+    ) -> None:
         functools.update_wrapper(self, function, updated=())
         self.kind = kind
         """The task kind."""
         self._app = app
+        self._queue = queue
         self._function = function
         self._is_async = inspect.iscoroutinefunction(function)
         self._signature = inspect.signature(function)

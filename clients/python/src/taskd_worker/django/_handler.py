@@ -48,7 +48,7 @@ def worker_app(alias: str, queues: Sequence[str]) -> App:
 
     app = backend._app()
     for queue in queues or backend.queues:
-        app.task(name=queue)(run)
+        app.task(name=queue, queue=queue)(run)
     return app
 
 
