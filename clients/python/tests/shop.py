@@ -69,7 +69,7 @@ def misbehave(how: str) -> Any:
         raise Fail("card stolen")
     if how == "exit":
         raise SystemExit(3)
-    return {"set": {"ids": {1}}, "large": "x" * 300_000}[how]
+    return {"lazy": [map(print, "ab")], "large": "x" * 300_000}[how]
 
 
 @app.task(unique="item-{item}", debounce="1h")

@@ -17,8 +17,9 @@ from pathlib import Path
 import pytest
 import shop
 from processes import Dev
-from taskd_worker import App, RequestError, Task
+from taskd_worker import App, RequestError, Task, chain, group
 from taskd_worker._http import Parser
+from taskd_worker._transport import Request
 
 
 def client(url: str, **settings: object) -> Task[[int, int], int]:
@@ -147,3 +148,20 @@ def test_a_partly_rejected_batch_reports_the_accepted_tasks(dev: Dev) -> None:
     with pytest.raises(RequestError, match=re.escape("(2 of 3 tasks were accepted)")) as error:
         add.submit_many([("a", "1"), ("b" * 500, "2"), ("c", "3")])
     assert [handle.result(30) for handle in error.value.handles] == ["a1", "c3"]
+
+
+def test_batches_are_split_after_status_413(dev: Dev, monkeypatch: pytest.MonkeyPatch) -> None:
+    add = client(dev.url)
+    send = add._app._client.request
+
+    def proxy(request: Request) -> object:
+        if len(request.body) > 3000:
+            raise RequestError("too large", 413)
+        return send(request)
+
+    monkeypatch.setattr(add._app._client, "request", proxy)
+    letters = group(add.step(letter * 900, "") for letter in "abcdefg")
+    assert chain(letters, add.pipe([])).submit().result(30) == [letter * 900 for letter in "abcdefg"]
+    with pytest.raises(RequestError) as error:
+        add.submit_many([("a", "b"), ("x" * 3000, "")])
+    assert (error.value.status, [handle.result(30) for handle in error.value.handles]) == (413, ["ab"])

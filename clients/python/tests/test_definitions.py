@@ -1,14 +1,19 @@
 """Validation at definition and at submission, and the specifics of test mode."""
 
+import asyncio
 import datetime
 import json
 import re
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 import shop
-from taskd_worker import App, Context, TaskFailed, chain, context, group
+from processes import environment
+from taskd_worker import App, Context, Snooze, TaskFailed, chain, context, group
 
 CIRCULAR: list[Any] = []
 CIRCULAR.append(CIRCULAR)
@@ -44,6 +49,11 @@ def test_an_invalid_argument_is_named(value: Any, problem: str) -> None:
         (lambda: shop.add.using(debounce=1), "debounce requires unique"),
         (lambda: App("a").task(fair="{tenant}")(shop.add._function), "available placeholders are {a}, {b}"),
         (lambda: shop.app.task(name="add")(len), "shop.add is already defined"),
+        (lambda: App("a").task(retry_on=[OSError()])(len), "expected exception classes"),
+        (lambda: App("a").task(queue="a,b"), "invalid queue"),
+        (lambda: App("a").task(injected=["db"])(len), "has no such parameter"),
+        (lambda: shop.add.using(queue="mail"), "only where the task is defined"),
+        (lambda: shop.add.on_failure(lambda: None), "takes one argument"),
         (lambda: shop.add.pipe(1).submit(), "has no previous step"),
         (lambda: shop.reindex.pipe(1), "refers to the piped argument 'item'"),
         (lambda: chain(shop.add.step(1, 2), group([])), "must end with a step"),
@@ -112,3 +122,83 @@ def test_lazy_test_mode_debounces() -> None:
         ]
         tasks.run()
         assert (handle.status().state, handle.result()) == ("succeeded", 2)
+
+
+def test_queues_select_tasks_and_their_callbacks() -> None:
+    app = App("a")
+    app.task(len)
+    app.task(queue="mail")(repr).on_failure(id)
+    assert app._kinds(["default"]) == ["a.len"]
+    assert app._kinds(["mail"]) == ["a.repr", "a.repr.on_failure"]
+    assert len(app._kinds([])) == 3
+    with pytest.raises(ValueError, match="no queue 'mial': its queues are default, mail"):
+        app._kinds(["mial"])
+
+
+def test_qualified_names_are_distinct_and_stable() -> None:
+    app = App("shop", qualified_names=True)
+    for module in ("shop.mail", "sms", "shop.a" + ".transport" * 6, "shop.b" + ".transport" * 6):
+
+        def send() -> None: ...
+
+        send.__module__ = module
+        task = app.task(send)
+    task.on_failure(id)
+    app.task(name="fixed")(send)
+    assert list(app._tasks) == [
+        "shop.mail.send",
+        "shop.sms.send",
+        "shop.f592edcb-sport.transport.transport.transport.transport.send",
+        "shop.d9bdf900-sport.transport.transport.transport.transport.send",
+        "shop.e49fb1c1-port.transport.transport.transport.send.on_failure",
+        "shop.fixed",
+    ]
+
+
+def test_a_script_has_the_kinds_of_its_module(tmp_path: Path) -> None:
+    (tmp_path / "jobs").mkdir()
+    (tmp_path / "jobs/__init__.py").touch()
+    (tmp_path / "jobs/mail.py").write_text(
+        "from taskd_worker import App\ndef send(): ...\nprint(App('a', qualified_names=True).task(send).kind)"
+    )
+    for arguments in (["jobs/mail.py"], ["-m", "jobs.mail"]):
+        kind = subprocess.check_output(
+            [sys.executable, *arguments], cwd=tmp_path, env=environment(), timeout=60
+        )
+        assert kind == b"a.jobs.mail.send\n"
+
+
+def test_test_mode_runs_shutdown_hooks_on_the_loop_of_the_handlers() -> None:
+    app, events = App("a"), []
+
+    async def record_loop() -> None:
+        events.append(asyncio.get_running_loop())
+
+    app.on_shutdown(lambda: events.append("last"))
+    app.on_shutdown(record_loop)
+    task = app.task(record_loop)
+
+    async def main() -> None:
+        async with app.testing():
+            await task.asubmit()
+
+    for scenario in (app.testing()(task.submit), lambda: asyncio.run(main())):
+        events.clear()
+        scenario()
+        assert events == [events[0], events[0], "last"]
+
+
+def test_a_snoozed_task_waits_for_the_test() -> None:
+    app = App("a")
+
+    @app.task
+    def poll() -> None:
+        raise Snooze("1h")
+
+    with app.testing() as tasks:
+        handle = poll.submit()
+        tasks.run()
+        assert (handle.status().state, handle.status().attempts) == ("retrying", 2)
+        with pytest.raises(RuntimeError, match="has snoozed 1000 times"):
+            for _ in range(1000):
+                tasks.run()

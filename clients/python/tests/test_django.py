@@ -1,15 +1,17 @@
 """The `django.tasks` backend, with Django 6 or with the backport."""
 
 import asyncio
+import json
 import os
 from collections.abc import Iterator
-from datetime import timedelta
+from datetime import date, timedelta
 from pathlib import Path
 from typing import Any
 
 import django
 import pytest
 from django.core import checks
+from django.db import connection, transaction
 from django.test import override_settings
 from django.utils import timezone
 from processes import WORKER, Dev, Worker, environment, until
@@ -19,6 +21,7 @@ os.environ["DJANGO_SETTINGS_MODULE"] = "mailer.settings"
 django.setup()
 
 from mailer import tasks  # noqa: E402
+from taskd_worker.django import get_app, using  # noqa: E402
 from taskd_worker.django._compat import exceptions, signals  # noqa: E402
 
 
@@ -85,14 +88,17 @@ def test_database_connections_are_closed_between_tasks(app: App, worker: Worker)
     ("path", "message"),
     [("mailer.tasks.undecorated", "decorated with @task"), ("mailer.script.main", "is not imported")],
 )
-def test_only_tasks_of_the_project_run(
+def test_unknown_functions_are_left_for_another_worker(
     dev: Dev, worker: Worker, tmp_path: Path, path: str, message: str
 ) -> None:
     @App("mailer", url=dev.url).task
     def default(*args: str) -> None: ...
 
-    with pytest.raises(TaskFailed, match=message):
-        default.submit(path, str(tmp_path / "ran")).result(30)
+    handle = default.submit(path, str(tmp_path / "ran"))
+    until(lambda: handle.status().attempts > 1 and message in worker.log(), "a second assignment")
+    handle.cancel()
+    with pytest.raises(TaskFailed, match="state cancelled"):
+        handle.result(30)
     assert not (tmp_path / "ran").exists()
 
 
@@ -110,3 +116,51 @@ def test_system_checks() -> None:
     backend = {"BACKEND": "taskd_worker.django.TaskdBackend", "QUEUES": ["a b"], "OPTIONS": options}
     with override_settings(TASKS={"default": backend}):
         assert [error.id for error in checks.run_checks()] == ["taskd.E001", "taskd.E002", "taskd.E003"]
+
+
+def test_options_and_keys_belong_to_one_function(app: App, dev: Dev) -> None:
+    def enqueue(task: Any, *args: object, **options: Any) -> str:
+        return using(task, debounce="1h", **options).using(priority=3).enqueue(*args).id
+
+    id = enqueue(tasks.deliver, "a", "first")
+    assert enqueue(tasks.deliver, "a", "second") == id
+    assert id not in (enqueue(tasks.deliver, "b", ""), enqueue(tasks.send, "", unique="a"))
+    spec = dev.get(f"/v1/tasks/{id}")["spec"]
+    assert (spec["name"], spec["priority"]) == ("mailer.tasks.deliver", 3)
+    assert '"mailer.tasks.deliver"' in json.dumps(spec["rules"]), "the function has its own rate key"
+
+
+@pytest.mark.parametrize(("how", "attempts", "error"), [("reset", 4, "OSError"), ("bug", 2, "KeyError")])
+def test_retry_rules_headers_and_callbacks(
+    app: App, worker: Worker, tmp_path: Path, how: str, attempts: int, error: str
+) -> None:
+    report = tmp_path / "report"
+    result = finished(tasks.deliver.enqueue(how, str(report)))
+    assert signals_of(worker, result) == [
+        *(f"RUNNING {n + 1}" for n in range(attempts)),
+        f"FAILED {attempts}",
+    ]
+    assert until(lambda: report.exists() and report.read_text(), "the callback") == f"{result.id} {error} eu"
+
+
+def test_typed_tasks_run_in_test_mode(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    backend = {"BACKEND": "taskd_worker.django.TaskdBackend", "OPTIONS": {"TYPED": True}}
+    with override_settings(TASKS={"default": backend}), get_app().testing(), transaction.atomic():
+        result = finished(tasks.following.enqueue(date(2030, 1, 1)))
+        assert (result.args, result.return_value) == (["2030-01-01"], {1: date(2030, 1, 2)})
+        assert not transaction.get_rollback(), "the transaction of the test was aborted"
+    connection.close()
+
+
+def test_other_backends_ignore_the_options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    backend = {"BACKEND": f"{signals.__package__}.backends.immediate.ImmediateBackend"}
+    with override_settings(TASKS={"default": backend}):
+        assert get_app().name == "django"
+        assert using(tasks.send, retries=3).enqueue("ada").return_value["to"] == "ada"
+
+
+@pytest.mark.parametrize("task", [tasks.app_inherits_connection, tasks.async_inherits_connection])
+def test_connections_are_closed_between_tasks_of_an_app(app: App, worker: Worker, task: Any) -> None:
+    assert [task.submit().result(30) for _ in range(2)] == [False, False]

@@ -41,7 +41,7 @@ def test_retries_receive_the_checkpoint() -> None:
         ("raise", 2, "shop.Declined", "no funds \\ud83dééé"),
         ("exit", 2, "SystemExit", "3"),
         ("fail", 1, "taskd_worker.Fail", "card stolen"),
-        ("set", 1, "taskd_worker.Fail", "is not JSON: the value at ['ids'] has the type set"),
+        ("lazy", 1, "taskd_worker.Fail", "type map, whose code may not have run"),
         ("large", 1, "taskd_worker.Fail", "is too large (300002 bytes"),
     ],
 )

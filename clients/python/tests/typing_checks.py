@@ -28,10 +28,12 @@ async def main() -> None:
     assert_type(await describe([1], "kg"), str)
     assert_type(add.using(delay=5).submit(1, b=2), Handle[int])
     assert_type(await (await describe.asubmit([1], "kg")).aresult(), str)
+    assert_type(add.handle("id"), Handle[int])
     assert_type(app.results(add.submit_many([(1, 2)])), list[int])
     assert_type(chain(group([add.step(1, 2)]), describe.pipe("kg")).submit(), Handle[str])
 
     add.submit("1", 2)  # type: ignore[arg-type]
+    add.on_failure(hook)  # type: ignore[type-var]
     add.step(1)  # type: ignore[call-arg]
     add.pipe("1")  # type: ignore[arg-type]
     add.using(retry=1)  # type: ignore[call-arg]

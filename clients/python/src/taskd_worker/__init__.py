@@ -5,6 +5,7 @@ from ._context import Context, Input, Origin, RunStep, context
 from ._errors import Fail, Interrupted, RequestError, ResultExpired, Retry, Snooze, TaskdError, TaskFailed
 from ._graph import Group, Step, chain, group
 from ._handle import Handle, Status
+from ._handler import Failure
 from ._job import Job
 from ._task import Task
 from ._testing import Testing
@@ -15,6 +16,7 @@ __all__ = [
     "App",
     "Context",
     "Fail",
+    "Failure",
     "Group",
     "Handle",
     "Input",

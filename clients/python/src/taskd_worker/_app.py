@@ -5,22 +5,24 @@ from __future__ import annotations
 import inspect
 import os
 import re
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Protocol, TypeVar, overload
 
-from . import _json
+from . import _json, _kinds, _typed
 from ._client import Client
 from ._context import Context
 from ._duration import Duration, seconds
 from ._endpoints import Settings
 from ._graph import Step
 from ._handle import Handle, deadline_after, wait_for_all
+from ._handler import Handler, RetryOn, RetryPolicy
 from ._job import Job
+from ._kinds import KIND
 from ._options import Options
 from ._submit import Call
 from ._task import Task
-from ._testing import Testing
+from ._testing import TestMode
 from ._transport import Transport
 
 if TYPE_CHECKING:
@@ -31,9 +33,9 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 Hook = TypeVar("Hook", bound=Callable[[], object])
+Submit = TypeVar("Submit", bound=Callable[[str, dict[str, Any]], object])
 Around = TypeVar("Around", bound=Callable[[Context], Iterator[object]])
 
-KIND = re.compile(r"[A-Za-z0-9._-]{1,64}")
 TASK_ID = re.compile(r"[0-9a-f]{32}")
 _SCHEDULE_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _SCHEDULE_PAYLOAD_BYTES_MAX = 4096
@@ -49,7 +51,9 @@ class _Decorator(Protocol):
 class App:
     """A set of tasks. It connects on first use, and can be shared between threads and forked processes.
 
-    `url`, `token` and `ca_file` default to `TASKD_URL`, `TASKD_BEARER` and `TASKD_CA_FILE`.
+    `url`, `token` and `ca_file` default to `TASKD_URL`, `TASKD_BEARER` and `TASKD_CA_FILE`. `typed`
+    converts arguments and results according to their annotations, and requires pydantic. `qualified_names`
+    includes the module in each kind. `capture_logs` stores the last log records of a failed attempt.
     """
 
     def __init__(
@@ -60,18 +64,26 @@ class App:
         token: str | None = None,
         ca_file: str | os.PathLike[str] | None = None,
         request_timeout: Duration = 15,
+        typed: bool = False,
+        qualified_names: bool = False,
         capture_logs: bool = False,
     ) -> None:
         if not KIND.fullmatch(name):
             raise ValueError(f"invalid app name {name!r}: expected letters, digits, '.', '_' or '-'")
+        if typed:
+            _typed.require_pydantic()
         self.name = name
         """The prefix of the task kinds."""
         settings = Settings(url, token, None if ca_file is None else os.fspath(ca_file))
         self._client = Client(settings, seconds(request_timeout, "request_timeout"))
         self._transport: Transport = self._client
+        self._typed = typed
+        self._qualified_names = qualified_names
         self._capture_logs = capture_logs
-        self._tasks: dict[str, Task[..., Any]] = {}
-        self._schedules: dict[str, bytes] = {}
+        self._tasks: dict[str, Handler] = {}
+        self._callback_kinds: dict[str, str] = {}
+        self._scheduled: dict[str, Callable[[], bytes]] = {}
+        self._submit_hooks: list[Callable[[str, dict[str, Any]], object]] = []
         self._startup_hooks: list[Callable[[], object]] = []
         self._shutdown_hooks: list[Callable[[], object]] = []
         self._task_hooks: list[Callable[[Context], AbstractContextManager[object]]] = []
@@ -85,30 +97,46 @@ class App:
     def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
     @overload
     def task(
-        self, /, *, name: str | None = None, queue: str = "default", **options: Unpack[Options]
+        self,
+        /,
+        *,
+        name: str | None = None,
+        queue: str = "default",
+        retry_on: RetryOn | None = None,
+        injected: Collection[str] = (),
+        **options: Unpack[Options],
     ) -> _Decorator: ...
     def task(
-        self, function: Any = None, /, *, name: str | None = None, queue: str = "default", **options: Any
+        self,
+        function: Any = None,
+        /,
+        *,
+        name: str | None = None,
+        queue: str = "default",
+        retry_on: RetryOn | None = None,
+        injected: Collection[str] = (),
+        **options: Any,
     ) -> Any:
-        """Defines a task of kind `APP.NAME`. `name` defaults to the name of the function."""
+        """Defines a task of kind `APP.NAME`. `name` defaults to the name of the function.
+
+        Workers select tasks by `queue`. `retry_on` restricts retries to these exceptions. `injected` names
+        the parameters that a decorator supplies.
+        """
+        if not (isinstance(queue, str) and KIND.fullmatch(queue)):
+            raise ValueError(f"invalid queue {queue!r:.80}: expected letters, digits, '.', '_' or '-'")
 
         def define(function: Callable[..., Any]) -> Task[..., Any]:
             if not callable(function):
                 raise TypeError(
                     f"@app.task expects a function or keyword arguments, but got {function!r:.80}"
                 )
-            kind = f"{self.name}.{name or getattr(function, '__name__', '?')}"
-            if not KIND.fullmatch(kind):
-                raise ValueError(
-                    f"invalid task kind {kind!r}: expected up to 64 ASCII letters, digits, '.', '_' or '-'; "
-                    "set another name with @app.task(name=...)"
-                )
-            if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-                raise TypeError(f"{kind} is a generator function, which cannot be a task")
-            if kind in self._tasks and _origin(self._tasks[kind]._function) != _origin(function):
-                raise ValueError(f"{kind} is already defined: set another name with @app.task(name=...)")
-            self._tasks[kind] = Task(self, kind, function, options, queue)
-            return self._tasks[kind]
+            short_name = name or str(getattr(function, "__name__", "?"))
+            kind = f"{self.name}.{short_name}"
+            if self._qualified_names and not name:
+                kind = _kinds.qualified(self.name, function.__module__, short_name)
+            task: Task[..., Any] = Task(self, kind, function, options, queue, RetryPolicy(retry_on), injected)
+            self._register(task)
+            return task
 
         return define if function is None else define(function)
 
@@ -120,6 +148,14 @@ class App:
     def on_shutdown(self, hook: Hook) -> Hook:
         """Registers a function that each handler process calls before a graceful exit. It can be async."""
         self._shutdown_hooks.append(hook)
+        return hook
+
+    def on_submit(self, hook: Submit) -> Submit:
+        """Registers a function that takes the kind and the headers of each submitted task, to set headers."""
+        is_async: bool = inspect.iscoroutinefunction(hook)
+        if is_async:
+            raise TypeError("@app.on_submit expects a function that is not async")
+        self._submit_hooks.append(hook)
         return hook
 
     def around_task(self, hook: Around) -> Around:
@@ -149,8 +185,11 @@ class App:
             raise ValueError(f"schedule {full_name} requires a single task.step(...) without key or at")
         _json.limited(f"{{{call.arguments}}}", f"the payload of {full_name}", _SCHEDULE_PAYLOAD_BYTES_MAX)
         policy = _json.dumps({"cron": cron, "zone": tz, "overlap": overlap, "misfire": misfire})
-        body = f'{policy[:-1]},"task":{{{call.members(None)}}}}}'.encode()
-        if self._schedules.setdefault(full_name, body) != body:
+
+        def body() -> bytes:
+            return f'{policy[:-1]},"task":{{{call.members(None, hooks=False)}}}}}'.encode()
+
+        if self._scheduled.setdefault(full_name, body)() != body():
             raise ValueError(f"schedule {full_name} is already declared")
 
     def job(self, name: str) -> Job:
@@ -178,16 +217,32 @@ class App:
         await self._transport.arun(wait_for_all(handles, deadline_after(timeout)))
         return [handle._value() for handle in handles]
 
-    @contextmanager
-    def testing(self, *, eager: bool = True) -> Iterator[Testing]:
+    def testing(self, *, eager: bool = True) -> TestMode:
         """Runs tasks in this process, without a node. With `eager`, a submission runs its task."""
-        testing, previous = Testing(self, eager), self._transport
-        self._transport = testing._transport
-        try:
-            yield testing
-        finally:
-            self._transport = previous
-            testing._close()
+        return TestMode(self, eager)
+
+    @property
+    def _schedules(self) -> dict[str, bytes]:
+        """The request body of each schedule."""
+        return {name: body() for name, body in self._scheduled.items()}
+
+    def _register(self, handler: Handler) -> None:
+        kind, function = handler._spec.kind, handler._function
+        hint = "set another name with @app.task(name=...)"
+        if not KIND.fullmatch(kind):
+            raise ValueError(
+                f"invalid task kind {kind!r}: expected up to 64 ASCII letters, digits, '.', '_' or '-'; "
+                + hint
+            )
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"{kind} is a generator function, which cannot be a task")
+        if kind in self._tasks and _origin(self._tasks[kind]._function) != _origin(function):
+            if not isinstance(handler, Task):
+                hint = "a task can have only one failure callback"
+            elif not self._qualified_names:
+                hint += ", or use App(qualified_names=True)"
+            raise ValueError(f"{kind} is already defined: {hint}")
+        self._tasks[kind] = handler
 
     def _kinds(self, queues: Iterable[str] = ()) -> list[str]:
         """Returns the kinds in `queues`, or all kinds. Raises `ValueError` if a queue has no tasks."""

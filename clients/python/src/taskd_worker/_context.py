@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import datetime, timezone
 from typing import Any
 
-from . import _json
+from . import _json, _results
 from ._errors import Fail, TaskFailed, failure_of
 
 # The cluster's limits.
@@ -68,6 +68,8 @@ class Context:
         """The fencing token, in the form `CLUSTER:EPOCH:TASK.ATTEMPT`."""
         self.traceparent: str | None = None
         """The submitter's W3C trace context."""
+        self.headers: dict[str, Any] = {}
+        """The values that the submitter's `on_submit` hooks have set."""
         self._start = start
         self._report = report
         self._checkpoint: str | None = start.get("checkpoint")
@@ -127,7 +129,9 @@ def _input(task: Mapping[str, Any]) -> Input:
     if task["state"] != "succeeded":
         return Input(task["state"], None, failure_of(task))
     try:
-        return Input(task["state"], json.loads(task.get("result") or "null"), None)
+        return Input(task["state"], _results.decode(task.get("result")), None)
+    except TypeError as error:
+        raise Fail(f"the dependency {task['id']} succeeded, but {error}") from None
     except (ValueError, RecursionError):
         raise Fail(f"the result of the dependency {task['id']} is not JSON") from None
 

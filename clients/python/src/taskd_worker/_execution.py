@@ -4,28 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import json
 import logging
-import threading
 import traceback
 from contextlib import ExitStack
+from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from . import _json, _trace
+from . import _django_db, _json, _sentry, _trace
 from ._context import Context, current
-from ._errors import Fail, Retry, Snooze
+from ._errors import Fail, Interrupted, Retry, Snooze
+from ._handler import RETRY_ALL, Declined, Invocation
+from ._log import logger, warn_once
 
 if TYPE_CHECKING:
     from ._app import App
-
-log = logging.getLogger("taskd_worker")
 
 # The cluster's limits for an error.
 _TYPE_BYTES_MAX = 128
 _MESSAGE_BYTES_MAX = 512
 _TRACEBACK_BYTES_MAX = 4096
 
-_PAYLOAD_SHAPE = '{"args": [...], "kwargs": {...}}'
+# An unknown task waits one second longer after each attempt, up to this time.
+_DECLINE_SECONDS_MAX = 60
 
 # The fields of an end in the worker protocol, without `attempt`.
 End = dict[str, Any]
@@ -38,32 +38,32 @@ def is_async(app: App, kind: str) -> bool:
 
 def run(app: App, context: Context) -> End:
     """Runs a handler that is not async."""
-    token = current.set(context)
-    try:
-        end: End = {"outcome": "succeeded"}
-        with ExitStack() as stack:
-            value = _call(app, context, stack)
-            # A decorator can hide that a function is async.
-            end = _success(context, asyncio.run(value) if inspect.iscoroutine(value) else value)
-        return end
-    except BaseException as error:  # noqa: BLE001 - every exception is the attempt's outcome
-        return _failure(context, error)
-    finally:
-        current.reset(token)
+    attempt = _Attempt(app, context)
+    with attempt, ExitStack() as hooks:
+        invocation = attempt.prepare()
+        if attempt.cleans_connections:
+            hooks.enter_context(_django_db.in_this_thread(context))
+        attempt.enter_hooks(hooks)
+        value = invocation.call()
+        # A decorator can hide that a function is async.
+        if inspect.iscoroutine(value):
+            if attempt.cleans_connections:
+                hooks.enter_context(_django_db.in_shared_thread())
+            value = asyncio.run(value)
+        attempt.succeed(invocation.encode_result(value))
+    return attempt.end
 
 
 async def arun(app: App, context: Context) -> End:
     """Runs an async handler."""
-    token = current.set(context)
-    try:
-        end: End = {"outcome": "succeeded"}
-        with ExitStack() as stack:
-            end = _success(context, await _call(app, context, stack))
-        return end
-    except BaseException as error:  # noqa: BLE001 - every exception is the attempt's outcome
-        return _failure(context, error)
-    finally:
-        current.reset(token)
+    attempt = _Attempt(app, context)
+    with attempt, ExitStack() as hooks:
+        invocation = attempt.prepare()
+        if attempt.cleans_connections:
+            hooks.enter_context(_django_db.in_shared_thread())
+        attempt.enter_hooks(hooks)
+        attempt.succeed(invocation.encode_result(await invocation.call()))
+    return attempt.end
 
 
 def type_name(error: BaseException) -> str:
@@ -71,80 +71,118 @@ def type_name(error: BaseException) -> str:
     return kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
 
 
-def _call(app: App, context: Context, stack: ExitStack) -> Any:
-    task = app._tasks.get(context.kind)
-    if task is None:
-        raise LookupError(f"this version of the app does not define {context.kind}")
-    args, kwargs = _arguments(context)
-    if context.traceparent and (span := _trace.remote_span(context.traceparent)):
-        stack.enter_context(span)
-    for hook in app._task_hooks:
-        stack.enter_context(hook(context))
-    return task._function(*args, **kwargs)
+class _Attempt:
+    """A context manager that makes an attempt current, and converts any exception to its end."""
+
+    def __init__(self, app: App, context: Context) -> None:
+        # A hook can suppress the handler's exception.
+        self.end: End = {"outcome": "succeeded"}
+        self._app = app
+        self._context = context
+        self._name = context.kind
+        self._retry = RETRY_ALL
+        self._is_test = app._transport is not app._client
+        self._scopes = ExitStack()
+        # In a test, closing a connection would abort the transaction of the test case.
+        self.cleans_connections = not self._is_test and _django_db.is_used()
+
+    def __enter__(self) -> None:
+        self._token = current.set(self._context)
+
+    def __exit__(self, _type: object, error: BaseException | None, _frames: object) -> bool:
+        try:
+            if isinstance(error, KeyboardInterrupt) and self._is_test:
+                # Ctrl-C must stop the test.
+                return False
+            if isinstance(error, Declined):
+                self._decline(error)
+            elif error is not None:
+                self._fail(error)
+            return True
+        finally:
+            current.reset(self._token)
+            self._scopes.close()
+
+    def prepare(self) -> Invocation:
+        context = self._context
+        try:
+            if (handler := self._app._tasks.get(context.kind)) is None:
+                raise Declined(f"this version of the app does not define {context.kind}")
+            invocation = handler._prepare(context)
+            self._name, self._retry = invocation.name, invocation.retry
+            return invocation
+        finally:
+            if scope := _sentry.scope(context, self._name):
+                self._scopes.enter_context(scope)
+
+    def enter_hooks(self, stack: ExitStack) -> None:
+        context = self._context
+        if context.traceparent and (span := _trace.remote_span(context.traceparent)):
+            stack.enter_context(span)
+        for hook in self._app._task_hooks:
+            stack.enter_context(hook(context))
+
+    def succeed(self, result: str | None) -> None:
+        logger().debug("%s %s.%d returned", self._name, self._context.id, self._context.attempt)
+        if result is not None:
+            self.end["result"] = result
+
+    def _decline(self, error: Declined) -> None:
+        if self._is_test:
+            self._fail(Fail(str(error)))
+            return
+        warn_once(f"leaving tasks for another worker: {error}")
+        self.end = {
+            "outcome": "declined",
+            "retry_after_ms": 1000 * min(self._context.attempt, _DECLINE_SECONDS_MAX),
+            "error": {"type": "", "message": _json.truncated(str(error), _MESSAGE_BYTES_MAX)},
+        }
+
+    def _fail(self, error: BaseException) -> None:
+        frames = error.__traceback__
+        while frames and frames.tb_frame.f_globals.get("__package__") == __package__:
+            frames = frames.tb_next
+        is_stopped = self._context.cancelled or isinstance(error, Interrupted)
+        permanent = not is_stopped and self._retry.is_permanent(error)
+        self.end = {"outcome": "failed", "error": _details(error, frames), "permanent": permanent}
+        if isinstance(error, Retry | Snooze) and error._after is not None:
+            self.end["retry_after_ms"] = round(error._after * 1000)
+        if isinstance(error, Snooze) and not is_stopped:
+            self.end["snoozed"] = True
+        try:
+            self._report(error, frames, is_stopped)
+        except Exception:  # noqa: BLE001 - a broken log filter must not change the outcome
+            traceback.print_exc()
+
+    def _report(self, error: BaseException, frames: TracebackType | None, is_stopped: bool) -> None:
+        context, log = self._context, logger()
+        reason = error.reason if isinstance(error, Interrupted) else context._stop_reason
+        if is_stopped and reason not in ("timed_out", "no_progress"):
+            return
+        attempt = f"{self._name} {context.id}.{context.attempt}"
+        retries = 0 if self.end["permanent"] else context.retries_left
+        if isinstance(error, Snooze):
+            log.debug("%s is snoozed for %g s", attempt, error._after)
+        elif isinstance(error, Retry) and retries:
+            log.info("%s will be retried: %s", attempt, self.end["error"]["message"])
+        else:
+            if not (retries and self._retry.expects(error)):
+                _sentry.capture(error)
+            level, cause = logging.WARNING if retries else logging.ERROR, (type(error), error, frames)
+            outcome = "timed out" if is_stopped else "failed"
+            log.log(level, "%s %s (retries left: %d)", attempt, outcome, retries, exc_info=cause)
 
 
-def _arguments(context: Context) -> tuple[list[Any], dict[str, Any]]:
-    try:
-        payload = json.loads(context._start["payload"] or "{}")
-    except (ValueError, RecursionError) as error:
-        raise Fail(f"the payload is not JSON: {error}") from None
-    args = kwargs = None
-    if isinstance(payload, dict):
-        args, kwargs = payload.get("args", []), payload.get("kwargs", {})
-    if not isinstance(args, list) or not isinstance(kwargs, dict):
-        raise Fail(f"invalid payload: expected {_PAYLOAD_SHAPE}")
-    if not payload.keys() & {"args", "kwargs"} and (unknown := payload.keys() - {"pass", "traceparent"}):
-        raise Fail(f"invalid payload: expected {_PAYLOAD_SHAPE}, but found the key {min(unknown)!r:.40}")
-    if _trace.is_valid(traceparent := payload.get("traceparent")):
-        context.traceparent = traceparent
-    if passing := payload.get("pass"):
-        results = [dependency.result for dependency in context.inputs]
-        if passing != "results" and (passing != "result" or len(results) != 1):
-            raise Fail(f'invalid payload: "pass" is {passing!r:.40}, and the task has {len(results)} inputs')
-        args.insert(0, results if passing == "results" else results[0])
-    return args, kwargs
-
-
-def _success(context: Context, value: object) -> End:
-    log.debug("%s %s.%d returned", context.kind, context.id, context.attempt)
-    if value is None:
-        return {"outcome": "succeeded"}
-    try:
-        return {"outcome": "succeeded", "result": _json.encode(value, f"the result of {context.kind}")}
-    except (TypeError, ValueError) as error:
-        raise Fail(str(error)) from None
-
-
-def _failure(context: Context, error: BaseException) -> End:
-    # Handlers run on the main thread only in test mode, where Ctrl-C must stop the test.
-    if isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread():
-        raise error
-    frames = error.__traceback__
-    while frames and frames.tb_frame.f_globals is globals():
-        frames = frames.tb_next
+def _details(error: BaseException, frames: TracebackType | None) -> dict[str, str]:
     try:
         message = str(error)
     except Exception:  # noqa: BLE001 - the application defines __str__
         message = "(the exception cannot be converted to a string)"
-    details = {
+    return {
         "type": _json.truncated(type_name(error), _TYPE_BYTES_MAX),
         "message": _json.truncated(message, _MESSAGE_BYTES_MAX),
         "traceback": _shortened("".join(traceback.format_exception(type(error), error, frames))),
     }
-    end: End = {"outcome": "failed", "error": details, "permanent": isinstance(error, Fail)}
-    if isinstance(error, Retry | Snooze) and error._after is not None:
-        end["retry_after_ms"] = round(error._after * 1000)
-    if isinstance(error, Snooze):
-        end["snoozed"] = True
-    elif not context.cancelled:
-        attempt = f"{context.kind} {context.id}.{context.attempt}"
-        retries = 0 if end["permanent"] else context.retries_left
-        if isinstance(error, Retry) and retries:
-            log.info("%s will be retried: %s", attempt, details["message"])
-        else:
-            level, cause = logging.WARNING if retries else logging.ERROR, (type(error), error, frames)
-            log.log(level, "%s failed (retries left: %d)", attempt, retries, exc_info=cause)
-    return end
 
 
 def _shortened(text: str) -> str:

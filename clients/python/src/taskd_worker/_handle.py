@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import json
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-from . import _waiting
+from . import _results, _waiting
 from ._duration import Duration, seconds
-from ._errors import RequestError, ResultExpired, failure_of
+from ._errors import RequestError, ResultExpired, TaskdError, failure_of
 from ._transport import Operation, Request, Transport
 
 R_co = TypeVar("R_co", covariant=True)
@@ -31,16 +30,23 @@ class Status:
 
 
 class Handle(Generic[R_co]):
-    """A reference to a submitted task. Store its `id`, and restore it with `App.handle`."""
+    """A reference to a submitted task. Store its `id`, and restore it with `Task.handle` or `App.handle`."""
 
-    __slots__ = ("_created", "_outcome", "_transport", "existing", "id")
+    __slots__ = ("_created", "_decode", "_outcome", "_transport", "existing", "id")
 
-    def __init__(self, transport: Transport, id: str, existing: bool = False) -> None:
+    def __init__(
+        self,
+        transport: Transport,
+        id: str,
+        existing: bool = False,
+        decode: Callable[[Any], Any] | None = None,
+    ) -> None:
         self.id = id
         """The task ID."""
         self.existing = existing
         """True if the submission returned another task because of `key` or `unique`."""
         self._transport = transport
+        self._decode = decode
         self._outcome: _waiting.Outcome | None = None
         # The IDs of the tasks that a chain created, in submission order. None for a single task.
         self._created: list[str] | None = None
@@ -129,7 +135,11 @@ class Handle(Generic[R_co]):
             raise failure_of(outcome)
         if unavailable:
             raise ResultExpired(self.id)
-        value: R_co = json.loads(outcome.get("result") or "null")
+        try:
+            plain = _results.decode(outcome.get("result"))
+            value: R_co = self._decode(plain) if self._decode else plain
+        except TypeError as error:
+            raise TaskdError(f"task {self.id} succeeded, but {error}") from None
         return value
 
 

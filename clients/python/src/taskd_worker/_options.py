@@ -6,7 +6,7 @@ import difflib
 import re
 import string
 from collections.abc import Collection, Mapping, Sequence
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from typing import Any, Literal, TypedDict
 
 from . import _json, _trace
@@ -52,7 +52,6 @@ _DURATIONS = {
     "warn_after",
     "delay",
     "jitter",
-    "debounce",
     "debounce_max",
 }
 _TEMPLATES = {"key", "rate_key", "fair", "unique", "lock", "limit"}
@@ -73,6 +72,7 @@ class Template:
                 names = ", ".join(f"{{{parameter}}}" for parameter in parameters) or "none"
                 raise ValueError(f"invalid template {self._subject}: the available placeholders are {names}")
         self._parts = [(literal, name) for literal, name, _, _ in parts]
+        self.names = {name for _, name in self._parts if name is not None}
 
     def render(self, arguments: Mapping[str, object]) -> str:
         text = ""
@@ -85,31 +85,40 @@ class Template:
                     f"{self._subject} refers to the piped argument {name!r}: set the key with using()"
                 )
             value = arguments[name]
-            _json.check(value, f"argument {name!r}")
             text += value if isinstance(value, str) else _json.dumps(value)
         return text
 
 
 class Spec:
-    """Validated options. Instances are immutable."""
+    """Validated options. Instances are immutable.
 
-    def __init__(self, kind: str, values: Mapping[str, Any], display_name: str | None = None) -> None:
+    If several functions share the kind, `scope` separates their idempotency keys and unique keys.
+    """
+
+    def __init__(
+        self, kind: str, values: Mapping[str, Any], display_name: str | None = None, scope: str | None = None
+    ) -> None:
         self.kind = kind
         self.values = values
         self._display_name = display_name
-        self.has_templates = any(
-            isinstance(key, Template)
+        self._scope = scope
+        self.placeholders = {
+            placeholder
             for name in _TEMPLATES.intersection(values)
             for key in (values[name] if name in ("lock", "limit") else [values[name]])
-        )
+            if isinstance(key, Template)
+            for placeholder in key.names
+        }
         if "debounce" in values and "unique" not in values:
             raise ValueError(f"{kind}: debounce requires unique")
-        self._constant = None if self.has_templates else self._encode({})
+        self._constant = None if self.placeholders else self._encode({})
 
     def updated(self, options: Mapping[str, Any], parameters: Collection[str] | None = None) -> Spec:
         """Returns a copy with `options` applied. If `parameters` is given, keys are templates."""
         values = dict(self.values)
         for name, value in options.items():
+            if name in ("queue", "retry_on", "injected"):
+                raise TypeError(f"the option {name!r} can be set only where the task is defined")
             if name not in Options.__annotations__:
                 similar = difflib.get_close_matches(name, Options.__annotations__, 1)
                 hint = f": did you mean {similar[0]!r}?" if similar else ""
@@ -118,7 +127,7 @@ class Spec:
                 values.pop(name, None)
             else:
                 values[name] = _convert(name, value, parameters)
-        return Spec(self.kind, values, self._display_name)
+        return Spec(self.kind, values, self._display_name, self._scope)
 
     def fields(self, arguments: Mapping[str, object]) -> str:
         """Returns the members of the task's JSON object, without braces."""
@@ -134,7 +143,9 @@ class Spec:
         for name, value in self.values.items():
             if name == "key":
                 # The cluster does not scope keys by kind, so "order-7" would also match other functions.
-                fields["idempotency_key"] = f"{self.kind}:{render(value)}"
+                fields["idempotency_key"] = f"{self._scope or self.kind}:{render(value)}"
+            elif name == "unique" and self._scope:
+                fields[name] = f"{self._scope}:{render(value)}"
             elif name == "lock":
                 fields[name] = list(dict.fromkeys(map(render, value)))
             elif name == "limit":
@@ -161,6 +172,10 @@ def _convert(name: str, value: Any, parameters: Collection[str] | None) -> Any:
             raise invalid(f"an integer from {low} to {high}")
         return item
 
+    if name == "debounce":
+        # `due - now` is negative for an overdue reminder, and the cluster requires a positive delay.
+        delay = max(value, timedelta()) if isinstance(value, timedelta) else value
+        return f"{max(milliseconds(delay, name), 1)}ms"
     if name in _DURATIONS:
         return f"{milliseconds(value, name)}ms"
     if name == "retries":

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from . import _json, _trace
@@ -37,16 +37,25 @@ class Call(NamedTuple):
     arguments: str
     """The members of the payload's JSON object."""
     piped: bool
+    decode_result: Callable[[Any], Any] | None = None
 
-    def members(self, traceparent: str | None, passing: str | None = None) -> str:
+    def members(self, traceparent: str | None, passing: str | None = None, *, hooks: bool = True) -> str:
         """Returns `fields` together with the payload."""
-        payload = self.arguments
+        kind, fields, payload = self.spec.kind, self.fields, self.arguments
+        # A callback can be registered after a step or a copy of its task was created.
+        if callback := self.app._callback_kinds.get(kind):
+            fields += f',"on_failure_kind":"{callback}"'
+        headers: dict[str, Any] = {}
+        for hook in self.app._submit_hooks if hooks else ():
+            hook(kind, headers)
+        if headers:
+            payload += ',"headers":' + _json.encode(headers, f"a header of {kind}")
         if traceparent := self.spec.values.get("traceparent", traceparent):
             payload += f',"traceparent":"{traceparent}"'
         if passing:
             payload += f',"pass":"{passing}"'
-        payload = _json.limited(f"{{{payload}}}", f"the payload of {self.spec.kind}")
-        return f'{self.fields},"payload":{_json.dumps(payload)}'
+        payload = _json.limited(f"{{{payload}}}", f"the payload of {kind}")
+        return f'{fields},"payload":{_json.dumps(payload)}'
 
 
 class Node(NamedTuple):
@@ -63,7 +72,7 @@ def one(transport: Transport, call: Call) -> Operation[Handle[Any]]:
     body = f"{{{call.members(_trace.outgoing())}}}".encode()
     response = yield Request("PUT", f"/v1/tasks/{id}", body)
     # `existing` in the response is also true if only the response to an earlier try was lost.
-    return Handle(transport, response["id"], response["id"] != id)
+    return Handle(transport, response["id"], response["id"] != id, call.decode_result)
 
 
 def many(transport: Transport, nodes: Sequence[Node]) -> Operation[list[Handle[Any]]]:
@@ -74,18 +83,27 @@ def many(transport: Transport, nodes: Sequence[Node]) -> Operation[list[Handle[A
     random = os.urandom(16 * len(nodes)).hex()
     ids = [random[32 * index : 32 * index + 32] for index in range(len(nodes))]
     handles: list[Handle[Any]] = []
+    bytes_max = _BATCH_BYTES_MAX
     try:
         while len(handles) < len(nodes):
             start = len(handles)
-            tasks = _next_batch(nodes, members, ids, start)
+            tasks = _next_batch(nodes, members, ids, start, bytes_max)
             body = b'{"tasks":[%b]}' % b",".join(tasks)
-            response = yield Request("POST", "/v1/tasks", body, incomplete=_has_transient_error)
+            try:
+                response = yield Request("POST", "/v1/tasks", body, incomplete=_has_transient_error)
+            except RequestError as rejection:
+                # A proxy can have a lower limit than the nodes.
+                if rejection.status != 413 or len(tasks) == 1:
+                    raise
+                bytes_max = len(body) // 2
+                continue
             errors = []
             for index, task in enumerate(response["tasks"], start):
                 if error := task.get("error"):
                     errors.append((nodes[index].call.spec.kind, error))
                 else:
-                    handles.append(Handle(transport, task["id"], task["id"] != ids[index]))
+                    decode = nodes[index].call.decode_result
+                    handles.append(Handle(transport, task["id"], task["id"] != ids[index], decode))
                     ids[index] = task["id"]
             if errors:
                 kind, error = errors[0]
@@ -100,7 +118,9 @@ def many(transport: Transport, nodes: Sequence[Node]) -> Operation[list[Handle[A
     return handles
 
 
-def _next_batch(nodes: Sequence[Node], members: Sequence[str], ids: Sequence[str], start: int) -> list[bytes]:
+def _next_batch(
+    nodes: Sequence[Node], members: Sequence[str], ids: Sequence[str], start: int, bytes_max: int
+) -> list[bytes]:
     tasks: list[bytes] = []
     count = size = 0
     for index in range(start, len(nodes)):
@@ -120,7 +140,7 @@ def _next_batch(nodes: Sequence[Node], members: Sequence[str], ids: Sequence[str
         task = f'{{"id":"{ids[index]}",{members[index]}{extra}}}'.encode()
         count += 1 + (len(after) // (_JOIN_SIZE - 1) + 3 if len(after) > _JOIN_SIZE else 0)
         size += len(task)
-        if tasks and (count > _BATCH_TASKS_MAX or size > _BATCH_BYTES_MAX):
+        if tasks and (count > _BATCH_TASKS_MAX or size > bytes_max):
             break
         tasks.append(task)
     return tasks

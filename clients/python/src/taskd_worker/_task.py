@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import copy
 import functools
-import inspect
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
-from . import _json, _submit
+from . import _json, _kinds, _payload, _submit
+from ._context import Context
 from ._graph import Group, Step
 from ._handle import Handle
+from ._handler import Failure, FailureCallback, Handler, Invocation, RetryPolicy
 from ._options import Options, Spec
+from ._signature import Signature
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -21,29 +23,29 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 Q = ParamSpec("Q")
 R = TypeVar("R")
+Callback = TypeVar("Callback", bound=Callable[[Failure], object])
 
 
-class Task(Generic[P, R]):
+class Task(Handler, Generic[P, R]):
     """A function with the parameters `P` and the result `R`, as returned by `App.task`."""
 
     def __init__(
-        self, app: App, kind: str, function: Callable[..., Any], options: Mapping[str, Any], queue: str
+        self,
+        app: App,
+        kind: str,
+        function: Callable[..., Any],
+        options: Mapping[str, Any],
+        queue: str,
+        retry: RetryPolicy,
+        injected: Collection[str],
     ) -> None:
         functools.update_wrapper(self, function, updated=())
         self.kind = kind
         """The task kind."""
         self._app = app
-        self._queue = queue
-        self._function = function
-        self._is_async = inspect.iscoroutinefunction(function)
-        self._signature = inspect.signature(function)
-        parameters = self._signature.parameters.values()
-        self._positional = [
-            p.name for p in parameters if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)
-        ]
-        self._defaults = {p.name: p.default for p in parameters if p.default is not p.empty}
-        named = [p.name for p in parameters if p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)]
-        self._spec = Spec(kind, {}).updated(options, named)
+        self._retry = retry
+        self._signature = Signature(kind, function, app._typed, injected)
+        super().__init__(Spec(kind, {}).updated(options, self._signature.names), queue, function)
 
     def __repr__(self) -> str:
         return f"<Task {self.kind}>"
@@ -85,6 +87,19 @@ class Task(Generic[P, R]):
         """Returns a step that receives the result of the previous step as its first argument."""
         return Step([self._call(args, kwargs, piped=True)])
 
+    def handle(self, id: str) -> Handle[R]:
+        """Like `App.handle`, but the result has this task's result type."""
+        handle = self._app.handle(id)
+        handle._decode = self._signature.decode_result
+        return handle
+
+    def on_failure(self, callback: Callback) -> Callback:
+        """Registers a function that a worker calls after the task's final failure. It can be async."""
+        kind = _kinds.of_callback(self._app.name, self.kind)
+        self._app._register(FailureCallback(kind, self._queue, callback, self._signature))
+        self._app._callback_kinds[self.kind] = kind
+        return callback
+
     def _group(self, arguments: Iterable[Sequence[Any]]) -> Group[R]:
         steps: list[Step[R]] = []
         for args in arguments:
@@ -94,26 +109,23 @@ class Task(Generic[P, R]):
         return Group(steps)
 
     def _call(self, args: Sequence[Any], kwargs: Mapping[str, Any], piped: bool = False) -> _submit.Call:
-        named = self._bind((None, *args) if piped else args, kwargs)
-        for name, value in named.items():
-            _json.check(value, f"argument {name!r} of {self.kind}")
-        if self._spec.has_templates:
-            named = {**self._defaults, **named}
-            if piped:
-                del named[next(iter(self._signature.parameters))]
+        signature, spec = self._signature, self._spec
+        args, kwargs = signature.encode(args, kwargs, piped)
+        fields = spec.fields(signature.select(spec.placeholders, args, kwargs, piped))
         arguments = f'"args":{_json.dumps(args)}'
         if kwargs:
             arguments += f',"kwargs":{_json.dumps(kwargs)}'
-        return _submit.Call(self._app, self._spec, self._spec.fields(named), arguments, piped)
+        return _submit.Call(self._app, spec, fields, arguments, piped, signature.decode_result)
 
-    def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        # `Signature.bind` would be the most expensive step of a typical submission.
-        if not kwargs and len(args) == len(self._positional) == len(self._signature.parameters):
-            return dict(zip(self._positional, args, strict=True))
-        try:
-            return self._signature.bind(*args, **kwargs).arguments
-        except TypeError as error:
-            raise TypeError(f"invalid arguments for {self.kind}: {error}") from None
+    def _prepare(self, context: Context) -> Invocation:
+        payload = _payload.read(context)
+        plain = payload.with_inputs(context)
+
+        def call() -> Any:
+            args, kwargs = self._signature.decode(plain, payload.kwargs)
+            return self._function(*args, **kwargs)
+
+        return Invocation(self.kind, call, self._signature.encode_result, self._retry)
 
 
 if TYPE_CHECKING:

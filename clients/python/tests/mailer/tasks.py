@@ -1,8 +1,15 @@
+from datetime import date, timedelta
 from pathlib import Path
 from typing import Any
 
+from asgiref.sync import sync_to_async
 from django.db import connection
+from taskd_worker import Failure, Snooze, context
+from taskd_worker.django import get_app, options
 from taskd_worker.django._compat import signals, tasks
+
+app = get_app()
+app.on_submit(lambda kind, headers: headers.update(region="eu"))
 
 
 @tasks.task
@@ -22,6 +29,33 @@ def inherits_connection() -> bool:
     inherited = connection.connection is not None
     connection.ensure_connection()
     return inherited
+
+
+@app.task
+def app_inherits_connection() -> bool:
+    return inherits_connection.call()
+
+
+@app.task
+async def async_inherits_connection() -> bool:
+    return await sync_to_async(inherits_connection.call)()
+
+
+@tasks.task(takes_context=True)
+def following(context: Any, day: date) -> dict[int, date]:
+    return {context.attempt: day + timedelta(days=1)}
+
+
+async def report_failure(failure: Failure) -> None:
+    Path(failure.args[1]).write_text(f"{failure.id} {failure.error.type} {failure.headers['region']}")
+
+
+@tasks.task
+@options(retries=2, retry_on=OSError, unique="{how}", rate="1000/s", on_failure=report_failure)
+def deliver(how: str, report: str) -> None:
+    if context().attempt == 1:
+        raise Snooze("1ms")
+    raise OSError if how == "reset" else KeyError
 
 
 def undecorated(path: str) -> None:

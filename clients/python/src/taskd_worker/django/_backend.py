@@ -13,6 +13,7 @@ import json
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timezone
 from typing import Any
 
@@ -22,14 +23,26 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone as django_timezone
 from django.utils.module_loading import autodiscover_modules
 
-from .. import _json, _submit
-from .._app import KIND, TASK_ID, App
+from .. import _json, _kinds, _submit
+from .._app import TASK_ID, App
 from .._errors import RequestError
+from .._kinds import KIND
 from .._options import Spec
 from .._transport import Operation, Request
 from ._compat import BaseTaskBackend, InvalidTask, base, exceptions, normalize_json, signals
+from ._definition import definition_of, overrides_of, signature_of
 
-_OPTIONS = ("NAME", "URL", "TOKEN", "CA_FILE", "REQUEST_TIMEOUT", "MODULES", "TASK_OPTIONS")
+_OPTIONS = (
+    "NAME",
+    "URL",
+    "TOKEN",
+    "CA_FILE",
+    "REQUEST_TIMEOUT",
+    "MODULES",
+    "TASK_OPTIONS",
+    "TYPED",
+    "CAPTURE_LOGS",
+)
 
 # These options would make unrelated tasks of a queue replace each other, or are set by Django.
 _UNSUPPORTED_TASK_OPTIONS = {"key", "unique", "debounce", "debounce_max", "priority", "at", "traceparent"}
@@ -91,8 +104,8 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
                 yield checks.Error(f"{prefix}: {_invalid_kind(kind)}.", id="taskd.E002")
         try:
             self._app()._client.settings.endpoints()
-            self._spec("default", "check")
-        except (ImproperlyConfigured, TypeError, ValueError) as error:
+            self._default_spec("default", "check")
+        except (ImportError, ImproperlyConfigured, TypeError, ValueError) as error:
             yield checks.Error(f"{prefix}: {error}.", id="taskd.E003")
 
     def _app(self) -> App:
@@ -103,33 +116,52 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
             token=get("TOKEN"),
             ca_file=get("CA_FILE"),
             request_timeout=get("REQUEST_TIMEOUT", 15),
+            typed=get("TYPED", False),
+            capture_logs=get("CAPTURE_LOGS", False),
         )
 
     def _kind(self, queue: str) -> str:
         return f"{self.options.get('NAME', 'django')}.{queue}"
 
-    def _spec(self, queue: str, path: str, **options: object) -> Spec:
+    def _default_spec(self, queue: str, path: str) -> Spec:
         defaults = self.options.get("TASK_OPTIONS", {})
         if unsupported := _UNSUPPORTED_TASK_OPTIONS.intersection(defaults):
             raise ImproperlyConfigured(f"TASK_OPTIONS cannot contain {', '.join(sorted(unsupported))}")
         name = _json.truncated(path, _NAME_BYTES_MAX)
-        return Spec(self._kind(queue), {}, name).updated({**defaults, **options})
+        return Spec(self._kind(queue), {}, name, self._scope(path)).updated(defaults)
+
+    def _scope(self, path: str) -> str:
+        return _kinds.shortened(self._app().name, path)
+
+    def _spec(self, task: Any, parameters: Sequence[str]) -> Spec:
+        path, defined, overrides = task.module_path, definition_of(task).options, overrides_of(task)
+        at = task.run_after
+        if at is not None and django_timezone.is_naive(at):
+            at = django_timezone.make_aware(at)
+        options = {**overrides, "priority": int(task.priority), "at": at}
+        own = {**defined, **overrides}
+        if own.get("rate") and not own.get("rate_key"):
+            # The cluster's default key is the kind, which is the whole queue.
+            options["rate_key"] = self._scope(path)
+        return self._default_spec(task.queue_name, path).updated(defined, parameters).updated(options)
 
     def _enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Operation[Any]:
         self.validate_task(task)
         path, app = task.module_path, self._app()
-        args = [_argument(value, f"argument {index} of {path}") for index, value in enumerate(args, 1)]
-        kwargs = {name: _argument(value, f"argument {name!r} of {path}") for name, value in kwargs.items()}
-        at = task.run_after
-        if at is not None and django_timezone.is_naive(at):
-            at = django_timezone.make_aware(at)
-        spec = self._spec(task.queue_name, path, priority=int(task.priority), at=at)
+        signature = signature_of(task, app._typed)
+        if app._typed:
+            args, kwargs = signature.encode(args, kwargs)
+        else:
+            args = [_argument(value, f"argument {index} of {path}") for index, value in enumerate(args, 1)]
+            kwargs = {key: _argument(value, f"argument {key!r} of {path}") for key, value in kwargs.items()}
+        spec = self._spec(task, signature.names)
+        fields = spec.fields(signature.select(spec.placeholders, args, kwargs))
+        if definition_of(task).on_failure:
+            fields += f',"on_failure_kind":"{_kinds.of_callback(app.name, spec.kind)}"'
         # The response has no time, and `get_result` must return the same value as this method.
         now_ms = time.time_ns() // 1_000_000
         payload = _json.dumps({"args": [path, *args], "kwargs": kwargs, "enqueued_ms": now_ms})[1:-1]
-        handle = yield from _submit.one(
-            app._transport, _submit.Call(app, spec, spec.fields({}), payload, False)
-        )
+        handle = yield from _submit.one(app._transport, _submit.Call(app, spec, fields, payload, False))
         return self._result(task, handle.id, "READY", args, kwargs, enqueued_at=from_ms(now_ms))
 
     def _get_result(self, id: object) -> Operation[Any]:
@@ -176,7 +208,11 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
             errors=_errors(view) if view.get("error") or status == "FAILED" else [],
             worker_ids=workers,
         )
-        object.__setattr__(result, "_return_value", json.loads(view.get("result") or "null"))
+        value = json.loads(view.get("result") or "null")
+        # An invalid result must not hide the status.
+        with suppress(TypeError):
+            value = signature_of(task, self._app()._typed).decode_result(value)
+        object.__setattr__(result, "_return_value", value)
         return result
 
     def _result(self, task: Any, id: str, status: str, args: object, kwargs: object, **fields: object) -> Any:

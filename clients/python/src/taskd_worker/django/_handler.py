@@ -3,23 +3,40 @@
 from __future__ import annotations
 
 import dataclasses
+import inspect
 import json
 import socket
 import traceback
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from typing import Any
 
-from django.conf import settings
+from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
-from django.db import close_old_connections, reset_queries
 from django.utils import timezone
 
-from .. import _json
+from .. import _kinds, _payload
 from .._app import App
-from .._context import context
-from .._errors import Fail
+from .._context import Context
+from .._errors import Fail, Snooze
+from .._handler import Declined, Handler, Invocation, failure_in
+from .._options import Spec
+from .._payload import Payload
 from ._backend import TaskdBackend, from_ms
-from ._compat import base, normalize_json, signals, tasks
+from ._compat import base, signals, tasks
+from ._definition import definition_of, has_callbacks, signature_of
+
+
+def get_app(alias: str = "default") -> App:
+    """Returns the app behind `TASKS[alias]`, for hooks, handles and test mode."""
+    backend = tasks.task_backends[alias]
+    if not isinstance(backend, TaskdBackend):
+        # Modules that register hooks must also load with the backend of the test settings.
+        return TaskdBackend(alias, {})._app()
+    app = backend._app()
+    for kind, handler in _handlers(backend, backend.queues).items():
+        app._tasks.setdefault(kind, handler)
+    return app
 
 
 def worker_app(alias: str, queues: Sequence[str]) -> App:
@@ -35,28 +52,74 @@ def worker_app(alias: str, queues: Sequence[str]) -> App:
         raise ImproperlyConfigured(f"TASKS[{alias!r}]['QUEUES'] is empty: select the queues with --queue")
     # Importing now reports errors at startup, and saves the first task the time.
     backend._import_tasks()
-
-    def run(path: object, /, *args: Any, **kwargs: Any) -> Any:
-        # Like a request, a task must neither inherit nor leave a broken or outdated connection.
-        close_old_connections()
-        try:
-            return _run(backend, path, args, kwargs)
-        finally:
-            close_old_connections()
-            if settings.DEBUG:
-                reset_queries()
-
     app = backend._app()
-    for queue in queues or backend.queues:
-        app.task(name=queue, queue=queue)(run)
+    app._tasks.update(_handlers(backend, queues or backend.queues))
     return app
 
 
-def _run(backend: TaskdBackend, path: object, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
-    attempt, now = context(), timezone.now()
-    start = attempt._start
-    # A worker with older code does not know a new task, so this error can be retried.
-    task = backend._find_task(path)
+def _handlers(backend: TaskdBackend, queues: Iterable[str]) -> dict[str, Handler]:
+    handlers: dict[str, Handler] = {}
+    for queue in queues:
+        kind = backend._kind(queue)
+        handlers[kind] = _Dispatcher(backend.alias, kind, queue, _task)
+        # The grants of a project without callbacks may not cover their kinds.
+        if has_callbacks():
+            kind = _kinds.of_callback(backend._app().name, kind)
+            handlers[kind] = _Dispatcher(backend.alias, kind, queue, _callback)
+    return handlers
+
+
+class _Dispatcher(Handler):
+    """Looks up the Django task that the first argument names."""
+
+    def __init__(
+        self,
+        alias: str,
+        kind: str,
+        queue: str,
+        bind: Callable[[TaskdBackend, Any, Context, Payload], Invocation],
+    ) -> None:
+        super().__init__(Spec(kind, {}), queue, bind)
+        self._alias = alias
+        self._bind = bind
+
+    def _prepare(self, context: Context) -> Invocation:
+        backend, payload = tasks.task_backends[self._alias], _payload.read(context)
+        path, *args = payload.with_inputs(context) or [None]
+        if not isinstance(path, str):
+            raise Fail("invalid payload: the first argument must be the path of a Django task")
+        try:
+            task = backend._find_task(path)
+        except LookupError as error:
+            raise Declined(str(error)) from None
+        return self._bind(backend, task, context, Payload(args, payload.kwargs, None))
+
+
+def _task(backend: TaskdBackend, task: Any, attempt: Context, payload: Payload) -> Invocation:
+    call = partial(_run, backend, task, attempt, payload)
+    return Invocation(task.module_path, call, lambda encoded: encoded, definition_of(task).retry)
+
+
+def _callback(backend: TaskdBackend, task: Any, attempt: Context, payload: Payload) -> Invocation:
+    if (callback := definition_of(task).on_failure) is None:
+        raise Declined(f"this version of {task.module_path} has no failure callback")
+
+    def call() -> None:
+        result = callback(failure_in(attempt, payload, signature_of(task, backend._app()._typed)))
+        if inspect.isawaitable(result):
+            async_to_sync(_wait_for)(result)
+
+    return Invocation(f"{task.module_path}.on_failure", call)
+
+
+async def _wait_for(awaitable: Awaitable[object]) -> None:
+    await awaitable
+
+
+def _run(backend: TaskdBackend, task: Any, attempt: Context, payload: Payload) -> str | None:
+    """Runs a task between Django's signals, and returns its encoded result."""
+    start, now = attempt._start, timezone.now()
+    signature = signature_of(task, backend._app()._typed)
     queue = attempt.kind.removeprefix(backend._kind(""))
     if (task.backend, task.queue_name) != (backend.alias, queue):
         task = dataclasses.replace(task, backend=backend.alias, queue_name=queue)
@@ -64,8 +127,8 @@ def _run(backend: TaskdBackend, path: object, args: Sequence[Any], kwargs: dict[
         task,
         attempt.id,
         "RUNNING",
-        args,
-        kwargs,
+        payload.args,
+        payload.kwargs,
         enqueued_at=from_ms(json.loads(start["payload"]).get("enqueued_ms", start["submitted_ms"])),
         started_at=now,
         last_attempted_at=now,
@@ -73,28 +136,24 @@ def _run(backend: TaskdBackend, path: object, args: Sequence[Any], kwargs: dict[
     )
     signals.task_started.send(type(backend), task_result=result)
     try:
+        args, kwargs = signature.decode(payload.args, payload.kwargs)
         leading = [base.TaskContext(task_result=result)] if task.takes_context else []
         # `call` runs an async function with `async_to_sync`, so its queries use this thread's connection.
-        value = _return_value(task.call(*leading, *args, **kwargs), task.module_path)
+        value = task.call(*leading, *args, **kwargs)
+        encoded = signature.encode_result(value)
     except BaseException as error:
         name = f"{type(error).__module__}.{type(error).__qualname__}"
         result.errors.append(base.TaskError(exception_class_path=name, traceback=traceback.format_exc()))
-        if not attempt.cancelled and (isinstance(error, Fail) or not attempt.retries_left):
+        is_last = definition_of(task).retry.is_permanent(error) or not attempt.retries_left
+        if is_last and not attempt.cancelled and not isinstance(error, Snooze):
             _finish(backend, result, "FAILED")
         raise
-    object.__setattr__(result, "_return_value", value)
+    object.__setattr__(
+        result, "_return_value", value if backend._app()._typed else json.loads(encoded or "null")
+    )
     if not attempt.cancelled:
         _finish(backend, result, "SUCCESSFUL")
-    return value
-
-
-def _return_value(value: object, path: str) -> object:
-    try:
-        value = normalize_json(value)
-        _json.encode(value, "the value")
-    except (TypeError, ValueError) as error:
-        raise Fail(f"invalid result of {path}: {error}") from None
-    return value
+    return encoded
 
 
 def _finish(backend: TaskdBackend, result: Any, status: str) -> None:

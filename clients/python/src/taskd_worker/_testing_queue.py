@@ -1,0 +1,187 @@
+"""The task states of test mode."""
+
+from __future__ import annotations
+
+import heapq
+import json
+import os
+import time
+from dataclasses import dataclass
+from typing import Any
+
+from . import _execution
+from ._context import Context
+
+UNFINISHED = ("blocked", "queued", "retrying", "running")
+
+# The cluster's retries for a failure callback.
+_CALLBACK_RETRIES = 3
+
+# Ends a wait for a task that always snoozes.
+_SNOOZES_MAX = 1000
+
+
+@dataclass(frozen=True)
+class Submitted:
+    """A snapshot of a task in test mode."""
+
+    id: str
+    kind: str
+    args: list[Any]
+    kwargs: dict[str, Any]
+    state: str
+    attempts: int
+    headers: dict[str, Any]
+
+
+class _Record:
+    def __init__(self, id: str, spec: dict[str, Any], position: int) -> None:
+        self.id = id
+        self.spec = spec
+        self.position = position
+        self.state = "blocked"
+        self.submitted_ms = time.time_ns() // 1_000_000
+        self.attempts = 0
+        self.snoozes = 0
+        self.blockers = 0
+        self.dependents: list[_Record] = []
+        self.reported: dict[str, Any] = {}
+        self.end: _execution.End = {}
+        self.context: Context | None = None
+        # The error that dependents inherit, if this task or one of its dependencies failed.
+        self.cause: dict[str, str] | None = None
+
+    def outcome(self) -> dict[str, Any]:
+        return {**self.end, "id": self.id, "state": self.state}
+
+    def view(self) -> dict[str, Any]:
+        return {
+            **self.outcome(),
+            "spec": self.spec,
+            "submitted_ms": self.submitted_ms,
+            "attempts": [],
+            "attempt_count": self.attempts,
+            "progress": self.reported,
+        }
+
+    def snapshot(self) -> Submitted:
+        payload = json.loads(self.spec["payload"])
+        args, kwargs = payload.get("args", []), payload.get("kwargs", {})
+        return Submitted(
+            self.id, self.spec["kind"], args, kwargs, self.state, self.attempts, payload.get("headers", {})
+        )
+
+
+class Queue:
+    """Task states and the order of execution. The caller serializes access."""
+
+    def __init__(self) -> None:
+        self.records: dict[str, _Record] = {}
+        self._ready: list[tuple[int, int, str]] = []
+        self._snoozed: list[_Record] = []
+        self._by_key: dict[str, _Record] = {}
+        self._by_unique: dict[tuple[str, str], _Record] = {}
+
+    def submit(self, id: str, spec: dict[str, Any]) -> dict[str, Any]:
+        if existing := self._by_key.get(spec.get("idempotency_key", "")):
+            return {"id": existing.id}
+        waiting = self._by_unique.get((spec["kind"], spec.get("unique", "")))
+        if waiting and waiting.state == "queued" and not waiting.attempts and "after" not in spec:
+            if "debounce" in spec:
+                waiting.spec["payload"] = spec["payload"]
+            return {"id": waiting.id}
+        record = self.records[id] = _Record(id, spec, len(self.records))
+        if "idempotency_key" in spec:
+            self._by_key[spec["idempotency_key"]] = record
+        if "unique" in spec and "after" not in spec:
+            self._by_unique[spec["kind"], spec["unique"]] = record
+        for dependency in (self.records[other] for other in spec.get("after", ())):
+            if dependency.state in UNFINISHED:
+                dependency.dependents.append(record)
+                record.blockers += 1
+            elif dependency.state != "succeeded":
+                self.cancel(record, dependency)
+        self._enqueue(record)
+        return {"id": id}
+
+    def cancel(self, record: _Record, dependency: _Record | None = None) -> None:
+        """Cancels a task and its dependents, on request or because `dependency` did not succeed."""
+        pending = [(record, dependency)]
+        while pending:
+            record, dependency = pending.pop()
+            if record.context:
+                record.context._cancelled = True
+            elif record.state in UNFINISHED:
+                reason = "the task was cancelled"
+                if dependency:
+                    record.cause, reason = dependency.cause, f"the dependency {dependency.id} did not succeed"
+                record.state, record.end = "cancelled", {"error": record.cause or {"message": reason}}
+                pending.extend((dependent, record) for dependent in record.dependents)
+
+    def wake(self) -> None:
+        """Queues the snoozed tasks."""
+        while self._snoozed:
+            record = self._snoozed.pop()
+            if record.state == "retrying":
+                record.state = "blocked"
+                self._enqueue(record)
+                if record.snoozes >= _SNOOZES_MAX:
+                    raise RuntimeError(f"{record.spec['kind']} has snoozed {record.snoozes} times")
+
+    def start(self) -> Context | None:
+        """Starts an attempt of the next task, if there is one."""
+        while self._ready:
+            record = self.records[heapq.heappop(self._ready)[2]]
+            if record.state != "queued":
+                continue
+            record.state = "running"
+            record.attempts += 1
+            start = {
+                "attempt": {"task": record.id, "number": record.attempts},
+                "kind": record.spec["kind"],
+                "payload": record.spec["payload"],
+                "token": f"{'0' * 32}:1:{record.id}.{record.attempts}",
+                "retries_left": record.spec.get("retries", 0) + 1 + record.snoozes - record.attempts,
+                "submitted_ms": record.submitted_ms,
+                "failure": record.spec.get("failure"),
+                "checkpoint": record.reported.get("checkpoint"),
+                "inputs": [self.records[id].outcome() for id in record.spec.get("after", ())],
+            }
+            record.context = Context(start, self._report)
+            return record.context
+        return None
+
+    def finish(self, context: Context, end: _execution.End) -> None:
+        record = self.records[context.id]
+        record.context, record.end = None, end
+        if context.cancelled:
+            self.cancel(record)
+        elif end["outcome"] == "succeeded":
+            record.state = "succeeded"
+            for dependent in record.dependents:
+                dependent.blockers -= 1
+                self._enqueue(dependent)
+        elif end.get("snoozed"):
+            record.state, record.end = "retrying", {}
+            record.snoozes += 1
+            self._snoozed.append(record)
+        elif context.retries_left and not end["permanent"]:
+            record.state = "blocked"
+            self._enqueue(record)
+        else:
+            record.state = "dead" if record.spec.get("retries") and not end["permanent"] else "failed"
+            error = end["error"]
+            record.cause = {**error, "message": f"dependency {record.id} failed: {error['message']}"}
+            for dependent in record.dependents:
+                self.cancel(dependent, record)
+            if kind := record.spec.get("on_failure_kind"):
+                callback = {"kind": kind, "payload": record.spec["payload"], "retries": _CALLBACK_RETRIES}
+                self.submit(os.urandom(16).hex(), {**callback, "failure": record.outcome()})
+
+    def _report(self, context: Context, fields: dict[str, Any]) -> None:
+        self.records[context.id].reported.update(fields)
+
+    def _enqueue(self, record: _Record) -> None:
+        if record.state == "blocked" and not record.blockers:
+            record.state = "queued"
+            heapq.heappush(self._ready, (-record.spec.get("priority", 0), record.position, record.id))
