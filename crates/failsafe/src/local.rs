@@ -169,7 +169,13 @@ fn previous_owner(stored: &Stored, current: &Owner) -> Owner {
     let listed = || {
         let own = stored.roster.as_ref()?.1.iter().filter(|(_, peer)| peer.identity == stored.identity);
         let (node, peer) = own.max_by_key(|(node, _)| **node == current.node)?;
-        Some(Owner { node: node.clone(), address: peer.address.clone(), lock: None, has_keeper: false })
+        Some(Owner {
+            node: node.clone(),
+            address: peer.address.clone(),
+            lock: None,
+            machine: [].into(),
+            has_keeper: false,
+        })
     };
     stored.owner.clone().or_else(listed).unwrap_or_else(|| current.clone())
 }
@@ -184,6 +190,7 @@ mod tests {
             node: node.parse().unwrap(),
             address: address.to_owned(),
             lock: None,
+            machine: [].into(),
             has_keeper: false,
         };
         let peers = serde_json::json!({ "n1": { "address": "a", "identity": 7 }, "n2": { "address": "b", "identity": 8 } });

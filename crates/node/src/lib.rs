@@ -33,6 +33,7 @@
 //! | `archiving` | chooses the archive and supplies its data |
 //! | `progress` | measures the dispatcher's responses and commits, and the heartbeats of other components |
 //! | `promising` | the settings and connections of failsafe mode |
+//! | `hardware` | distinguishes the machine from a clone of its disk |
 //! | `outage` | detects a cluster-wide outage of ZooKeeper, during which the node stays ready |
 //! | `guard` | access control in front of the API |
 //! | `http`, `http_backend` | the HTTP port, and the node behind the crate `web` |
@@ -55,6 +56,7 @@ mod encryption;
 mod error;
 mod guard;
 mod handle;
+mod hardware;
 mod http;
 mod http_backend;
 mod links;

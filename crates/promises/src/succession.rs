@@ -1,5 +1,7 @@
 //! The rule that decides whether a daemon continues the roster entry of its data directory's previous owner.
 
+use std::collections::BTreeSet;
+
 use proto::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +14,9 @@ pub struct Owner {
     pub address: String,
     /// A text that identifies the machine's current boot and the directory's lock file. A copy of the directory has another one.
     pub lock: Option<String>,
+    /// The identifiers that the machine retains across reboots and that are not stored on its disk. Empty if they are unknown.
+    #[serde(default)]
+    pub machine: BTreeSet<String>,
     /// True if the directory also contains the coordination service, and thus the roster.
     pub has_keeper: bool,
 }
@@ -31,10 +36,13 @@ impl Owner {
     /// Returns how this daemon relates to `previous`.
     pub fn succession(&self, previous: &Self) -> Succession {
         let has_stopped = self.has_keeper || self.lock.is_some() && self.lock == previous.lock;
+        // A machine can gain or lose an interface. One common identifier is not enough, because some models all have the same one.
+        let is_same_machine =
+            self.machine.is_subset(&previous.machine) || previous.machine.is_subset(&self.machine);
         match (self.node == previous.node, has_stopped) {
             (true, true) => Succession::Restarted,
-            // Two running nodes cannot have the same address.
-            (true, false) if self.address == previous.address => Succession::Restarted,
+            // A host name or an IP address can move to a clone, so an address is unique only within one machine.
+            (true, false) if is_same_machine && self.address == previous.address => Succession::Restarted,
             (false, true) => Succession::Renamed,
             (_, false) => Succession::Copied,
         }

@@ -193,6 +193,7 @@ fn a_daemon_continues_an_entry_only_with_evidence_that_its_owner_has_stopped() {
         node: node(number),
         address: address.to_owned(),
         lock: lock.map(str::to_owned),
+        machine: ["x", "y"].map(str::to_owned).into(),
         has_keeper,
     };
     let previous = owner(1, "a", Some("boot"), false);
@@ -206,6 +207,12 @@ fn a_daemon_continues_an_entry_only_with_evidence_that_its_owner_has_stopped() {
         (owner(2, "a", Some("reboot"), false), Succession::Copied),
     ];
     for (current, expected) in rows {
+        assert_eq!(current.succession(&previous), expected, "{current:?}");
+    }
+    for (machine, is_same) in [("x", true), ("xyz", true), ("", true), ("xz", false), ("z", false)] {
+        let machine = machine.chars().map(String::from).collect();
+        let current = Owner { machine, ..owner(1, "a", Some("reboot"), false) };
+        let expected = if is_same { Succession::Restarted } else { Succession::Copied };
         assert_eq!(current.succession(&previous), expected, "{current:?}");
     }
     let unknown = owner(2, "a", None, false).succession(&owner(1, "a", None, false));

@@ -37,6 +37,7 @@ fn each_removed_rule_of_failsafe_mode_is_detected() {
         (Bug::IgnoredRename, "service/renaming", "cannot take over without an operator"),
         (Bug::TrustedCopy, "service/cloning", "two nodes have the address"),
         (Bug::TrustedCopy, "attempt/cloning", "m3 receives a copy of the disk of m1"),
+        (Bug::TrustedAddress, "service/cloning", "two nodes have the address"),
         (Bug::ReplacedLastNode, "service/replacing", "two nodes have the address"),
         (Bug::ReplacedLastNode, "attempt/replacing", "two attempts are running"),
         (Bug::ReplacedMember, "service/returning", "the roster never stops changing"),

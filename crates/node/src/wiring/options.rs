@@ -74,6 +74,7 @@ impl Resources {
                 node: self.config.node.id.clone(),
                 address: self.config.node.address(),
                 lock: self.data_dir.lock_id(),
+                machine: crate::hardware::identifiers(&self.config.node.address()),
                 has_keeper: self.config.coordination.embedded,
             },
             is_enabled: self.config.coordination.failsafe,

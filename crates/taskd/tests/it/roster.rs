@@ -77,6 +77,41 @@ async fn the_replacement_of_the_last_node_waits_for_its_release_even_under_the_s
 }
 
 #[tokio::test]
+async fn a_clone_with_the_same_name_and_address_waits_for_a_release_unlike_a_rebooted_node() {
+    const ON_MACHINE: &str = r#"mount --bind "$0/boot" /proc/sys/kernel/random/boot_id &&
+        mount --bind "$0/net" /sys/class/net && exec "$@""#;
+    let mut cluster = Cluster::prepare(1, short_fence).await;
+    let machine = cluster.dir.path().join("machine");
+    let Some(_mounted) = Disk::mount_or_skip(&machine, 64) else { return };
+    fs::create_dir_all(machine.join("net/eth0/device")).unwrap();
+    let node = &mut cluster.nodes[0];
+    let taskd = std::mem::replace(&mut node.program, "unshare".into()).display().to_string();
+    let config = node.config_path().display().to_string();
+    node.typed(&[
+        "--mount",
+        "sh",
+        "-c",
+        ON_MACHINE,
+        machine.to_str().unwrap(),
+        &taskd,
+        "serve",
+        "--config",
+        &config,
+    ]);
+    for (boot, mac, is_clone) in [(1, "0a:01", false), (2, "0a:01", false), (3, "0a:02", true)] {
+        fs::write(machine.join("boot"), format!("00000000-0000-0000-0000-00000000000{boot}")).unwrap();
+        fs::write(machine.join("net/eth0/address"), mac).unwrap();
+        cluster.nodes[0].spawn();
+        if is_clone {
+            reports(&cluster, json!({ "pending": ["n1"], "awaited": ["n1"] })).await;
+            follow_status(&cluster.nodes[0], "taskd node release n1").await;
+        }
+        ready(&cluster, &["n1"]).await;
+        cluster.nodes[0].kill();
+    }
+}
+
+#[tokio::test]
 async fn a_successor_is_admitted_after_a_graceful_stop_while_promises_are_in_force() {
     let mut cluster = Cluster::prepare(2, |config| config.set_quoted("tasks.fence_after", "5m")).await;
     cluster.nodes[0].spawn();

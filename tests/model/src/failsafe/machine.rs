@@ -44,7 +44,8 @@ impl Stepper<'_> {
     pub(super) fn start(&mut self, index: usize, name: usize) -> Option<()> {
         let mut node = self.world.nodes[index];
         (!node.is_up && !node.is_released).then_some(())?;
-        let succession = match self.rules.succession(index, name, &node) {
+        let machine = if self.has(Bug::TrustedAddress) { node.written_on } else { index };
+        let succession = match self.rules.succession(machine, name, &node) {
             _ if node.identity == 0 => Succession::Copied,
             Succession::Copied if self.has(Bug::TrustedCopy) => Succession::Renamed,
             Succession::Renamed if self.has(Bug::IgnoredRename) => Succession::Copied,

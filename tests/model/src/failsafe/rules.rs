@@ -198,11 +198,13 @@ impl Rules {
         self.roster(table).awaited(&self.absent(table)).iter().map(|name| self.index(name)).collect()
     }
 
-    /// Returns how a daemon with this name relates to the previous owner of a machine's disk. Each machine has its own address.
+    /// Returns how a daemon with this name relates to the previous owner of a machine's disk. A node advertises its name,
+    /// so a clone has the address of its original.
     pub(super) fn succession(&self, machine: usize, name: usize, previous: &Node) -> Succession {
         let owner = |machine: usize, name: usize, is_locked_now: bool| Owner {
             node: self.names[name].clone(),
-            address: machine.to_string(),
+            address: self.names[name].to_string(),
+            machine: [machine.to_string()].into(),
             lock: Some(is_locked_now.to_string()),
             has_keeper: false,
         };

@@ -81,6 +81,8 @@ pub enum Bug {
     IgnoredRename,
     /// A node takes over the entry of its disk's previous owner without evidence that the owner has stopped.
     TrustedCopy,
+    /// A clone with the name and the advertised address of its original counts as a restart.
+    TrustedAddress,
     /// A node replaces the last admitted one without `taskd node release`.
     ReplacedLastNode,
     /// A node replaces a member that has its name.
