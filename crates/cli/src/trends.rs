@@ -40,7 +40,7 @@ fn describe(trends: &Trends, is_named: bool) -> String {
         all => {
             let total =
                 |series: &Series| row(vec![grouping(series).into(), series.name.clone()], &series.total);
-            let rows: Vec<_> = all.iter().map(total).collect();
+            let rows: Vec<_> = all.iter().chain(&trends.functions).map(total).collect();
             format!(
                 "tasks that finished {period}\n\n{}",
                 table(&[&["BY", "NAME"][..], &FIGURES].concat(), &rows)

@@ -140,6 +140,9 @@ pub struct Trends {
     pub step_ms: u64,
     /// The series, sorted by grouping and name. At most 500 are returned.
     pub series: Vec<Series>,
+    /// The series of the functions within kinds, such as Django tasks. Each is named `KIND/FUNCTION`, and can be requested as a kind.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub functions: Vec<Series>,
     /// The reasons why the figures are incomplete, if any, each as a phrase.
     pub notes: Vec<String>,
 }

@@ -61,8 +61,9 @@ const withoutArchive = () => empty("Trends require an archive, and this cluster 
 /** @type {(by: string, name: string, response: LoadedTrends | null) => Html} */
 function links(by, name, response) {
   const dates = hasDates() ? { from: s.filter.from, to: s.filter.to } : { from: response?.since_ms && dayOf(response.since_ms) };
+  const [group, functionName] = name.split("/");
   return html`<span class="acts">
-    <a class="button" href=${toHistory({ [by]: name, ...dates })}>History</a>
+    <a class="button" href=${toHistory({ [by]: group, q: functionName, ...dates })}>History</a>
     ${by === "kind" ? nothing : html`<a class="button" href=${(by === "job" ? toJob : toSchedule)(name)}>View ${by}</a>`}
   </span>`;
 }
@@ -73,10 +74,11 @@ function content(response, name) {
   if (problem) return empty(problem);
   if (!response) return loading("The trends");
   if (response.failure) return empty(html`Cannot load the trends: ${named(response.failure.message)}`);
-  const { series, notes, since_ms, until_ms } = response;
+  const { series, functions = [], notes, since_ms, until_ms } = response;
   return html`<p class="dim">Tasks that finished between ${moment(since_ms)} and ${moment(Math.min(until_ms, now()))}. Durations are those of successful tasks.</p>
     ${notes.map((note) => html`<p class="note"><b>Note:</b> ${named(note)}</p>`)}
-    ${series.length === 0 ? empty("No archived tasks finished in this period.") : name ? detail(response) : [...GROUPINGS].map((grouping) => table(grouping, series))}`;
+    ${series.length === 0 ? empty("No archived tasks finished in this period.") : name ? detail(response) : [...GROUPINGS].map((grouping) => table(grouping, series))}
+    ${table(["kind", "Function"], functions)}`;
 }
 
 /** Formats the success rate. It is rounded down, so that 100% means that nothing failed.
@@ -103,7 +105,7 @@ const FIGURES = [
 function table([by, heading], series) {
   const all = series.filter((one) => one.by === by);
   if (all.length === 0) return nothing;
-  const [shown, more] = some(`trends-${by}`, all, ({ total }) => total.failed > 0);
+  const [shown, more] = some(`trends-${heading.toLowerCase()}`, all, ({ total }) => total.failed > 0);
   return html`<section>
     <h2>${heading}s</h2>
     <table class="summary">

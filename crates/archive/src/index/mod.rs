@@ -52,7 +52,7 @@ pub(crate) use self::rollups::Selection;
 pub(crate) use self::rows::{Rows, TIME_MS_MAX, Version};
 pub(crate) use self::search::{Author, Candidate, Search};
 use self::state::State;
-pub(crate) use self::tally::HOUR_MS;
+pub(crate) use self::tally::{FUNCTION_PREFIX, HOUR_MS};
 pub(crate) use self::terms::Expression;
 use self::update::Contents;
 use crate::layout::FileName;

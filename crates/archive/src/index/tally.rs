@@ -118,6 +118,9 @@ impl Tally {
     }
 }
 
+/// The prefix under which functions are stored among the kinds. It sorts last, so that many functions cannot displace a kind.
+pub(crate) const FUNCTION_PREFIX: char = '~';
+
 /// The tallies of a group of records, by grouping, name and hour.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tallies(BTreeMap<(Grouping, String, u64), Tally>);
@@ -125,10 +128,12 @@ pub(super) struct Tallies(BTreeMap<(Grouping, String, u64), Tally>);
 impl Tallies {
     pub(super) fn count(&mut self, task: &TaskView) {
         let (spec, hour) = (&task.spec, Version::of(task).finished_ms / HOUR_MS);
+        let function = function_of(spec).map(|name| format!("{FUNCTION_PREFIX}{}/{name}", spec.kind));
         let names = [
             (Grouping::Job, spec.rules().job.as_ref().map(|job| job.as_str())),
             (Grouping::Schedule, spec.origin.as_ref().map(|origin| origin.schedule.as_str())),
             (Grouping::Kind, (!job::is_run(spec)).then_some(spec.kind.as_str())),
+            (Grouping::Kind, function.as_deref()),
         ];
         for (by, name) in names {
             if let Some(name) = name {
@@ -161,6 +166,15 @@ impl Tallies {
     pub(super) fn decode(text: &str) -> Option<Self> {
         serde_json::from_str::<Vec<_>>(text).ok().map(|tallies| Self(tallies.into_iter().collect()))
     }
+}
+
+/// Returns the name of a worker task if it is the dotted path of a function, such as `polls.tasks.greet`.
+fn function_of(spec: &proto::task::TaskSpec) -> Option<&str> {
+    let is_identifier = |part: &str| {
+        part.starts_with(|c: char| !c.is_numeric()) && part.chars().all(|c| c.is_alphanumeric() || c == '_')
+    };
+    let name = spec.name.as_deref().filter(|name| spec.rules().worker && *name != spec.kind)?;
+    (name.contains('.') && name.split('.').all(is_identifier)).then_some(name)
 }
 
 fn bucket(ms: u64) -> u16 {

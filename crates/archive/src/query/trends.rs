@@ -7,7 +7,7 @@ use proto::archive::{Grouping, POINTS_MAX, TrendQuery, Trends};
 use tokio::time::timeout;
 
 use super::Queries;
-use crate::index::{Error, HOUR_MS, Selection, TIME_MS_MAX};
+use crate::index::{Error, FUNCTION_PREFIX, HOUR_MS, Selection, TIME_MS_MAX};
 use crate::layout;
 
 /// The length of the default period.
@@ -60,9 +60,15 @@ impl Queries {
         }
         let periods =
             groupings.into_iter().map(|by| (by, if by == Grouping::Kind { kinds_start } else { start }..end));
-        let selection =
-            Selection { periods: periods.collect(), name: query.name, first_hour: start, step_hours };
-        let (series, is_cut) = self.index.series(selection).await?;
+        let is_named = query.name.is_some();
+        let name =
+            query.name.map(|name| if name.contains('/') { format!("{FUNCTION_PREFIX}{name}") } else { name });
+        let selection = Selection { periods: periods.collect(), name, first_hour: start, step_hours };
+        let (mut series, is_cut) = self.index.series(selection).await?;
+        for one in &mut series {
+            one.name = one.name.trim_start_matches(FUNCTION_PREFIX).to_owned();
+        }
+        let functions = series.extract_if(.., |one| !is_named && one.name.contains('/')).collect();
         if is_cut {
             notes.push("some names are omitted because there are too many; request them by name".to_owned());
         }
@@ -74,7 +80,7 @@ impl Queries {
             }
         }
         self.index.check_unchanged(indexed_since_ms)?;
-        Ok(Trends { since_ms, until_ms, step_ms: step_hours * HOUR_MS, series, notes })
+        Ok(Trends { since_ms, until_ms, step_ms: step_hours * HOUR_MS, series, functions, notes })
     }
 
     /// Waits until the rollups from `since_ms` on count every task once.

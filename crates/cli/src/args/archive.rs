@@ -76,7 +76,8 @@ percentile of the durations of successful tasks. CPU time and peak memory are
 recorded only for commands.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
-  {\"since_ms\", \"until_ms\", \"step_ms\", \"series\": [SERIES…], \"notes\": [TEXT…]}
+  {\"since_ms\", \"until_ms\", \"step_ms\", \"series\": [SERIES…], \"notes\": [TEXT…],
+   \"functions\": [SERIES…] (the functions within kinds, if any)}
   SERIES   {\"by\": \"job\"|\"schedule\"|\"kind\", \"name\", \"total\": FIGURES,
             \"points\": [FIGURES…] (only with a name; oldest first)}
   FIGURES  {\"at_ms\", \"succeeded\", \"failed\", \"cancelled\", \"p50_ms\", \"p95_ms\",
@@ -90,7 +91,7 @@ pub(crate) struct TrendsArgs {
     /// Show the tasks of this schedule over time
     #[arg(long, value_name = "NAME", conflicts_with = "kind")]
     schedule: Option<ScheduleName>,
-    /// Show the tasks of this kind over time
+    /// Show the tasks of this kind, or of KIND/FUNCTION, over time
     #[arg(long)]
     kind: Option<String>,
     /// Start of the period, given as a date, a timestamp or an age such as 30d; rounded down to the hour [default: 7 days before

@@ -138,6 +138,27 @@ async fn only_the_newest_record_of_a_task_counts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn trends_list_the_functions_of_a_worker_kind_separately() {
+    let node = Fixture::new().await;
+    let names = ["polls.greet", "polls.greet", "polls.count", "invoice 7", "invoice.7"];
+    let tasks = (1..).zip(names).map(|(n, name)| {
+        let mut one = task(n, Succeeded, NOW_MS);
+        (one.task.spec.name, one.task.spec.rules.get_or_insert_default().worker) =
+            (Some(name.to_owned()), true);
+        one
+    });
+    node.write(NOW_MS, tasks.collect()).await;
+    let counts = |all: &[proto::archive::Series]| {
+        Vec::from_iter(all.iter().map(|it| format!("{} {}", it.name, it.total.succeeded)))
+    };
+    let all = node.queries.trends(TrendQuery::default()).await.unwrap();
+    assert_eq!(counts(&all.series), ["noop 5"]);
+    assert_eq!(counts(&all.functions), ["noop/polls.count 1", "noop/polls.greet 2"]);
+    let query = TrendQuery { name: Some("noop/polls.greet".to_owned()), ..TrendQuery::default() };
+    assert_eq!(counts(&node.queries.trends(query).await.unwrap().series), ["noop/polls.greet 2"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn trends_report_percentiles_and_what_they_lack() {
     let node = Fixture::new().await;
     let mut tasks: Vec<_> = (1..=20).map(|n| task(n * 100, Succeeded, NOW_MS - n % 2 * HOUR_MS)).collect();
