@@ -202,6 +202,7 @@ test("the workers view leads to results and tracebacks, which stay text", { skip
   await open("shop.charge");
   assert.equal(await page.locator("#result").textContent(), JSON.stringify(EVIL));
   await open("shop.refund");
+  assert.equal(await page.locator("#log-records").textContent(), `INFO ${EVIL}`);
   assert.ok((await page.locator("#traceback").textContent()).endsWith(`line 7\nValueError: ${EVIL}`));
   assert.equal(await page.locator("img, #output").count(), 0);
   assert.deepEqual([page.wrong, page.consoleErrors], [[], []]);

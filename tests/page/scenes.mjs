@@ -389,7 +389,7 @@ function shop() {
     const made = task(kind, state, { tries: [["web-1-7c9e6679", 1, 0.1, end]], ...more });
     return { ...made, spec: { ...made.spec, kind, payload: '{"args":[7]}', rules: { worker: true } } };
   };
-  const error = { type: "ValueError", message: EVIL, traceback: `Traceback (most recent call last):\n  File "shop.py", line 7\nValueError: ${EVIL}` };
+  const error = { type: "ValueError", message: EVIL, log: `INFO ${EVIL}`, traceback: `Traceback (most recent call last):\n  File "shop.py", line 7\nValueError: ${EVIL}` };
   const worker = (name, state) => ({ worker: name, principal: "token:shop", state, kinds: ["shop.charge"], kind_count: 1, slots: 8, used: 3, last_seen_ms: 400 });
   const kind = (name, workers, queued) => ({ kind: name, workers, slots: workers * 8, queued, running: workers * 3, deferred: 0 });
   return {

@@ -36,8 +36,7 @@ const RENEW_EVERY: Duration = Duration::from_secs(5);
 const TAIL_BYTES: usize = 8 * 1024;
 
 /// The explanation for a request for the logs of a worker task.
-pub(super) const WORKER_LOGS: &str =
-    "taskd: workers keep their own logs; taskd stores only the result or error of this task";
+pub(super) const WORKER_LOGS: &str = "taskd: workers keep their own logs; taskd stores only the result of this task, or its last error and the captured log records";
 
 /// Selects the attempts at a task whose output is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,14 +84,14 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
     if let Some(task) = shown.as_ref().ok().filter(|task| task.spec.rules().worker) {
         output::say(WORKER_LOGS);
         if !is_following {
-            worker::print_outcome(client, task, "").await?;
+            worker::print_logs(client, task, "").await?;
             return Ok(Exit::Ok);
         }
     }
     if is_following {
         let ended = follow(client, shown?.id, from, &mut Prefix::default()).await?;
         if ended.spec.rules().worker {
-            worker::print_outcome(client, &ended, "").await?;
+            worker::print_logs(client, &ended, "").await?;
         }
         warn_of_leftovers(&ended, args.attempt);
         return Ok(if ended.is_purged() { Exit::NotFound } else { Exit::Ok });

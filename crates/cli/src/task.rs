@@ -197,6 +197,7 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
         let command = if command.is_empty() { "none".to_owned() } else { command.clone() };
         rows.push(("on failure", command));
     }
+    rows.extend(rules.on_failure_kind.as_deref().map(|kind| ("callback", kind.to_owned())));
     if let Some(ms) = rules.start_at_ms {
         rows.push(("not before", date(ms)));
     }

@@ -98,17 +98,32 @@ pub(super) fn traceback(task: &TaskView) -> Option<String> {
     Some(traceback.trim_end().lines().map(output::clean).collect::<Vec<_>>().join("\n"))
 }
 
+/// Prints the captured log records of a worker task's last failed attempt to stdout, followed by its [outcome](print_outcome).
+///
+/// # Errors
+/// The task cannot be read, or stdout cannot be written.
+pub(super) async fn print_logs(client: &Client, task: &TaskView, prefix: &str) -> Result<(), Failure> {
+    let task = client.show(&task.id.to_string()).await?;
+    for line in task.error.iter().flat_map(|error| &error.log).flat_map(|log| log.lines()) {
+        output::raw(format!("{prefix}{}\n", output::clean(line)).as_bytes())?;
+    }
+    print_result_or_error(&task, prefix)
+}
+
 /// Prints the result of a worker task or a run to stdout, or the traceback of its error to stderr. `prefix` precedes both.
 ///
 /// # Errors
 /// The task cannot be read, or stdout cannot be written.
 pub(super) async fn print_outcome(client: &Client, task: &TaskView, prefix: &str) -> Result<(), Failure> {
     // A watched task has neither its result nor its error.
-    let task = client.show(&task.id.to_string()).await?;
+    print_result_or_error(&client.show(&task.id.to_string()).await?, prefix)
+}
+
+fn print_result_or_error(task: &TaskView, prefix: &str) -> Result<(), Failure> {
     if let Some(result) = task.result.as_ref().filter(|_| task.state == TaskState::Succeeded) {
         output::raw(format!("{prefix}{result}\n").as_bytes())?;
     } else if let Some(error) = &task.error {
-        output::say(&format!("{prefix}{}", traceback(&task).unwrap_or_else(|| summary(error))));
+        output::say(&format!("{prefix}{}", traceback(task).unwrap_or_else(|| summary(error))));
     }
     Ok(())
 }

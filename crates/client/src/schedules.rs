@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::ScheduleId;
 use proto::api::Via;
-use proto::level::third_level_schedule_feature;
+use proto::level;
 use proto::schedule::{
     Misfire, Overlap, ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView,
 };
@@ -93,7 +93,7 @@ impl Client {
             _ => Repeat::Yes,
         };
         let since = match &order {
-            ScheduleOrder::Add { spec, .. } if third_level_schedule_feature(spec).is_some() => "0.3.0",
+            ScheduleOrder::Add { spec, .. } => crate::workers::release_of(level::of_schedule(spec)),
             _ => "",
         };
         self.call_since(since, TimeLimits::short(), repeat, |api, context| {

@@ -19,5 +19,14 @@ pub async fn list(client: &Client) -> Result<WorkerList, CallError> {
 
 /// Returns the oldest release that understands all options of the tasks. An older node would silently drop the new ones.
 pub(crate) fn release_for<'a>(specs: impl IntoIterator<Item = &'a TaskSpec>) -> &'static str {
-    if specs.into_iter().any(|spec| proto::level::third_level_feature(spec).is_some()) { "0.3.0" } else { "" }
+    release_of(proto::level::of_tasks(specs))
+}
+
+/// Returns the release that introduced a required feature level.
+pub(crate) const fn release_of(required: Option<(u32, &str)>) -> &'static str {
+    match required {
+        None => "",
+        Some((proto::level::THIRD, _)) => "0.3.0",
+        Some(_) => "0.4.0",
+    }
 }

@@ -54,12 +54,16 @@ impl ClusterConfig {
     /// Returns the feature level at which every node can read the workload's text, and a description of the feature that needs it.
     pub fn workload_level(&self) -> (u32, &'static str) {
         let mut schedules = self.workload.schedules.values();
-        if !self.workload.jobs.is_empty() {
+        let steps = self.workload.jobs.values().flat_map(|job| &job.steps).map(|step| &step.task);
+        let tasks = schedules.clone().map(|it| &it.spec.task).chain(steps);
+        if let Some(required @ (level::FOURTH.., _)) = level::of_tasks(tasks) {
+            required
+        } else if !self.workload.jobs.is_empty() {
             (level::THIRD, level::JOBS_ARE)
         } else if !self.targets.is_empty() {
             (level::THIRD, level::NOTIFICATIONS_ARE)
-        } else if let Some(feature) = schedules.find_map(|it| level::third_level_schedule_feature(&it.spec)) {
-            (level::THIRD, feature)
+        } else if let Some(required) = schedules.find_map(|it| level::of_schedule(&it.spec)) {
+            required
         } else if self.has_new_spellings {
             let feature = "the keys worker, all_nodes and stop_on_failure, the singular keys label, lock, limit and secret, \
                            and a numeric task_cpu_quota";

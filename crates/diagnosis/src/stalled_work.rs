@@ -4,7 +4,7 @@
 use crate::finding::Finding;
 use crate::input::StatusInput;
 
-/// Reports the schedules whose runs do not start, and the results that their consumers will not receive.
+/// Reports the schedules whose runs do not start, the results that their consumers will not receive, and the problems of workers.
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let Some(work) = &input.stalled_work else { return Vec::new() };
     let described = work.first_schedules.iter().map(|(name, cause)| Finding {
@@ -21,7 +21,8 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     findings.extend(
         work.lost_results
             .iter()
-            .map(|lost| Finding { words: lost.problem.clone(), remedy: lost.remedy.clone().map(Into::into) }),
+            .chain(&work.worker_problems)
+            .map(|it| Finding { words: it.problem.clone(), remedy: it.remedy.clone().map(Into::into) }),
     );
     findings
 }

@@ -36,7 +36,7 @@ pub(crate) struct Open {
     pub(crate) is_on_worker: bool,
     /// The time for which the attempt may run beyond its fence, including drift. Zero unless its task has a disconnect tolerance.
     pub(crate) tolerance: Duration,
-    /// The delay before a retry that the worker has requested, in milliseconds.
+    /// The delay before the next attempt that the worker has requested, in milliseconds.
     pub(crate) retry_after_ms: Option<u64>,
     pub(crate) sent: Sent,
     /// Number of slots that the attempt occupies on its node.
@@ -109,6 +109,8 @@ pub(crate) struct Answer {
 pub(crate) enum Budget {
     Counts,
     Free,
+    /// The handler has postponed its task.
+    Snoozed,
     /// The attempt was ended because its node stopped, was drained or was upgraded, or it was revoked and may have run.
     Moved,
     /// The attempt was lost to a fault of its node.

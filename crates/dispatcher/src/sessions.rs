@@ -75,6 +75,8 @@ pub(crate) struct Worker {
     pub(crate) cancelling: BTreeSet<AttemptId>,
     /// The successful attempts whose results are waiting for room in the log, each with the time of its first report.
     pub(crate) deferred: BTreeMap<AttemptId, Instant>,
+    /// The errors in the application's setup that the latest request has reported.
+    pub(crate) problems: Vec<String>,
 }
 
 /// A request that has not been responded to.
@@ -143,6 +145,7 @@ impl Sessions {
             is_registered: false,
             cancelling: BTreeSet::new(),
             deferred: BTreeMap::new(),
+            problems: Vec::new(),
         };
         self.workers.insert(id.name.clone(), worker);
     }

@@ -153,8 +153,8 @@ impl Api for ApiServer {
         tasks: Vec<Submission>,
     ) -> Result<Vec<Submitted>, ApiError> {
         self.check_levels(tasks.iter().map(|task| &task.spec))?;
-        if let Some(what) = tasks.iter().find_map(|task| level::third_level_feature(&task.spec)) {
-            self.require_third_level(&context, via, CallKind::Write, what).await?;
+        if let Some(required) = level::of_tasks(tasks.iter().map(|task| &task.spec)) {
+            self.require_level(&context, via, CallKind::Write, required).await?;
         }
         at_leader!(self, context, via, Write, submit(tasks))
     }
@@ -246,8 +246,8 @@ impl Api for ApiServer {
     ) -> Result<ScheduleDone, ApiError> {
         if let ScheduleOrder::Add { spec, .. } = &order {
             self.check_levels([&spec.task])?;
-            if let Some(what) = level::third_level_schedule_feature(spec) {
-                self.require_third_level(&context, via, CallKind::Schedule, what).await?;
+            if let Some(required) = level::of_schedule(spec) {
+                self.require_level(&context, via, CallKind::Schedule, required).await?;
             }
         }
         at_leader!(self, context, via, Schedule, schedule_order(order))

@@ -75,26 +75,32 @@ pub const ARCHIVED_RETRIES_ARE: &str = "retries of archived tasks";
 /// Description of [notifications](crate::notify), which require [`THIRD`], as an argument for [`Levels::require`].
 pub const NOTIFICATIONS_ARE: &str = "notifications and acknowledgments";
 
-/// Returns the description of a feature of the task that requires [`THIRD`], or `None` if it uses no such feature.
-pub fn third_level_feature(spec: &TaskSpec) -> Option<&'static str> {
+/// Returns the level that a task requires, and a description of the feature that requires it. Returns `None` below [`THIRD`].
+pub fn of_task(spec: &TaskSpec) -> Option<(u32, &'static str)> {
     let rules = spec.rules();
     let has_timing = rules.jitter_ms.or(rules.stop_grace_ms).or(rules.warn_after_ms).is_some();
     let features = [
-        (rules.worker, WORKERS_ARE),
-        (rules.keys.is_some(), QUEUE_KEYS_ARE),
-        (rules.job.is_some() || rules.step.is_some(), JOBS_ARE),
-        (rules.fan_out.is_some(), "tasks on all nodes"),
-        (has_timing, "the options jitter, stop_grace and warn_after"),
-        (rules.disconnect_tolerance_ms.is_some(), "disconnect tolerances"),
+        (rules.on_failure_kind.is_some(), FOURTH, "failure callbacks (on_failure_kind)"),
+        (rules.worker, THIRD, WORKERS_ARE),
+        (rules.keys.is_some(), THIRD, QUEUE_KEYS_ARE),
+        (rules.job.is_some() || rules.step.is_some(), THIRD, JOBS_ARE),
+        (rules.fan_out.is_some(), THIRD, "tasks on all nodes"),
+        (has_timing, THIRD, "the options jitter, stop_grace and warn_after"),
+        (rules.disconnect_tolerance_ms.is_some(), THIRD, "disconnect tolerances"),
     ];
-    features.into_iter().find_map(|(is_used, what)| is_used.then_some(what))
+    features.into_iter().find_map(|(is_used, level, what)| is_used.then_some((level, what)))
 }
 
-/// Like [`third_level_feature`], for a schedule and its task.
-pub fn third_level_schedule_feature(spec: &ScheduleSpec) -> Option<&'static str> {
+/// Like [`of_task`], for the first of the tasks that require the highest level.
+pub fn of_tasks<'a>(specs: impl IntoIterator<Item = &'a TaskSpec>) -> Option<(u32, &'static str)> {
+    specs.into_iter().filter_map(of_task).min_by_key(|(level, _)| std::cmp::Reverse(*level))
+}
+
+/// Like [`of_task`], for a schedule and its task.
+pub fn of_schedule(spec: &ScheduleSpec) -> Option<(u32, &'static str)> {
     let first_word = spec.cron.split_whitespace().next().unwrap_or_default();
     let is_new = ["@every", "@reboot"].iter().any(|word| first_word.eq_ignore_ascii_case(word));
-    third_level_feature(&spec.task).or(is_new.then_some("@every and @reboot"))
+    of_task(&spec.task).or(is_new.then_some((THIRD, "@every and @reboot")))
 }
 
 /// Upper bound on the nodes that a message lists by name. Further nodes are only counted, which keeps the message to one readable

@@ -110,6 +110,7 @@ impl TaskSpec {
             progress_timeout_ms: None,
             placing: None,
             on_failure: None,
+            on_failure_kind: None,
             worker: false,
             keys: None,
             job: None,

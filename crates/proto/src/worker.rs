@@ -90,6 +90,9 @@ pub struct SyncRequest {
     /// True if the worker will never start another attempt.
     #[serde(default)]
     pub leaving: bool,
+    /// The errors in the application's setup, such as rejected schedules. The cluster's status reports them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<String>,
 }
 
 /// The progress and the checkpoint of a running attempt.
@@ -126,7 +129,7 @@ pub struct WorkerEnd {
     /// True if a failed attempt must not be retried.
     #[serde(default)]
     pub permanent: bool,
-    /// The delay before a failed attempt is retried, in milliseconds. It replaces the task's backoff.
+    /// The delay after a failed or declined attempt, in milliseconds. It replaces the task's backoff.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
     /// The attempt's last checkpoint.
@@ -135,6 +138,15 @@ pub struct WorkerEnd {
     /// The start time of the handler according to the worker's clock, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_ms: Option<u64>,
+    /// True if a failed attempt only postpones its task by `retry_after_ms`. This does not use up a retry.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub snoozed: bool,
+    /// True if all later attempts of the task need a process of their own, because this one's process crashed or was killed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub isolate: bool,
+    /// The last log records of an unsuccessful attempt. At most 4 KiB are stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<String>,
 }
 
 /// The outcome of an attempt on a worker.
@@ -175,6 +187,9 @@ pub struct TaskError {
     /// The stack trace. The middle of a trace longer than 4 KiB is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traceback: Option<String>,
+    /// The last log records of the attempt, up to 4 KiB. Only a task's details include them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<String>,
 }
 
 /// The leader's response to a [`SyncRequest`].
@@ -232,6 +247,12 @@ pub struct WorkerStart {
     /// The run and the step that the task belongs to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<Box<StepOf>>,
+    /// True if the attempt must not share its process with another one. Not set by releases before 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub isolate: Option<bool>,
+    /// The failed task, if this task is its callback. `payload` is then that task's payload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Box<TaskResult>>,
 }
 
 /// The final state of a task, with its result or error.

@@ -134,8 +134,9 @@ fn check_granted(permit: &Permit, spec: &TaskSpec) -> Result<(), ApiError> {
             "cannot schedule jobs or run tasks on all nodes without the submitter role".to_owned(),
         );
     }
-    if !matches(&spec.kind) {
-        let kind = text::excerpt(&spec.kind, QUOTED_BYTES_MAX);
+    let mut kinds = [spec.kind.as_str()].into_iter().chain(rules.on_failure_kind.as_deref());
+    if let Some(kind) = kinds.find(|kind| !matches(kind)) {
+        let kind = text::excerpt(kind, QUOTED_BYTES_MAX);
         return denied(format!("cannot submit tasks of kind {kind:?}; its grant is submit = {granted:?}"));
     }
     if !rules.worker {

@@ -230,6 +230,11 @@ declare! {
         set: |task| rules(task).on_failure = Some(command.into()),
         get: |task| task.rules().on_failure.as_ref(),
     }
+    /// Kind of a worker task that receives the payload and the error of this worker task if it fails permanently
+    on_failure_kind(kind: impl Into<String>): One(TEXT, "KIND") {
+        set: |task| rules(task).on_failure_kind = Some(Into::<String>::into(kind).into()),
+        get: |task| task.rules().on_failure_kind.as_deref().map(str::to_owned),
+    }
     /// Earliest start time according to the leader's clock, for example 2026-12-01T03:00:00Z or 2026-12-01T05:00+02:00
     at(time: SystemTime): One(TIME, "TIME").not_in_schedules() {
         set: |task| rules(task).start_at_ms = Some(millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())),

@@ -38,8 +38,8 @@
 mod record;
 pub use record::{
     Account, Fingerprint, LOST_BY_WORKER, Meta, NEVER_STARTED, Owner, RELEASED_BY_WORKER, Returned,
-    Revocation, RunRecord, Schedule, ScheduleProgress, Spared, Task, Unreadable, boot_task, hook_key,
-    hook_of, hook_task, node_key, record_bytes, rules_bytes, schedule_key, tick_task, unique_key,
+    Revocation, RunRecord, SNOOZED, Schedule, ScheduleProgress, Spared, Task, Unreadable, boot_task,
+    hook_key, hook_of, hook_task, node_key, record_bytes, rules_bytes, schedule_key, tick_task, unique_key,
 };
 
 mod database;

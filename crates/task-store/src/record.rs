@@ -32,6 +32,7 @@ pub use self::account::Account;
 pub(crate) use self::charge::{Charge, Use};
 pub use self::entry::Owner;
 pub(crate) use self::entry::{Part, part_key, part_number};
+pub use self::failure::SNOOZED;
 pub(crate) use self::final_states::{FinalStates, final_states_key, final_states_page, purged_view};
 pub use self::fingerprint::Fingerprint;
 pub(crate) use self::hook::needs_hook;

@@ -43,6 +43,7 @@ export function again(spec) {
     "no-retry-on": rules?.permanent_exit_codes?.join() || null,
     limit: rules?.limits?.map(({ key, max }) => `${key}=${max}`),
     "on-failure": rules?.on_failure,
+    "on-failure-kind": rules?.on_failure_kind,
     rate: keys.rate && `${keys.rate.count}/${keys.rate.period_ms}ms`,
     "rate-key": keys.rate_key,
     fair: keys.fair,

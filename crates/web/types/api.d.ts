@@ -49,7 +49,7 @@ interface TaskView {
   note?: string | null;
   progress?: Progress | null;
   result?: string | null;
-  error?: { type?: string; message?: string; traceback?: string | null } | null;
+  error?: { type?: string; message?: string; traceback?: string | null; log?: string | null } | null;
 }
 
 interface TaskPage {
@@ -155,6 +155,7 @@ interface Trends {
   until_ms: number;
   step_ms: number;
   series: Series[];
+  functions?: Series[];
   notes: string[];
 }
 

@@ -55,7 +55,7 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   RULES    {\"start_at_ms\", \"delay_ms\", \"queue_timeout_ms\",
             \"after\": [{\"task\", \"on\": \"success\"|\"failure\"|\"always\"}…],
             \"limits\": [{\"key\", \"max\"}…], \"permanent_exit_codes\",
-            \"progress_timeout_ms\", \"on_failure\",
+            \"progress_timeout_ms\", \"on_failure\", \"on_failure_kind\",
             \"placing\": {\"require\": [TERM…], \"prefer\": [TERM…],
             \"spread\", \"slots\"}, \"worker\": bool,
             \"keys\": {\"rate\": {\"count\", \"period_ms\"}, \"rate_key\", \"fair\",

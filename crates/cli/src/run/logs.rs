@@ -89,7 +89,7 @@ async fn print_task(
         if prefix.text().is_empty() {
             output::say(follow::WORKER_LOGS);
         }
-        return crate::worker::print_outcome(client, &task, prefix.text()).await;
+        return crate::worker::print_logs(client, &task, prefix.text()).await;
     }
     if !follow {
         if task.attempt_count == 0 {

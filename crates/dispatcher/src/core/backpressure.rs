@@ -68,7 +68,10 @@ impl Core {
         {
             return Some((Cause::Retries, own()));
         }
-        self.db.expected_result_bytes(task)?;
+        // A failure is retained for its callback, as a result is for its consumer.
+        if task.spec.rules().on_failure_kind.is_none() {
+            self.db.expected_result_bytes(task)?;
+        }
         let mut accounts = self.account_of_needed_run(task).into_iter().chain([own()]);
         accounts.find(|account| self.has_excess_results(*account)).map(|account| (Cause::Results, account))
     }

@@ -6,6 +6,7 @@
 use std::ops::Bound::{Excluded, Unbounded};
 
 use proto::NodeId;
+use rand::seq::IteratorRandom;
 use task_store::{Account, Task};
 
 use super::Core;
@@ -139,7 +140,16 @@ impl Core {
         }
         let placing = rules.and_then(|rules| rules.placing.as_deref());
         let wishes = placing.filter(|placing| placing.spread.is_some() || !placing.prefer.is_empty());
-        let node = if wishes.is_some() { self.fleet.best(&need, wishes).cloned() } else { free };
+        let declined = stored.filter(|it| it.is_for_worker() && it.never_started(it.attempt_count));
+        let node = if let Some(last) = declined.and_then(|task| task.attempts.last()) {
+            // Several workers may decline the task, so a fixed order might never reach the one that can run it.
+            let others = self.fleet.with_place(&need).filter(|node| **node != last.node);
+            others.choose(&mut self.rng).cloned().or(free)
+        } else if wishes.is_some() {
+            self.fleet.best(&need, wishes).cloned()
+        } else {
+            free
+        };
         if let Some(node) = node
             && let Some(id) = self.queue.start(place, now.wall_ms)
         {

@@ -91,6 +91,9 @@ impl Core {
             } else {
                 match (next(task, &end, budget, overdue, jitter), &end) {
                     (Next::Pause(ms), AttemptEnd::Failed { .. }) => Next::Pause(retry_after_ms.unwrap_or(ms)),
+                    (Next::Queue, _) if budget == Budget::Free => {
+                        retry_after_ms.map_or(Next::Queue, Next::Pause)
+                    }
                     (next, _) => next,
                 }
             };
@@ -109,6 +112,12 @@ impl Core {
                         return (next, task.take_body());
                     }
                 }
+                Next::Pause(ms) if budget == Budget::Snoozed => {
+                    task.state = if ms == 0 { TaskState::Queued } else { TaskState::Scheduled };
+                    task.not_before_ms = Some(now.wall_ms.saturating_add(ms));
+                }
+                // A declined task retains its age and its position in the queue.
+                Next::Pause(_) if budget == Budget::Free => task.state = TaskState::Queued,
                 Next::Queue => task.state = TaskState::Queued,
                 Next::Pause(ms) => {
                     task.state = TaskState::Retrying;
@@ -145,7 +154,7 @@ impl Core {
             return;
         }
         match task.state {
-            TaskState::Queued | TaskState::Retrying => self.stop_waiting(task.id()),
+            TaskState::Queued | TaskState::Retrying | TaskState::Scheduled => self.stop_waiting(task.id()),
             _ => {
                 if self.attempts.set_ending(newer) {
                     self.effects.push(Effect::Cancel(newer));
@@ -212,6 +221,10 @@ fn next(task: &mut Task, end: &AttemptEnd, budget: Budget, overdue: bool, jitter
         _ if end.is_success() => Next::Final(TaskState::Succeeded),
         (TaskState::Cancelling, _) => Next::Final(TaskState::Cancelled),
         _ if budget == Budget::Free => Next::Queue,
+        _ if budget == Budget::Snoozed => {
+            task.spared = Spared::default();
+            Next::Pause(0)
+        }
         // An attempt that may have had effects is not repeated against the policy.
         _ if matches!(budget, Budget::Moved | Budget::NodeFailed { began: true })
             && spec.on_lost == LostPolicy::Fail =>

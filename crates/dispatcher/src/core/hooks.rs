@@ -87,6 +87,7 @@ impl Core {
             let Some(task) = self.db.get(id).filter(|task| task.hook_due()) else { continue };
             let mut failure = Failure::of(task);
             failure.hook = self.make_hook(now, id, &failure, room).transpose();
+            self.create_callback(now, id);
             self.db.clear_hook_due(id);
             self.effects.push(Effect::LogFailure(Box::new(failure)));
         }
@@ -106,7 +107,7 @@ impl Core {
     ) -> Result<Option<TaskId>, String> {
         let Some(task) = self.db.get(id) else { return Ok(None) };
         let own = task.spec.rules().on_failure.as_ref();
-        let general = self.settings.on_failure.command.as_ref();
+        let general = self.settings.on_failure.command.as_ref().filter(|_| task.step_of().is_none());
         let Some(command) = own.or(general).filter(|command| !command.is_empty()) else { return Ok(None) };
         let key = hook_key(task);
         let hook = hook_task(&key);
@@ -125,17 +126,13 @@ impl Core {
             self.inherit(task, &mut payload);
         }
         let payload = serde_json::to_vec(&payload).map_err(|error| error.to_string())?;
-        let mut spec = TaskSpec::new(KIND, payload);
+        let mut spec = self.follow_up_spec(KIND, payload);
         // The hook of a job's step comes from the configuration, which the run's owner may not be allowed to read.
         let is_configured = task.step_of().is_some_and(|step| step.job.is_some());
         spec.owner = own.and(task.spec.owner.clone()).filter(|_| !is_configured);
         let mut of = failure.name.clone().unwrap_or_else(|| id.to_string());
         of.truncate(of.floor_char_boundary(NAME_BYTES_MAX));
         spec.name = Some(format!("on-failure {of}"));
-        spec.priority = PRIORITY;
-        spec.retries =
-            Retries { max: self.settings.on_failure.retries, backoff_ms: BACKOFF_MS, ..Retries::default() };
-        spec.run_timeout_ms = Some(RUN_TIMEOUT_MS);
         spec.idempotency_key = Some(key);
         let (limit, max) = AT_A_TIME;
         let limits = vec![Limit { key: limit.to_owned(), max }];
@@ -156,15 +153,30 @@ impl Core {
         Ok(Some(hook))
     }
 
+    /// Returns a task with the priority, the retries and the timeout of hooks and callbacks.
+    pub(super) fn follow_up_spec(&self, kind: &str, payload: Vec<u8>) -> TaskSpec {
+        let mut spec = TaskSpec::new(kind, payload);
+        spec.priority = PRIORITY;
+        spec.retries =
+            Retries { max: self.settings.on_failure.retries, backoff_ms: BACKOFF_MS, ..Retries::default() };
+        spec.run_timeout_ms = Some(RUN_TIMEOUT_MS);
+        spec
+    }
+
     /// Names the task that runs because this one failed, or the failed task because of which this one runs. The text is the end
     /// of a sentence. It is empty if neither applies.
     pub(super) fn hook_words(&self, task: &Task) -> String {
         if let Some(failed) = hook_of(task) {
             return format!("; this task is the on-failure hook of task {failed}");
         }
+        if let Some(failed) = self.failed_task_of(task) {
+            return format!("; this task is the failure callback of task {}", failed.id());
+        }
         let hook = task.state.is_failure().then(|| hook_task(&hook_key(task)));
-        hook.and_then(|hook| self.db.get(hook)).map_or_else(String::new, |hook| {
-            format!("; on-failure hook: task {} ({})", hook.id(), hook.state)
-        })
+        let callback = task.spec.rules().on_failure_kind.as_ref().map(|_| task.callback_id());
+        let describe = |(what, id): (&str, Option<TaskId>)| {
+            self.db.get(id?).map(|it| format!("; {what}: task {} ({})", it.id(), it.state))
+        };
+        [("on-failure hook", hook), ("failure callback", callback)].into_iter().filter_map(describe).collect()
     }
 }

@@ -7,6 +7,7 @@
 //! | growth | limit |
 //! |---|---|
 //! | new tasks | rejected beyond the allowance |
+//! | log records of failed attempts | not stored from half of the budget on |
 //! | attempt history and errors | trimmed from three quarters of the budget on |
 //! | first attempts, and results that unfinished work needs | [delayed](super::backpressure) beyond the allowance |
 //! | checkpoints | do not grow beyond the allowance once half of the reserve is used |
@@ -16,7 +17,7 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::status::{LogLimit, LogStatus, dominant_key_bytes};
 use proto::task::TaskSpec;
 use proto::worker::INPUTS_BYTES_MAX;
-use task_store::{Account, Balance, Task};
+use task_store::{Account, Balance, Task, record_bytes};
 
 use super::Core;
 
@@ -34,6 +35,9 @@ const QUEUE_RESERVE: u64 = 8;
 
 /// Size of the records that one tick rewrites in order to trim them, in bytes. More would delay other commits.
 const TRIMMED_BYTES_MAX: u64 = 256 * 1024;
+
+/// Size of a task's options above which its record might not fit into a segment together with log records, in bytes.
+const LOGGED_SPEC_BYTES_MAX: u64 = 24 * 1024;
 
 /// Whether the log commits changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,6 +191,12 @@ impl Core {
         };
         self.unwritten_result_bytes += self.db.consumer_of(task).map_or(0, |_| bytes as u64);
         true
+    }
+
+    /// Returns true if the log records of a failed attempt can be stored.
+    pub(super) fn has_room_for_log_records(&self, task: &Task) -> bool {
+        record_bytes(&task.spec) <= LOGGED_SPEC_BYTES_MAX
+            && self.space().is_none_or(|space| space.used <= space.budget / 2)
     }
 
     /// Returns true if the task's checkpoint can be replaced by one of `bytes`.

@@ -124,12 +124,12 @@ impl Core {
         self.check_kind(&spec.kind).map_err(|message| ApiError::new(ApiErrorKind::Invalid, message))
     }
 
-    /// Checks that no member that may become leader would drop the task's worker flag or its queue keys.
+    /// Checks that no member that may become leader would drop an option of the task.
     ///
     /// # Errors
     /// The cluster's feature level is too low.
     pub(super) fn check_level(&self, spec: &TaskSpec) -> Result<(), ApiError> {
-        level::third_level_feature(spec).map_or(Ok(()), |what| self.require(level::THIRD, what))
+        level::of_task(spec).map_or(Ok(()), |(level, what)| self.require(level, what))
     }
 
     /// Checks whether any node runs tasks of this kind. If that is not certain, the kind is accepted.
@@ -357,7 +357,7 @@ impl Core {
         }
         if task.is_for_worker() {
             return missing(format!(
-                "task {id} runs on a worker, which keeps its own logs; see its result with taskd task show {id}"
+                "task {id} runs on a worker, which keeps its own logs; see its result or its last error with taskd task logs {id}"
             ));
         }
         if task.attempt_count == 0 {

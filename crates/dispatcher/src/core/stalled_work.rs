@@ -98,6 +98,7 @@ impl Core {
             finding(format!("task {}: {reason}", task.id()), Some(remedy), None)
         });
         work.lost_results = self.lost_results();
+        work.worker_problems = self.worker_problems();
         (work != StalledWork::default()).then_some(work)
     }
 

@@ -78,8 +78,9 @@ impl Core {
             }
             TaskState::Scheduled => {
                 let left = task.not_before_ms.unwrap_or(0).saturating_sub(now.wall_ms);
-                // The wall clock may have jumped: no delay is longer than what was asked for.
-                let left = task.delay_ms().map_or(left, |delay| left.min(delay));
+                // The wall clock may have jumped: no delay is longer than what was asked for, including debouncing and snoozing.
+                let requested = task.not_before_ms.unwrap_or(0).saturating_sub(task.submitted_ms);
+                let left = task.delay_ms().map_or(left, |_| left.min(requested));
                 if left == 0 {
                     // The time has passed while no node led.
                     self.db.change(id, |task| task.state = TaskState::Queued);
@@ -92,13 +93,14 @@ impl Core {
     }
 
     /// Returns true if a queued task was released by the failure of a dependency that has been retried since, and has not failed
-    /// again. A task that has started before, or that was itself retried, is not examined.
+    /// again. A task that has started before, or that was itself retried, is examined only if it is a callback.
     pub(super) fn is_released_by_old_result(&self, task: &Task) -> bool {
         let outdated = |dependency: &Dependency| {
             dependency.on != Condition::Success
                 && self.db.state_of(dependency.task).is_some_and(|state| !dependency.on.is_met_by(state))
         };
-        task.spec.rules().after.iter().any(outdated) && task.attempt_count == 0 && !task.was_retried()
+        task.spec.rules().after.iter().any(outdated)
+            && (task.attempt_count == 0 && !task.was_retried() || self.failed_task_of(task).is_some())
     }
 
     /// Blocks a queued worker task if one of its inputs is being repeated because its result was lost. Returns true if so.

@@ -23,7 +23,11 @@ pub(super) fn unique_lock_key(task: &Task) -> Option<String> {
 }
 
 fn is_debounced(spec: &TaskSpec) -> bool {
-    spec.rules().keys.as_ref().is_some_and(|keys| keys.debounce_ms.is_some())
+    debounce_ms(spec).is_some()
+}
+
+fn debounce_ms(spec: &TaskSpec) -> Option<u64> {
+    spec.rules().keys.as_ref()?.debounce_ms
 }
 
 /// Returns the number of bytes by which merging `spec` into `waiting` grows the task's record. `has_body` is true if the new
@@ -69,7 +73,8 @@ impl Core {
         let has_new_requirements = (&old.user, &old.abilities) != (&new.user, &new.abilities);
         let until_ms = Some(debounced_until_ms(now, task, &spec)).filter(|ms| *ms > now.wall_ms);
         // Otherwise the task keeps its position, so that further submissions cannot delay it beyond the maximum.
-        let waits_anew = until_ms.is_some() || has_new_requirements;
+        let waits_anew = until_ms.is_some() || has_new_requirements || task.state == TaskState::Scheduled;
+        let delay_ms = debounce_ms(&spec);
         if waits_anew {
             self.stop_waiting(id);
         }
@@ -81,7 +86,11 @@ impl Core {
             }
             if waits_anew {
                 task.state = if until_ms.is_some() { TaskState::Scheduled } else { TaskState::Queued };
-                task.not_before_ms = until_ms.or(task.not_before_ms);
+                task.not_before_ms = until_ms.or(task.not_before_ms.min(Some(now.wall_ms)));
+                // The position in the queue follows from the stored delay.
+                if let Some(keys) = task.spec.rules.as_mut().and_then(|rules| rules.keys.as_mut()) {
+                    keys.debounce_ms = keys.debounce_ms.min(delay_ms);
+                }
             }
             std::mem::replace(&mut task.body, body)
         });
@@ -109,12 +118,16 @@ impl Core {
 }
 
 /// Returns the start time of a waiting task after another submission, in Unix milliseconds. The stricter of the two maximum delays
-/// applies, and the task's own start time is never brought forward.
+/// applies, and a start time that was set with `delay` or `at` is never brought forward.
 fn debounced_until_ms(now: Now, task: &Task, spec: &TaskSpec) -> u64 {
     let [stored, submitted] = [&task.spec, spec].map(|spec| spec.rules().keys.as_deref());
     let delay_ms = submitted.and_then(|keys| keys.debounce_ms).unwrap_or(0);
     let max_ms = [stored, submitted].into_iter().filter_map(|keys| keys?.debounce_max_ms).min();
     let latest_ms = max_ms.map_or(u64::MAX, |max| task.submitted_ms.saturating_add(max));
-    let own_ms = task.start_ms().filter(|_| task.state == TaskState::Scheduled);
+    let advance_ms = debounce_ms(&task.spec).unwrap_or(0).saturating_sub(delay_ms);
+    let own_ms = task
+        .start_ms()
+        .filter(|_| task.state == TaskState::Scheduled)
+        .map(|ms| ms.saturating_sub(advance_ms));
     now.wall_ms.saturating_add(delay_ms).min(latest_ms).max(own_ms.unwrap_or(0))
 }

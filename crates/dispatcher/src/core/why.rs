@@ -90,6 +90,7 @@ impl Core {
     fn why_scheduled(&self, now: Now, task: &Task) -> Reason {
         let left = self.waiting.delayed_until(task.id()).map_or(Duration::ZERO, |until| until.since(now.at));
         let debounced = match task.spec.rules().keys.as_ref().and_then(|keys| keys.debounce_ms) {
+            _ if !task.has_not_run() && task.is_for_worker() => "; its handler has snoozed it",
             Some(_) => "; it is debounced, so another submission with its unique key may restart the delay",
             None => "",
         };

@@ -113,6 +113,11 @@ impl Fleet {
         if wishes.is_some() { free.min_by_key(rank) } else { free.next() }
     }
 
+    /// Returns all nodes that have room for a task.
+    pub(crate) fn with_place(&self, need: &Need) -> impl Iterator<Item = &NodeId> {
+        self.rarest(need).1.into_iter().flatten().filter(move |node| self.has_place(node, need))
+    }
+
     /// Returns the node with the most free slots that could keep them for a task that needs several.
     pub(crate) fn nearest(&self, need: &Need) -> Option<&NodeId> {
         if need.slots <= 1 {

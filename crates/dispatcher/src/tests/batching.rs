@@ -26,6 +26,9 @@ async fn sync(handle: &Handle, slots: u32, ended: Option<AttemptId>) -> (SyncRes
         error: None,
         permanent: false,
         retry_after_ms: None,
+        snoozed: false,
+        isolate: false,
+        log: None,
         checkpoint: None,
         started_ms: None,
     };

@@ -1,4 +1,4 @@
-//! The checks for feature level 3 on the receiving node.
+//! The checks for feature levels on the receiving node.
 
 use proto::api::{ApiError, ListFilter, Via};
 use proto::level;
@@ -26,8 +26,7 @@ impl ApiServer {
         self.require_third_level(context, via, kind, level::JOBS_ARE).await
     }
 
-    /// Checks that the cluster has reached feature level 3, which the feature `what` requires. An older leader would drop the
-    /// new fields of a task, so a node that does not know the level yet first waits for a leader.
+    /// Checks that the cluster has reached feature level 3, which the feature `what` requires.
     pub(super) async fn require_third_level(
         &self,
         context: &Context,
@@ -35,12 +34,24 @@ impl ApiServer {
         kind: CallKind,
         what: &str,
     ) -> Result<(), ApiError> {
+        self.require_level(context, via, kind, (level::THIRD, what)).await
+    }
+
+    /// Checks that the cluster has reached the level that a feature requires. An older leader would drop the new fields of a task,
+    /// so a node that does not know the level yet first waits for a leader.
+    pub(super) async fn require_level(
+        &self,
+        context: &Context,
+        via: Via,
+        kind: CallKind,
+        (level, what): (u32, &str),
+    ) -> Result<(), ApiError> {
         let known = || self.node_state.view().filter(|view| view.cluster.is_some());
         if known().is_none() {
             self.leader(context, via, kind).await?;
         }
         match known() {
-            Some(view) if view.level < level::THIRD => view.levels().require(level::THIRD, what),
+            Some(view) if view.level < level => view.levels().require(level, what),
             _ => Ok(()),
         }
     }

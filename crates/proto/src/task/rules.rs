@@ -46,6 +46,9 @@ pub struct Rules {
     /// command runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_failure: Option<String>,
+    /// The kind of the worker task to create if this worker task finishes in one of the states that run `on_failure`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_failure_kind: Option<Box<str>>,
     /// True if the task runs on an external worker instead of a node. It waits while no worker for its kind is connected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub worker: bool,

@@ -1,4 +1,4 @@
-//! Validation of the options for jobs, for fan-out and for timing.
+//! Validation of the options for jobs, for fan-out, for timing and for failure callbacks.
 
 use super::{LostPolicy, Retries, Rules, TaskSpec};
 use crate::job::{self, ITEMS_MAX, PARAMS_MAX, PAYLOAD_BYTES_MAX};
@@ -9,8 +9,8 @@ const STOP_GRACE_MS_MAX: u64 = 3_600_000;
 /// The longest disconnect tolerance that a node can permit, in milliseconds (30 days).
 const TOLERANCE_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
-/// Validates the options `job`, `all_nodes`, `parallel`, `stop_on_failure`, `jitter`, `stop_grace`, `warn_after` and
-/// `disconnect_tolerance`. `has_items` is true for a step that runs for each item of a list.
+/// Validates the options `job`, `all_nodes`, `parallel`, `stop_on_failure`, `jitter`, `stop_grace`, `warn_after`,
+/// `on_failure_kind` and `disconnect_tolerance`. `has_items` is true for a step that runs for each item of a list.
 ///
 /// # Errors
 /// Returns a message that describes the first invalid value or combination.
@@ -20,6 +20,8 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String>
     let is_unique = rules.keys.as_ref().is_some_and(|keys| keys.unique.is_some());
     let out_of_range = |ms: Option<u64>, max| ms.is_some_and(|ms| !(1..=max).contains(&ms));
     let is_tolerant = rules.disconnect_tolerance_ms.is_some();
+    let callback = rules.on_failure_kind.as_deref();
+    callback.map_or(Ok(()), crate::operate::check_kind)?;
     let problems = [
         (rules.step.is_some(), "step can be set only on tasks created by a run"),
         (rules.jitter_ms > Some(Rules::DELAY_MS_MAX), "the jitter must not exceed 10 years"),
@@ -40,6 +42,14 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String>
         (
             is_tolerant && spec.on_lost == LostPolicy::RequeueNow,
             "cannot combine disconnect_tolerance with on_lost requeue-now",
+        ),
+        (
+            callback.is_some() && !rules.worker,
+            "on_failure_kind applies to worker tasks; use on_failure instead",
+        ),
+        (
+            callback.is_some_and(|kind| kind == spec.kind || kind == "exec"),
+            "on_failure_kind must be another kind that workers run",
         ),
         (fan_out.all_nodes && has_items, "cannot combine all_nodes with for_each"),
         (fan_out.all_nodes && rules.worker, "all_nodes applies to nodes, not to workers"),

@@ -224,7 +224,8 @@ pub(super) fn narrow(bytes: u64) -> u32 {
 }
 
 fn is_retrying(task: &Task) -> bool {
-    matches!(task.state, TaskState::Queued | TaskState::Retrying) && task.attempt_count > 0
+    matches!(task.state, TaskState::Queued | TaskState::Retrying | TaskState::Scheduled)
+        && task.attempt_count > 0
 }
 
 fn step_name(task: &Task) -> &str {

@@ -14,6 +14,9 @@ const HEX_ID_BYTES_MIN: usize = 8;
 /// The pattern of a task whose record has no error message.
 const UNKNOWN: &str = "unknown error";
 
+/// The recorded end of an attempt that has postponed its task.
+pub const SNOOZED: &str = "snoozed; does not count toward the attempt limit";
+
 impl Task {
     /// Returns the digest of the task's failure group, or `None` if the task is neither being retried nor an unacknowledged
     /// failure.
@@ -59,10 +62,11 @@ impl Task {
         }
     }
 
-    /// Returns the attempts that ran and ended, newest first.
+    /// Returns the attempts that ran and ended without snoozing, newest first.
     fn ended_attempts(&self) -> impl Iterator<Item = &Attempt> {
         self.attempts.iter().rev().filter(|attempt| match &attempt.end {
             Some(AttemptEnd::Lost { reason }) => !reason.starts_with(NEVER_STARTED),
+            Some(AttemptEnd::Failed { message }) => message != SNOOZED,
             end => end.is_some(),
         })
     }

@@ -13,11 +13,20 @@ pub fn hook_of(task: &Task) -> Option<TaskId> {
     if hook_task(key) == task.id { failed.parse().ok() } else { None }
 }
 
-/// Returns true if the task has failed and a command has to run because of that. `for_all` tells whether the configuration has a
+/// Returns true if the task has failed and needs a hook or a callback. `for_all` tells whether the configuration has a
 /// command for tasks that name none. That command runs once for a failed run, and not for its steps.
 pub(crate) fn needs_hook(task: &Task, for_all: bool) -> bool {
     let own = || task.spec.rules().on_failure.as_deref().map(|command| !command.is_empty());
-    task.state.is_failure() && own().unwrap_or(for_all && task.step_of().is_none()) && hook_of(task).is_none()
+    let has_command = || own().unwrap_or(for_all && task.step_of().is_none()) && hook_of(task).is_none();
+    task.state.is_failure() && (task.spec.rules().on_failure_kind.is_some() || has_command())
+}
+
+impl Task {
+    /// Returns the ID of the task's failure callback. Only a manual retry changes it, so a failure that the next leader has to record
+    /// again creates no second callback.
+    pub fn callback_id(&self) -> TaskId {
+        hook_task(&format!("callback/{}/{}/{}", self.id, self.submitted_ms, self.retried_ms))
+    }
 }
 
 /// Returns the idempotency key of the task that runs a command because of this failure.

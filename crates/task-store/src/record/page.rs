@@ -92,7 +92,8 @@ pub fn rules_bytes(spec: &TaskSpec) -> usize {
     let Some(rules) = spec.rules.as_deref() else { return 0 };
     let limits = rules.limits.iter().map(|limit| 32 + limit.key.len()).sum::<usize>();
     let placing = rules.placing.as_deref().map_or(0, placing_bytes);
-    let on_failure = rules.on_failure.as_deref().map_or(0, str::len);
+    let on_failure = rules.on_failure.as_deref().map_or(0, str::len)
+        + rules.on_failure_kind.as_deref().map_or(0, str::len);
     160 + on_failure
         + limits
         + rules.after.len() * DEPENDENCY

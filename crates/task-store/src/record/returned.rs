@@ -15,6 +15,9 @@ const MESSAGE_BYTES_MAX: usize = 512;
 /// Maximum length of a traceback, in bytes.
 const TRACEBACK_BYTES_MAX: usize = 4_096;
 
+/// Maximum length of the log records of an attempt, in bytes.
+const LOG_BYTES_MAX: usize = 4_096;
+
 /// Replaces the middle of a long traceback. Python prints the innermost call last and JavaScript first, so both ends matter.
 const ELISION: &str = "\n[…]\n";
 
@@ -46,6 +49,10 @@ impl Returned {
                 ELISION,
             );
         }
+        if let Some(log) = error.log.as_mut().filter(|log| log.len() > LOG_BYTES_MAX) {
+            let marker = ELISION.trim_start();
+            log.replace_range(..log.ceil_char_boundary(log.len() + marker.len() - LOG_BYTES_MAX), marker);
+        }
         // A clone has no spare capacity.
         Self::Error(error.clone())
     }
@@ -57,7 +64,8 @@ impl Returned {
             Self::Body(body) => body.bytes() as usize,
             Self::Entry | Self::Discarded => 0,
             Self::Error(error) => {
-                error.type_name.len() + error.message.len() + error.traceback.as_ref().map_or(0, String::len)
+                let details = error.traceback.iter().chain(&error.log).map(String::len).sum::<usize>();
+                error.type_name.len() + error.message.len() + details
             }
         }
     }

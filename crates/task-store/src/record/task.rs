@@ -57,6 +57,9 @@ pub struct Task {
     /// Numbers of consecutive attempts that ended through no fault of the task and did not use up a retry.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub spared: Spared,
+    /// True if a worker has reported that the task's attempts need a process of their own. Release 0.3 drops this flag.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub isolated: bool,
     /// The newest attempts, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty", serialize_with = "compact::attempts")]
     pub attempts: Vec<Attempt>,
@@ -81,7 +84,7 @@ pub struct Task {
     /// Description of processes of the attempt that its node has no permission to end. None if there are no such processes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left: Option<Box<str>>,
-    /// True if the task has failed and the command that runs after a failure has yet to be created.
+    /// True if the task has failed and its hook or callback has yet to be created.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub(crate) hook_due: bool,
     /// True if the archive may have an earlier outcome of the task. Unlike the history, this is never trimmed.
@@ -126,6 +129,7 @@ impl Task {
             failed: 0,
             lost: 0,
             spared: Spared::default(),
+            isolated: false,
             attempts: Vec::new(),
             waits_for: Vec::new(),
             note: None,

@@ -16,7 +16,7 @@ pub const RELEASED_BY_WORKER: &str = "the worker released the attempt";
 const MESSAGE_BYTES_MAX: usize = 64;
 
 impl Task {
-    /// Drops the traceback, the end of the error message, and earlier attempts and state changes.
+    /// Drops the log records, the traceback, the end of the error message, and earlier attempts and state changes.
     ///
     /// The newest attempt and the newest started one remain. So does every attempt that has succeeded or may still report a
     /// success.
@@ -34,7 +34,7 @@ impl Task {
             }
         }
         if let Some(Returned::Error(error)) = self.returned.as_deref_mut() {
-            error.traceback = None;
+            (error.traceback, error.log) = (None, None);
             shorten(&mut error.message);
         }
         // `forgotten` is not increased, because it means that a final state may have been dropped.

@@ -160,7 +160,7 @@ impl Core {
 
     /// Checks that every member that may become leader supports the schedule.
     pub(super) fn check_schedule_level(&self, spec: &ScheduleSpec) -> Result<(), ApiError> {
-        level::third_level_schedule_feature(spec).map_or(Ok(()), |what| self.require(level::THIRD, what))
+        level::of_schedule(spec).map_or(Ok(()), |(level, what)| self.require(level, what))
     }
 
     /// Checks the task of a schedule: whether this cluster can run it, and whether the schedule's record can hold it.

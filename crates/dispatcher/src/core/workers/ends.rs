@@ -6,9 +6,9 @@ use proto::AttemptId;
 use proto::progress::Checkpoint;
 use proto::task::{AttemptEnd, Rules};
 use proto::worker::{RESULT_BYTES_MAX, TaskError, WorkerEnd, WorkerOutcome};
-use task_store::{LOST_BY_WORKER, RELEASED_BY_WORKER, Returned, Task};
+use task_store::{LOST_BY_WORKER, RELEASED_BY_WORKER, Returned, SNOOZED, Task};
 
-use super::WorkerSync;
+use super::{WorkerSync, one_line};
 use crate::attempt::{Budget, Sent};
 use crate::core::Core;
 use crate::effect::Now;
@@ -68,9 +68,11 @@ impl Core {
                 }
                 None => Some(None),
             },
+            WorkerOutcome::Failed if end.snoozed => None,
             WorkerOutcome::Failed | WorkerOutcome::TimedOut | WorkerOutcome::NoProgress => {
-                Some(end.error.clone().map(Returned::error))
+                Some(self.stored_error(task, &mut end))
             }
+            WorkerOutcome::Lost if end.log.is_some() => Some(self.stored_error(task, &mut end)),
             _ => None,
         };
         if let Some(returned) = returned {
@@ -83,14 +85,22 @@ impl Core {
         if let Some(worker) = self.sessions.get_mut(&id.name) {
             worker.deferred.remove(&attempt);
         }
+        if end.isolate {
+            self.db.change(attempt.task, |task| task.isolated = true);
+        }
         let checkpoint = end.checkpoint.take().and_then(|text| Checkpoint::new(text).ok());
         self.close_checkpoint(attempt, checkpoint);
         self.db.note_start(attempt, end.started_ms);
-        self.attempts.set_retry_after(attempt, end.retry_after_ms.map(|ms| ms.min(Rules::DELAY_MS_MAX)));
+        let delay_ms = end.retry_after_ms.map(|ms| ms.min(Rules::DELAY_MS_MAX));
+        self.attempts.set_retry_after(attempt, delay_ms);
         let lost = |reason| AttemptEnd::Lost { reason };
         let message = || end.error.as_ref().map_or_else(|| "no reason was reported".to_owned(), summary);
+        let cause = || end.error.as_ref().map_or_else(String::new, |error| format!(": {}", summary(error)));
         let (outcome, budget) = match end.outcome {
             WorkerOutcome::Succeeded => (AttemptEnd::Exited { code: 0 }, Budget::Counts),
+            WorkerOutcome::Failed if end.snoozed => {
+                (AttemptEnd::Failed { message: SNOOZED.to_owned() }, Budget::Snoozed)
+            }
             WorkerOutcome::Failed if end.permanent => {
                 (AttemptEnd::Refused { message: message() }, Budget::Counts)
             }
@@ -101,15 +111,26 @@ impl Core {
             }
             WorkerOutcome::Cancelled => (AttemptEnd::Cancelled, Budget::Counts),
             WorkerOutcome::Lost => (lost(format!("{LOST_BY_WORKER}: {}", message())), Budget::Counts),
-            WorkerOutcome::Released => (lost(RELEASED_BY_WORKER.to_owned()), Budget::Moved),
+            WorkerOutcome::Released => (lost(format!("{RELEASED_BY_WORKER}{}", cause())), Budget::Moved),
             WorkerOutcome::Declined => {
-                self.fleet.hold(&id.name, now.at + DECLINED_PAUSE, now.at);
-                self.never_started(now, attempt, "the worker declined the attempt");
+                // If the task waits, the worker can continue with other tasks.
+                if delay_ms.is_none_or(|ms| Duration::from_millis(ms) < DECLINED_PAUSE) {
+                    self.fleet.hold(&id.name, now.at + DECLINED_PAUSE, now.at);
+                }
+                self.never_started(now, attempt, &format!("the worker declined the attempt{}", cause()));
                 return true;
             }
         };
         self.settle(now, attempt, outcome, budget);
         true
+    }
+
+    /// Returns the record of an attempt's error, with its log records if the task log has room for them.
+    fn stored_error(&self, task: &Task, end: &mut WorkerEnd) -> Option<Returned> {
+        let log = end.log.take().filter(|log| !log.is_empty() && self.has_room_for_log_records(task));
+        let mut error = end.error.clone().or_else(|| log.as_ref().map(|_| TaskError::default()))?;
+        error.log = log;
+        Some(Returned::error(error))
     }
 
     /// Stores a result, or discards it after [`DEFERRAL_MAX`]. Returns false if it has to wait.
@@ -162,6 +183,5 @@ fn fail_if_too_large(end: &mut WorkerEnd) {
 fn summary(error: &TaskError) -> String {
     let parts = [&error.type_name, &error.message].map(|part| part.lines().next().unwrap_or_default());
     let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-    // The text reaches terminals and logs.
-    text::excerpt(&parts.join(": "), 512).replace(char::is_control, " ")
+    one_line(&parts.join(": "))
 }

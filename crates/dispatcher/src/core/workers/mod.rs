@@ -14,6 +14,7 @@
 //! **Invariant:** the absence of an attempt from a request proves nothing unless the worker is leaving, because the request may
 //! be an old one that was delayed.
 
+mod callbacks;
 mod ends;
 mod responses;
 mod results;
@@ -38,6 +39,9 @@ use crate::sessions::{OpenSync, WorkerId};
 
 /// Divisor of the lease for the longest wait, so that a worker can retry several times before its lease expires.
 const WAITS_PER_LEASE: u32 = 4;
+
+/// Number of problems that are retained for each worker, and that the status shows.
+const PROBLEMS_MAX: usize = 8;
 
 /// A worker's request that has passed validation.
 #[derive(Debug)]
@@ -132,11 +136,13 @@ impl Core {
     }
 
     fn open_sync(&mut self, now: Now, sync: &mut WorkerSync, log: LogState) {
-        let SyncRequest { seq, kinds, labels, slots, holding, reports, ends, wait_ms, leaving, .. } =
-            std::mem::take(&mut sync.request);
+        let SyncRequest {
+            seq, kinds, labels, slots, holding, reports, ends, wait_ms, leaving, problems, ..
+        } = std::mem::take(&mut sync.request);
         let id = &sync.id.clone();
         let Some(worker) = self.sessions.get_mut(&id.name) else { return };
         (worker.seq, worker.seen) = (seq, now.at);
+        worker.problems = problems.iter().take(PROBLEMS_MAX).map(|text| one_line(text)).collect();
         worker.is_leaving |= leaving;
         let is_leaving = worker.is_leaving;
         self.renew_lease(now, id);
@@ -253,6 +259,11 @@ impl Core {
 /// Returns the error for a request that a later one of the same session has replaced.
 pub(crate) fn superseded() -> ApiError {
     ApiError::new(ApiErrorKind::Conflict, "the request was superseded by a later request of the same session")
+}
+
+/// Shortens a worker's text and removes its control characters, because it reaches terminals and logs.
+fn one_line(text: &str) -> String {
+    text::excerpt(text, 512).replace(char::is_control, " ")
 }
 
 fn attempt_report(report: WorkerReport) -> AttemptReport {

@@ -1,7 +1,7 @@
 //! Responses to workers: the attempts to start and to stop.
 
 use coord::log::BodyRef;
-use proto::task::TaskState;
+use proto::task::{LostPolicy, TaskState};
 use proto::worker::{INPUTS_BYTES_MAX, ResultAccess, SyncResponse, WorkerStart};
 use proto::{AttemptId, NodeId};
 use task_store::{INPUTS_MAX, Task};
@@ -111,10 +111,15 @@ impl Core {
     /// Builds the start of an attempt.
     ///
     /// # Errors
-    /// The task's inputs exceed a limit.
+    /// The task's inputs exceed a limit, or it is the callback of a task that has been retried.
     fn prepare(&self, task: &Task, attempt: AttemptId) -> Result<Prepared, String> {
         let too_many = || format!("the task has more than {INPUTS_MAX} dependencies");
-        let mut bodies: Vec<_> = task.body.iter().map(|body| (None, body.clone())).collect();
+        let failed = self.failed_task_of(task);
+        if let Some(retried) = failed.filter(|failed| !failed.state.is_failure()) {
+            return Err(format!("the failed task {} has been retried", retried.id()));
+        }
+        let source = failed.unwrap_or(task);
+        let mut bodies: Vec<_> = source.body.iter().map(|body| (None, body.clone())).collect();
         let mut inputs = self.worker_step_inputs(task);
         let mut bytes = inputs.iter().map(result_bytes).sum();
         for (index, input) in self.db.inputs(task).ok_or_else(too_many)?.into_iter().enumerate() {
@@ -134,17 +139,19 @@ impl Core {
         let checkpoint =
             task.checkpoint.as_deref().map(|kept| String::from_utf8_lossy(kept.as_bytes()).into_owned());
         bytes += START_BYTES + checkpoint.as_ref().map_or(0, String::len);
-        bytes += task.body.as_ref().map_or(task.spec.payload.len(), |body| body.bytes() as usize);
+        bytes += source.body.as_ref().map_or(source.spec.payload.len(), |body| body.bytes() as usize);
         let start = WorkerStart {
             attempt,
             kind: task.spec.kind.clone(),
-            payload: String::from_utf8_lossy(&task.spec.payload).into_owned(),
+            payload: String::from_utf8_lossy(&source.spec.payload).into_owned(),
             token: format!("{}:{}:{attempt}", token.cluster, token.epoch),
             retries_left: task.spec.retries.max.saturating_sub(task.failed.saturating_add(task.lost)),
             submitted_ms: task.submitted_ms,
             checkpoint,
             run_timeout_ms: task.spec.run_timeout_ms,
             progress_timeout_ms: task.spec.rules().progress_timeout_ms,
+            isolate: Some(task.isolated || task.spec.on_lost == LostPolicy::Fail),
+            failure: failed.and_then(|_| inputs.pop()).map(Box::new),
             inputs,
             stop_grace_ms: task.spec.rules().stop_grace_ms,
             origin: self.origin_of(task).cloned().map(Box::new),

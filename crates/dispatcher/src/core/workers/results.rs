@@ -131,12 +131,17 @@ fn error_of(task: &Task) -> TaskError {
     let is_raised = task.state.is_failure()
         && task.note.is_none()
         && matches!(last, Some(AttemptEnd::Failed { .. } | AttemptEnd::Refused { .. }));
+    let is_timeout = task.state == TaskState::TimedOut
+        && task.note.is_none()
+        && matches!(last, Some(AttemptEnd::TimedOut | AttemptEnd::NoProgress { .. }));
+    let mut error = TaskError::default();
     match task.returned.as_deref() {
-        Some(Returned::Error(error)) if is_raised => error.clone(),
-        _ => {
-            let mut error = TaskError::default();
-            error.message = why_ended(task).0;
-            error
+        Some(Returned::Error(stored)) if is_raised => error.clone_from(stored),
+        Some(Returned::Error(stored)) if is_timeout => {
+            (error.message, error.traceback) = (why_ended(task).0, stored.traceback.clone());
         }
+        _ => error.message = why_ended(task).0,
     }
+    error.log = None;
+    error
 }

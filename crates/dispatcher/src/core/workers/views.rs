@@ -1,12 +1,14 @@
 //! The list of workers, and explanations of the states of worker tasks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::NodeId;
+use proto::finding::{Finding, finding};
 use proto::task::TaskState;
 use proto::worker::{KindView, WorkerList, WorkerState, WorkerView};
 use task_store::Task;
 
+use super::PROBLEMS_MAX;
 use crate::attempt::{Open, Sent};
 use crate::core::Core;
 use crate::core::why::Reason;
@@ -53,6 +55,19 @@ impl Core {
         list.kinds = kinds.map(|(kind, view)| self.complete_kind(now, kind, view)).collect();
         list.oldest_result_ms = self.db.oldest_result_ms().map(|at| now.wall_ms.saturating_sub(at));
         list
+    }
+
+    /// Returns the distinct problems that the connected workers report.
+    pub(in crate::core) fn worker_problems(&self) -> Vec<Finding> {
+        let connected = self.sessions.iter().filter(|(_, worker)| !worker.is_leaving);
+        let all = connected.flat_map(|(name, worker)| worker.problems.iter().map(move |text| (name, text)));
+        let (mut seen, hint) = (BTreeSet::new(), "correct the application, and restart its workers");
+        all.filter(|(_, text)| seen.insert(*text))
+            .take(PROBLEMS_MAX)
+            .map(|(name, text)| {
+                finding(format!("worker {name} reports: {text}"), Some(hint.to_owned()), None)
+            })
+            .collect()
     }
 
     fn complete_kind(&self, now: Now, kind: &str, counts: KindView) -> KindView {

@@ -124,6 +124,9 @@ impl Worker {
             error: fails.then_some(error),
             permanent,
             retry_after_ms: None,
+            snoozed: false,
+            isolate: false,
+            log: None,
             checkpoint: self.rng.random_ratio(1, 4).then(|| "c".repeat(self.rng.random_range(1..1_500))),
             started_ms: None,
         }

@@ -151,7 +151,7 @@ fn attempt_of(task: &TaskView, number: u32) -> Result<&Attempt, String> {
     }
     if task.spec.rules().worker {
         return Err(format!(
-            "task {id} ran on a worker, which keeps its own logs; see its result with taskd task show {id}"
+            "task {id} ran on a worker, which keeps its own logs; see its result or its last error with taskd task logs {id}"
         ));
     }
     if latest == 0 {

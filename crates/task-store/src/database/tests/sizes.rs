@@ -36,6 +36,7 @@ fn stuffed(n: u64) -> Task {
     }));
     spec.labels = (0..32).map(|n| (format!("{n:064}"), "v".repeat(256))).collect();
     let mut task = Task {
+        isolated: true,
         id: TaskId::from_u128(u128::from(n) << 64),
         revision: u64::MAX / 2,
         order: 0,

@@ -59,7 +59,7 @@ enum Request {
 }
 
 /// Returns each kind of task, and whether a caller with this role and grant can submit it.
-fn tasks(role: &str, grant: &str) -> [(Value, bool); 9] {
+fn tasks(role: &str, grant: &str) -> [(Value, bool); 10] {
     let is_operator = role == "operator";
     let is_submitter = is_operator || role == "submitter";
     let command = |user: &str, padding: usize, rules: Value| {
@@ -71,6 +71,10 @@ fn tasks(role: &str, grant: &str) -> [(Value, bool); 9] {
         (worker_task(), is_submitter || grant == "submit"),
         (json!({ "kind": "mail.send", "rules": { "worker": true } }), is_submitter),
         (json!({ "kind": "shop.charge", "rules": { "worker": true, "on_failure": "true" } }), is_submitter),
+        (
+            json!({ "kind": "shop.charge", "rules": { "worker": true, "on_failure_kind": "mail.send" } }),
+            is_submitter,
+        ),
         (command("games", 0, json!({})), is_submitter),
         (command("root", 0, json!({})), is_operator),
         // The leader stores this payload outside the task's record.

@@ -63,6 +63,9 @@ impl Worker {
             error: None,
             permanent: false,
             retry_after_ms: None,
+            snoozed: false,
+            isolate: false,
+            log: None,
             checkpoint: None,
             started_ms: None,
         });

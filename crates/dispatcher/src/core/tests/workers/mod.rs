@@ -1,5 +1,7 @@
 //! Worker sessions: lost and delayed messages, leases, leader changes and cancellation.
 
+mod callbacks;
+mod ends;
 mod fixture;
 mod full_log;
 mod incidents;
