@@ -1,19 +1,28 @@
-import type { Backend } from "./backend.js";
+import { types } from "node:util";
+
+import type { Backend, Client } from "./backend.js";
 import { Cluster } from "./client/cluster.js";
 import { resolveSettings } from "./client/settings.js";
-import type { Context } from "./context.js";
-import { type AroundHook, execute, type Handler } from "./execute.js";
+import type { Codec } from "./codec.js";
+import { type Context, currentAttempt } from "./context.js";
+import {
+  checkDefinition,
+  checkName,
+  type Definition,
+  type DefinitionOptions,
+  type Handler,
+} from "./definition.js";
+import { type AroundHook, execute } from "./execute.js";
 import { Handle, type WaitOptions } from "./handle.js";
 import { Job } from "./job.js";
 import type { Json } from "./json.js";
-import type { TaskOptions } from "./options.js";
 import { RUNTIME, type Runtime } from "./runtime.js";
 import { documentOf, Group, Step } from "./steps.js";
 import { createTask, type Task } from "./task.js";
 import { TestBackend, type Testing } from "./testing.js";
 import type { Duration } from "./time.js";
 
-/** The connection settings of an app. */
+/** The settings of an app. */
 export interface AppOptions {
   /** `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`; several nodes are separated by commas. The default is `TASKD_URL`. */
   url?: string | undefined;
@@ -23,6 +32,10 @@ export interface AppOptions {
   caFile?: string | undefined;
   /** The time for which a request is retried, on all nodes in turn. The default is 15 s. */
   requestTimeout?: Duration | undefined;
+  /** Converts the arguments and results that are not JSON values. */
+  codec?: Codec | undefined;
+  /** Stores the last 4 KiB of the output of a failed attempt with its task. */
+  captureLogs?: boolean | undefined;
 }
 
 /** The time zone and the policies of a schedule. */
@@ -38,29 +51,35 @@ export interface ScheduleOptions {
 /** `A`, but not a source of inference. With the built-in `NoInfer`, key functions could not omit trailing parameters. */
 type Given<A> = [A][A extends unknown ? 0 : never];
 
-const KIND = /^[\w.-]{1,64}$/;
+type SubmitHook = (kind: string, headers: Record<string, Json | undefined>) => void;
+
 const SCHEDULE_NAME = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 const SCHEDULE_PAYLOAD_BYTES_MAX = 4096;
+/** The delay of a task whose definition was removed from the files after the worker started. */
+const UNKNOWN_KIND_DELAY_MS = 5000;
 
 /** A set of task definitions, and a client that connects on first use. */
 export class App {
   /** The prefix of the task kinds. */
   readonly name: string;
   #options: AppOptions;
-  readonly #handlers = new Map<string, Handler>();
-  readonly #schedules = new Map<string, object>();
+  readonly #client: Client;
+  readonly #definitions = new Map<string, Definition>();
+  readonly #schedules = new Map<string, () => object>();
   readonly #startupHooks: (() => unknown)[] = [];
+  readonly #shutdownHooks: (() => unknown)[] = [];
+  readonly #submitHooks: SubmitHook[] = [];
   readonly #aroundHooks: AroundHook[] = [];
   #cluster: Cluster | undefined;
   #testing: TestBackend | undefined;
 
   constructor(name: string, options: AppOptions = {}) {
-    if (typeof name !== "string" || !KIND.test(name)) {
-      throw new TypeError(
-        `invalid app name ${JSON.stringify(name)}: expected letters, digits, '.', '_' or '-'`,
-      );
-    }
-    rejectUnknown(options, ["url", "token", "caFile", "requestTimeout"]);
+    checkName("app name", name);
+    rejectUnknown(options, ["url", "token", "caFile", "requestTimeout", "codec", "captureLogs"]);
+    const { codec } = options;
+    if (codec && (typeof codec.serialize !== "function" || typeof codec.deserialize !== "function"))
+      throw new TypeError("codec must have the methods serialize and deserialize");
+    this.#client = { codec, backend: () => this.#backend(), headers: (kind) => this.#headers(kind) };
     this.name = name;
     this.#options = { ...options };
   }
@@ -69,10 +88,10 @@ export class App {
   task<A extends unknown[], R>(name: string, handler: (...args: A) => R | Promise<R>): Task<A, R>;
   task<A extends unknown[], R>(
     name: string,
-    options: TaskOptions<Given<A>>,
+    options: DefinitionOptions<Given<A>>,
     handler: (...args: A) => R | Promise<R>,
   ): Task<A, R>;
-  task(name: string, second: TaskOptions | Handler, third?: Handler): Task {
+  task(name: string, second: DefinitionOptions | Handler, third?: Handler): Task {
     const [options, handler] = typeof second === "function" ? [{}, second] : [second, third];
     const kind = `${this.name}.${name}`;
     if (
@@ -82,27 +101,24 @@ export class App {
     ) {
       throw new TypeError("expected app.task(name, handler) or app.task(name, options, handler)");
     }
-    if (!name || !KIND.test(kind)) {
-      throw new TypeError(
-        `invalid task kind ${JSON.stringify(kind)}: expected at most 64 letters, digits, '.', '_' or '-'`,
-      );
-    }
-    if (this.#handlers.has(kind)) throw new Error(`the task ${kind} is already defined`);
-    const task = createTask(() => this.#backend(), kind, options, handler);
-    this.#handlers.set(kind, handler);
+    checkName("task name", name);
+    const { queue = "default", retryOn, ...defaults }: DefinitionOptions = options;
+    const definition = { kind, handler, queue, retryOn, onLost: defaults.onLost };
+    const task = createTask(this.#client, definition, defaults, (callback) => this.#register(callback));
+    this.#register(definition);
     return task;
   }
 
   /** Returns a reference to a job of the cluster configuration, without contacting the cluster. */
   job<R = Record<string, Json>>(name: string): Job<R> {
-    return new Job(() => this.#backend(), name);
+    return new Job(this.#client, name);
   }
 
   /** Returns a handle for an existing task. */
   handle<R = unknown>(id: string): Handle<R> {
     if (!/^[0-9a-f]{32}$/.test(id))
       throw new TypeError(`invalid task ID ${JSON.stringify(id)}: expected 32 hexadecimal digits`);
-    return new Handle(this.#backend(), id);
+    return new Handle(this.#backend(), this.#client.codec, id);
   }
 
   /** Waits until all tasks have finished. Returns the results in order, or rejects for the first task that did not succeed. */
@@ -136,18 +152,24 @@ export class App {
         `schedule ${fullName}: the arguments exceed the limit of ${SCHEDULE_PAYLOAD_BYTES_MAX} bytes`,
       );
     }
-    this.#schedules.set(fullName, {
-      cron,
-      task,
-      zone: options.tz,
-      overlap: options.overlap,
-      misfire: options.misfire,
-    });
+    const { tz: zone, overlap, misfire } = options;
+    // The task can still receive a failure callback.
+    this.#schedules.set(fullName, () => ({ cron, task: documentOf(call), zone, overlap, misfire }));
   }
 
   /** Registers a function that each handler process calls and awaits before it accepts tasks. */
   onStartup(hook: () => unknown): void {
     this.#startupHooks.push(hook);
+  }
+
+  /** Registers a function that each handler process calls and awaits before a graceful exit. Hooks run in reverse order. */
+  onShutdown(hook: () => unknown): void {
+    this.#shutdownHooks.unshift(hook);
+  }
+
+  /** Registers a synchronous function that can set the headers of each submitted task. */
+  onSubmit(hook: SubmitHook): void {
+    this.#submitHooks.push(hook);
   }
 
   /** Registers a function that wraps every attempt. It must call `run`, which settles like the handler. Hooks nest in order. */
@@ -158,7 +180,7 @@ export class App {
   /** Enters test mode, in which tasks run in this process without a node, until `close` is called. */
   testing({ eager = true }: { eager?: boolean } = {}): Testing {
     if (this.#testing) throw new Error("the app is already in test mode: call close() first");
-    this.#testing = new TestBackend(this[RUNTIME](), eager, () => {
+    this.#testing = new TestBackend(this[RUNTIME](), this.#client.codec, eager, () => {
       this.#testing = undefined;
     });
     return this.#testing;
@@ -168,8 +190,11 @@ export class App {
   [RUNTIME](): Runtime {
     return {
       describe: () => ({
-        kinds: [...this.#handlers.keys()],
-        schedules: [...this.#schedules],
+        kinds: [...this.#definitions.keys()],
+        queues: Object.fromEntries(Array.from(this.#definitions, ([kind, { queue }]) => [kind, queue])),
+        atMostOnce: [...this.#definitions].flatMap(([kind, { onLost }]) => (onLost === "fail" ? kind : [])),
+        captureLogs: this.#options.captureLogs,
+        schedules: Array.from(this.#schedules, ([name, body]) => [name, body()]),
         settings: resolveSettings(this.#options),
       }),
       redirect: (url) => {
@@ -179,13 +204,46 @@ export class App {
       startUp: async () => {
         for (const hook of this.#startupHooks) await hook();
       },
+      shutDown: async () => {
+        const errors: unknown[] = [];
+        for (const hook of this.#shutdownHooks) {
+          try {
+            await hook();
+          } catch (error) {
+            errors.push(error);
+          }
+        }
+        if (errors.length > 0) throw new AggregateError(errors, "a shutdown hook failed");
+      },
+      current: () => currentAttempt.getStore()?.start,
       execute: (start, controls) => {
-        const handler = this.#handlers.get(start.kind);
-        if (handler) return execute(handler, this.#aroundHooks, start, controls);
+        const definition = this.#definitions.get(start.kind);
+        if (definition) return execute(definition, this.#client.codec, this.#aroundHooks, start, controls);
         const message = `the app ${this.name} does not define ${start.kind}`;
-        return Promise.resolve({ outcome: "failed", error: { message } });
+        return Promise.resolve({
+          outcome: "declined",
+          retry_after_ms: UNKNOWN_KIND_DELAY_MS,
+          error: { message },
+        });
       },
     };
+  }
+
+  #register(definition: Definition): void {
+    checkDefinition(definition);
+    if (this.#definitions.has(definition.kind))
+      throw new Error(`the task ${definition.kind} is already defined`);
+    this.#definitions.set(definition.kind, definition);
+  }
+
+  #headers(kind: string): Record<string, Json> | undefined {
+    if (this.#submitHooks.length === 0) return undefined;
+    const headers: Record<string, Json> = {};
+    for (const hook of this.#submitHooks) {
+      if (types.isPromise(hook(kind, headers))) throw new TypeError("an onSubmit hook must not be async");
+    }
+    const entries = Object.entries(headers).filter(([, value]) => value !== undefined);
+    return entries.length > 0 ? Object.fromEntries(entries) : undefined;
   }
 
   #backend(): Backend {

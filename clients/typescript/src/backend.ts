@@ -1,5 +1,7 @@
+import type { Codec } from "./codec.js";
 import { RequestError } from "./errors.js";
 import type { Status } from "./handle.js";
+import type { Json } from "./json.js";
 import type { NewRun, Payload, Submission, TaskResult } from "./protocol.js";
 
 /** The destination of an app's requests: a cluster, or the test mode. */
@@ -14,6 +16,14 @@ export interface Backend {
   peek(id: string): Promise<TaskResult | undefined>;
   status(id: string): Promise<Status>;
   cancel(id: string): Promise<void>;
+}
+
+/** The parts of an app that its tasks and jobs use to submit. */
+export interface Client {
+  readonly codec: Codec | undefined;
+  backend(): Backend;
+  /** Runs the submit hooks. Returns `undefined` if they set no headers. */
+  headers(kind: string): Record<string, Json> | undefined;
 }
 
 /** Returns the outcome that represents a task that the backend does not know. */

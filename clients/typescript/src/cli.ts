@@ -2,6 +2,7 @@
 // The command `taskd-worker`.
 
 import { readFileSync } from "node:fs";
+import { isatty } from "node:tty";
 
 import { messageOf } from "./errors.js";
 import { type Invocation, parseArguments, USAGE } from "./worker/arguments.js";
@@ -31,8 +32,14 @@ async function run(invocation: Invocation): Promise<void> {
       (performance.now() - firstSignalAt > 200 ? hurry : drain).abort();
     });
   }
+  const reloads = new EventTarget();
+  const terminals = [0, 1, 2].filter(isatty);
+  // SIGHUP also reports that the terminal was closed.
+  process.on("SIGHUP", () =>
+    terminals.every(isatty) ? reloads.dispatchEvent(new Event("reload")) : drain.abort(),
+  );
   const work = (devUrl?: string): Promise<void> =>
-    supervise({ ...invocation.worker, devUrl }, { drain: drain.signal, hurry: hurry.signal });
+    supervise({ ...invocation.worker, devUrl }, { drain: drain.signal, hurry: hurry.signal, reloads });
   if (invocation.command === "run") return work();
   return withDevNode(invocation.port, work, () => [drain, hurry].forEach((stage) => stage.abort()));
 }

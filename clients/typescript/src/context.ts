@@ -2,6 +2,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 
 import type { TaskFailed } from "./errors.js";
 import type { Json } from "./json.js";
+import type { Start } from "./protocol.js";
 
 /** The schedule that created a task or its run. */
 export interface Origin {
@@ -43,6 +44,8 @@ export interface Context {
   readonly token: string;
   /** The submitter's W3C trace context. */
   readonly traceparent: string | undefined;
+  /** The values that the submitter's `onSubmit` hooks set. */
+  readonly headers: Readonly<Record<string, Json>>;
   /** The schedule that created the task or its run. */
   readonly origin: Origin | undefined;
   /** The step of a job that the task belongs to. */
@@ -64,7 +67,11 @@ export interface Context {
  *
  * @internal
  */
-export const currentAttempt = new AsyncLocalStorage<{ traceparent: string | undefined; context(): Context }>();
+export const currentAttempt = new AsyncLocalStorage<{
+  start: Start;
+  traceparent: string | undefined;
+  context(): Context;
+}>();
 
 /**
  * Returns the context of the running attempt.

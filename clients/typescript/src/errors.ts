@@ -1,4 +1,7 @@
+import { inspect, types } from "node:util";
+
 import type { Handle } from "./handle.js";
+import { clip } from "./json.js";
 import type { RemoteError } from "./protocol.js";
 import { type Duration, milliseconds } from "./time.js";
 
@@ -11,6 +14,19 @@ export class Retry extends Error {
   constructor(message = "", options: { after?: Duration; cause?: unknown } = {}) {
     super(message, options);
     this.afterMs = options.after === undefined ? undefined : milliseconds(options.after, "after");
+  }
+}
+
+/** Throw in a handler to run the task again after `delay`. This uses no retry and does not increase the backoff. */
+export class Snooze extends Error {
+  override name = "Snooze";
+  /** @internal */
+  readonly afterMs: number;
+
+  constructor(delay: Duration) {
+    const afterMs = milliseconds(delay, "delay");
+    super(`snoozed for ${afterMs} ms (taskd 0.3 counts this as a failed attempt)`);
+    this.afterMs = afterMs;
   }
 }
 
@@ -81,4 +97,35 @@ export function messageOf(error: unknown): string {
   // A failed connection to a host with several addresses is an AggregateError without a message.
   if (error instanceof AggregateError && !error.message) return messageOf(error.errors[0]);
   return error instanceof Error ? error.message : String(error);
+}
+
+/**
+ * Converts any thrown value to an error within the protocol's limits.
+ *
+ * @internal
+ */
+export function describeError(error: unknown): RemoteError {
+  try {
+    if (!(error instanceof Error) && !types.isNativeError(error)) {
+      return { type: typeof error, message: clip(typeof error === "string" ? error : inspect(error), 512) };
+    }
+    // A subclass that does not set `name` inherits "Error".
+    const type = error.name === "Error" ? error.constructor.name : error.name;
+    // Other properties are omitted, because libraries attach requests with credentials to their errors.
+    const stacks: string[] = [];
+    for (
+      let cause: unknown = error;
+      types.isNativeError(cause) || cause instanceof Error;
+      cause = cause.cause
+    ) {
+      const stack = String(cause.stack ?? cause);
+      const message = String(cause.message);
+      // A long message must not displace the frames.
+      if (stacks.push(stack.replace(message, () => clip(message, 512))) === 5) break;
+    }
+    const traceback = clip(stacks.join("\nCaused by: "), 4096);
+    return { type: clip(String(type), 128), message: clip(String(error.message), 512), traceback };
+  } catch {
+    return { message: "the handler threw a value that cannot be converted to text" };
+  }
 }

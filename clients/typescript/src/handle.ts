@@ -1,4 +1,5 @@
 import type { Backend } from "./backend.js";
+import { type Codec, decodeResult } from "./codec.js";
 import { RequestError, ResultExpired, TaskFailed } from "./errors.js";
 import type { TaskResult } from "./protocol.js";
 import { type Duration, milliseconds, startTimer } from "./time.js";
@@ -28,14 +29,22 @@ export class Handle<R = unknown> {
   /** True if the submission returned another task because of `key` or `unique`. */
   readonly existing: boolean;
   readonly #backend: Backend;
+  readonly #codec: Codec | undefined;
   /** The IDs of the tasks that a chain created, in submission order. Undefined for a single task. */
   readonly #created: readonly string[] | undefined;
   #outcome: TaskResult | undefined;
 
   /** @internal */
-  constructor(backend: Backend, id: string, existing = false, created?: readonly string[]) {
+  constructor(
+    backend: Backend,
+    codec: Codec | undefined,
+    id: string,
+    existing = false,
+    created?: readonly string[],
+  ) {
     this.#created = created;
     this.#backend = backend;
+    this.#codec = codec;
     this.id = id;
     this.existing = existing;
   }
@@ -48,7 +57,7 @@ export class Handle<R = unknown> {
       throw new RequestError(`cannot read the result of task ${id}: it belongs to another owner`, 403);
     if (unavailable && (state === "succeeded" || state === "unknown")) throw new ResultExpired(id);
     if (state !== "succeeded") throw new TaskFailed(id, state, error);
-    return JSON.parse(result ?? "null") as R;
+    return decodeResult(id, result, this.#codec) as R;
   }
 
   /** Returns the task's current state and progress. */

@@ -1,6 +1,6 @@
 import { randomUUID } from "node:crypto";
 
-import type { Backend } from "./backend.js";
+import type { Client } from "./backend.js";
 import { Handle } from "./handle.js";
 import { encode, type Json } from "./json.js";
 import { compileOptions } from "./options.js";
@@ -12,18 +12,18 @@ const NAME = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 export class Job<R = Record<string, Json>> {
   /** The name of the job. */
   readonly name: string;
-  readonly #backend: () => Backend;
+  readonly #client: Client;
   readonly #key: string | undefined;
 
   /** @internal */
-  constructor(backend: () => Backend, name: string, key?: string) {
+  constructor(client: Client, name: string, key?: string) {
     if (typeof name !== "string" || !NAME.test(name)) {
       throw new TypeError(
         `invalid job name ${JSON.stringify(name)}: expected at most 63 of a-z, 0-9 and '-'`,
       );
     }
     this.name = name;
-    this.#backend = backend;
+    this.#client = client;
     this.#key = key;
   }
 
@@ -32,7 +32,7 @@ export class Job<R = Record<string, Json>> {
     const unknown = Object.keys(options).find((name) => name !== "key");
     if (unknown) throw new TypeError(`${this.name}: unknown option ${unknown}: expected key`);
     const { idempotency_key: key } = compileOptions(this.name, options).fieldsOf([]);
-    return new Job(this.#backend, this.name, key as string | undefined);
+    return new Job(this.#client, this.name, key as string | undefined);
   }
 
   /** Starts a run, and resolves when the cluster has stored it durably. A parameter that is `undefined` has its default. */
@@ -43,9 +43,9 @@ export class Job<R = Record<string, Json>> {
       throw new TypeError(`${this.name}: params must be an object`);
     const given = Object.fromEntries(Object.entries(params).filter(([, value]) => value !== undefined));
     encode(given, `${this.name}: params`, PAYLOAD_BYTES_MAX);
-    const backend = this.#backend();
+    const backend = this.#client.backend();
     const id = randomUUID().replaceAll("-", "");
     const stored = await backend.startRun(this.name, { id, params: given, idempotency_key: this.#key });
-    return new Handle(backend, stored, stored !== id);
+    return new Handle(backend, this.#client.codec, stored, stored !== id);
   }
 }

@@ -7,6 +7,12 @@ const DEPTH_MAX = 100;
 const LONE_SURROGATE = /\p{Surrogate}/u;
 const IDENTIFIER = /^[A-Za-z_$][\w$]*$/;
 
+export class TooLarge extends RangeError {
+  constructor(name: string, bytesMax: number) {
+    super(`${name} exceeds the limit of ${bytesMax} bytes: store large data elsewhere and pass a reference`);
+  }
+}
+
 /**
  * Serializes a value, and rejects everything that `JSON.stringify` would drop or convert.
  *
@@ -23,20 +29,14 @@ export function encode(value: unknown, name: string, bytesMax: number): string {
     throw new TypeError(`${name}${place.join("")} ${problem}`);
   }
 
-  function rejectSize(): never {
-    throw new RangeError(
-      `${name} exceeds the limit of ${bytesMax} bytes: store large data elsewhere and pass a reference`,
-    );
-  }
-
   function writeString(value: string): void {
-    if (value.length > bytesMax) rejectSize();
+    if (value.length > bytesMax) throw new TooLarge(name, bytesMax);
     if (LONE_SURROGATE.test(value)) reject("contains a lone surrogate, which is not valid Unicode");
     text += JSON.stringify(value);
   }
 
   function write(value: unknown): void {
-    if (text.length > bytesMax) rejectSize();
+    if (text.length > bytesMax) throw new TooLarge(name, bytesMax);
     if (typeof value === "string") writeString(value);
     else if (value === null || typeof value === "boolean" || Number.isFinite(value)) text += String(value);
     else if (typeof value === "object" && (Array.isArray(value) || isPlain(value))) writeContainer(value);
@@ -66,7 +66,7 @@ export function encode(value: unknown, name: string, bytesMax: number): string {
   }
 
   write(value);
-  if (Buffer.byteLength(text) > bytesMax) rejectSize();
+  if (Buffer.byteLength(text) > bytesMax) throw new TooLarge(name, bytesMax);
   return text;
 }
 
@@ -88,4 +88,12 @@ export function clip(text: string, bytesMax: number): string {
   let end = Math.min(bytes.length, bytesMax);
   while (((bytes[end] ?? 0) & 0xc0) === 0x80) end--;
   return bytes.toString("utf8", 0, end);
+}
+
+/** Like `clip`, but keeps the end of the text. */
+export function tail(text: string, bytesMax: number): string {
+  const bytes = Buffer.from(text.slice(-bytesMax));
+  let start = Math.max(bytes.length - bytesMax, 0);
+  while (((bytes[start] ?? 0) & 0xc0) === 0x80) start++;
+  return bytes.toString("utf8", start);
 }

@@ -128,6 +128,8 @@ export function compileOptions<A extends unknown[]>(
   const constant: Record<string, unknown> = {};
   const computed: [field: string, compute: (args: A) => unknown][] = [];
   for (const [name, value] of Object.entries(options) as [keyof TaskOptions, unknown][]) {
+    if (["queue", "retryOn"].includes(name))
+      throw new TypeError(`${kind}: ${name} can be set only in app.task, because workers apply it`);
     if (!Object.hasOwn(OPTIONS, name)) {
       throw new TypeError(
         `${kind}: unknown option ${name}: expected one of ${Object.keys(OPTIONS).join(", ")}`,

@@ -1,8 +1,11 @@
 // The wire types of docs/reference/worker-protocol.md and of task submission.
 
+import type { Json } from "./json.js";
+
 export const PAYLOAD_BYTES_MAX = 256 * 1024;
 export const RESULT_BYTES_MAX = 256 * 1024;
 export const CHECKPOINT_BYTES_MAX = 4096;
+export const LOG_BYTES_MAX = 4096;
 export const SLOTS_MAX = 4096;
 
 export interface AttemptId {
@@ -35,6 +38,9 @@ export interface Start {
   progress_timeout_ms?: number;
   stop_grace_ms?: number;
   inputs?: TaskResult[];
+  /** A 0.3 node omits this field. */
+  isolate?: boolean;
+  failure?: { id: string; state: string; error?: RemoteError };
   origin?: { schedule: string; tick_ms: number; triggered?: boolean };
   step?: { run: string; job: string; step: string; index?: number };
 }
@@ -53,12 +59,15 @@ export interface Outcome {
   error?: RemoteError;
   permanent?: boolean;
   retry_after_ms?: number;
+  snoozed?: boolean;
+  isolate?: boolean;
 }
 
 export interface End extends Outcome {
   attempt: AttemptId;
   checkpoint?: string;
   started_ms?: number;
+  log?: string;
 }
 
 export interface SyncResponse {
@@ -73,7 +82,8 @@ export interface SyncResponse {
 /** The content of a task's payload. */
 export interface Payload {
   args?: unknown[];
-  kwargs?: Record<string, unknown>;
+  kwargs?: Record<string, Json>;
+  headers?: Record<string, Json>;
   pass?: "result" | "results";
   traceparent?: string;
 }
@@ -89,6 +99,7 @@ export interface TaskDocument {
   unique?: string;
   debounce?: string;
   at?: string;
+  on_failure_kind?: string;
 }
 
 export interface Submission extends TaskDocument {

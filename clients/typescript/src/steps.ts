@@ -2,9 +2,12 @@
 
 import { randomUUID } from "node:crypto";
 
-import type { Backend } from "./backend.js";
+import type { Backend, Client } from "./backend.js";
+import type { Codec } from "./codec.js";
+import type { Definition } from "./definition.js";
 import { RequestError } from "./errors.js";
 import { Handle } from "./handle.js";
+import { encode } from "./json.js";
 import { PAYLOAD_BYTES_MAX, type Payload, type Submission, type TaskDocument } from "./protocol.js";
 import { currentTraceparent } from "./trace.js";
 
@@ -17,8 +20,8 @@ const AFTER_MAX = 10_000;
  * @internal
  */
 export interface Call {
-  backend(): Backend;
-  kind: string;
+  client: Client;
+  definition: Definition;
   /** The options, as fields of the task schema. */
   fields: Record<string, unknown>;
   /** The arguments, as a JSON array. */
@@ -61,13 +64,15 @@ export class Group<R = unknown> {
   async submit(): Promise<Handle<R>[]> {
     const plan = new Plan();
     const last = new Set(plan.addGroup(this, { after: [] }));
-    const { backend, tasks } = plan;
+    const { backend, tasks, codecs } = plan;
     if (!backend) return [];
     const answers = await backend.submit(tasks);
     const error = answers.find((answer) => typeof answer !== "string");
     if (error) {
       const accepted = answers.flatMap((answer, index) =>
-        typeof answer === "string" ? new Handle(backend, answer, answer !== tasks[index]?.id) : [],
+        typeof answer === "string"
+          ? new Handle(backend, codecs[index], answer, answer !== tasks[index]?.id)
+          : [],
       );
       throw new RequestError(error.message, error.status, accepted);
     }
@@ -79,7 +84,9 @@ export class Group<R = unknown> {
       const answer = answers[index] as string;
       if (answer === id) created.push(id);
       if (!last.has(id)) continue;
-      handles.push(new Handle(backend, answer, answer !== id, index > start ? created : undefined));
+      handles.push(
+        new Handle(backend, codecs[index], answer, answer !== id, index > start ? created : undefined),
+      );
       start = index + 1;
       created = [];
     }
@@ -115,6 +122,8 @@ interface Previous {
 /** The tasks of one submission. Dependencies precede their dependents. */
 class Plan {
   readonly tasks: Submission[] = [];
+  /** The codec of each task. The steps of a chain can belong to different apps. */
+  readonly codecs: (Codec | undefined)[] = [];
   backend: Backend | undefined;
   readonly #traceparent = currentTraceparent();
 
@@ -132,11 +141,18 @@ class Plan {
       return after.length > 0 ? { after, pass: "results" } : { after: previous.after, pass: "empty" };
     }
     const { after } = previous;
+    const { kind } = part.definition;
     if (after.length > AFTER_MAX) {
-      throw new RangeError(`${part.kind}: a step can follow at most ${AFTER_MAX} tasks, not ${after.length}`);
+      throw new RangeError(`${kind}: a step can follow at most ${AFTER_MAX} tasks, not ${after.length}`);
     }
-    this.backend ??= part.backend();
-    const task = documentOf(part, part.traceparent ?? this.#traceparent, previous.pass) as Submission;
+    this.backend ??= part.client.backend();
+    this.codecs.push(part.client.codec);
+    const task = documentOf(
+      part,
+      part.traceparent ?? this.#traceparent,
+      previous.pass,
+      part.client.headers(kind),
+    ) as Submission;
     task.id = randomUUID().replaceAll("-", "");
     if (after.length > 0) task.after = after;
     this.tasks.push(task);
@@ -145,18 +161,24 @@ class Plan {
 }
 
 /** @internal */
-export function documentOf(call: Call, traceparent?: string, pass?: Previous["pass"]): TaskDocument {
+export function documentOf(
+  call: Call,
+  traceparent?: string,
+  pass?: Previous["pass"],
+  headers?: Payload["headers"],
+): TaskDocument {
+  const { kind, failureKind } = call.definition;
   let { args } = call;
   let rest = traceparent ? `,"traceparent":${JSON.stringify(traceparent)}` : "";
+  if (headers) rest += `,"headers":${encode(headers, `${kind}: headers`, PAYLOAD_BYTES_MAX)}`;
   if (call.piped) {
-    if (!pass)
-      throw new TypeError(`${call.kind}: pipe() needs a previous step in a chain: use step() instead`);
+    if (!pass) throw new TypeError(`${kind}: pipe() needs a previous step in a chain: use step() instead`);
     if (pass === "empty") args = args === "[]" ? "[[]]" : `[[],${args.slice(1)}`;
     else rest += `,"pass":"${pass}"`;
   }
   const payload = `{"args":${args}${rest}}`;
   if (Buffer.byteLength(payload) > PAYLOAD_BYTES_MAX) {
-    throw new RangeError(`${call.kind}: the payload exceeds the limit of ${PAYLOAD_BYTES_MAX} bytes`);
+    throw new RangeError(`${kind}: the payload exceeds the limit of ${PAYLOAD_BYTES_MAX} bytes`);
   }
-  return { kind: call.kind, worker: true, payload, ...call.fields };
+  return { kind, worker: true, payload, on_failure_kind: failureKind, ...call.fields };
 }

@@ -1,8 +1,8 @@
-import type { Backend } from "./backend.js";
+import type { Client } from "./backend.js";
+import { encodeArguments } from "./codec.js";
+import type { Definition, Failure, Handler } from "./definition.js";
 import type { Handle } from "./handle.js";
-import { encode } from "./json.js";
 import { compileOptions, type TaskOptions } from "./options.js";
-import { PAYLOAD_BYTES_MAX } from "./protocol.js";
 import { Group, Step } from "./steps.js";
 
 type Tail<A extends unknown[]> = A extends [unknown?, ...infer Rest] ? Rest : never;
@@ -23,15 +23,18 @@ export interface Task<A extends unknown[] = unknown[], R = unknown> {
   step(...args: A): Step<R>;
   /** Like `step`, but the result of the previous step becomes the first argument. */
   pipe(...args: Tail<A>): Step<R>;
+  /** Registers a function that runs as a separate task after the final failure, even if that was a crash or a timeout. */
+  onFailure(callback: (failure: Failure<A>) => unknown): void;
 }
 
 /** @internal */
 export function createTask<A extends unknown[], R>(
-  backend: () => Backend,
-  kind: string,
+  client: Client,
+  definition: Definition,
   options: TaskOptions<A>,
-  handler: (...args: A) => R | Promise<R>,
+  register: (definition: Definition) => void,
 ): Task<A, R> {
+  const { kind, handler, queue } = definition;
   const { traceparent, fieldsOf } = compileOptions(kind, options);
 
   function step(given: readonly unknown[], piped = false): Step<R> {
@@ -39,19 +42,25 @@ export function createTask<A extends unknown[], R>(
       throw new TypeError(`${kind}: submitMany expects one array of arguments for each task`);
     // An optional parameter can be passed as undefined.
     const args = given.slice(0, given.findLastIndex((value) => value !== undefined) + 1);
-    const text = encode(args, `${kind}: args`, PAYLOAD_BYTES_MAX);
+    const text = encodeArguments(args, `${kind}: args`, client.codec);
     const fields = fieldsOf((piped ? [unknownArgument(kind), ...args] : args) as A);
-    return new Step([{ backend, kind, fields, args: text, traceparent, piped }]);
+    return new Step([{ client, definition, fields, args: text, traceparent, piped }]);
   }
 
-  return Object.assign((...args: A) => handler(...args), {
+  return Object.assign((...args: A) => handler(...args) as R | Promise<R>, {
     kind,
     submit: async (...args: A) => step(args).submit(),
     submitMany: async (lists: Iterable<Readonly<A>>) =>
       new Group(Array.from(lists, (args) => step(args))).submit(),
-    using: (changes: TaskOptions<A>) => createTask(backend, kind, { ...options, ...changes }, handler),
+    using: (changes: TaskOptions<A>) =>
+      createTask<A, R>(client, definition, { ...options, ...changes }, register),
     step: (...args: A) => step(args),
     pipe: (...args: Tail<A>) => step(args, true),
+    onFailure(callback: (failure: Failure<A>) => unknown) {
+      const failureKind = `${kind}.on_failure`;
+      register({ kind: failureKind, handler: callback as Handler, queue, isCallback: true });
+      definition.failureKind = failureKind;
+    },
   });
 }
 

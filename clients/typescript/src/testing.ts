@@ -1,12 +1,18 @@
 // The test mode: an in-memory queue that runs attempts with the same code as a worker.
 
+import { randomUUID } from "node:crypto";
+
 import { type Backend, checkMembers, unknownTask } from "./backend.js";
+import type { Codec } from "./codec.js";
 import { currentAttempt } from "./context.js";
 import { type RequestError, ResultExpired } from "./errors.js";
-import { parsePayload } from "./execute.js";
 import type { Status } from "./handle.js";
-import type { RemoteError, Report, Submission, TaskResult } from "./protocol.js";
+import { parsePayload } from "./payload.js";
+import type { RemoteError, Report, Start, Submission, TaskResult } from "./protocol.js";
 import type { Runtime } from "./runtime.js";
+
+/** Bounds the wait for the result of a task that keeps snoozing. */
+const SNOOZES_MAX = 100;
 
 /** A task that was submitted in test mode. */
 export interface SubmittedTask {
@@ -22,16 +28,18 @@ export interface SubmittedTask {
 export interface Testing {
   /** The tasks in submission order. */
   readonly submitted: SubmittedTask[];
-  /** Runs all waiting tasks, including those that they submit. */
+  /** Runs all waiting tasks, including those that they submit. A task that snoozes waits for the next call. */
   run(): Promise<void>;
-  /** Leaves test mode. Waiting tasks are not run. */
-  close(): void;
+  /** Leaves test mode immediately, and runs the shutdown hooks if the startup hooks have run. Waiting tasks are not run. */
+  close(): Promise<void>;
 }
 
 interface Entry {
   task: Submission;
   after: Entry[];
   attempts: number;
+  failures: number;
+  failure?: Start["failure"];
   progress: Report;
   checkpoint?: string;
   /** Set while an attempt is running. */
@@ -45,18 +53,22 @@ interface Entry {
 /** @internal */
 export class TestBackend implements Backend, Testing {
   readonly #runtime: Runtime;
+  readonly #codec: Codec | undefined;
   readonly #eager: boolean;
   #onClose: (() => void) | undefined;
   readonly #entries = new Map<string, Entry>();
   readonly #waiting = new Set<Entry>();
+  /** The waiting tasks that are skipped until the next call of `run`. */
+  readonly #snoozed = new Set<Entry>();
   readonly #byKey = new Map<string, Entry>();
   #startUp: Promise<void> | undefined;
   /** True while the startup hooks run. Tasks that they submit must wait for them. */
   #isStartingUp = false;
   #lastRun: Promise<unknown> = Promise.resolve();
 
-  constructor(runtime: Runtime, eager: boolean, onClose: () => void) {
+  constructor(runtime: Runtime, codec: Codec | undefined, eager: boolean, onClose: () => void) {
     this.#runtime = runtime;
+    this.#codec = codec;
     this.#eager = eager;
     this.#onClose = onClose;
   }
@@ -67,7 +79,7 @@ export class TestBackend implements Backend, Testing {
       return {
         id,
         kind,
-        args: parsePayload(payload).args ?? [],
+        args: parsePayload(payload, this.#codec).args ?? [],
         state: stateOf(entry),
         attempts: entry.attempts,
       };
@@ -75,6 +87,11 @@ export class TestBackend implements Backend, Testing {
   }
 
   run(): Promise<void> {
+    this.#snoozed.clear();
+    return this.#runDue();
+  }
+
+  #runDue(): Promise<void> {
     // A handler that waits for another task cannot wait for the run that it is part of.
     if (this.#isInHandler()) return this.#drain();
     const run = this.#lastRun.then(() => this.#drain());
@@ -82,9 +99,11 @@ export class TestBackend implements Backend, Testing {
     return run;
   }
 
-  close(): void {
-    this.#onClose?.();
+  async close(): Promise<void> {
+    if (!this.#onClose) return;
+    this.#onClose();
     this.#onClose = undefined;
+    if (this.#startUp) await this.#runtime.shutDown?.();
   }
 
   async submit(tasks: Submission[]): Promise<(string | RequestError)[]> {
@@ -99,7 +118,7 @@ export class TestBackend implements Backend, Testing {
       stored.set(task.id, entry);
       ids.push(entry.task.id);
     }
-    if (this.#eager && !this.#isInHandler() && !this.#isStartingUp) await this.run();
+    if (this.#eager && !this.#isInHandler() && !this.#isStartingUp) await this.#runDue();
     return ids;
   }
 
@@ -113,7 +132,7 @@ export class TestBackend implements Backend, Testing {
       listener(entry?.outcome ?? unknownTask(id));
     } else {
       entry.listeners.add(listener);
-      this.run().catch((error: unknown) =>
+      this.#runUntilFinished(entry).catch((error: unknown) =>
         listener(error instanceof Error ? error : new Error(String(error))),
       );
     }
@@ -143,6 +162,14 @@ export class TestBackend implements Backend, Testing {
     else if (entry && !entry.outcome) this.#finish(entry, { state: "cancelled" });
   }
 
+  async #runUntilFinished(entry: Entry): Promise<void> {
+    for (let round = 0; round < SNOOZES_MAX; round++) {
+      await this.run();
+      if (entry.outcome || entry.running || this.#snoozed.size === 0) return;
+    }
+    throw new Error(`${entry.task.kind} has not finished after ${SNOOZES_MAX} snoozes`);
+  }
+
   #isInHandler(): boolean {
     return this.#entries.get(currentAttempt.getStore()?.context().id ?? "")?.running !== undefined;
   }
@@ -154,7 +181,7 @@ export class TestBackend implements Backend, Testing {
     const isTwin = (other: Entry): boolean => other.task.kind === task.kind && other.task.unique === unique;
     let entry = unique === undefined ? undefined : [...this.#waiting].find(isTwin);
     if (!entry) {
-      entry = { task, after, attempts: 0, progress: {}, listeners: new Set() };
+      entry = { task, after, attempts: 0, failures: 0, progress: {}, listeners: new Set() };
       this.#entries.set(task.id, entry);
       this.#waiting.add(entry);
     } else if (task.debounce) {
@@ -186,13 +213,13 @@ export class TestBackend implements Backend, Testing {
     let best: Entry | undefined;
     for (const entry of this.#waiting) {
       const isBetter = !best || (entry.task.priority ?? 0) > (best.task.priority ?? 0);
-      if (isBetter && entry.after.every(({ outcome }) => outcome)) best = entry;
+      if (isBetter && !this.#snoozed.has(entry) && entry.after.every(({ outcome }) => outcome)) best = entry;
     }
     return best;
   }
 
   async #attempt(entry: Entry): Promise<void> {
-    const { id, kind, payload, retries = 0 } = entry.task;
+    const { id, kind, payload, retries = 0, on_failure_kind: callback } = entry.task;
     const number = ++entry.attempts;
     const { signal } = (entry.running = new AbortController());
     this.#waiting.delete(entry);
@@ -201,7 +228,8 @@ export class TestBackend implements Backend, Testing {
       kind,
       payload,
       token: `${"0".repeat(32)}:1:${id}.${number}`,
-      retries_left: retries + 1 - number,
+      retries_left: retries - entry.failures,
+      failure: entry.failure,
       checkpoint: entry.checkpoint,
       inputs: entry.after.flatMap(({ outcome }) => outcome ?? []),
     };
@@ -209,15 +237,26 @@ export class TestBackend implements Backend, Testing {
       if (report.checkpoint === undefined) entry.progress = report;
       else entry.checkpoint = report.checkpoint;
     };
-    const { outcome, result, error, permanent } = await this.#runtime.execute(start, { signal, report });
+    const { outcome, result, error, permanent, snoozed } = await this.#runtime.execute(start, {
+      signal,
+      report,
+    });
     entry.running = undefined;
     entry.progress = {};
     if (signal.aborted) this.#finish(entry, { state: "cancelled" });
     else if (outcome === "succeeded") this.#finish(entry, { state: "succeeded", result });
-    else if (!permanent && start.retries_left > 0) this.#waiting.add(entry);
+    else if (snoozed) {
+      this.#waiting.add(entry);
+      this.#snoozed.add(entry);
+    } else if (!permanent && entry.failures++ < retries) this.#waiting.add(entry);
     else {
       entry.cause = { ...error, message: `dependency ${id} failed: ${error?.message}` };
-      this.#finish(entry, { state: permanent || retries === 0 ? "failed" : "dead", error });
+      const state = permanent || retries === 0 ? "failed" : "dead";
+      if (callback) {
+        const task = { id: randomUUID().replaceAll("-", ""), kind: callback, worker: true, payload } as const;
+        this.#store(task, []).failure = { id, state, error };
+      }
+      this.#finish(entry, { state, error });
     }
   }
 

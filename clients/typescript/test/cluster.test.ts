@@ -11,8 +11,8 @@ import { after, before, describe, it } from "node:test";
 
 import { App, RequestError } from "taskd-worker";
 
-import { checkChainCancellation, itRunsTasks } from "./shared.js";
-import { add, app, crunch, strayRejection, wait } from "./shop.js";
+import { checkChainCancellation, checkReminder, itRunsTasks } from "./shared.js";
+import { add, app, crunch, echo, strayRejection, wait } from "./shop.js";
 import { app as subApp, convert, die, repeat } from "./subprocesses.js";
 import { pathOf, Program, taskdWorker, temporaryDirectory, until } from "./support.js";
 
@@ -44,6 +44,8 @@ describe("a worker with a development node", { timeout: 120_000 }, () => {
   itRunsTasks();
 
   it("cancels the tasks that a chain created", checkChainCancellation);
+
+  it("moves and cancels a reminder by its key", checkReminder);
 
   it("declares schedules", async () => {
     const spec = await until("the schedule", async () => {
@@ -110,17 +112,18 @@ describe("a worker with a development node", { timeout: 120_000 }, () => {
 
   it("loses no other attempt of a response if a handler kills its process", async (t) => {
     // Each of these ends before the fatal handler starts, or has not started and is assigned again.
-    const quick = repeat.using({ onLost: "fail" });
-    const earlier = await quick.submitMany(Array<[number]>(15).fill([1]));
+    const earlier = await repeat.submitMany(Array<[number]>(15).fill([1]));
     const fatal = await die.submit();
-    const later = await quick.submitMany(Array<[number]>(15).fill([1]));
+    const later = await repeat.submitMany(Array<[number]>(15).fill([1]));
     const other = taskdWorker(["run", pathOf("subprocesses.js"), "--concurrency", "32"], directory);
     t.after(() => other.interrupt());
-    await assert.rejects(fatal.result(), { state: "lost" });
+    assert.equal(await fatal.result(), "survived");
     assert.deepEqual(await subApp.results([...earlier, ...later]), Array(30).fill("x"));
+    await other.interrupt();
+    assert.equal(other.output.match(/repeating/g)?.length, 30);
   });
 
-  it("reports results through a proxy that limits the size of requests", async (t) => {
+  it("submits tasks and reports results through a proxy that limits the size of requests", async (t) => {
     let rejections = 0;
     const proxy = createServer((incoming, outgoing) => {
       const { url: path, method, headers } = incoming;
@@ -146,6 +149,19 @@ describe("a worker with a development node", { timeout: 120_000 }, () => {
     t.after(() => other.interrupt().finally(() => proxy.close().closeAllConnections()));
     assert.deepEqual(await subApp.results(handles, { timeout: "30s" }), Array(3).fill("x".repeat(6000)));
     assert.ok(rejections > 1, `${rejections} rejections`);
+
+    const remote = new App("shop", { url: `http://127.0.0.1:${(proxy.address() as AddressInfo).port}` }).task(
+      "echo",
+      echo,
+    );
+    const lists = Array.from({ length: 9 }, (_, index) => [String(index).repeat(3000)]);
+    assert.deepEqual(await app.results(await remote.submitMany(lists)), lists);
+    const fitting = Promise.all(lists.map((args) => remote.submit(...args)));
+    await assert.rejects(remote.submit("x".repeat(10_000)), {
+      status: 413,
+      message: /size limit of a proxy/,
+    });
+    assert.deepEqual(await app.results(await fitting), lists);
   });
 
   it("rejects only the invalid one of several concurrent submissions", async () => {

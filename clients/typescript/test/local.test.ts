@@ -7,10 +7,11 @@ import { afterEach, beforeEach, describe, it } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { runInNewContext } from "node:vm";
 
-import { App, chain, type Handle, type Testing } from "taskd-worker";
+import superjson from "superjson";
+import { App, chain, group, type Handle, type Testing } from "taskd-worker";
 
-import { checkChainCancellation, itRunsTasks } from "./shared.js";
-import { add, app, echo, reindex, sum } from "./shop.js";
+import { checkChainCancellation, checkReminder, itRunsTasks } from "./shared.js";
+import { add, app, echo, poll, reindex, sum } from "./shop.js";
 import { pathOf } from "./support.js";
 
 describe("test mode", () => {
@@ -24,6 +25,19 @@ describe("test mode", () => {
     tasks.close();
     tasks = app.testing({ eager: false });
     await checkChainCancellation();
+  });
+
+  it("moves and cancels a reminder by its key", async () => {
+    await tasks.close();
+    tasks = app.testing({ eager: false });
+    await checkReminder();
+  });
+
+  it("runs a snoozed task on request, and does not wait for it forever", async () => {
+    const handle = await poll.submit(1e9);
+    await tasks.run();
+    assert.equal((await handle.status()).attempts, 2);
+    await assert.rejects(handle.result(), /after 100 snoozes/);
   });
 
   it("rejects arguments that are not JSON, and names their place", async () => {
@@ -102,6 +116,52 @@ it("nests hooks, and ends an attempt only when its handler has settled", async (
   assert.deepEqual(events, ["before hooks.slow", "handler", "swallowed"]);
 });
 
+it("passes only the values that are not JSON through the codec", async () => {
+  const app = new App("codec", { codec: superjson });
+  const same = app.task("same", (value: unknown) => value);
+  const tasks = app.testing();
+  const values = [new Date(5), { ids: new Map([[1, 2n]]), none: undefined }, [{ $codec: { json: 1 } }]];
+  const handle = await chain(group(values.map((value) => same.step(value))), same.pipe()).submit();
+  assert.deepEqual(await app.handle(handle.id).result(), values);
+  assert.deepEqual(tasks.submitted[0]?.args, [new Date(5)]);
+  await assert.rejects(
+    same.submit(
+      new (class Order {
+        id = 1;
+      })(),
+    ),
+    /instance of Order/,
+  );
+
+  const unused = new App("plain", {
+    codec: { serialize: () => assert.fail(), deserialize: () => assert.fail() },
+  });
+  unused.testing();
+  assert.deepEqual(await (await unused.task("same", same).submit({ json: 1 })).result(), { json: 1 });
+});
+
+it("runs failure callbacks and all shutdown hooks in test mode", async () => {
+  const app = new App("hooks");
+  const events: unknown[] = [];
+  const task = app.task(
+    "pay",
+    { retries: 2, retryOn: (error) => error instanceof RangeError },
+    (order: number) => {
+      throw new RangeError(`order ${order}`);
+    },
+  );
+  task.onFailure(({ id, state, error, args }) => events.push([id, state, error.type, args]));
+  app.onShutdown(() => events.push("closed"));
+  app.onShutdown(() => {
+    events.push("closing");
+    throw new Error("broken");
+  });
+  const tasks = app.testing();
+  const { id } = await task.using({ priority: 1 }).submit(7);
+  await assert.rejects(tasks.close(), AggregateError);
+  assert.deepEqual(events, [[id, "dead", "RangeError", [7]], "closing", "closed"]);
+});
+
 it("rejects mistakes both at compile time and at run time", async () => {
   // @ts-expect-error The option is misspelled.
   assert.throws(() => add.using({ retry: 1 }), /unknown option retry/);
@@ -110,6 +170,10 @@ it("rejects mistakes both at compile time and at run time", async () => {
     () => add.using({ fair: () => undefined }).step(1, 2),
     /the result of the fair function must be a string or a number/,
   );
+  // @ts-expect-error Only a definition has a queue.
+  assert.throws(() => add.using({ queue: "mail" }), /only in app.task/);
+  // @ts-expect-error A class is not a predicate.
+  assert.throws(() => app.task("bad", { retryOn: RangeError }, () => 0), /array of error classes/);
   // @ts-expect-error Each task needs an array of arguments.
   await assert.rejects(add.submitMany([1, 2]), /one array of arguments for each task/);
   // @ts-expect-error A chain consists of steps.

@@ -1,4 +1,4 @@
-// Packs the package, installs it outside the checkout, and runs the quick start of the guide. Needs the npm registry for tsx.
+// Packs the package, installs it outside the checkout, and runs the quick start of the guide. Needs the npm registry for tsx and superjson.
 
 import assert from "node:assert/strict";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -40,4 +40,29 @@ it("runs the quick start as written", { timeout: 300_000 }, async (t) => {
     }
   }
   assert.ok(compared > 0, "the quick start shows no output");
+
+  await t.test("CommonJS compiles with module: node16, and shares one copy with ES modules", async () => {
+    writeFileSync(
+      join(directory, "common.cts"),
+      `import { App } from "taskd-worker";
+      void import("taskd-worker").then((imported) => {
+        const app: App = new imported.App("shop");
+        console.log(app instanceof App);
+      });`,
+    );
+    const tsc = [
+      pathOf("../node_modules/typescript/bin/tsc"),
+      "--module",
+      "node16",
+      "--strict",
+      "--skipDefaultLibCheck",
+      "common.cts",
+    ];
+    const compiler = new Program(process.execPath, tsc, directory);
+    assert.equal(await compiler.exitCode, 0, compiler.output);
+    // Jest's loader cannot require ES modules either.
+    const flags = process.features.require_module ? ["--no-experimental-require-module"] : [];
+    const program = new Program(process.execPath, [...flags, "common.cjs"], directory);
+    assert.deepEqual([await program.exitCode, program.output], [0, "true\n"]);
+  });
 });

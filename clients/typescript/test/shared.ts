@@ -5,7 +5,21 @@ import { it } from "node:test";
 
 import { chain, group, ResultExpired, type Step, TaskFailed } from "taskd-worker";
 
-import { add, app, echo, fail, resume, sum, traced } from "./shop.js";
+import {
+  add,
+  app,
+  echo,
+  fail,
+  headers,
+  picky,
+  poll,
+  reindex,
+  resume,
+  row,
+  sum,
+  tenant,
+  traced,
+} from "./shop.js";
 
 /** In test mode, this requires `eager: false`. */
 export async function checkChainCancellation(): Promise<void> {
@@ -23,6 +37,19 @@ export async function checkChainCancellation(): Promise<void> {
     assert.notEqual((await other.status()).state, "cancelled");
     await other.cancel();
   }
+}
+
+/** In test mode, this requires `eager: false`. */
+export async function checkReminder(): Promise<void> {
+  const remind = (item: number, version: number, debounce: string) =>
+    reindex.using({ debounce }).submit(item, version);
+  const first = await remind(10, 1, "1h");
+  assert.equal((await remind(10, 2, "30d")).id, first.id);
+  await remind(10, 3, "1ms");
+  assert.equal(await first.result({ timeout: "30s" }), 30);
+  const second = await remind(11, 1, "1h");
+  await (await remind(11, 1, "1h")).cancel();
+  await assert.rejects(second.result(), { state: "cancelled" });
 }
 
 export function itRunsTasks(): void {
@@ -51,7 +78,7 @@ export function itRunsTasks(): void {
         },
       ],
       ["permanently", 1, { type: "Fail", message: "no such card", state: "failed" }],
-      ["result", 1, { type: "TypeError", message: /^result\.paid is an instance of Date/ }],
+      ["result", 1, { type: "RangeError", message: /^result exceeds/ }],
       ["surrogate", 2, { message: /^\ufffd😀+$/u, traceback: /at decline/ }],
     ];
     for (const [how, attempts, expected] of cases) {
@@ -60,6 +87,43 @@ export function itRunsTasks(): void {
       assert.equal((await handle.status()).attempts, attempts, how);
     }
     await assert.rejects(app.handle("f".repeat(32)).result(), ResultExpired);
+  });
+
+  it("does not fail a task whose result is not JSON", async () => {
+    assert.deepEqual(await (await row.submit(false)).result(), {
+      at: "1970-01-01T00:00:00.000Z",
+      sent: [null],
+      id: "18446744073709551616",
+      tags: ["a"],
+    });
+    const circular = await row.submit(true);
+    await assert.rejects(circular.result(), { name: "TaskdError", message: /succeeded, but.*circular/ });
+    assert.equal((await circular.status()).state, "succeeded");
+    await assert.rejects((await chain(row.step(true), echo.pipe()).submit()).result(), {
+      state: "failed",
+      message: /circular/,
+    });
+  });
+
+  it("retries only the listed errors and Retry", async () => {
+    for (const [how, state] of Object.entries({ listed: "dead", retry: "dead", other: "failed" }))
+      await assert.rejects((await picky.submit(how)).result(), { state, message: how });
+  });
+
+  it("snoozes without using a retry", async () => {
+    assert.equal(await (await poll.submit(3)).result(), 1);
+  });
+
+  it("passes the headers of each submitter", async () => {
+    const handles = await Promise.all([
+      ...["a", "b"].map((name) => tenant.run(name, headers.submit)),
+      headers.submit(),
+    ]);
+    assert.deepEqual(await app.results(handles), [
+      { tenant: "a/shop.headers" },
+      { tenant: "b/shop.headers" },
+      {},
+    ]);
   });
 
   it("pipes results through chains and groups", async () => {

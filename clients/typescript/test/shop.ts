@@ -1,8 +1,9 @@
 // The app that the tests run, both on a worker and in test mode.
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";
 
-import { App, context, Fail, Retry } from "taskd-worker";
+import { App, context, Fail, Retry, Snooze } from "taskd-worker";
 
 class CardDeclined extends Error {}
 
@@ -31,7 +32,7 @@ export const resume = app.task("resume", { retries: 2, retryBackoff: "1h" }, () 
 
 export const fail = app.task("fail", { retries: 1, retryBackoff: 1 }, function decline(how: string) {
   if (how === "permanently") throw new Fail("no such card");
-  if (how === "result") return { paid: new Date() };
+  if (how === "result") return "x".repeat(300_000);
   if (how === "surrogate") throw new Error(`\ud83d${"😀".repeat(5000)}`);
   throw new CardDeclined("insufficient funds", { cause: new RangeError("balance") });
 });
@@ -60,6 +61,30 @@ export const strayRejection = app.task("strayRejection", async () => {
   if (context().attempt > 1) return context().attempt;
   void Promise.reject(new Error("nothing awaits this"));
   return new Promise<number>(() => undefined);
+});
+
+export const tenant = new AsyncLocalStorage<string>();
+app.onSubmit((kind, headers) => {
+  headers.tenant = tenant.getStore()?.concat("/", kind);
+});
+export const headers = app.task("headers", () => context().headers);
+
+export const row = app.task("row", (isCircular: boolean): unknown => {
+  const value = { at: new Date(0), sent: [undefined], id: 2n ** 64n, tags: new Set(["a"]), none: undefined };
+  return isCircular ? Object.assign(value, { self: value }) : value;
+});
+
+export const picky = app.task(
+  "picky",
+  { retries: 1, retryBackoff: 1, retryOn: [RangeError] },
+  (how: string) => {
+    throw how === "listed" ? new RangeError(how) : how === "retry" ? new Retry(how) : new TypeError(how);
+  },
+);
+
+export const poll = app.task("poll", { retries: 1 }, (snoozes: number) => {
+  if (context().attempt <= snoozes) throw new Snooze(1);
+  return context().retriesLeft;
 });
 
 app.schedule("nightly", "30 3 * * *", add.step(1, 2), { tz: "Europe/Berlin", overlap: "forbid" });

@@ -22,6 +22,11 @@ export const convert = app.task("convert", async (passesSignal: boolean) => {
   await once(child, "exit", { signal });
 });
 
-export const repeat = app.task("repeat", (count: number) => "x".repeat(count));
+export const repeat = app.task("repeat", (count: number) => {
+  console.log("repeating");
+  return "x".repeat(count);
+});
 
-export const die = app.task("die", { onLost: "fail" }, () => process.kill(process.pid, "SIGKILL"));
+export const die = app.task("die", () =>
+  context().attempt > 1 ? "survived" : process.kill(process.pid, "SIGKILL"),
+);

@@ -104,7 +104,11 @@ export class Connection {
       );
       const body = parseObject(text);
       if (status < 300 && body) return body as T;
-      const detail = typeof body?.detail === "string" ? body.detail : "the response is not from a taskd node";
+      const fallback =
+        status === 413
+          ? "the request exceeds the size limit of a proxy"
+          : "the response is not from a taskd node";
+      const detail = typeof body?.detail === "string" ? body.detail : fallback;
       error = new RequestError(`${endpoint.url} responded with ${status}: ${detail}`, status);
     } catch (cause) {
       error = new RequestError(`cannot reach taskd at ${endpoint.url}: ${messageOf(cause)}`);

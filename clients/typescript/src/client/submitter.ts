@@ -58,8 +58,9 @@ export class Submitter {
     const answers: Answer[] = [];
     // A task with `key` or `unique` can resolve to an existing task, which its dependents must then refer to.
     const replaced = new Map<string, string>();
+    let tasksMax = BATCH_TASKS_MAX;
     while (answers.length < tasks.length) {
-      const candidates = tasks.slice(answers.length, answers.length + BATCH_TASKS_MAX);
+      const candidates = tasks.slice(answers.length, answers.length + tasksMax);
       const batch: Submission[] = [];
       for (const task of candidates.slice(0, batchLength(candidates))) {
         const after = task.after?.map((id) => replaced.get(id) ?? id);
@@ -69,6 +70,12 @@ export class Submitter {
         batch.push(after ? { ...task, after: [...new Set(after)] } : task);
       }
       const received = await this.#send(batch).catch((error: unknown) => [asRequestError(error)]);
+      if (batch.length > 1 && received[0] instanceof RequestError && received[0].status === 413) {
+        // A proxy limits the size of requests.
+        tasksMax = batch.length >> 1;
+        continue;
+      }
+      tasksMax = Math.min(Math.ceil(tasksMax * 1.25), BATCH_TASKS_MAX);
       answers.push(...received);
       if (received.some((answer) => typeof answer !== "string")) break;
       for (const [index, { id }] of batch.entries()) {
@@ -95,8 +102,8 @@ export class Submitter {
       for (const [index, { resolve }] of batch.entries()) resolve(answers[index] as Answer);
     } catch (cause) {
       const error = asRequestError(cause);
-      if (batch.length > 1 && (error.status === 400 || error.status === 403)) {
-        // One invalid task must not fail the unrelated tasks that share its request.
+      if (batch.length > 1 && [400, 403, 413].includes(error.status ?? 0)) {
+        // One invalid task must not fail the unrelated tasks that share its request, and neither must a proxy's size limit.
         const half = batch.length >> 1;
         await this.#deliver(batch.slice(0, half));
         await this.#deliver(batch.slice(half));

@@ -12,6 +12,10 @@ export const USAGE = `Usage: taskd-worker run FILE[:EXPORT] [OPTIONS]   Run a wo
 Options:
   --processes N                Number of handler processes [default: 1]
   --concurrency M              Number of concurrent tasks in each process [default: 8]
+  --queue NAME                 Run only the tasks of this queue; repeatable or comma-separated [default: all]
+  --max-tasks-per-process N    Replace a handler process after this many tasks
+  --max-memory-per-process SIZE
+                               Replace a handler process whose resident memory exceeds SIZE, such as 512MiB
   --name NAME                  Name in \`taskd worker list\` [default: the host name]
   --label KEY=VALUE            Label that tasks can require; repeatable
   --shutdown-timeout DURATION  Time that tasks have to finish after SIGTERM or SIGINT [default: 25s]
@@ -38,6 +42,9 @@ export function parseArguments(args: string[]): Invocation {
     options: {
       processes: { type: "string", default: "1" },
       concurrency: { type: "string", default: "8" },
+      queue: { type: "string", multiple: true, default: [] },
+      "max-tasks-per-process": { type: "string" },
+      "max-memory-per-process": { type: "string" },
       name: { type: "string", default: hostname() },
       label: { type: "string", multiple: true, default: [] },
       "shutdown-timeout": { type: "string", default: "25s" },
@@ -62,10 +69,15 @@ export function parseArguments(args: string[]): Invocation {
   const concurrency = integer("--concurrency", values.concurrency, SLOTS_MAX);
   if (processes * concurrency > SLOTS_MAX)
     throw new Error(`--processes times --concurrency exceeds the limit of ${SLOTS_MAX} slots`);
+  const { "max-tasks-per-process": tasks, "max-memory-per-process": memory } = values;
   const worker = {
     target,
     processes,
     concurrency,
+    queues: values.queue.flatMap((list) => list.split(",")).map((queue) => queue.trim()),
+    tasksMax:
+      tasks === undefined ? Infinity : integer("--max-tasks-per-process", tasks, Number.MAX_SAFE_INTEGER),
+    memoryBytesMax: memory === undefined ? Infinity : size("--max-memory-per-process", memory),
     name: values.name,
     labels: Object.fromEntries(values.label.map(label)),
     shutdownTimeoutMs: milliseconds(values["shutdown-timeout"], "--shutdown-timeout"),
@@ -83,6 +95,12 @@ export function parseArguments(args: string[]): Invocation {
 function integer(flag: string, text: string, max: number): number {
   if (/^\d+$/.test(text) && Number(text) >= 1 && Number(text) <= max) return Number(text);
   throw new Error(`${flag}: expected a number from 1 to ${max}, not ${JSON.stringify(text)}`);
+}
+
+function size(flag: string, text: string): number {
+  const [, count, prefix = "", suffix] = /^(\d+(?:\.\d+)?) ?([KMG])(IB|I|B)?$/.exec(text.toUpperCase()) ?? [];
+  if (Number(count) > 0) return Number(count) * (suffix === "B" ? 1000 : 1024) ** ("KMG".indexOf(prefix) + 1);
+  throw new Error(`${flag}: expected a size such as 512MiB or 2GB, not ${JSON.stringify(text)}`);
 }
 
 function label(text: string): [string, string] {

@@ -68,7 +68,7 @@ export async function withDevNode(
       await sleep(START_POLL_MS);
     }
     log("info", `web UI: http://127.0.0.1:${httpPort}/`);
-    log("info", `command line: ${binary} --addr unix:${DEV.directory}/${DEV.socket} task list`);
+    log("info", `command line: ${binary} task list --addr unix:${DEV.directory}/${DEV.socket}`);
     if (process.env.TASKD_URL)
       log("warning", "TASKD_URL is set: unset it so that clients use the development node");
     // An empty value, unlike a missing one, is not replaced by tools that read .env files.
@@ -137,9 +137,7 @@ async function launch(directory: string): Promise<{ node: ChildProcess; binary: 
   });
   closeSync(output);
   await once(node, "spawn").catch((error: unknown) => {
-    throw new Error(
-      `cannot run taskd (${messageOf(error)}): put it on PATH, for example with pip install taskd-node, or set TASKD_BIN`,
-    );
+    throw new Error(`cannot run taskd (${messageOf(error)}): put it on PATH or set TASKD_BIN`);
   });
   // Stops the node if this process is killed, which closes the pipe.
   const guard = spawn("/bin/sh", ["-c", 'read -r _; kill "$0"', String(node.pid)], {

@@ -78,7 +78,9 @@ export class Ledger {
     const [key = ""] = ends[0] ?? [];
     const end = this.#ends.get(key);
     if (!end || ends.length > 1) return;
-    if (isTooLarge && reports.length <= 1 && end.size > REPLACEABLE_END_BYTES)
+    const { log, ...withoutLog } = JSON.parse(end.json) as End;
+    if (isTooLarge && log) this.end(key, withoutLog);
+    else if (isTooLarge && reports.length <= 1 && end.size > REPLACEABLE_END_BYTES)
       this.end(key, {
         attempt: end.attempt,
         outcome: "failed",

@@ -6,16 +6,34 @@ import type { Readable } from "node:stream";
 
 import type { Outcome, Report, Start, StopReason } from "../protocol.js";
 import type { Description } from "../runtime.js";
+import type { Incident } from "../sentry.js";
 
 /** The file descriptors of a handler process. */
 export const FD = { commands: 3, events: 4, lifeline: 5 };
 
 export type Command =
-  { type: "start"; starts: Start[] } | { type: "abort"; key: string; reason: StopReason } | { type: "exit" };
+  | { type: "start"; starts: Start[] }
+  | { type: "abort"; key: string; reason: StopReason }
+  | { type: "incident"; incident: Incident }
+  | { type: "exit" };
+
+/** A message to the watchdog: a new deadline on the lease clock, or a probe. */
+export type WatchdogCommand = number | null | Probe;
+
+/** A request to a blocked main thread: to identify the running code (`blocked`), or to start no more attempts (`closed`). */
+export type Probe = "identify" | "close";
+
+/** The name of the registered symbol under which the main thread provides the function that responds to a probe. */
+export const PROBE = "taskd-worker.probe";
 
 export type Event =
   | { type: "ready"; description: Description }
   | { type: "crash"; message: string; details: string }
+  | { type: "retire"; reason: string }
+  | { type: "blocked"; key: string | undefined; stack: string }
+  | { type: "closed" }
+  | { type: "aborted"; key: string }
+  | { type: "log"; key: string; text: string }
   | { type: "started"; key: string }
   | { type: "report"; key: string; report: Report }
   | { type: "end"; key: string; outcome: Outcome };

@@ -1,20 +1,20 @@
-// Keeps the handler processes running and distributes attempts among them.
+// Distributes attempts among the handler processes.
+//
+// Shared processes run attempts concurrently. Isolated processes are started on demand, and run one attempt at a time. A retired
+// process of either role finishes its attempts and exits. All of them together have `processes * concurrency` slots.
 
 import type { End, Report, Start, StopReason } from "../protocol.js";
 import type { Description } from "../runtime.js";
-import { backoffMs } from "../time.js";
+import { Failures } from "./failures.js";
+import { Isolation } from "./isolation.js";
 import { log } from "./log.js";
-import { type Exit, HandlerProcess, type ProcessOptions } from "./process.js";
+import type { HandlerProcess } from "./process.js";
+import { type PoolOptions, Processes } from "./processes.js";
+import { leaseClockMs } from "./system.js";
 
-const RESTART_FIRST_MS = 100;
-const RESTART_MS_MAX = 5000;
 /** Startup hooks have no time limit, because they may load large models, but a slow start is logged. */
 const SLOW_START_MS = 30_000;
-
-export interface PoolOptions extends ProcessOptions {
-  processes: number;
-  concurrency: number;
-}
+const CHECK_MS = 100;
 
 export interface PoolListener {
   report(key: string, report: Report): void;
@@ -26,13 +26,26 @@ export interface PoolListener {
 export class Pool {
   listener: PoolListener | undefined;
   readonly #options: PoolOptions;
-  readonly #processes = new Set<HandlerProcess>();
-  readonly #restarts = new Set<NodeJS.Timeout>();
-  #deadline: number | null = null;
-  #isDraining = false;
+  readonly #processes: Processes;
+  readonly #isolation: Isolation;
+  readonly #failures = new Failures();
+  #atMostOnce = new Set<string>();
+  #timer: NodeJS.Timeout | undefined;
+  #state: "starting" | "running" | "draining" = "starting";
 
   constructor(options: PoolOptions) {
     this.#options = options;
+    this.#processes = new Processes(options, {
+      report: (key, report) => this.listener?.report(key, report),
+      end: (key, end, start) => {
+        this.#failures.record(key, end, start);
+        this.listener?.end(key, end);
+      },
+      change: () => this.#reconcile(),
+    });
+    this.#isolation = new Isolation(this.#processes, this.#failures, (key, end) =>
+      this.listener?.end(key, end),
+    );
   }
 
   /** Starts the processes. Rejects if one of them cannot load the app. */
@@ -43,104 +56,103 @@ export class Pool {
       SLOW_START_MS,
     ).unref();
     const launch = (): Promise<Description> =>
-      new Promise((resolve, reject) => this.#launch(0, { resolve, reject }));
+      new Promise((resolve, reject) => this.#processes.launch("shared", { resolve, reject }));
     const [description] = await Promise.all(Array.from({ length: processes }, launch)).finally(() =>
       clearTimeout(slow),
     );
+    this.#atMostOnce = new Set(description?.atMostOnce);
+    if (this.#state === "starting") this.#state = "running";
+    this.#reconcile();
     return description as Description;
+  }
+
+  /** Replaces all processes without interrupting attempts. Calls `onLoaded` unless the app cannot be loaded. */
+  reload(onLoaded: (description: Description) => void): void {
+    this.#processes.reload((description) => {
+      this.#atMostOnce = new Set(description.atMostOnce);
+      onLoaded(description);
+    });
+    this.#reconcile();
   }
 
   /** The number of slots, including occupied ones. */
   get slots(): number {
-    let slots = 0;
-    for (const process of this.#processes)
-      slots += process.isAccepting ? this.#options.concurrency : process.load;
-    return slots;
+    const { processes, concurrency } = this.#options;
+    let slots = this.#isolation.size;
+    for (const { process, role } of this.#processes.members)
+      slots += role === "shared" ? Math.min(process.load + process.capacity, concurrency) : process.load;
+    return Math.min(slots, processes * concurrency);
   }
 
-  /** Starts the attempt in the least busy process. Returns false if no process has room. */
+  /** Starts the attempt in the least busy process, or queues it for an isolated one. Returns false if no process has room. */
   run(key: string, start: Start): boolean {
+    const { concurrency } = this.#options;
+    start.isolate ??= this.#atMostOnce.has(start.kind) || this.#failures.isSuspect(start);
+    // With a concurrency of 1, every attempt already runs alone.
+    if (start.isolate && (concurrency > 1 || this.#failures.needsNewProcess(start))) {
+      this.#isolation.add(key, start);
+      this.#reconcile();
+      return true;
+    }
     let best: HandlerProcess | undefined;
-    for (const process of this.#processes) {
-      if (process.isAccepting && process.load < (best?.load ?? this.#options.concurrency)) best = process;
+    for (const { process, role } of this.#processes.members) {
+      if (role === "shared" && process.capacity > 0 && process.load < (best?.load ?? concurrency))
+        best = process;
     }
     best?.start(key, start);
+    if (best?.isRetired) this.#reconcile();
     return best !== undefined;
   }
 
   stop(key: string, reason: StopReason): void {
-    for (const process of this.#processes) process.stop(key, reason);
+    this.#isolation.decline(key);
+    for (const { process } of this.#processes.members) process.stop(key, reason);
   }
 
   stopAll(reason: StopReason): void {
-    for (const process of this.#processes) process.stopAll(reason);
+    for (const { process } of this.#processes.members) process.stopAll(reason);
   }
 
   /** Sets the time at which the processes kill themselves unless the supervisor has acted. */
   setDeadline(deadline: number | null): void {
-    this.#deadline = deadline;
-    for (const process of this.#processes) process.setDeadline(deadline);
+    this.#processes.deadline = deadline;
+    for (const { process } of this.#processes.members) process.setDeadline(deadline);
   }
 
   /** Kills every process that has attempts, because the lease has expired. */
   expire(): void {
-    const busy = [...this.#processes].filter(({ load }) => load > 0);
-    for (const process of busy)
+    const busy = this.#processes.members.filter(({ process }) => process.load > 0);
+    for (const { process } of busy)
       process.kill({ outcome: "lost", error: { message: "the worker's lease expired" } });
+    this.#isolation.declineAll();
     this.setDeadline(null);
     if (busy.length > 0) log("warning", "the lease expired, so the running tasks were killed");
   }
 
-  /** Stops replacing processes. */
+  /** Stops starting processes. */
   drain(): void {
-    this.#isDraining = true;
-    for (const timer of this.#restarts) clearTimeout(timer);
+    this.#state = "draining";
+    clearTimeout(this.#timer);
+    this.#isolation.declineAll();
   }
 
-  async close(): Promise<void> {
+  /** Terminates all processes. Their shutdown hooks have `timeoutMs`, which a later call can shorten. */
+  async close(timeoutMs: number): Promise<void> {
     this.drain();
-    await Promise.all([...this.#processes].map((process) => process.exit()));
+    await Promise.all(this.#processes.members.map(({ process }) => process.exit(timeoutMs)));
   }
 
-  /** `crashes` counts the predecessors that crashed in a row. `first` is set for the initial processes. */
-  #launch(
-    crashes: number,
-    first?: { resolve(description: Description): void; reject(error: Error): void },
-  ): void {
-    const { target } = this.#options;
-    let isLoaded = false;
-    const exit = ({ intended, reason, details }: Exit): void => {
-      this.#processes.delete(process);
-      // The stack trace starts with the reason.
-      const problem = isLoaded
-        ? `a handler process died: ${reason}`
-        : `cannot load ${target}: ${details || reason}`;
-      if (first && !isLoaded) return first.reject(new Error(problem));
-      if (!intended) log("error", problem);
-      if (this.#isDraining) return;
-      const delayMs = intended ? 0 : backoffMs(++crashes, RESTART_FIRST_MS, RESTART_MS_MAX);
-      const timer = setTimeout(() => {
-        this.#restarts.delete(timer);
-        this.#launch(crashes);
-      }, delayMs);
-      this.#restarts.add(timer);
-      this.listener?.resize();
-    };
-    const process = new HandlerProcess(this.#options, {
-      ready: (description) => {
-        isLoaded = true;
-        first?.resolve(description);
-        this.listener?.resize();
-      },
-      report: (key, report) => this.listener?.report(key, report),
-      end: (key, end) => {
-        if (end.outcome === "succeeded" || end.outcome === "failed") crashes = 0;
-        this.listener?.end(key, end);
-      },
-      pause: () => this.listener?.resize(),
-      exit,
-    });
-    process.setDeadline(this.#deadline);
-    this.#processes.add(process);
+  /** Assigns waiting attempts, and starts and stops processes to match the demand. */
+  #reconcile(): void {
+    const reporter = this.#processes.members.find(({ process }) => process.capacity > 0)?.process;
+    if (reporter) for (const incident of this.#failures.incidents.splice(0)) reporter.report(incident);
+    if (this.#state !== "running") return;
+    // After a suspension, the timer of an expired lease may not have run yet.
+    if (this.#isolation.size > 0 && leaseClockMs() < (this.#processes.deadline ?? 0))
+      this.#isolation.dispatch();
+    const isSteady = this.#processes.maintain();
+    clearTimeout(this.#timer);
+    if (!isSteady || this.#isolation.size > 0) this.#timer = setTimeout(() => this.#reconcile(), CHECK_MS);
+    this.listener?.resize();
   }
 }

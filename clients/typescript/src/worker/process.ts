@@ -5,15 +5,28 @@ import type { Duplex } from "node:stream";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 
-import type { End, Outcome, Report, Start, StopReason } from "../protocol.js";
+import {
+  type End,
+  LOG_BYTES_MAX,
+  type Outcome,
+  type Report,
+  type Start,
+  type StopReason,
+} from "../protocol.js";
 import type { Description } from "../runtime.js";
+import type { Incident } from "../sentry.js";
 import { startTimer } from "../time.js";
-import { isLogged, log } from "./log.js";
-import { type Command, type Event, FD, readMessages } from "./messages.js";
+import { type Attempt, endOf, isTimeout } from "./attempt.js";
+import { log } from "./log.js";
+import { type Command, type Event, FD, readMessages, type WatchdogCommand } from "./messages.js";
 import { hasSubprocesses } from "./subprocesses.js";
 import { killGroup, leaseClockMs } from "./system.js";
 
 const SUBPROCESS_CHECK_MS = 100;
+/** An event loop that has not processed an abort after this time counts as blocked. */
+const BLOCKED_MS = 250;
+/** A process is replaced if it starts none of its waiting attempts between two checks. */
+const STALL_CHECK_MS = 5000;
 
 export interface ProcessOptions {
   /** `FILE` or `FILE:EXPORT`. */
@@ -21,6 +34,9 @@ export interface ProcessOptions {
   /** Options for Node.js, such as loaders. */
   execArgv: string[];
   killGraceMs: number;
+  /** The limits at which a process is replaced. */
+  tasksMax: number;
+  memoryBytesMax: number;
   /** The URL of the development node, if the worker must use it. */
   devUrl?: string;
 }
@@ -37,21 +53,10 @@ export interface ProcessListener {
   ready(description: Description): void;
   report(key: string, report: Report): void;
   /** No code of the attempt is running any more. */
-  end(key: string, end: End): void;
-  /** The process accepts no attempts until a stopped one has ended. */
+  end(key: string, end: End, start: Start): void;
+  /** The process has stopped accepting attempts. */
   pause(): void;
   exit(exit: Exit): void;
-}
-
-interface Attempt {
-  start: Start;
-  startedMs?: number;
-  checkpoint?: string;
-  stop?: StopReason;
-  /** The end of the grace period, according to `performance.now`. */
-  killAt?: number;
-  /** Functions that cancel the attempt's timers. */
-  timers: { run?: () => void; progress?: () => void; kill?: () => void };
 }
 
 export class HandlerProcess {
@@ -65,18 +70,30 @@ export class HandlerProcess {
   /** A time on the lease clock. Older subprocesses, such as the compiler of tsx, were not started by an attempt. */
   #readyAt = 0;
   #stopping = 0;
+  readonly #tasksMax: number;
+  /** The number of attempts that were ever assigned, and of those that started. */
+  #assigned = 0;
+  #started = 0;
+  /** The value of `#started` at the last check, if attempts were waiting to start. */
+  #stalledAt: number | undefined;
+  #isRetired = false;
+  #lastKind: string | undefined;
   /** The attempts that have yet to be sent. Those of one response share a command. */
   #unsent: Start[] = [];
   /** Set when the supervisor ends the process: the outcome of attempts that have no other reason to stop. */
   #killed: Outcome | undefined;
   #crash: { message: string; details: string } | undefined;
 
-  constructor({ target, execArgv, killGraceMs, devUrl = "" }: ProcessOptions, listener: ProcessListener) {
+  constructor(
+    { target, execArgv, killGraceMs, tasksMax, memoryBytesMax, devUrl = "" }: ProcessOptions,
+    listener: ProcessListener,
+  ) {
     this.#listener = listener;
     this.#killGraceMs = killGraceMs;
+    this.#tasksMax = tasksMax;
     const script = fileURLToPath(new URL("./child.js", import.meta.url));
     // `detached` creates a process group, which lets one signal reach the subprocesses of handlers.
-    const child = spawn(process.execPath, [...execArgv, script, target, devUrl], {
+    const child = spawn(process.execPath, [...execArgv, script, target, devUrl, String(memoryBytesMax)], {
       detached: true,
       stdio: ["ignore", "inherit", "inherit", "pipe", "pipe", "pipe"],
     });
@@ -86,6 +103,8 @@ export class HandlerProcess {
     const events = this.#pipe(FD.events);
     if (events) readMessages<Event>(events, (event) => this.#receive(event));
     child.on("error", ({ message }) => (this.#crash = { message, details: "" }));
+    const stallTimer = setInterval(() => this.#checkStall(), STALL_CHECK_MS);
+    child.on("close", () => clearInterval(stallTimer));
     child.on("exit", () => {
       this.#state = "ending";
       if (child.pid) killGroup(child.pid);
@@ -100,13 +119,40 @@ export class HandlerProcess {
     return this.#attempts.size;
   }
 
-  /** False while an attempt is being stopped, because the process may have to be killed. */
-  get isAccepting(): boolean {
-    return this.#state === "ready" && this.#stopping === 0;
+  get isStarting(): boolean {
+    return this.#state === "starting";
+  }
+
+  /** True if the process will never accept another attempt. */
+  get isRetired(): boolean {
+    return this.#isRetired;
+  }
+
+  /** The kind of the latest attempt, if there was one. */
+  get lastKind(): string | undefined {
+    return this.#lastKind;
+  }
+
+  /** The number of further attempts that the process accepts. It is 0 while one is being stopped, which may require a kill. */
+  get capacity(): number {
+    return this.#state === "ready" && this.#stopping === 0 && !this.#isRetired
+      ? this.#tasksMax - this.#assigned
+      : 0;
+  }
+
+  retire(): void {
+    this.#isRetired = true;
+  }
+
+  /** Passes an incident to the application's Sentry client. */
+  report(incident: Incident): void {
+    this.#send({ type: "incident", incident });
   }
 
   start(key: string, start: Start): void {
     this.#attempts.set(key, { start, timers: {} });
+    this.#lastKind = start.kind;
+    if (++this.#assigned >= this.#tasksMax) this.retire();
     // The next request is written first, so that the leader processes it while these attempts run.
     if (this.#unsent.push(start) === 1) setImmediate(() => this.#sendStarts());
   }
@@ -119,6 +165,7 @@ export class HandlerProcess {
       attempt.stop = reason;
       this.#stopping++;
       this.#send({ type: "abort", key, reason });
+      if (isTimeout(reason)) attempt.timers.probe = startTimer(BLOCKED_MS, () => this.#probe(attempt));
       this.#listener.pause();
     }
     // A shutdown has its own deadline, so it also shortens a grace period that has already begun.
@@ -130,10 +177,15 @@ export class HandlerProcess {
     attempt.timers.kill?.();
     attempt.timers.kill = startTimer(graceMs, () => {
       // Logging can block, so it must not precede the kill.
-      this.kill({ outcome: "released" });
+      const message = `the handler process was killed because a task of the kind ${attempt.start.kind} did not stop`;
+      this.kill(
+        isWorkerStopping
+          ? { outcome: "released" }
+          : { outcome: "released", isolate: true, error: { message } },
+      );
       log(
         "warning",
-        `killed handler process ${this.#child.pid}: ${attempt.start.kind} ${key} or a subprocess did not stop in time (${attempt.stop})`,
+        `killed handler process ${this.#child.pid}: ${attempt.start.kind} ${key}, a thread or a subprocess did not stop in time (${attempt.stop})`,
       );
     });
   }
@@ -150,21 +202,56 @@ export class HandlerProcess {
     if (this.#child.pid) killGroup(this.#child.pid);
   }
 
-  /** Lets an idle process run its exit handlers, and kills it if that takes too long. */
-  async exit(): Promise<void> {
-    const delayMs = this.#state === "ready" ? this.#killGraceMs : 0;
-    this.#killed ??= { outcome: "released" };
-    this.#send({ type: "exit" });
-    const cancel = startTimer(delayMs, () => this.kill({ outcome: "released" }));
+  /** Lets an idle process run its shutdown hooks, and kills it after `timeoutMs`. A later call can shorten that time. */
+  async exit(timeoutMs: number): Promise<void> {
+    if (this.isStarting || this.load > 0) this.kill({ outcome: "released" });
+    if (this.#state === "ready") {
+      this.setDeadline(null);
+      this.#state = "ending";
+      this.#killed = { outcome: "released" };
+      this.#send({ type: "exit" });
+    }
+    const cancel = startTimer(timeoutMs, () => {
+      this.kill({ outcome: "released" });
+      log("warning", `killed handler process ${this.#child.pid}: it did not exit in time`);
+    });
     await this.closed;
     cancel();
   }
 
   /** Sets the time on the lease clock at which the process kills itself. */
   setDeadline(deadline: number | null): void {
+    if (this.#state !== "ending") this.#sendToWatchdog(deadline);
+  }
+
+  /** Finds out whether the attempt exceeded its time limit because another task blocks the event loop. */
+  #probe(attempt: Attempt): void {
+    attempt.blocked = { by: this.#running() > 1 ? "unknown" : "itself" };
+    this.#sendToWatchdog("identify");
+  }
+
+  /** Takes back the attempts that cannot start because the event loop is blocked. Running attempts continue. */
+  #checkStall(): void {
+    const isStalled = this.#stalledAt === this.#started;
+    this.#stalledAt = this.load > this.#running() ? this.#started : undefined;
+    if (isStalled && this.#stalledAt !== undefined) this.#sendToWatchdog("close");
+  }
+
+  #replace(reason: string): void {
+    if (this.#isRetired) return;
+    log("info", `replacing handler process ${this.#child.pid}: ${reason}`);
+    this.retire();
+    this.#listener.pause();
+  }
+
+  #running(): number {
+    return [...this.#attempts.values()].filter(({ startedMs }) => startedMs !== undefined).length;
+  }
+
+  #sendToWatchdog(command: WatchdogCommand): void {
     const lifeline = this.#pipe(FD.lifeline);
     // Deadlines must not accumulate while the process is frozen.
-    if (lifeline?.writableLength === 0) lifeline.write(`${deadline}\n`);
+    if (lifeline?.writableLength === 0) lifeline.write(`${JSON.stringify(command)}\n`);
   }
 
   #pipe(fd: number): Duplex | undefined {
@@ -193,11 +280,36 @@ export class HandlerProcess {
       this.#crash = event;
       return;
     }
+    if (event.type === "retire") return this.#replace(event.reason);
+    if (event.type === "closed") {
+      this.#replace("its event loop is blocked");
+      for (const [key, attempt] of this.#attempts)
+        if (attempt.startedMs === undefined) this.#end(key, attempt, { outcome: "declined" });
+      return;
+    }
+    if (event.type === "blocked") {
+      for (const [key, attempt] of this.#attempts) {
+        // The first response counts.
+        if (!event.key || !attempt.blocked || attempt.blocked.stack !== undefined) continue;
+        attempt.blocked = { by: key === event.key ? "itself" : "other", stack: event.stack };
+      }
+      return;
+    }
     const { key } = event;
     const attempt = this.#attempts.get(key);
     // A handler can leave a timer behind that reports progress after the end.
     if (!attempt) return;
+    if (event.type === "log") {
+      attempt.log = ((attempt.log ?? "") + event.text).slice(-LOG_BYTES_MAX);
+      return;
+    }
+    if (event.type === "aborted") {
+      attempt.timers.probe?.();
+      if (attempt.blocked?.stack === undefined) attempt.blocked = undefined;
+      return;
+    }
     if (event.type === "end") {
+      attempt.timers.probe?.();
       if (attempt.stop && attempt.startedMs !== undefined)
         void this.#endAfterSubprocesses(key, attempt, event.outcome);
       else this.#end(key, attempt, event.outcome);
@@ -206,6 +318,7 @@ export class HandlerProcess {
     const { run_timeout_ms: runMs, progress_timeout_ms: progressMs } = attempt.start;
     if (event.type === "started") {
       attempt.startedMs = Date.now();
+      this.#started++;
       if (runMs !== undefined) attempt.timers.run = startTimer(runMs, () => this.stop(key, "timed_out"));
     } else {
       attempt.checkpoint = event.report.checkpoint ?? attempt.checkpoint;
@@ -227,34 +340,15 @@ export class HandlerProcess {
     if (isHeld()) this.#end(key, attempt, outcome);
   }
 
-  #end(key: string, { start, startedMs, checkpoint, stop, timers }: Attempt, natural: Outcome): void {
+  #end(key: string, attempt: Attempt, outcome: Outcome): void {
+    const { start, stop, timers } = attempt;
     this.#attempts.delete(key);
     timers.run?.();
     timers.progress?.();
+    timers.probe?.();
     timers.kill?.();
     if (stop) this.#stopping--;
-    // A handler that was told to stop may have returned early, so its result does not count.
-    const outcome: Outcome =
-      startedMs === undefined ? { outcome: "declined" } : stop ? { outcome: stop } : natural;
-    if (isLogged("debug")) log("debug", `${start.kind} ${key}: ${outcome.outcome}`);
-    if (outcome.outcome === "failed") {
-      const { type, message, traceback } = outcome.error ?? {};
-      log(
-        "warning",
-        `${start.kind} ${key} failed: ${type === "Retry" ? `Retry: ${message}` : (traceback ?? message)}`,
-      );
-    }
-    // Spreading `outcome` would be several times slower.
-    this.#listener.end(key, {
-      attempt: start.attempt,
-      outcome: outcome.outcome,
-      result: outcome.result,
-      error: outcome.error,
-      permanent: outcome.permanent,
-      retry_after_ms: outcome.retry_after_ms,
-      checkpoint,
-      started_ms: startedMs,
-    });
+    this.#listener.end(key, endOf(attempt, outcome), start);
   }
 
   #close(code: number | null, signal: string | null): void {
@@ -262,11 +356,13 @@ export class HandlerProcess {
     const crash = signal ? undefined : this.#crash;
     const status = signal ? `killed by ${signal}` : `exit code ${code}`;
     // Every reader can see this message, so the text of an uncaught error is only logged.
-    const lost: Outcome = {
-      outcome: "lost",
+    const crashed: Outcome = {
+      // Even a task that has finished can cause a crash, so only the sole task of a process is known to be at fault.
+      outcome: this.#started === 1 ? "lost" : "released",
+      isolate: true,
       error: { message: `the handler process died: ${crash ? "uncaught error" : status}` },
     };
-    for (const [key, attempt] of this.#attempts) this.#end(key, attempt, this.#killed ?? lost);
+    for (const [key, attempt] of this.#attempts) this.#end(key, attempt, this.#killed ?? crashed);
     this.#listener.exit({
       intended: this.#killed !== undefined,
       reason: crash?.message ?? status,

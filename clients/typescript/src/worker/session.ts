@@ -4,6 +4,7 @@ import { randomBytes } from "node:crypto";
 
 import { type Connection, isTransient, RESPONSE_TIMEOUT_MS } from "../client/connection.js";
 import { RequestError } from "../errors.js";
+import { clip } from "../json.js";
 import { attemptKey, type End, type Report, type SyncResponse } from "../protocol.js";
 import { backoffMs } from "../time.js";
 import { Lease } from "./lease.js";
@@ -22,6 +23,9 @@ const PAUSE_MS = 100;
 const EARLY_PAUSE_MS = 20;
 const RETRY_FIRST_MS = 25;
 const RETRY_MS_MAX = 1000;
+/** The protocol's limits. */
+const PROBLEMS_MAX = 8;
+const PROBLEM_BYTES_MAX = 512;
 
 export interface Identity {
   name: string;
@@ -34,7 +38,7 @@ export class Session implements PoolListener {
   readonly finished: Promise<void>;
   readonly #connection: Connection;
   readonly #pool: Pool;
-  readonly #identity: string;
+  #identity = "";
   readonly #path = `/v1/workers/${randomBytes(16).toString("hex")}/sync`;
   readonly #ledger = new Ledger();
   readonly #lease: Lease;
@@ -50,11 +54,12 @@ export class Session implements PoolListener {
   #failures = 0;
   #loggedError: string | undefined;
   #isLeaving = false;
+  #problems: string[] | undefined;
 
   constructor(connection: Connection, pool: Pool, identity: Identity) {
     this.#connection = connection;
     this.#pool = pool;
-    this.#identity = JSON.stringify(identity).slice(1, -1);
+    this.identify(identity);
     this.#lease = new Lease(pool);
     this.finished = new Promise(
       (resolve, reject) => (this.#settle = (error) => (error ? reject(error) : resolve())),
@@ -81,6 +86,19 @@ export class Session implements PoolListener {
 
   resize(): void {
     if (this.#slots() !== this.#offeredSlots) this.#interrupt();
+  }
+
+  /** Replaces the kinds and the labels, and removes all problems. */
+  identify(identity: Identity): void {
+    this.#identity = JSON.stringify(identity).slice(1, -1);
+    this.#problems = undefined;
+    this.#interrupt();
+  }
+
+  /** Adds a message that `taskd cluster status` prints while this worker is connected. */
+  addProblem(message: string): void {
+    this.#problems = [...(this.#problems ?? []), clip(message, PROBLEM_BYTES_MAX)].slice(0, PROBLEMS_MAX);
+    this.#interrupt();
   }
 
   /** Stops accepting attempts. `finished` resolves when the leader has stored all ends. */
@@ -143,6 +161,7 @@ export class Session implements PoolListener {
       reports: reports.map(([, { attempt, report }]) => ({ attempt, ...report })),
       wait_ms: waitMs,
       leaving,
+      problems: this.#problems,
     });
     const body = `{${this.#identity},"ends":[${ends.map(([, json]) => json).join(",")}],${fields.slice(1)}`;
     const sentAt = leaseClockMs();
@@ -195,8 +214,9 @@ export class Session implements PoolListener {
     for (const start of response.starts) {
       const key = attemptKey(start.attempt);
       if (this.#ledger.has(key)) continue;
-      if (mayStart && this.#pool.run(key, start)) this.#ledger.accept(key, start.attempt);
-      else this.#ledger.end(key, { attempt: start.attempt, outcome: "declined" });
+      this.#ledger.accept(key, start.attempt);
+      if (!mayStart || !this.#pool.run(key, start))
+        this.#ledger.end(key, { attempt: start.attempt, outcome: "declined" });
     }
     return this.#ledger.confirm(statement, response.acknowledged, response.registered);
   }

@@ -7,7 +7,8 @@ import { messageOf, RequestError } from "../errors.js";
 import type { Description } from "../runtime.js";
 import { startTimer } from "../time.js";
 import { log } from "./log.js";
-import { Pool, type PoolOptions } from "./pool.js";
+import { Pool } from "./pool.js";
+import type { PoolOptions } from "./processes.js";
 import { Session } from "./session.js";
 
 /** The time for reporting the last ends. With the default timeouts, the worker exits within the 30 s that Kubernetes allows. */
@@ -17,36 +18,50 @@ const SCHEDULE_RETRY_MS = 1000;
 export interface WorkerOptions extends PoolOptions {
   name: string;
   labels: Record<string, string>;
-  shutdownTimeoutMs: number;
+  /** The queues to serve, or none for all. */
+  queues: string[];
 }
 
-/** The stages of a shutdown. */
-export interface Shutdown {
+/** The requests that signals make. */
+export interface Signals {
   /** Accept no more tasks. */
   drain: AbortSignal;
   /** Stop the running tasks without waiting for the shutdown timeout. */
   hurry: AbortSignal;
+  /** Dispatches `reload` to replace the handler processes. */
+  reloads: EventTarget;
 }
 
 /** Runs a worker until it has shut down. Rejects if the app cannot be loaded or the cluster rejects the worker. */
-export async function supervise(options: WorkerOptions, shutdown: Shutdown): Promise<void> {
+export async function supervise(options: WorkerOptions, signals: Signals): Promise<void> {
   const pool = new Pool(options);
+  // Shutdown hooks can use the time that the tasks have left of the shutdown timeout.
+  const overdue = new AbortController();
+  let cancelTimer: (() => void) | undefined;
+  onAbort(signals.drain, () => {
+    cancelTimer = startTimer(options.shutdownTimeoutMs, () => overdue.abort());
+  });
+  onAbort(signals.hurry, () => overdue.abort());
   try {
-    const drained = new Promise<undefined>((resolve) => onAbort(shutdown.drain, () => resolve(undefined)));
+    const drained = new Promise<undefined>((resolve) => onAbort(signals.drain, () => resolve(undefined)));
     const description = await Promise.race([pool.start(), drained]);
-    if (description) await serve(pool, description, options, shutdown);
+    if (description) await serve(pool, description, options, { ...signals, hurry: overdue.signal });
   } finally {
-    await pool.close();
+    onAbort(overdue.signal, () => void pool.close(options.killGraceMs));
+    await pool.close(options.shutdownTimeoutMs + options.killGraceMs);
+    cancelTimer?.();
   }
 }
 
 async function serve(
   pool: Pool,
-  { kinds, schedules, settings }: Description,
+  description: Description,
   options: WorkerOptions,
-  shutdown: Shutdown,
+  signals: Signals,
 ): Promise<void> {
-  const { name, labels, processes, concurrency, shutdownTimeoutMs, killGraceMs } = options;
+  const { name, labels, processes, concurrency, killGraceMs } = options;
+  const { settings } = description;
+  const kinds = selectKinds(description, options.queues);
   const session = new Session(new Connection(settings), pool, { name, kinds, labels });
   const shown = kinds.length > 8 ? `${kinds.length} kinds` : kinds.join(", ");
   log("info", `running ${shown} with ${processes} × ${concurrency} slots`);
@@ -56,18 +71,46 @@ async function serve(
     pool.stopAll("released");
     timers.push(startTimer(killGraceMs + FINAL_REPORT_MS, () => session.close()));
   };
-  onAbort(shutdown.drain, () => {
+  const leave = (): void => {
     log("info", `shutting down; unfinished tasks: ${session.unfinished}`);
     pool.drain();
     session.leave();
-    timers.push(startTimer(shutdownTimeoutMs, release));
-    onAbort(shutdown.hurry, release);
+  };
+  onAbort(signals.drain, () => {
+    leave();
+    onAbort(signals.hurry, release);
   });
 
-  const done = new AbortController();
-  const declared = declare(new Connection(settings), schedules, done.signal);
+  let rejection: Error | undefined;
+  const onProblem = (problem: string): void => {
+    if (options.devUrl) {
+      rejection ??= new Error(problem);
+      leave();
+      release();
+    } else {
+      // In production, the worker is still useful.
+      log("error", problem);
+      session.addProblem(problem);
+    }
+  };
+  let done = new AbortController();
+  const connection = new Connection(settings);
+  let declared = declare(connection, description.schedules, done.signal, onProblem);
+  const onReloaded = (next: Description): void => {
+    log("info", `reloaded ${options.target}`);
+    done.abort();
+    done = new AbortController();
+    declared = declare(connection, next.schedules, done.signal, onProblem);
+    try {
+      session.identify({ name, kinds: selectKinds(next, options.queues), labels });
+    } catch (error) {
+      onProblem(messageOf(error));
+    }
+  };
+  signals.reloads.addEventListener("reload", () => pool.reload(onReloaded));
   try {
     await session.finished;
+    if (rejection) throw rejection;
     if (session.unfinished > 0)
       log("warning", `could not report the end of ${session.unfinished} attempts; they will run again`);
   } finally {
@@ -77,11 +120,21 @@ async function serve(
   }
 }
 
-/** Creates or updates the schedules. A rejected schedule does not stop the worker, which is still useful without it. */
+function selectKinds({ kinds, queues }: Description, selected: string[]): string[] {
+  const queueOf = (kind: string): string => queues?.[kind] ?? "default";
+  const known = new Set(kinds.map(queueOf));
+  const unknown = selected.find((queue) => !known.has(queue));
+  if (unknown !== undefined)
+    throw new Error(`unknown queue ${JSON.stringify(unknown)}: expected one of ${[...known].join(", ")}`);
+  return kinds.filter((kind) => selected.length === 0 || selected.includes(queueOf(kind)));
+}
+
+/** Creates or updates the schedules. */
 async function declare(
   connection: Connection,
   schedules: Description["schedules"],
   signal: AbortSignal,
+  onRejected: (problem: string) => void,
 ): Promise<void> {
   for (const [name, schedule] of schedules) {
     while (!signal.aborted) {
@@ -98,8 +151,12 @@ async function declare(
         // The pause also lets a rejection of the whole worker be the only message.
         await sleep(SCHEDULE_RETRY_MS, undefined, { signal }).catch(() => undefined);
         if (signal.aborted) return;
-        log(willRetry ? "warning" : "error", `cannot declare the schedule ${name}: ${messageOf(error)}`);
-        if (!willRetry) break;
+        const problem = `cannot declare the schedule ${name}: ${messageOf(error)}`;
+        if (!willRetry) {
+          onRejected(problem);
+          break;
+        }
+        log("warning", problem);
       }
     }
   }

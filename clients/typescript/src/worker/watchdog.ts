@@ -4,7 +4,7 @@
 import { Socket } from "node:net";
 import { parentPort } from "node:worker_threads";
 
-import { FD, readMessages } from "./messages.js";
+import { FD, PROBE, type Probe, readMessages, type WatchdogCommand } from "./messages.js";
 import { killGroup, LEASE_CHECK_MS, leaseClockMs } from "./system.js";
 
 let timer: NodeJS.Timeout | undefined;
@@ -22,7 +22,20 @@ function enforce(deadline: number | null): void {
   else timer = setTimeout(enforce, Math.min(leftMs, LEASE_CHECK_MS), deadline);
 }
 
+/** Interrupts the JavaScript code that blocks the main thread. The session opens no port. */
+async function probe(request: Probe): Promise<void> {
+  const session = new (await import("node:inspector")).Session();
+  session.connectToMainThread();
+  session.post("Runtime.evaluate", { expression: `globalThis[Symbol.for("${PROBE}")]("${request}")` }, () =>
+    session.disconnect(),
+  );
+}
+
 const lifeline = new Socket({ fd: FD.lifeline, readable: true, writable: false });
 lifeline.on("error", die).on("close", die);
-readMessages(lifeline, enforce);
+readMessages<WatchdogCommand>(lifeline, (command) => {
+  // Node.js can be built without the inspector. The supervisor does not depend on a response.
+  if (typeof command === "string") probe(command).catch(() => undefined);
+  else enforce(command);
+});
 parentPort?.postMessage("ready");

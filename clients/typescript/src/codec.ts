@@ -1,0 +1,91 @@
+// Converts arguments and results. Only values that are not JSON pass through the codec, so adding a codec changes nothing for
+// stored tasks and for other languages.
+
+import { types } from "node:util";
+
+import { describeError, TaskdError } from "./errors.js";
+import { encode, TooLarge } from "./json.js";
+import { PAYLOAD_BYTES_MAX, RESULT_BYTES_MAX } from "./protocol.js";
+
+/** Converts values to JSON values and back. The default export of superjson has this interface. */
+export interface Codec {
+  serialize(value: unknown): unknown;
+  deserialize(json: unknown): unknown;
+}
+
+/** The only key of an object that contains the output of a codec. */
+const TAG = "$codec";
+/** The only key of a result that has no JSON form. Its value is the reason. The Python SDK uses the same key. */
+const UNSERIALIZABLE = "$unserializable";
+
+/** @internal */
+export function encodeArguments(args: unknown[], name: string, codec: Codec | undefined): string {
+  const values = codec ? Array.from(args, (value) => wrap(value, codec)) : args;
+  return encode(values, name, PAYLOAD_BYTES_MAX);
+}
+
+/**
+ * Serializes a result. The handler's work is done, so a value that is not JSON is converted instead of rejected.
+ *
+ * @throws RangeError if the result is too large.
+ * @internal
+ */
+export function encodeResult(result: unknown, codec: Codec | undefined): string | undefined {
+  if (result === undefined) return undefined;
+  let value: unknown = result;
+  try {
+    if (codec) value = wrap(result, codec);
+    return encode(value, "result", RESULT_BYTES_MAX);
+  } catch {
+    // The conversion below also detects a result that is too large.
+  }
+  try {
+    return encode(approximate(value), "result", RESULT_BYTES_MAX);
+  } catch (error) {
+    if (error instanceof TooLarge) throw error;
+    return JSON.stringify({ [UNSERIALIZABLE]: describeError(error).message });
+  }
+}
+
+/** @internal */
+export function decodeResult(id: string, text: string | undefined, codec: Codec | undefined): unknown {
+  const json: unknown = JSON.parse(text ?? "null");
+  if (typeof json === "object" && json !== null && UNSERIALIZABLE in json && Object.keys(json).length === 1)
+    throw new TaskdError(`task ${id} succeeded, but its result could not be stored: ${json[UNSERIALIZABLE]}`);
+  return decode(json, codec);
+}
+
+/**
+ * Restores the values that a codec has converted. They can be nested, for example in the result of a job.
+ *
+ * @internal
+ */
+export function decode(json: unknown, codec: Codec | undefined): unknown {
+  if (!codec || typeof json !== "object" || json === null) return json;
+  if (Array.isArray(json)) return json.map((item) => decode(item, codec));
+  const entries = Object.entries(json);
+  if (entries.length === 1 && TAG in json) return codec.deserialize(json[TAG]);
+  return Object.fromEntries(entries.map(([key, item]) => [key, decode(item, codec)]));
+}
+
+function wrap(value: unknown, codec: Codec): unknown {
+  try {
+    // Data that contains the tag must not be mistaken for the output of the codec.
+    if (!encode(value, "value", PAYLOAD_BYTES_MAX).includes(`"${TAG}":`)) return value;
+  } catch (error) {
+    if (error instanceof TooLarge) return value;
+  }
+  return { [TAG]: codec.serialize(value) };
+}
+
+/** Converts a value like `JSON.stringify`, but keeps the content of a BigInt, a Map or a Set. */
+function approximate(value: unknown): unknown {
+  let count = 0;
+  const text = JSON.stringify(value, (_, item: unknown) => {
+    if (++count > RESULT_BYTES_MAX) throw new TooLarge("result", RESULT_BYTES_MAX);
+    if (typeof item === "bigint") return String(item);
+    if (typeof item === "string") return item.replace(/\p{Surrogate}/gu, "\ufffd");
+    return types.isMap(item) || types.isSet(item) ? [...item] : item;
+  });
+  return JSON.parse(text ?? "null");
+}

@@ -1,0 +1,63 @@
+// The supervisor's record of an attempt, and the end that follows from it.
+
+import { clip, tail } from "../json.js";
+import { type End, LOG_BYTES_MAX, type Outcome, type Start, type StopReason } from "../protocol.js";
+
+export interface Attempt {
+  start: Start;
+  startedMs?: number;
+  checkpoint?: string;
+  log?: string;
+  stop?: StopReason;
+  /** Set if the event loop was blocked when a time limit expired. `stack` is missing while native code blocks it. */
+  blocked?: { by: "itself" | "other" | "unknown"; stack?: string };
+  /** The end of the grace period, according to `performance.now`. */
+  killAt?: number;
+  /** Functions that cancel the attempt's timers. */
+  timers: { run?: () => void; progress?: () => void; probe?: () => void; kill?: () => void };
+}
+
+export function isTimeout(outcome: Outcome["outcome"]): boolean {
+  return outcome === "timed_out" || outcome === "no_progress";
+}
+
+export function isFailure({ outcome, snoozed }: Outcome): boolean {
+  return (outcome === "failed" && !snoozed) || outcome === "lost" || isTimeout(outcome);
+}
+
+/** `natural` is the outcome of the handler, or the one that follows from the death of its process. */
+export function endOf(attempt: Attempt, natural: Outcome): End {
+  const outcome = outcomeOf(attempt, natural);
+  // Spreading `outcome` would be several times slower.
+  return {
+    attempt: attempt.start.attempt,
+    outcome: outcome.outcome,
+    result: outcome.result,
+    error: outcome.error,
+    permanent: outcome.permanent,
+    retry_after_ms: outcome.retry_after_ms,
+    snoozed: outcome.snoozed,
+    isolate: outcome.isolate,
+    log: attempt.log && isFailure(outcome) ? tail(attempt.log, LOG_BYTES_MAX) : undefined,
+    checkpoint: attempt.checkpoint,
+    started_ms: attempt.startedMs,
+  };
+}
+
+function outcomeOf({ startedMs, stop, blocked }: Attempt, natural: Outcome): Outcome {
+  if (startedMs === undefined) return { outcome: "declined" };
+  if (!stop) return natural;
+  // A handler that was told to stop may have returned early, so its result does not count.
+  if (!blocked) return { outcome: stop, isolate: natural.isolate };
+  if (blocked.by !== "itself") {
+    const message = "the time limit expired while the event loop of a shared process was blocked";
+    return { outcome: "released", isolate: true, error: { message } };
+  }
+  if (!blocked.stack) return { outcome: stop, isolate: true };
+  const message = "the time limit expired while the handler blocked the event loop";
+  return {
+    outcome: stop,
+    isolate: true,
+    error: { message, traceback: clip(`${message}\n${blocked.stack}`, 4096) },
+  };
+}

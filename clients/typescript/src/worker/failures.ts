@@ -1,0 +1,41 @@
+// Logs failed attempts, and retains what later attempts and Sentry need to know about them.
+
+import type { End, Start } from "../protocol.js";
+import type { Incident } from "../sentry.js";
+import { isFailure } from "./attempt.js";
+import { isLogged, log } from "./log.js";
+
+/** More than the attempts that a worker can hold. The oldest suspect is dropped first. */
+const SUSPECTS_MAX = 10_000;
+/** Bounds the incidents that accumulate while no handler process is ready. */
+const INCIDENTS_MAX = 100;
+
+export class Failures {
+  /** The timeouts and crashes that have yet to be passed to a handler process, because only those have a Sentry client. */
+  readonly incidents: Incident[] = [];
+  /** The tasks to isolate. The value is true if the task was interrupted even though it ran alone. */
+  readonly #suspects = new Map<string, boolean>();
+
+  /** Replaces `start.isolate` for a 0.3 node. */
+  isSuspect({ attempt }: Start): boolean {
+    return this.#suspects.has(attempt.task);
+  }
+
+  /** Returns true if only a process that has never run a task can show whether this task is at fault. */
+  needsNewProcess({ attempt }: Start): boolean {
+    return this.#suspects.get(attempt.task) ?? false;
+  }
+
+  record(key: string, end: End, { kind, attempt, isolate = false }: Start): void {
+    const { outcome, error } = end;
+    if (isLogged("debug")) log("debug", `${kind} ${key}: ${end.snoozed ? "snoozed" : outcome}`);
+    if (end.isolate && this.#suspects.set(attempt.task, isolate || outcome === "lost").size > SUSPECTS_MAX)
+      this.#suspects.delete(this.#suspects.keys().next().value as string);
+    if (!isFailure(end)) return;
+    const details =
+      error?.type === "Retry" ? `Retry: ${error.message}` : (error?.traceback ?? error?.message);
+    log("warning", `${kind} ${key} failed: ${details ?? outcome}`);
+    if (outcome !== "failed" && this.incidents.length < INCIDENTS_MAX)
+      this.incidents.push({ kind, attempt, outcome, error });
+  }
+}

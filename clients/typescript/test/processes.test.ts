@@ -1,0 +1,203 @@
+// The isolation and the replacement of handler processes.
+
+import assert from "node:assert/strict";
+import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { after, afterEach, before, beforeEach, describe, it } from "node:test";
+
+import { App } from "taskd-worker";
+
+import { app, block, crash, doomed, hesitate, hold, leak, litter, mail, offload, pid } from "./faults.js";
+import { pathOf, Program, taskdWorker, temporaryDirectory, until } from "./support.js";
+
+const WAIT = { timeout: "60s" };
+
+describe("handler processes", { timeout: 500_000 }, () => {
+  const root = temporaryDirectory();
+  const url = `unix:${root}/.taskd/taskd.sock`;
+  let node: Program, worker: Program, directory: string;
+
+  function start(flags: string[] = [], env?: Record<string, string>): void {
+    worker = taskdWorker(["run", pathOf("faults.js"), ...flags], directory, env);
+  }
+  const open = (gate: string): void => writeFileSync(join(directory, gate), "");
+  const currentPid = async (): Promise<number> => (await pid.submit()).result(WAIT);
+  async function taskd(...args: string[]): Promise<string> {
+    const program = new Program(process.env.TASKD_BIN ?? "taskd", [...args, "--addr", url], ".");
+    await program.exitCode;
+    return program.output;
+  }
+
+  before(async () => {
+    Object.assign(process.env, { TASKD_URL: url, TASKD_BEARER: "" });
+    node = taskdWorker(["dev", pathOf("shop.js")], root);
+    await node.printed(/connected as/);
+  });
+  beforeEach(() => void (directory = mkdtempSync(join(root, "case-"))));
+  afterEach(() => worker?.interrupt());
+  after(async () => {
+    await node.interrupt();
+    rmSync(root, { recursive: true });
+  });
+
+  it("charges a crash only to the task that caused it", async () => {
+    start();
+    const neighbors = await hold.submitMany([["a"], ["b"]]);
+    await worker.printed(/holding b/);
+    await assert.rejects((await crash.submit(1)).result(WAIT), { state: "dead" });
+    await worker.printed(/(holding [^]*){4}/);
+    ["a", "b"].forEach(open);
+    const [a, b] = await app.results(neighbors, WAIT);
+    assert.deepEqual([a?.retriesLeft, b?.retriesLeft], [1, 1]);
+    assert.notEqual(a?.pid, b?.pid);
+    assert.equal(worker.output.match(/holding/g)?.length, 4);
+  });
+
+  it("stores the output of a crashed task, and runs its failure callback", async () => {
+    start();
+    const neighbor = await hold.submit("a");
+    const handle = await doomed.submit(7);
+    await assert.rejects(handle.result(WAIT), { state: "dead" });
+    open("a");
+    await worker.printed(new RegExp(`callback ${handle.id} dead 7`));
+    const log = await taskd("task", "logs", handle.id);
+    assert.match(log, /é\nconverting 7\n/);
+    assert.doesNotMatch(log, /holding|\ufffd/);
+    await neighbor.result(WAIT);
+  });
+
+  for (const how of ["script", "native"]) {
+    it(`times out only the task that blocks the event loop (${how})`, async () => {
+      const neighbor = await hesitate.using({ timeout: "2s" }).submit();
+      const culprit = await block.using({ timeout: "2s" }).submit(how, neighbor.id);
+      start();
+      await assert.rejects(culprit.result(WAIT), { state: "timed_out" });
+      assert.equal(await neighbor.result(WAIT), "done");
+      if (how === "script") await worker.printed(/blocked the event loop[^]*at blockUntil/);
+    });
+  }
+
+  it("moves waiting tasks out of a blocked process without interrupting it", async () => {
+    start();
+    const blocking = await block.submit("a");
+    await worker.printed(/blocking a/);
+    const moved = await hold.submit(".");
+    const other = await moved.result(WAIT);
+    open("a");
+    assert.notEqual(await blocking.result(WAIT), other.pid);
+    await worker.interrupt();
+    assert.deepEqual(worker.output.match(/blocking a|holding/g), ["blocking a", "holding"]);
+  });
+
+  it("protects an at-most-once task from the uncaught errors of its predecessor", async () => {
+    start();
+    const pids = [await currentPid()];
+    for (const how of ["throw", "none", "reject", "none"])
+      pids.push(await (await litter.submit(how)).result(WAIT));
+    assert.deepEqual(
+      pids.map((each) => pids.indexOf(each)),
+      [0, 1, 1, 3, 3],
+    );
+  });
+
+  it("isolates tasks even if the app listens on a fixed address", async () => {
+    start([], { FAULTS_LISTEN: "1" });
+    const pids = [await currentPid(), await (await litter.submit("none")).result(WAIT), await currentPid()];
+    assert.equal(new Set(pids).size, 3);
+  });
+
+  it("ends a stopped attempt only after its threads", async () => {
+    start();
+    for (const terminates of [true, false]) {
+      const handle = await offload.using({ stopGrace: terminates ? "50s" : 300 }).submit(terminates);
+      const [, owner] = await worker.printed(new RegExp(`offloading ${terminates} (\\d+)`));
+      await handle.cancel();
+      await assert.rejects(handle.result(WAIT), { state: "cancelled" });
+      assert.equal(existsSync(`/proc/${owner}`), terminates);
+    }
+  });
+
+  it("recycles processes by task count and by memory, after their running tasks", async () => {
+    start(["--max-tasks-per-process", "3", "--max-memory-per-process", "200MiB"]);
+    const long = await hold.submit("a");
+    await worker.printed(/holding a/);
+    const pids = [
+      await currentPid(),
+      await currentPid(),
+      await (await leak.submit()).result(WAIT),
+      await currentPid(),
+    ];
+    open("a");
+    pids.push((await long.result(WAIT)).pid);
+    assert.deepEqual(
+      pids.map((each) => pids.indexOf(each)),
+      [0, 0, 2, 3, 0],
+    );
+    assert.equal(await worker.interrupt(), 0);
+    assert.equal(worker.output.match(/shut down \d+/g)?.length, 3);
+  });
+
+  it("reloads on SIGHUP, and keeps the old process while the new code is broken", async () => {
+    start();
+    const long = await hold.submit("a");
+    await worker.printed(/holding a/);
+    ["broken", "deployed"].forEach(open);
+    worker.child.kill("SIGHUP");
+    await worker.printed(/a broken deployment/);
+    const old = await currentPid();
+    rmSync(join(directory, "broken"));
+    assert.equal(await (await new App("faults").task("added", () => "").submit()).result(WAIT), "new");
+    open("a");
+    assert.equal((await long.result(WAIT)).pid, old);
+    await worker.printed(new RegExp(`shut down ${old}`));
+  });
+
+  it("works with Sentry, pino and Piscina", async () => {
+    worker = taskdWorker(["run", pathOf("libraries.js")], directory);
+    const remote = new App("libraries");
+    const bill = remote.task("bill", { retries: 1 }, (user: string | null) => user);
+    const handles = await bill.submitMany([["ada"], ["bob"], [null]]);
+    await assert.rejects(remote.results(handles, WAIT), { state: "dead" });
+    assert.deepEqual((await taskd("task", "logs", `${handles[0]?.id}`)).match(/billing \w+/g), [
+      "billing ada",
+    ]);
+
+    // Idle threads do not delay a stopped attempt, but a busy one does.
+    const render = remote.task("render", { timeout: 100 }, (offloads: boolean) => offloads);
+    await assert.rejects((await render.using({ stopGrace: "10m" }).submit(false)).result(WAIT), {
+      state: "timed_out",
+    });
+    await worker.printed(/(^event [^]*){4}/m);
+    await render.using({ stopGrace: 200 }).submit(true);
+    await worker.printed(/killed handler process[^]*^event /m);
+    assert.deepEqual(worker.output.match(/(?<=^event libraries\.).*/gm)?.sort(), [
+      "bill RangeError ada",
+      "bill RangeError bob",
+      "bill RangeError undefined",
+      "render TimeoutError undefined",
+      "render TimeoutError undefined",
+    ]);
+  });
+
+  it("runs only the selected queues", async () => {
+    start(["--queue", "mail,post"]);
+    assert.equal(await worker.exitCode, 1);
+    assert.match(worker.output, /unknown queue "post": expected one of default, mail/);
+    start(["--queue", "mail"]);
+    const other = await pid.submit();
+    assert.equal(await (await mail.submit()).result(WAIT), "sent");
+    assert.equal((await other.status()).attempts, 0);
+    await other.cancel();
+  });
+
+  it("fails dev for an invalid schedule, and reports it under run", async () => {
+    const env = { FAULTS_ZONE: "America/NewYork" };
+    worker = taskdWorker(["dev", pathOf("faults.js")], directory, env);
+    assert.equal(await worker.exitCode, 1);
+    assert.match(worker.output, /cannot declare the schedule faults-billing.*NewYork/);
+    start([], { ...env, TASKD_URL: url });
+    await worker.printed(/cannot declare/);
+    await until("the problem", async () => (await taskd("cluster", "status")).includes("faults-billing"));
+    assert.ok(await currentPid());
+  });
+});
